@@ -67,7 +67,8 @@ class Instance:
 
     def __exit__(self, *error: object) -> None:
         if error[0] is not None:
-            print(f"--- {self.log}\n{self.log_end(8000)}")
+            with contextlib.suppress(BrokenPipeError):
+                print(f"--- {self.log}\n{self.log_end(8000)}")
         try:
             self.stop_server()
             self.uninstall()

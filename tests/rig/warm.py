@@ -229,7 +229,7 @@ if __name__ == "__main__":
 
     for name in (*IMPORTED, *(place.split(":")[0] for place, _ in COMMANDS.values())):
         importlib.import_module(name)
-    importlib.import_module("zlayer.api.app").create_router(ApiLimits().max_body_bytes, swagger=True)
+    importlib.import_module("zlayer.api.app").create_router(ApiLimits().max_body_bytes, swagger=True).register_all()
     gc.freeze()
     assert len(list(Path("/proc/self/task").iterdir())) == 1, "an import has started a thread"
     sys.argv[1:] = fork_for(socket.socket(fileno=int(sys.argv[1])))

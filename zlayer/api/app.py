@@ -11,6 +11,7 @@ from litestar.exceptions import HTTPException
 from zlayer.api.auth.authentication import Authenticator
 from zlayer.api.auth.authorization import authorize
 from zlayer.api.deps import ApiDeps, provided
+from zlayer.api.lazy_router import LazyRouter
 from zlayer.api.middleware import ApiMiddleware
 from zlayer.api.openapi import ApiDocument, get_document
 from zlayer.api.other_nodes import forward_to_node
@@ -110,13 +111,15 @@ def create_server_app(deps: ApiDeps, limits: ApiLimits, *, swagger: bool = True)
 
 
 @functools.cache
-def create_router(max_body_bytes: int, *, swagger: bool) -> Litestar:
-    """Build Litestar's application.
+def create_router(max_body_bytes: int, *, swagger: bool) -> LazyRouter:
+    """Return the router. Applications share it: each request's scope has the dependencies of its application."""
+    routes = [*ROUTES, get_document, *DASHBOARD_ROUTES, *(REFERENCE_ROUTES if swagger else ())]
+    return LazyRouter(routes, functools.partial(_build_litestar, max_body_bytes=max_body_bytes))
 
-    This takes 250 ms, so applications share it: each request's scope has the dependencies of its application.
-    """
+
+def _build_litestar(routes: Sequence[Any], max_body_bytes: int) -> Litestar:
     app = Litestar(
-        route_handlers=[*ROUTES, get_document, *DASHBOARD_ROUTES, *(REFERENCE_ROUTES if swagger else ())],
+        route_handlers=routes,
         dependencies=INJECTED,
         before_request=_before_route,
         exception_handlers={Exception: problem_response},

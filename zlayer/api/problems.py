@@ -3,6 +3,7 @@
 Only this module knows the HTTP status of an error class.
 """
 
+import functools
 import http
 import logging
 from math import ceil
@@ -77,12 +78,12 @@ RETRY_AFTER = {429: "1", 503: "1"}  # Retry-After in seconds, for errors without
 
 def problems(*statuses: int) -> dict[int, ResponseSpec]:
     """Return the errors of a route for the OpenAPI document, including those that any route may return."""
-    return {
-        status: ResponseSpec(
-            Problem, generate_examples=False, description=http.HTTPStatus(status).phrase, media_type=JSON
-        )
-        for status in sorted({*statuses, *_ANY_ROUTE})
-    }
+    return {status: _response_spec(status) for status in sorted({*statuses, *_ANY_ROUTE})}
+
+
+@functools.cache
+def _response_spec(status: int) -> ResponseSpec:
+    return ResponseSpec(Problem, generate_examples=False, description=http.HTTPStatus(status).phrase, media_type=JSON)
 
 
 def problem_response(request: Request[Any, Any, Any], exc: Exception) -> Response[Problem]:

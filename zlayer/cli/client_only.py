@@ -2,7 +2,7 @@
 
 import click
 
-from zlayer.client.transport import is_node_installed
+from zlayer.distribution import is_node_installed
 from zlayer.errors import MissingToolError
 
 

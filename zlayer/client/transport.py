@@ -1,6 +1,5 @@
 """How requests reach an API: through its unix socket, or by TLS to a server with a certificate of the cluster's CA."""
 
-import importlib.util
 import os
 import socket
 from collections.abc import Generator, Sequence
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 from urllib.parse import urlsplit
 
 from zlayer.client.happy_eyeballs import connect_to_any
+from zlayer.distribution import is_node_installed
 from zlayer.errors import ConfigError, UnreachableError, UntrustedError, ZlayerError
 
 if TYPE_CHECKING:
@@ -121,11 +121,6 @@ class TlsTransport:
 
     def close(self) -> None:
         """Do nothing: there are no resources that several connections share."""
-
-
-def is_node_installed() -> bool:
-    """Return whether this is a whole zlayer, not `zlayer-client`."""
-    return importlib.util.find_spec("zlayer.server") is not None
 
 
 def open_tls(hosts: Sequence[tuple[str, int]], context: "ssl.SSLContext", timeout_s: float | None) -> socket.socket:

@@ -25,9 +25,9 @@ WRITES_OF_READERS = {  # routes with a method other than GET that change nothing
 }
 
 
-def routes(app: Any) -> Iterator[tuple[str, str, Any]]:
+def routes(router: Any) -> Iterator[tuple[str, str, Any]]:
     """Yield method, path and handler of every route, with a value for each path parameter."""
-    for route in app.routes:
+    for route in {route.path: route for app in router.register_all() for route in app.routes}.values():
         assert isinstance(route, HTTPRoute)
         for handler in route.route_handlers:
             for method in handler.http_methods:

@@ -22,3 +22,16 @@ def test_importing_aiohttp_does_not_load_the_systems_cas() -> None:
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=30)
     assert done.stdout.strip() == "0 True True", done.stderr
+
+
+def test_a_deferred_module_is_imported_at_its_first_use() -> None:
+    code = """
+import sys
+from zlayer.deferred_imports import deferring
+with deferring("pdb", "yaml", "json"):
+    import litestar, json
+    print(json.dumps(1), "bdb" in sys.modules, "yaml.dumper" in sys.modules)
+print("yaml" in sys.modules, litestar.openapi.plugins.yaml.dump([1]).strip(), "yaml.dumper" in sys.modules)
+"""
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=30)
+    assert done.stdout.splitlines() == ["1 False False", "False - 1 True"], done.stderr

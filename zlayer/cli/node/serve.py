@@ -18,6 +18,7 @@ from zlayer.cli.lazy import SETTINGS
 from zlayer.cli.settings.serve_options import OPTIONS
 from zlayer.cli.settings.sources import sources_of_process, with_origin
 from zlayer.config import Config
+from zlayer.deferred_imports import deferring
 from zlayer.errors import ConfigError
 from zlayer.model.cluster import Enrolment, MemberRecord
 from zlayer.settings import PREFIX, Settings, SourcedValue
@@ -64,12 +65,14 @@ def serve(**options: Any) -> None:
 
     # grpc reads this variable at import. The node's children call exec at once, so they need no support for fork.
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
-    gc.disable()  # imports create no garbage, but looking for it takes a sixth of their time
+    gc.disable()  # collecting during the imports takes a sixth of their time
     import_aiohttp()
-    from zlayer.observability import setup_logging
-    from zlayer.server.heap import limit_malloc_arenas
-    from zlayer.server.lifecycle import serve as run_server
+    with deferring("pdb", "yaml"):  # Litestar imports them; they need 1.2 MB
+        from zlayer.observability import setup_logging
+        from zlayer.server.heap import limit_malloc_arenas
+        from zlayer.server.lifecycle import serve as run_server
 
+    gc.collect()  # 0.6 MB: decorators replace the classes that get slots
     gc.freeze()
     gc.enable()
 

@@ -5,7 +5,6 @@ each of them the longest path prefix at segment borders. Paths are compared deco
 as one.
 """
 
-import difflib
 import heapq
 import itertools
 import posixpath
@@ -345,6 +344,8 @@ def _closest_match(text: str, others: Collection[str]) -> str:
     best = heapq.nlargest(
         _MAX_COMPARED, sorted(others), key=lambda other: len(pairs.intersection(itertools.pairwise(other)))
     )
+    import difflib  # rarely needed
+
     return difflib.get_close_matches(text, best, n=1, cutoff=0.0)[0]
 
 
