@@ -71,6 +71,8 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "place-5000-nodes": {"c1m-3750": Goal(1.0, 2.0)},
         "turn-5000-nodes": {"c1m-3750": Goal(1.0)},
         "write-3-servers": {"bare-grpc": Goal(0.8, 0.95)},
+        "deploy-100-services": {},
+        "deploy-1000-services": {},
     },
     # CPU time per placement for numbers of nodes: a curve without goals
     "scheduler-nodes": {f"n{count}": {} for count in (100, 300, 1000, 3000, 10000)},

@@ -12,6 +12,7 @@ import os
 import subprocess
 import sys
 import time
+import tracemalloc
 from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
 from pathlib import Path
 
@@ -19,14 +20,13 @@ import msgspec
 from rig.fake_nodes import CONFIG, Cluster, FakeNode, running, shop
 from rig.link import serving
 
-from benchmarks.children import rss_bytes
 from benchmarks.goals import GOALS
 from benchmarks.plan import ROOT, Case, Contestant, MeasureError, Notes, Plan, Sample
 from benchmarks.scheduler.caller import Joined
 from zlayer.aio import supervise
 from zlayer.dispatch import NodeOrders, Upstream
 from zlayer.model.allocation import AllocationStatus
-from zlayer.model.deployment import FixedScale
+from zlayer.model.deployment import Deployment, FixedScale
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.nodelink.stream_core import SharedOrders
@@ -140,7 +140,7 @@ class Agents:
         folder = plan.folder / self.name
         folder.mkdir()
         with asyncio.Runner() as runner:
-            server = _Server(runner, self._count, QUICK_IDLE_S if plan.is_quick else IDLE_S)
+            server = SimulatedServer(runner, self._count, QUICK_IDLE_S if plan.is_quick else IDLE_S)
             runner.run(server.open(folder))
             try:
                 yield [server]
@@ -148,7 +148,9 @@ class Agents:
                 runner.run(server.close())
 
 
-class _Server:
+class SimulatedServer:
+    """A server with its simulated nodes."""
+
     name = "zlayer"
     _cluster: Cluster
 
@@ -170,8 +172,23 @@ class _Server:
             raise MeasureError(f"the cluster did not start: {self._life.exception()}")
 
     async def close(self) -> None:
+        """Stop the cluster."""
         self._is_over.set()
         await self._life
+        gc.unfreeze()
+
+    async def deploy(self, deployments: Sequence[Deployment]) -> Cost:
+        """Admit the deployments one after another; return the cost until all are ready. Raises TimeoutError."""
+
+        async def work() -> None:
+            async with asyncio.timeout(WITHIN_S):
+                for deployment in deployments:
+                    await self._cluster.admission.admit(deployment)
+                for deployment in deployments:
+                    while not self._is_settled(deployment.name):  # noqa: ASYNC110
+                        await asyncio.sleep(0.1)  # polls: a check at each change would take longer than the deploys
+
+        return await self._cost_of(work())
 
     def measure(self) -> Sample:
         """Add a replica, stay idle, remove the replica."""
@@ -181,11 +198,13 @@ class _Server:
         """Run the cluster in a single task, as its task group requires."""
         limits = msgspec.structs.replace(CONFIG.nodes, lease_s=self._lease_s)
         async with running(folder, msgspec.structs.replace(CONFIG, nodes=limits)) as self._cluster:
-            before = rss_bytes(os.getpid())
-            await self._join()
-            there = rss_bytes(os.getpid())
-            alone = await self._alone()
-            self._node_kb = (there - before - alone) / KB / self._count
+            tracemalloc.start()  # the resident size does not grow while memory of earlier cases is reused
+            try:
+                await self._join()
+                joined = _traced_bytes()
+                self._node_kb = (joined - await self._alone()) / KB / self._count
+            finally:
+                tracemalloc.stop()
             await self._cluster.admission.admit(shop(scale=FixedScale(replicas=BESIDE)))
             await self._settled()
             gc.collect()
@@ -213,12 +232,12 @@ class _Server:
 
     async def _alone(self) -> int:
         """Return the memory of the same number of nodes without a server."""
-        cluster, before = self._cluster, rss_bytes(os.getpid())
+        cluster, before = self._cluster, _traced_bytes()
         agents = [self._agent(Nobody(), number) for number in range(self._count)]
         tasks = [asyncio.create_task(supervise(one.id, one.run, cluster.clock, cluster.config.loop)) for one in agents]
         for _ in range(20):  # iterations of the event loop, until each node waits for orders
             await asyncio.sleep(0)
-        found = rss_bytes(os.getpid()) - before
+        found = _traced_bytes() - before
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -258,9 +277,14 @@ class _Server:
     async def _settled(self) -> None:
         await self._cluster.until(self._is_settled, WITHIN_S)
 
-    def _is_settled(self) -> bool:
+    def _is_settled(self, name: str = "shop") -> bool:
         with self._simulation.working():
-            return self._cluster.is_settled("shop", "ready")
+            return self._cluster.is_settled(name, "ready")
+
+
+def _traced_bytes() -> int:
+    gc.collect()
+    return tracemalloc.get_traced_memory()[0]
 
 
 async def _call_cost(folder: Path) -> float | None:

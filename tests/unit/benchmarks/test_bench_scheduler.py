@@ -9,6 +9,7 @@ from benchmarks.plan import Plan
 from benchmarks.scheduler.agents import Agents
 from benchmarks.scheduler.checks import broken_rules
 from benchmarks.scheduler.placing import Placing
+from benchmarks.scheduler.services import ManyServices
 from zlayer.config import SchedulerLimits
 from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import ImageSpec, Placement, Resources, Service, Volume
@@ -69,3 +70,11 @@ def test_a_few_simulated_nodes_are_measured(tmp_path: Path) -> None:
         sample = server.measure()
     assert sample.figure > 0
     assert sample.beside["transactions/replica"] > 2
+    assert sample.beside["memory KB/node"] > 0
+
+
+def test_the_deploy_of_many_services_is_measured(tmp_path: Path) -> None:
+    with ManyServices("few", services=100, nodes=500).contestants(Plan((), 1, True, tmp_path, print)) as [deploys]:
+        sample = deploys.measure()
+    assert sample.figure > 0
+    assert sample.beside["ten more: cpu s"] > 0
