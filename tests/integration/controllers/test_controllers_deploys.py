@@ -665,3 +665,29 @@ async def test_only_the_latest_events_are_kept(tmp_path: Path) -> None:
         assert [event.message for event in await cluster.decisions.list("blog", "web", limit=2)] == ["7", "8"]
         assert await cluster.decisions.trim() == 5
         assert [event.message for event in await cluster.decisions.list()] == ["4", "5", "6", "7", "8"]
+
+
+async def test_the_services_of_a_deployment_do_not_wait_for_each_others_transactions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running(tmp_path) as cluster:
+        await cluster.kill_controllers()
+        web = msgspec.structs.replace(shop().services["web"], endpoints=())
+        services = {f"s{number}": msgspec.structs.replace(web, name=f"s{number}") for number in range(40)}
+        await cluster.admission.admit(Deployment(name="shop", services=services))
+        write, open_writes, most = cluster.cache.write, [], 0
+
+        async def counted(*arguments):
+            nonlocal most
+            open_writes.append(None)
+            most = max(most, len(open_writes))
+            try:
+                return await write(*arguments)
+            finally:
+                open_writes.pop()
+
+        monkeypatch.setattr(cluster.cache, "write", counted)
+        await RolloutController(
+            cluster.store, cluster.tables, cluster.cache, cluster.admission, cluster.clock, cluster.config
+        ).run_once()
+        assert (most, len(cluster.cache.snapshot(cluster.tables.allocations))) == (32, 80)

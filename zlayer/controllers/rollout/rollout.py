@@ -4,9 +4,12 @@ A turn reads the watch cache at one revision. Each transaction requires that the
 the changed allocations are still as they were read. What an interrupted turn left undone is derived again.
 """
 
+import asyncio
 import logging
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import TypeAlias
 
 import msgspec
 
@@ -16,12 +19,12 @@ from zlayer.config import Config
 from zlayer.controllers.admission.admission import Admission
 from zlayer.controllers.nodes.node_reports import Liveness, read_reports
 from zlayer.controllers.replicas.dependencies import progress_of_jobs
-from zlayer.controllers.replicas.dependencies_core import OPEN, Dependencies, Gate, dependencies_of, evaluate_gate
+from zlayer.controllers.replicas.dependencies_core import Dependencies, dependencies_of
 from zlayer.controllers.replicas.readiness_core import is_gone
 from zlayer.controllers.rollout.canary_core import apply_canary, canary_decision
 from zlayer.controllers.rollout.deployment_core import last_good, newly_good, stop_of, upkeep, wants_canary
 from zlayer.controllers.rollout.deployment_snapshot import DeploymentSnapshot, snapshot_deployments
-from zlayer.controllers.rollout.images_core import gate_of_images, services_without_image
+from zlayer.controllers.rollout.images_core import services_without_image
 from zlayer.controllers.rollout.rollout_core import (
     Action,
     Await,
@@ -35,12 +38,12 @@ from zlayer.controllers.rollout.rollout_core import (
     next_rollout_step,
 )
 from zlayer.controllers.rollout.service_core import ServiceState
-from zlayer.controllers.rollout.startup_core import Startup, others_of, startup_of
+from zlayer.controllers.rollout.service_inputs import gate_of_service, read_startups, rollout_event, state_of_service
+from zlayer.controllers.rollout.startup_core import Startup, others_of
 from zlayer.controllers.rollout.steady_core import has_stopped, is_steady
 from zlayer.errors import AddressesExhaustedError, ConflictError, StoreError, TooLargeError, ZlayerError
 from zlayer.model.allocation import Allocation, AllocationView
-from zlayer.model.ids import AllocationId, NodeId, allocation_id
-from zlayer.model.jobs import has_runs
+from zlayer.model.ids import AllocationId, allocation_id
 from zlayer.model.records import (
     AdmissionRecord,
     Decision,
@@ -49,7 +52,6 @@ from zlayer.model.records import (
     decided,
 )
 from zlayer.model.volumes import IMAGE_VOLUMES, VolumeRecord, image_volume_key
-from zlayer.model.workload import fingerprint
 from zlayer.store import (
     ADMISSION,
     Compare,
@@ -67,6 +69,10 @@ from zlayer.store import (
 log = logging.getLogger(__name__)
 
 _MAX_GUARDED = 50  # number of rollouts that one transaction may be guarded by
+# Transactions of a deployment's services that are sent at once: they share a commit, and wake other loops only once
+_CONCURRENT_WRITES = 32
+
+_Write: TypeAlias = Callable[[], Awaitable[None]]
 
 
 class _SteadyDeployment(msgspec.Struct, frozen=True):
@@ -161,8 +167,14 @@ class RolloutController:
         jobs = progress_of_jobs(self._cache, self._tables, record)
         dependencies = dependencies_of(record, scales, snapshot.views, snapshot.stats, self._started_at, jobs)
         missing = services_without_image(record, scales, rollouts, snapshot.views)
-        startups = _read_startups(snapshot)
-        times = [await self._step_service(snapshot, name, dependencies, missing, startups) for name in snapshot.names]
+        startups = read_startups(snapshot)
+        times: list[float | None] = []
+        writes: list[_Write] = []
+        for name in snapshot.names:
+            times.append(await self._step_service(snapshot, name, dependencies, missing, startups, writes))
+            if len(writes) == _CONCURRENT_WRITES:
+                await _write_together(writes)
+        await _write_together(writes)
         await self._do_upkeep(snapshot)
         return [at for at in times if at is not None]
 
@@ -175,21 +187,24 @@ class RolloutController:
         dependencies: Dependencies,
         missing: Sequence[str],
         startups: Mapping[str, Startup],
+        writes: list[_Write],
     ) -> float | None:
+        """Decide the service's next step, and add its transaction to `writes`. Return when to check again."""
         now, key, records = self._clock.now(), (snapshot.key, name), snapshot.records_of(name)
         steady = self._steady_services.get(key)
         if steady is not None and steady[0] == records and (steady[1] is None or now < steady[1]):
             return steady[1]
         self._steady_services.pop(key, None)
-        state = _service_state(snapshot, name, self._started_at)
+        state = state_of_service(snapshot, name, self._started_at)
         state = msgspec.structs.replace(
-            state, gate=_evaluate_gate(state, dependencies, missing, now), others=others_of(name, startups)
+            state, gate=gate_of_service(state, dependencies, missing, now), others=others_of(name, startups)
         )
         wants_canary_now = wants_canary(name, snapshot.record.value, snapshot.specs)
         next_step = apply_canary(
             state, next_rollout_step(state, now, self._config.rollout), now, wants_canary=wants_canary_now
         )
         if next_step.roll_back and next_step.rollout is not None:
+            await _write_together(writes)  # after the roll-back, their guards would fail
             problem = await self._roll_back(snapshot, state, next_step)
             if not problem:
                 return None
@@ -197,7 +212,7 @@ class RolloutController:
             failed = msgspec.structs.replace(next_step.rollout, message=message)
             next_step = msgspec.structs.replace(next_step, rollout=failed)
         if next_step.actions or next_step.rollout is not None:
-            await self._write_step(snapshot, state, next_step)
+            writes.append(partial(self._write_step, snapshot, state, next_step))
         elif is_steady(state, next_step):
             self._steady_services[key] = records, next_step.wake_at
         return next_step.wake_at
@@ -241,7 +256,7 @@ class RolloutController:
         if next_step.rollout is not None:
             writes.append(tables.rollouts.op_put(key, next_step.rollout))
             now = self._clock.now()
-            events = (_rollout_event(state, next_step.rollout, now), canary_decision(state, next_step.rollout, now))
+            events = (rollout_event(state, next_step.rollout, now), canary_decision(state, next_step.rollout, now))
             writes += [tables.op_put_decision(event) for event in events if event is not None]
             mark_guards, mark_writes = self._mark_good(snapshot, state.service, next_step.rollout)
             guards += mark_guards
@@ -423,106 +438,16 @@ class RolloutController:
         return [*(f"{table.prefix}{key}/" for table in tables_below), tables.volumes.store_key((key, IMAGE_VOLUMES))]
 
 
+async def _write_together(writes: list[_Write]) -> None:
+    """Run the writes concurrently and empty the list. When all have ended, raise the first error."""
+    if not writes:
+        return
+    errors = await asyncio.gather(*(write() for write in writes), return_exceptions=True)
+    writes.clear()
+    for error in errors:
+        if error is not None:
+            raise error
+
+
 def _delete_allocation(tables: Tables, key: AllocationId) -> list[Operation]:
     return [tables.allocations.op_delete(key), tables.status.op_delete(key)]
-
-
-def _service_state(snapshot: DeploymentSnapshot, name: str, watched_since: float) -> ServiceState:
-    record = snapshot.record.value
-    spec = None if record.deleting else record.spec.services.get(name)
-    scale, rollout = snapshot.scales.get(name), snapshot.rollouts.get(name)
-    return ServiceState(
-        deployment=record.spec.name,
-        service=name,
-        revision=record.revision,
-        rolled_back_from=record.rolled_back_from,
-        spec=spec,
-        workload=fingerprint(spec) if spec is not None else "",
-        stop=stop_of(name, record, snapshot.specs),
-        wanted=scale.value.wanted if scale is not None and not (spec is not None and has_runs(spec)) else 0,
-        views=tuple(snapshot.views.get(name, ())),
-        rollout=rollout.value if rollout is not None else None,
-        stats=snapshot.stats,
-        can_roll_back=last_good(record, snapshot.specs) is not None,
-        proven=_proven_workloads(snapshot, name),
-        watched_since=watched_since,
-        drained=snapshot.drained,
-        homes=_homes_of(snapshot, spec.network.share) if spec is not None and spec.network.share else {},
-    )
-
-
-def _homes_of(snapshot: DeploymentSnapshot, service: str) -> dict[int, NodeId]:
-    """Return the node of each replica of the service; that of the successor while a replica is being replaced."""
-    allocations = [view.allocation for view in snapshot.views.get(service, ()) if not view.is_lost]
-    return {
-        allocation.replica: allocation.node
-        for allocation in sorted(allocations, key=lambda allocation: allocation.created_at)
-        if allocation.node is not None and allocation.desired != "stopped" and allocation.draining_since is None
-    }
-
-
-def _proven_workloads(snapshot: DeploymentSnapshot, name: str) -> frozenset[str]:
-    """Return the workloads of the service in revisions that were rolled out completely."""
-    services = (revision.spec.services.get(name) for revision in snapshot.specs.values() if revision.good)
-    return frozenset(fingerprint(service) for service in services if service is not None)
-
-
-def _read_startups(snapshot: DeploymentSnapshot) -> dict[str, Startup]:
-    """Return how far each declared service has started."""
-    record = snapshot.record.value
-    startups = {}
-    for name, service in record.spec.services.items():
-        rollout, scale = snapshot.rollouts.get(name), snapshot.scales.get(name)
-        startups[name] = startup_of(
-            service,
-            (snapshot.runs if has_runs(service) else snapshot.views).get(name, ()),
-            rollout.value if rollout is not None else None,
-            scale.value.wanted if scale is not None else 0,
-            record.revision,
-            snapshot.stats,
-        )
-    return startups
-
-
-def _evaluate_gate(state: ServiceState, dependencies: Dependencies, missing: Sequence[str], now: float) -> Gate:
-    if state.spec is None:
-        return OPEN
-    waiting_since = [
-        view.allocation.waits_since
-        for view in state.views
-        if view.allocation.desired == "prepared" and view.allocation.workload == state.workload
-        if view.allocation.waits_for
-    ]
-    gate = evaluate_gate(
-        state.spec.depends, dependencies, max(state.watched_since, min(waiting_since, default=now)), now
-    )
-    images = gate_of_images(state.service, missing, state.views, state.workload)
-    # If the service may start, the gate of its dependencies has the reason
-    return images if gate.is_open and not images.is_open else gate
-
-
-def _rollout_event(state: ServiceState, rollout: RolloutRecord, now: float) -> Decision | None:
-    """Return the event to record when a rollout starts, ends, or takes too long without a roll-back."""
-    before = state.rollout
-    kind = {"rolling": "rolling", "done": "rolled-out"}.get(rollout.state, rollout.state)
-    level: Level = "error" if rollout.state == "failed" else "info"
-    if before is not None and (before.revision, before.state) == (rollout.revision, rollout.state):
-        # The canary's messages are in `canary_decision`
-        has_canary = rollout.canary is not None and rollout.canary.is_running
-        if rollout.state != "rolling" or has_canary or before.message or not rollout.message:
-            return None
-        kind, level = "late", "warning"
-    texts = {
-        "rolling": "rollout started",
-        "done": "all replicas are ready",
-        "rolled-back": "the earlier spec is running again",
-    }
-    return Decision(
-        at=now,
-        kind=kind,
-        deployment=state.deployment,
-        service=state.service,
-        revision=rollout.revision,
-        message=rollout.message or texts.get(rollout.state, ""),
-        level=level,
-    )
