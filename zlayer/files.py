@@ -11,12 +11,14 @@ import contextlib
 import errno
 import os
 import re
+import sys
 from pathlib import Path
 
 from zlayer.renamed import keep_old_names
 
 AT_FDCWD = -100
 DEEP_S = 600.0  # deleting a million files takes about ten seconds
+READ_BYTES = 64 * 1024  # below the size at which malloc maps new memory
 RENAME_EXCHANGE = 2  # flag of renameat2(2)
 
 
@@ -29,17 +31,53 @@ def write_atomically(path: Path, data: bytes, *, mode: int = 0o600, is_durable: 
     temporary = path.with_name(f".{path.name}.{os.urandom(4).hex()}.tmp")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
     try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(data)
-            file.flush()
+        try:
+            _write_all(descriptor, data)
             if is_durable:
-                os.fsync(file.fileno())
+                os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
         temporary.replace(path)
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
     if is_durable:
         sync_folder(path.parent)
+
+
+def read_small_file(path: Path | str, max_bytes: int = sys.maxsize) -> bytes:
+    """Return a file's content, at most `max_bytes`. Raises OSError.
+
+    `Path.read_bytes` needs nine system calls instead of four, and each passes the GIL to another thread. `read(N)` of a
+    file object also allocates N bytes, however short the file is.
+    """
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        pieces = []
+        while max_bytes > 0 and (piece := os.read(descriptor, min(max_bytes, READ_BYTES))):
+            pieces.append(piece)
+            max_bytes -= len(piece)
+        return b"".join(pieces)
+    except OSError as exc:
+        exc.filename = os.fspath(path)
+        raise
+    finally:
+        os.close(descriptor)
+
+
+def write_small_file(path: Path, data: bytes) -> None:
+    """Create or overwrite a file, with half the system calls of `Path.write_bytes`. Not atomic. Raises OSError."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o666)
+    try:
+        _write_all(descriptor, data)
+    finally:
+        os.close(descriptor)
+
+
+def _write_all(descriptor: int, data: bytes) -> None:
+    rest = memoryview(data)
+    while rest:
+        rest = rest[os.write(descriptor, rest) :]
 
 
 def append_to_log(path: Path, data: bytes, max_bytes: int) -> None:

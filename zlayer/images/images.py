@@ -30,7 +30,7 @@ from zlayer.images.registry.operations import Registries
 from zlayer.images.registry.source import RegistrySource
 from zlayer.images.registry.transport import Transport
 from zlayer.images.registry.upload import RegistryWriter
-from zlayer.images.shared_tasks import SharedTasks, in_thread
+from zlayer.images.shared_tasks import SharedReads, SharedTasks, in_thread
 from zlayer.images.source_selection import (
     ImageLookup,
     Login,
@@ -96,6 +96,7 @@ class Images:
         self._garbage_collector = GarbageCollector(self._content, self._layers, self._references, limits)
         # Key: the purpose of the pull, the reference, and everything else that distinguishes two pulls.
         self._pulls: SharedTasks[tuple[object, ...], ReferenceRecord] = SharedTasks()
+        self._reads = SharedReads()
         self._listeners: dict[str, list[OnProgress]] = {}
         self._process_lock = ProcessLock(paths.content)
         self._opening = asyncio.Lock()
@@ -207,7 +208,7 @@ class Images:
     async def _approve(self, reference: Reference, key: str, credential: Login) -> None:
         """Check a stored image against the current image policy. Raises SignatureMissingError if the policy refuses
         it."""
-        record = await in_thread(partial(self._references.get, key))
+        record = await self._reads.run(self._references.get, key)
         if record is not None and (now := await self._sources.approve(reference, record, credential)) != record:
             await in_thread(partial(self._references.amend, now))
 
@@ -567,25 +568,25 @@ class Images:
     async def _load(self, record: ReferenceRecord, holder: str) -> StoredImage | None:
         """Load the image, and hold it if there is a holder; None: a part is missing now."""
         if holder:
-            documents = await in_thread(partial(self._reader.documents, record))
+            documents = await self._reads.run(self._reader.documents, record)
             if documents is None:
                 return None
             _, diff_ids, manifest = documents
             blobs = [layer.digest for layer in manifest.layers]
             trees = [name for layer in layer_ids(diff_ids) for name in layer]
             await self._leases.take(holder, [record.digest, manifest.config.digest, *blobs, *trees])
-        return await in_thread(partial(self._reader.load, record))
+        return await self._reads.run(self._reader.load, record)
 
     async def _load_stored(self, key: str, holder: str, digest: str) -> StoredImage | None:
         """Load the image if it is stored under `key`, and has `digest` if that is set. Lost layers are unpacked
         again from stored blobs."""
-        record = await in_thread(partial(self._references.get, key))
+        record = await self._reads.run(self._references.get, key)
         if record is None or (digest and digest != record.resolved):
             return None
         image = await self._load(record, holder)
         if image is not None:
             # False: removed during the wait for the lease, so the next start would not find the image
-            is_stored = await in_thread(partial(self._references.touch, key, self._clock.now()))
+            is_stored = await self._reads.run(self._note_use, key)
             return image if is_stored else None
         if not await in_thread(partial(self._reader.has_blobs, record)):
             return None
@@ -597,6 +598,9 @@ class Images:
             log.warning("stored image is damaged", extra={"reference": key, "error": str(exc)})
             return None
         return await self._load(record, holder)
+
+    def _note_use(self, key: str) -> bool:
+        return self._references.touch(key, self._clock.now())
 
 
 def _not_stored_error(key: str) -> ImageNotStoredError:

@@ -1,9 +1,10 @@
 """Work that several callers share, and work in threads. A caller that is cancelled leaves nothing running behind."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Generic, TypeVar
+from functools import partial
+from typing import Any, Generic, TypeVar
 
 from zlayer import aio
 from zlayer.aio import ended
@@ -66,6 +67,31 @@ class SharedTasks(Generic[K, V]):
             task.cancel()
         for task in tasks:
             await ended(task)
+
+
+class SharedReads:
+    """Reads in threads. Callers that ask for the same read before it has begun share it, as the replicas of a service
+    do. No caller gets a result that is older than its call."""
+
+    def __init__(self) -> None:
+        self._tasks: SharedTasks[object, Any] = SharedTasks()
+        self._next: dict[Hashable, object] = {}  # identifies each read that has not begun
+
+    async def run(self, read: Callable[..., V], *arguments: Hashable) -> V:
+        """Return `read(*arguments)`, or raise its error. The callers must not change the result."""
+        key = (read, *arguments)
+
+        async def work() -> V:
+            self._next.pop(key, None)
+            return await in_thread(partial(read, *arguments))
+
+        turn = self._next.setdefault(key, object())
+        try:
+            result: V = (await self._tasks.run(turn, work))[0]
+        finally:
+            if self._next.get(key) is turn:  # cancelled before the read began
+                del self._next[key]
+        return result
 
 
 async def in_thread(work: Callable[[], V]) -> V:

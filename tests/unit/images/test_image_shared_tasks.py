@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from zlayer.errors import ImageError
-from zlayer.images.shared_tasks import SharedTasks, in_thread, run_all
+from zlayer.images.shared_tasks import SharedReads, SharedTasks, in_thread, run_all
 
 
 async def test_concurrent_callers_share_one_task() -> None:
@@ -103,3 +103,42 @@ async def test_run_all_raises_the_first_error_and_cancels_the_others() -> None:
     with pytest.raises(ImageError, match="no"):
         await run_all([runs(), fails()])
     assert ended.is_set()
+
+
+async def test_reads_that_are_asked_for_together_run_once() -> None:
+    reads, calls = SharedReads(), []
+
+    def read(name: str) -> str:
+        calls.append(name)
+        return name.upper()
+
+    assert await asyncio.gather(*(reads.run(read, name) for name in "aaba")) == list("AABA")
+    assert sorted(calls) == ["a", "b"]
+
+
+async def test_a_read_that_has_begun_is_not_shared() -> None:
+    reads, stored = SharedReads(), ["old"]
+    has_read, may_end = threading.Event(), threading.Event()
+
+    def read() -> str:
+        value = stored[0]
+        has_read.set()
+        assert may_end.wait(10)
+        return value
+
+    first = asyncio.ensure_future(reads.run(read))
+    assert await asyncio.to_thread(has_read.wait, 10)
+    stored[0] = "new"
+    second = asyncio.ensure_future(reads.run(read))
+    await asyncio.sleep(0)
+    may_end.set()
+    assert await asyncio.gather(first, second) == ["old", "new"]
+
+
+async def test_a_cancelled_caller_does_not_end_a_shared_read() -> None:
+    reads = SharedReads()
+    leaving, staying = (asyncio.ensure_future(reads.run(str, 1)) for _ in range(2))
+    await asyncio.sleep(0)
+    leaving.cancel()
+    assert await staying == "1"
+    assert leaving.cancelled()

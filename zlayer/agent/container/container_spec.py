@@ -9,7 +9,7 @@ import msgspec
 from zlayer.agent.container.host_access import build_devices, build_mounts, check_policy, first_user_id
 from zlayer.agent.services import NodeServices
 from zlayer.agent.volumes.image_volumes import image_volume_mounts
-from zlayer.files import make_folder
+from zlayer.files import make_folder, read_small_file, write_small_file
 from zlayer.images import StoredImage, look_up
 from zlayer.model.allocation import Assignment
 from zlayer.model.deployment import Service
@@ -206,9 +206,10 @@ def write_name_files(
     }
     for name, text in texts.items():
         path = folder / name
-        path.write_text(text)
+        write_small_file(path, text.encode())
         path.chmod(0o644)
-        _path_of_copy(path).write_text(text)
+        if name != "hostname":  # never refreshed
+            write_small_file(_path_of_copy(path), text.encode())
     is_read_only = assignment.service.read_only
     return tuple(BindFile(source=folder / name, target=f"/etc/{name}", read_only=is_read_only) for name in texts)
 
@@ -251,8 +252,7 @@ def _path_of_copy(path: Path) -> Path:
 
 def _read(path: Path) -> str:
     """Return the file's text; empty if it is too long, since the container may have written anything."""
-    with path.open("rb") as file:
-        data = file.read(MAX_NAME_FILE_BYTES + 1)
+    data = read_small_file(path, MAX_NAME_FILE_BYTES + 1)
     return data.decode(errors="surrogateescape") if len(data) <= MAX_NAME_FILE_BYTES else ""
 
 

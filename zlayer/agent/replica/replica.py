@@ -68,6 +68,7 @@ class Replica:
         self._image: StoredImage | None = None
         self._limits = ContainerLimits(self._record, services, self._wake)
         self._health: HealthProgress | None = None  # health of the running attempt; None: not probed yet
+        self._names_written: object = None  # what the name files were created from; None: they may be outdated
         self._due_attempt = 0  # attempt that starts before its `start_at`, because the missing disk is back
         self._disk_check_took_s = 0.0  # duration of the last check for the missing disk
         self._is_shutting_down = False
@@ -91,6 +92,7 @@ class Replica:
 
     def refresh_names(self) -> None:
         """Update the container's resolv.conf and hosts files soon: the name servers may have changed."""
+        self._names_written = None
         self._wake.notify()
 
     def note_routed(self) -> None:
@@ -350,6 +352,7 @@ class Replica:
 
         async def create() -> None:
             nameservers = await services.dns.nameservers()
+            self._names_written = (assignment, nameservers)
             files = await asyncio.to_thread(write_name_files, folder, assignment, attachment, nameservers)
             spec = await build_checked_spec(name, assignment, image, attachment, files, log_path, services)
             spec = msgspec.structs.replace(spec, cdi_devices=(*spec.cdi_devices, *gpus))
@@ -433,7 +436,9 @@ class Replica:
             return
         try:
             nameservers = await self._services.dns.nameservers()
-            await asyncio.to_thread(refresh_name_files, folder, self.state.assignment, attachment, nameservers)
+            if self._names_written != (self.state.assignment, nameservers):
+                self._names_written = None
+                await asyncio.to_thread(refresh_name_files, folder, self.state.assignment, attachment, nameservers)
         except OSError as exc:
             log.warning("name files not written", extra={"allocation": self._record.id, "why": str(exc)})
 

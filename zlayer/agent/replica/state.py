@@ -166,7 +166,8 @@ class StateFolder:
                 if number.isdigit() and int(number) <= attempt - KEPT_LOGS:
                     remove_quietly(path)
 
-        await asyncio.to_thread(prune)
+        if attempt > KEPT_LOGS:
+            await asyncio.to_thread(prune)
 
     def logs_of(self, allocation: AllocationId) -> Path:
         """Return the folder of the allocation's log files, one per attempt."""

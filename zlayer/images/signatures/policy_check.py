@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 
 from zlayer.errors import ConfigError, ImageNotFoundError, SignatureMissingError
 from zlayer.images.documents import Descriptor, Manifest, parse_document
-from zlayer.images.shared_tasks import in_thread
+from zlayer.images.shared_tasks import SharedReads, in_thread
 from zlayer.images.signatures.policy import Rule, find_rule
 from zlayer.images.signatures.sigstore_bundle import (
     BUNDLE_TYPE,
@@ -65,11 +65,12 @@ class PolicyCheck:
 
     def __init__(self, policy: Path) -> None:
         self._policy = policy
+        self._reads = SharedReads()
 
     async def rule_fingerprint(self, name: str) -> str:
         """Return a fingerprint of the rule for `registry/repository` and its keys; empty: there is no rule. Raises
         ConfigError."""
-        rule = await in_thread(partial(find_rule, name, self._policy))
+        rule = await self._reads.run(find_rule, name, self._policy)
         return "" if rule is None else await in_thread(partial(_fingerprint, rule, self._policy.parent))
 
     async def require(self, name: str, digests: Iterable[str], signatures: "SignatureSource | None") -> str:

@@ -16,7 +16,7 @@ from types import TracebackType
 from typing import BinaryIO, Self
 
 from zlayer.errors import DigestMismatchError, ImageError, ManifestInvalidError
-from zlayer.files import make_folder, remove_quietly, sync_folder
+from zlayer.files import make_folder, read_small_file, remove_quietly, sync_folder
 from zlayer.images.storage import temporary
 from zlayer.native import start_writing
 
@@ -164,8 +164,7 @@ class ContentStore:
         ImageError if the blob is larger than `max_bytes`.
         """
         try:
-            with self.path(digest).open("rb") as file:
-                data = file.read(max_bytes + 1)
+            data = read_small_file(self.path(digest), max_bytes + 1)
         except FileNotFoundError:
             return None
         if len(data) > max_bytes:

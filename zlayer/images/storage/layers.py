@@ -28,7 +28,7 @@ import msgspec
 
 from zlayer.config import ImageLimits
 from zlayer.errors import DigestMismatchError, ImageError, LayerRefusedError
-from zlayer.files import exchange_paths, make_folder, remove_quietly, sync_folder, write_atomically
+from zlayer.files import exchange_paths, make_folder, read_small_file, remove_quietly, sync_folder, write_atomically
 from zlayer.formats import FileFormat
 from zlayer.images.storage import temporary
 from zlayer.images.storage.content import hex_of
@@ -217,7 +217,7 @@ class LayerStore:
         """Return the record of a complete layer, by diff id or chain id, or None. Raises FormatTooNewError."""
         path = self._record_path(name)
         try:
-            record = LAYER.decode_file(path.read_bytes(), path)
+            record = LAYER.decode_file(read_small_file(path), path)
         except (FileNotFoundError, ValueError):
             return None
         return record if path.with_suffix("").is_dir() else None

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 
 from zlayer.errors import InvalidError
-from zlayer.files import make_folder, remove_quietly, sync_folder, write_atomically
+from zlayer.files import make_folder, read_small_file, remove_quietly, sync_folder, write_atomically
 from zlayer.formats import FileFormat
 from zlayer.images.documents import Digest
 from zlayer.images.storage import temporary
@@ -202,9 +202,7 @@ class ReferenceIndex:
 
     def _read(self, path: Path) -> ReferenceRecord | None:
         try:
-            with path.open("rb") as file:
-                used_at = os.fstat(file.fileno()).st_mtime
-                record = self._decode(path, file.read())
+            record, used_at = self._decode(path, read_small_file(path)), path.stat().st_mtime
         except FileNotFoundError:
             return None
         except ValueError as exc:

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.files import read_small_file
+
 OPAQUE = "trusted.overlay.opaque"
 MAX_LINKS = 40  # limit on symbolic links in one path, as in the kernel
 
@@ -99,8 +101,7 @@ def read_text(layers: Sequence[Path], path: str, most_bytes: int) -> str:
     _, entry = look_up(layers, path)
     if entry is None or not stat.S_ISREG(entry.place.lstat().st_mode):
         return ""
-    with entry.place.open("rb") as file:
-        return file.read(most_bytes).decode(errors="replace")
+    return read_small_file(entry.place, most_bytes).decode(errors="replace")
 
 
 def _is_whiteout(status: os.stat_result) -> bool:

@@ -12,6 +12,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from pathlib import Path
 
 from zlayer.errors import NetworkError
+from zlayer.files import read_small_file, write_small_file
 from zlayer.model.network import Attachment
 from zlayer.native import netlink
 from zlayer.native.netlink import Entry
@@ -306,8 +307,8 @@ def _prepare_link(link: str) -> None:
     for name, value in _LINK_SYSCTLS.items():
         path = _SYSCTLS / name.format(link=link)
         with contextlib.suppress(FileNotFoundError):
-            if path.read_text().strip() != value:
-                path.write_text(value)
+            if read_small_file(path).decode().strip() != value:
+                write_small_file(path, value.encode())
 
 
 def _local_congestion() -> str:
@@ -315,9 +316,9 @@ def _local_congestion() -> str:
 
     It replaces BBR, which costs more CPU time here: see avoid_bbr in csrc/loop/socket.c.
     """
-    if not (_SYSCTLS / "ipv4/tcp_congestion_control").read_text().startswith("bbr"):
+    if not read_small_file(_SYSCTLS / "ipv4/tcp_congestion_control").startswith(b"bbr"):
         return ""
-    available = (_SYSCTLS / "ipv4/tcp_available_congestion_control").read_text().split()
+    available = read_small_file(_SYSCTLS / "ipv4/tcp_available_congestion_control").decode().split()
     return "cubic" if "cubic" in available else "reno"  # every kernel has reno
 
 

@@ -84,9 +84,9 @@ class Bundle:
         new_folder = self.folder.with_name(f".{self.id}.new")
         remove_folder(new_folder)  # left by a killed process
         new_folder.mkdir(mode=0o700, parents=True)
-        for name in ("rootfs", "layers", "mounts", "exit"):
+        for name in ("rootfs", "layers", "exit", *(() if spec.first_user_id is None else ("mounts",))):
             (new_folder / name).mkdir(mode=0o700)
-        (new_folder / "container.json").write_bytes(msgspec.json.encode(record))
+        files.write_small_file(new_folder / "container.json", msgspec.json.encode(record))
         try:
             new_folder.rename(self.folder)  # fails if the target is a non-empty folder
         except OSError as exc:
@@ -127,7 +127,7 @@ class Bundle:
             file_id = status.st_ino, status.st_mtime_ns, status.st_size
             if self._read is not None and self._read[0] == file_id:
                 return self._read[1]
-            data = path.read_bytes()
+            data = files.read_small_file(path)
         except (FileNotFoundError, NotADirectoryError):
             return None
         try:
@@ -173,7 +173,7 @@ class Bundle:
     def exit_code(self) -> tuple[int, float] | None:
         """Return the exit code that conmon wrote, and when; None while there is none."""
         try:
-            text = self.exit_file.read_text().strip()
+            text = files.read_small_file(self.exit_file).strip()
             return (int(text), self.exit_file.stat().st_mtime) if text else None
         except FileNotFoundError:
             return None
@@ -224,19 +224,19 @@ class Bundle:
     def pid(self, file: Path) -> int | None:
         """Return a pid that another program wrote into a file of the bundle."""
         try:
-            text = file.read_text().strip()
+            text = files.read_small_file(file).decode().strip()
         except FileNotFoundError:
             return None
         return int(text) if text.isdecimal() else None
 
     def _put(self, name: str, data: bytes) -> None:
         temporary = self.folder / f".{name}.tmp"
-        temporary.write_bytes(data)
+        files.write_small_file(temporary, data)
         temporary.replace(self.folder / name)
 
     def _get(self, name: str) -> bytes | None:
         try:
-            return (self.folder / name).read_bytes()
+            return files.read_small_file(self.folder / name)
         except FileNotFoundError:
             return None
 

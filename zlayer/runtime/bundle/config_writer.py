@@ -3,11 +3,10 @@
 import os
 import resource
 from collections.abc import Collection
-from pathlib import Path
 
 import msgspec
 
-from zlayer.files import write_atomically
+from zlayer.files import read_small_file, write_atomically
 from zlayer.runtime.bundle.accounts import Account
 from zlayer.runtime.bundle.bundle import Bundle
 from zlayer.runtime.bundle.cdi import apply_cdi_devices, read_cdi_devices
@@ -63,7 +62,7 @@ class ConfigWriter:
             limits_swap=cgroups.limits_swap,
             is_v1=cgroups.is_v1,
             nofile=min(limits.nofile, resource.getrlimit(resource.RLIMIT_NOFILE)[1]),
-            oom_score_adj=max(0, int(Path("/proc/self/oom_score_adj").read_text())),
+            oom_score_adj=max(0, int(read_small_file("/proc/self/oom_score_adj"))),
             shm_bytes=limits.shm_bytes,
             seccomp=profile,
             seccomp_program=program,

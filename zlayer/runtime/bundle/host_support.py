@@ -1,6 +1,7 @@
 """Checks what this machine and this process can give to a container: devices, capabilities, resource limits,
 sysctls."""
 
+import functools
 import os
 import re
 import resource
@@ -81,6 +82,7 @@ def has_recursive_ro() -> bool:
     return (int(major), int(minor)) >= (5, 12)
 
 
+@functools.cache
 def own_capabilities() -> frozenset[str]:
     """Return the capabilities that this process can pass on: its bounding set (proc_pid_status(5))."""
     mask = _mask("CapBnd")

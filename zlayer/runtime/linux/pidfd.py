@@ -10,6 +10,8 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.files import read_small_file
+
 
 class ProcessRef(msgspec.Struct, frozen=True):
     """Identifies a process across restarts of the control process: a pid is reused, the pair (pid, start time) is
@@ -22,7 +24,7 @@ class ProcessRef(msgspec.Struct, frozen=True):
 def start_ticks(pid: int) -> int | None:
     """Return the process's start time in clock ticks since boot; None if there is no such process."""
     try:
-        stat = Path(f"/proc/{pid}/stat").read_bytes()
+        stat = read_small_file(f"/proc/{pid}/stat")
     except (FileNotFoundError, ProcessLookupError):
         return None
     return int(stat[stat.rindex(b")") + 2 :].split()[19])  # the process name in parentheses may contain any character
@@ -31,7 +33,7 @@ def start_ticks(pid: int) -> int | None:
 def is_alive(ref: ProcessRef) -> bool:
     """Whether this process exists and is not a zombie."""
     try:
-        stat = Path(f"/proc/{ref.pid}/stat").read_bytes()
+        stat = read_small_file(f"/proc/{ref.pid}/stat")
     except (FileNotFoundError, ProcessLookupError):
         return False
     fields = stat[stat.rindex(b")") + 2 :].split()
@@ -41,7 +43,7 @@ def is_alive(ref: ProcessRef) -> bool:
 def name_and_parent(pid: int) -> tuple[str, int]:
     """Return the process's name and its parent's pid; ("", 0) if the process does not exist."""
     try:
-        stat = Path(f"/proc/{pid}/stat").read_bytes()
+        stat = read_small_file(f"/proc/{pid}/stat")
     except (FileNotFoundError, ProcessLookupError):
         return "", 0
     end = stat.rindex(b")")

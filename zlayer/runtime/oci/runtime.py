@@ -14,7 +14,7 @@ from pathlib import Path
 from zlayer.clock import Clock
 from zlayer.config import Config
 from zlayer.errors import ContainerStartError, RuntimeFailedError
-from zlayer.files import make_folder
+from zlayer.files import make_folder, read_small_file
 from zlayer.paths import Paths
 from zlayer.runtime.bundle.accounts import read_account
 from zlayer.runtime.bundle.bundle import Bundle, Processes, Record, remove_folder
@@ -134,7 +134,7 @@ class ConmonEngine:
             self._config.write(remap_volume_owners(spec, bundle.mounts, users), bundle, account, users)
 
     async def start_program(self, bundle: Bundle) -> None:
-        if self._resources.is_crun and b'"poststart"' not in bundle.config.read_bytes():
+        if self._resources.is_crun and b'"poststart"' not in read_small_file(bundle.config):
             self._release_program(bundle)
             return
         try:
