@@ -65,7 +65,7 @@ def read_small_file(path: Path | str, max_bytes: int = sys.maxsize) -> bytes:
         os.close(descriptor)
 
 
-def write_small_file(path: Path, data: bytes) -> None:
+def write_small_file(path: Path | str, data: bytes) -> None:
     """Create or overwrite a file, with half the system calls of `Path.write_bytes`. Not atomic. Raises OSError."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o666)
     try:

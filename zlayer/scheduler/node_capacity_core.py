@@ -228,6 +228,7 @@ def _usage_increase(usage: list[int], is_prepared: bool, amount: int) -> int:
 
 def _add_usage(usage: list[int], is_prepared: bool, amount: int) -> int:
     """Add `amount` to the sum of running or prepared replicas; return how much more the service takes of the node."""
-    increase = _usage_increase(usage, is_prepared, amount)
+    # Usually the other sum is 0; this runs three times for each replica that is counted
+    increase = _usage_increase(usage, is_prepared, amount) if usage[not is_prepared] else amount
     usage[is_prepared] += amount
     return increase

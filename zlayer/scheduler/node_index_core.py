@@ -67,6 +67,8 @@ class PlacementRequest(msgspec.Struct, frozen=True):
 
 def selector_key(placement: Placement) -> _SelectorKey:
     """Return the key under which placements share a sorted list of nodes."""
+    if not placement.node_selector:  # usual; each placement asks three times
+        return placement.strategy, placement.nodes
     return (placement.strategy, placement.nodes, *sorted(placement.node_selector.items()))
 
 

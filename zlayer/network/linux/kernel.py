@@ -6,6 +6,7 @@ call blocks: network thread only.
 
 import contextlib
 import errno
+import functools
 import socket
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
@@ -39,7 +40,7 @@ from zlayer.network.plan_core import (
 
 _GONE = frozenset({errno.ENODEV, errno.ENOENT, errno.ESRCH})
 _FAMILIES = ((socket.AF_INET, 4), (socket.AF_INET6, 16))  # address family, length of an address in bytes
-_SYSCTLS = Path("/proc/sys/net")
+_SYSCTLS = "/proc/sys/net"  # not a Path: joining one takes as long as reading the file
 _LINK_SYSCTLS = {
     "ipv6/conf/{link}/disable_ipv6": "0",
     "ipv6/conf/{link}/accept_ra": "0",
@@ -154,6 +155,7 @@ class Kernel:
         """Execute the operations in order. Raises NetworkError at the first failure."""
         batch: list[Request] = []
         indexes: dict[str, int] = {}
+        congestion = _local_congestion() if any(isinstance(operation, AddRoute) for operation in operations) else ""
         for operation in operations:
             match operation:
                 case RaiseLink(link):
@@ -162,7 +164,7 @@ class Kernel:
                     if operation.link not in indexes:
                         indexes[operation.link] = self._index(operation.link)
                         _prepare_link(operation.link)
-                    batch.append(_host_request(operation, indexes[operation.link]))
+                    batch.append(_host_request(operation, indexes[operation.link], congestion))
                 case _:
                     self._socket.apply(batch)
                     batch, indexes = [], {}
@@ -293,9 +295,9 @@ class Kernel:
         return index
 
 
-def _host_request(operation: AddRoute | AddNeighbour, index: int) -> Request:
+def _host_request(operation: AddRoute | AddNeighbour, index: int, congestion: str) -> Request:
     if isinstance(operation, AddRoute):
-        return route_requests.add_route(index, operation.address, operation.source, _local_congestion())
+        return route_requests.add_route(index, operation.address, operation.source, congestion)
     return route_requests.add_neighbour(index, operation.address, operation.mac)
 
 
@@ -305,7 +307,7 @@ def _prepare_link(link: str) -> None:
     A container must never give the machine a route by IPv6 router advertisements. A link removed meanwhile is ignored.
     """
     for name, value in _LINK_SYSCTLS.items():
-        path = _SYSCTLS / name.format(link=link)
+        path = f"{_SYSCTLS}/{name.format(link=link)}"
         with contextlib.suppress(FileNotFoundError):
             if read_small_file(path).decode().strip() != value:
                 write_small_file(path, value.encode())
@@ -316,9 +318,14 @@ def _local_congestion() -> str:
 
     It replaces BBR, which costs more CPU time here: see avoid_bbr in csrc/loop/socket.c.
     """
-    if not read_small_file(_SYSCTLS / "ipv4/tcp_congestion_control").startswith(b"bbr"):
+    if not read_small_file(f"{_SYSCTLS}/ipv4/tcp_congestion_control").startswith(b"bbr"):
         return ""
-    available = read_small_file(_SYSCTLS / "ipv4/tcp_available_congestion_control").decode().split()
+    return _plain_congestion()
+
+
+@functools.cache
+def _plain_congestion() -> str:
+    available = read_small_file(f"{_SYSCTLS}/ipv4/tcp_available_congestion_control").decode().split()
     return "cubic" if "cubic" in available else "reno"  # every kernel has reno
 
 
