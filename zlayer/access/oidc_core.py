@@ -11,11 +11,8 @@ from urllib.parse import urlsplit
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ec import SECP256R1, EllipticCurvePublicKey
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
-from jwt.algorithms import ECAlgorithm, RSAAlgorithm
-from jwt.api_jws import PyJWS
-from jwt.exceptions import PyJWTError
 
-from zlayer.access.tokens_core import MAX_TOKEN_CHARS
+from zlayer.access.tokens_core import MAX_TOKEN_CHARS, signatures
 from zlayer.errors import InvalidError, UnauthorizedError
 from zlayer.model.access import CiProvider, IssuerKey, IssuerKeysRecord, TrustRecord
 
@@ -23,7 +20,7 @@ KEYS_LIFE_S = 3600.0  # how long an issuer's keys are used before they are fetch
 FETCH_PAUSE_S = 60.0  # shortest time between two fetches
 MAX_KEYS = 64
 
-_JWS = PyJWS(["RS256", "ES256"])
+_ALGORITHMS = ("RS256", "ES256")
 _MIN_RSA_BITS = 2048  # RFC 7518 §3.3
 _CLOCK_SKEW_S = 60.0
 _MAX_SHOWN_CHARS = 100
@@ -75,10 +72,12 @@ class TrustedJob(NamedTuple):
 
 def read_id_token(token: str) -> IdToken:
     """Return key ID and issuer of a token without checking it. Raises UnauthorizedError."""
+    from jwt.exceptions import PyJWTError  # late, as in `signatures`
+
     if len(token) > MAX_TOKEN_CHARS:
         raise _refused(f"it has more than {MAX_TOKEN_CHARS} characters")
     try:
-        unverified = _JWS.decode_complete(token, options={"verify_signature": False})
+        unverified = signatures(*_ALGORITHMS).decode_complete(token, options={"verify_signature": False})
     except PyJWTError as exc:
         raise _refused("it is not a complete JWT") from exc
     claims = _decode_claims(unverified["payload"])
@@ -177,19 +176,24 @@ def has_same_origin(url: str, issuer: str) -> bool:
 
 def verify_signature(token: str, keys: Sequence[IssuerKey]) -> Mapping[str, Any]:
     """Return the claims of a token that one of the issuer's keys signed. Raises UnauthorizedError."""
+    from jwt.exceptions import PyJWTError
+
     key_id = read_id_token(token).key_id
     key = next((key for key in keys if key.kid == key_id), None)
     if key is None:
         raise _refused("its issuer does not have the key that signed it")
     public_key, algorithm = _public_key(key)
     try:
-        return _decode_claims(_JWS.decode_complete(token, public_key, [algorithm])["payload"])
+        return _decode_claims(signatures(*_ALGORITHMS).decode_complete(token, public_key, [algorithm])["payload"])
     except PyJWTError as exc:
         raise _refused(f"its signature is not valid: {algorithm} is expected") from exc
 
 
 def _public_key(key: IssuerKey) -> tuple[Any, str]:
     """Return a key with its algorithm. The key determines it, never the token."""
+    from jwt.algorithms import ECAlgorithm, RSAAlgorithm
+    from jwt.exceptions import PyJWTError
+
     fields = {name: value for name, value in msgspec.to_builtins(key).items() if value}
     try:
         if key.kty == "RSA":

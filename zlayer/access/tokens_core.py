@@ -4,14 +4,16 @@ The key alone determines the algorithm. If the token could choose it, an attacke
 with the public part of an EdDSA key.
 """
 
+import functools
 from collections.abc import Callable
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
-from jwt.api_jws import PyJWS
-from jwt.exceptions import InvalidAlgorithmError, InvalidSignatureError, PyJWTError
 
 from zlayer.errors import ConfigError, UnauthorizedError
+
+if TYPE_CHECKING:
+    from jwt import PyJWS
 
 Algorithm = Literal["HS256", "EdDSA"]
 ISSUER = AUDIENCE = "zlayer"
@@ -23,7 +25,6 @@ SIGN_IN_AGAIN = "sign in again (zlayer ctx sign-in)"
 _MAX_CLOCK_LEAD_S = 60.0  # how far the signer's clock may be ahead
 _FEWEST_CHARACTERS = 10  # different characters in a secret; `aaaa…` and `12341234…` have fewer
 _KNOWN_SECRETS = ("change_me", "changeme", "change-me", "your-secret", "secret-key")
-_JWS = PyJWS(["HS256", "EdDSA"])
 _FIX = "create another one on a server: zlayer access token create"
 
 
@@ -54,10 +55,18 @@ class Claims(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     grants: tuple[str, ...] = ()  # ids of the grants of the person who signed in; removing one invalidates the token
 
 
+@functools.cache
+def signatures(*algorithms: str) -> "PyJWS":
+    """Return a signer and verifier that knows only these algorithms."""
+    from jwt import PyJWS  # imported at the first token: it needs 0.4 MB
+
+    return PyJWS(algorithms)
+
+
 def sign_token(claims: Claims, key_id: str, algorithm: Algorithm, key: Any) -> str:
     """Return the signed token. `key` is the HS256 secret or the EdDSA private key."""
     headers = {"kid": key_id} if key_id != SHARED_KEY else None
-    return _JWS.encode(msgspec.json.encode(claims), key, algorithm, headers)
+    return signatures("HS256", "EdDSA").encode(msgspec.json.encode(claims), key, algorithm, headers)
 
 
 def verify_token(token: str, key_of: Callable[[str], TokenKey | None], now: float) -> Claims:
@@ -65,17 +74,20 @@ def verify_token(token: str, key_of: Callable[[str], TokenKey | None], now: floa
 
     `key_of` returns the key with an id, or None.
     """
+    from jwt import InvalidAlgorithmError, InvalidSignatureError, PyJWTError
+
+    jws = signatures("HS256", "EdDSA")
     if len(token) > MAX_TOKEN_CHARS:
         raise _refused_token(f"it has more than {MAX_TOKEN_CHARS} characters")
     try:
-        key_id = _JWS.get_unverified_header(token).get("kid", SHARED_KEY)
+        key_id = jws.get_unverified_header(token).get("kid", SHARED_KEY)
     except PyJWTError as exc:
         raise _refused_token("it is neither a JWT nor an API key, or is incomplete") from exc
     key = key_of(key_id)
     if key is None:
         raise _refused_token("this cluster does not have the key that signed it (any more)")
     try:
-        payload = _JWS.decode_complete(token, key.key, [key.algorithm])["payload"]
+        payload = jws.decode_complete(token, key.key, [key.algorithm])["payload"]
     except InvalidAlgorithmError as exc:
         raise _refused_token(f"its key signs by {key.algorithm}, but it names another algorithm") from exc
     except InvalidSignatureError as exc:

@@ -143,6 +143,7 @@ def open_reader(path: Path) -> apsw.Connection:
     """Open a connection for reading. A transaction sees what was committed before it started."""
     connection = apsw.Connection(str(path), flags=apsw.SQLITE_OPEN_READONLY)
     connection.set_busy_timeout(BUSY_TIMEOUT_MS)
+    connection.pragma("cache_size", -128)  # KiB, instead of 2,000: each commit invalidates a reader's cache
     return connection
 
 
