@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 import tracemalloc
-from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
+from collections.abc import Awaitable, Iterator, Sequence
 from pathlib import Path
 
 import msgspec
@@ -23,12 +23,10 @@ from rig.link import serving
 from benchmarks.goals import GOALS
 from benchmarks.plan import ROOT, Case, Contestant, MeasureError, Notes, Plan, Sample
 from benchmarks.scheduler.caller import Joined
-from zlayer.aio import supervise
 from zlayer.dispatch import NodeOrders, Upstream
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.deployment import Deployment, FixedScale
 from zlayer.model.ids import AllocationId, NodeId
-from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.nodelink.stream_core import SharedOrders
 from zlayer.nodelink.wire_core import OwnOrders, own_orders, pack
 
@@ -109,21 +107,6 @@ class Agent(FakeNode):
             return super()._due(orders)
 
 
-class Nobody:
-    """A fake server, used to measure the memory of the nodes alone."""
-
-    async def register(self, node: NodeRecord) -> None: ...
-
-    async def report_stats(self, stats: NodeStats) -> None: ...
-
-    async def report_status(self, statuses: Sequence[AllocationStatus]) -> None: ...
-
-    async def orders(self, node: NodeId) -> AsyncIterator[NodeOrders]:
-        """Never yields orders."""
-        await asyncio.Event().wait()
-        yield
-
-
 class Agents:
     """A cluster with this number of nodes."""
 
@@ -201,8 +184,8 @@ class SimulatedServer:
             tracemalloc.start()  # the resident size does not grow while memory of earlier cases is reused
             try:
                 await self._join()
-                joined = _traced_bytes()
-                self._node_kb = (joined - await self._alone()) / KB / self._count
+                gc.collect()
+                self._node_kb = tracemalloc.get_traced_memory()[0] / KB / self._count
             finally:
                 tracemalloc.stop()
             await self._cluster.admission.admit(shop(scale=FixedScale(replicas=BESIDE)))
@@ -230,19 +213,6 @@ class SimulatedServer:
             there += len(wave)
             await cluster.until(lambda there=there: len(cluster.cache.snapshot(tables.stats)) == there, WITHIN_S)
 
-    async def _alone(self) -> int:
-        """Return the memory of the same number of nodes without a server."""
-        cluster, before = self._cluster, _traced_bytes()
-        agents = [self._agent(Nobody(), number) for number in range(self._count)]
-        tasks = [asyncio.create_task(supervise(one.id, one.run, cluster.clock, cluster.config.loop)) for one in agents]
-        for _ in range(20):  # iterations of the event loop, until each node waits for orders
-            await asyncio.sleep(0)
-        found = _traced_bytes() - before
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-        return found
-
     async def _measure(self) -> Sample:
         sent = self._line.sent_bytes
         more = await self._cost_of(self._scale(BESIDE + 1))
@@ -253,7 +223,7 @@ class SimulatedServer:
             "wall ms/replica": more.wall_s * 1e3,
             "transactions/replica": float(more.transactions),
             "orders KB/node": sent / KB / self._count,
-            "memory KB/node": self._node_kb,
+            "memory KB/node, with the simulated node": self._node_kb,
             "idle cpu %": 100 * idle.cpu_s / idle.wall_s,
             "idle transactions/s": idle.transactions / idle.wall_s,
             "simulated cpu ms/replica": more.simulated_s * 1e3,
@@ -280,11 +250,6 @@ class SimulatedServer:
     def _is_settled(self, name: str = "shop") -> bool:
         with self._simulation.working():
             return self._cluster.is_settled(name, "ready")
-
-
-def _traced_bytes() -> int:
-    gc.collect()
-    return tracemalloc.get_traced_memory()[0]
 
 
 async def _call_cost(folder: Path) -> float | None:

@@ -70,7 +70,7 @@ def test_a_few_simulated_nodes_are_measured(tmp_path: Path) -> None:
         sample = server.measure()
     assert sample.figure > 0
     assert sample.beside["transactions/replica"] > 2
-    assert sample.beside["memory KB/node"] > 0
+    assert sample.beside["memory KB/node, with the simulated node"] > 0
 
 
 def test_the_deploy_of_many_services_is_measured(tmp_path: Path) -> None:
