@@ -26,7 +26,7 @@ from zlayer.runtime import Runtime, Usage
 log = logging.getLogger(__name__)
 
 STATS_PAUSE_S = 0.05  # pause between stats records: while a container starts, many new routings cause one each
-STATS_BURST = 3  # pauses that are skipped after a quiet time: one start needs as many records, and waits for the last
+STATS_BURST = 3  # pauses that are skipped after a quiet time, so that a single new replica is ready without delay
 DELAY_S = {"pulling": 0.1, "creating": 0.1}  # a step that finishes sooner is reported together with the next one
 TIMER_SLACK_S = 0.01  # a timer may fire this much too early
 DRAIN_CHECK_S = 0.05  # polled, because open requests are counters in shared memory; only while a replica drains
@@ -149,7 +149,9 @@ class StatsReporter:
                 self._fence.record_answer(asked_at)
             sent_at = self._clock.now()
             self._sent, self._due_at = state, sent_at + round_to_second(self._every_s)
-            self._paused_until = max(self._paused_until, sent_at - STATS_BURST * STATS_PAUSE_S) + STATS_PAUSE_S
+            # Records during a drain are sent without pauses: those pauses must not add up and delay the lease's renewal
+            pause_from = max(self._paused_until, sent_at - STATS_BURST * STATS_PAUSE_S)
+            self._paused_until = min(pause_from, sent_at) + STATS_PAUSE_S
         left_s = max(0.0, self._due_at - self._clock.now())
         is_woken = await self._wake.wait(DRAIN_CHECK_S if draining else left_s)
         if is_woken and not draining:

@@ -1,7 +1,6 @@
 """The agent's loops for events, orphans and stats."""
 
 import asyncio
-import contextlib
 
 import pytest
 from rig.agent_rig import FakeNetwork, FakeProxy, FakeUpstream
@@ -9,10 +8,9 @@ from rig.agent_rig import FakeNetwork, FakeProxy, FakeUpstream
 from zlayer.agent.events import MAX_QUEUED, TEXT_CAP, NodeEvents
 from zlayer.agent.orphans import Orphans
 from zlayer.agent.reports import STATS_BURST, STATS_PAUSE_S, StatsReporter
-from zlayer.aio import cancel_and_wait
 from zlayer.clock import ManualClock
 from zlayer.errors import RuntimeFailedError, StoreUnavailableError
-from zlayer.model.ids import NodeId
+from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
 from zlayer.runtime import MockRuntime
 
@@ -73,31 +71,42 @@ async def test_an_orphan_that_cannot_be_removed_is_retried_and_delays_no_other()
     assert runtime.deleted == ["zl-a", "zl-c", "zl-b"]
 
 
-async def test_a_few_routings_are_reported_at_once_and_a_long_series_with_pauses() -> None:
-    clock, upstream = ManualClock(), FakeUpstream()
-    node = NodeRecord(id=NODE, name="n", version="1", cpu_millicores=1000, memory_bytes=1 << 30)
-    reporter = StatsReporter(node, upstream, MockRuntime(clock), FakeProxy(), clock)
+class PauseClock(ManualClock):
+    """Records each sleep, and advances the time instead of waiting."""
 
-    async def report_all() -> None:
-        while True:
+    def __init__(self) -> None:
+        super().__init__()
+        self.pauses: list[float] = []
+
+    async def sleep(self, seconds_s: float) -> None:
+        self.pauses.append(round(max(0.0, seconds_s), 3))
+        self.advance(max(0.0, seconds_s))
+
+
+def stats_reporter(clock: ManualClock, proxy: FakeProxy) -> StatsReporter:
+    node = NodeRecord(id=NODE, name="n", version="1", cpu_millicores=1000, memory_bytes=1 << 30)
+    return StatsReporter(node, FakeUpstream(), MockRuntime(clock), proxy, clock)
+
+
+async def report_routings(reporter: StatsReporter, revisions: range) -> None:
+    async with asyncio.timeout(10):
+        for revision in revisions:
+            reporter.note_routing(revision)
             await reporter.turn()
 
-    async def is_reported(revision: int, within_s: float) -> bool:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(within_s):
-                while upstream.stats is None or upstream.stats.routing_revision != revision:  # noqa: ASYNC110
-                    await asyncio.sleep(0.001)
-                return True
-        return False
 
-    task = asyncio.create_task(report_all())
-    try:
-        for revision in range(1, STATS_BURST + 2):
-            reporter.note_routing(revision)
-            assert await is_reported(revision, 10)
-        reporter.note_routing(100)
-        assert not await is_reported(100, 0.05)
-        clock.advance(2 * STATS_PAUSE_S)
-        assert await is_reported(100, 10)
-    finally:
-        await cancel_and_wait(task)
+async def test_a_few_routings_are_reported_at_once_and_a_long_series_with_pauses() -> None:
+    clock = PauseClock()
+    await report_routings(stats_reporter(clock, FakeProxy()), range(1, STATS_BURST + 3))
+    assert clock.pauses == [0.0] * STATS_BURST + [STATS_PAUSE_S] * 2
+
+
+async def test_many_reports_during_a_drain_do_not_delay_the_next_one() -> None:
+    clock, proxy = PauseClock(), FakeProxy()
+    reporter = stats_reporter(clock, proxy)
+    reporter.draining = frozenset({AllocationId("a")})
+    proxy.open = {AllocationId("a"): 1}
+    await report_routings(reporter, range(1, 301))
+    proxy.open = {}
+    await report_routings(reporter, range(301, 302))
+    assert clock.pauses == [STATS_PAUSE_S]
