@@ -118,27 +118,31 @@ async def test_reads_that_are_asked_for_together_run_once() -> None:
 
 async def test_a_read_that_has_begun_is_not_shared() -> None:
     reads, stored = SharedReads(), ["old"]
-    has_read, may_end = threading.Event(), threading.Event()
+    has_read, both_have_read = threading.Event(), threading.Barrier(2, timeout=10)
 
     def read() -> str:
         value = stored[0]
         has_read.set()
-        assert may_end.wait(10)
+        both_have_read.wait()
         return value
 
     first = asyncio.ensure_future(reads.run(read))
     assert await asyncio.to_thread(has_read.wait, 10)
     stored[0] = "new"
-    second = asyncio.ensure_future(reads.run(read))
-    await asyncio.sleep(0)
-    may_end.set()
-    assert await asyncio.gather(first, second) == ["old", "new"]
+    assert await asyncio.gather(first, reads.run(read)) == ["old", "new"]
 
 
 async def test_a_cancelled_caller_does_not_end_a_shared_read() -> None:
-    reads = SharedReads()
-    leaving, staying = (asyncio.ensure_future(reads.run(str, 1)) for _ in range(2))
-    await asyncio.sleep(0)
+    reads, has_begun, may_end = SharedReads(), threading.Event(), threading.Event()
+
+    def read() -> bool:
+        has_begun.set()
+        return may_end.wait(10)
+
+    leaving, staying = (asyncio.ensure_future(reads.run(read)) for _ in range(2))
+    assert await asyncio.to_thread(has_begun.wait, 10)
     leaving.cancel()
-    assert await staying == "1"
+    await asyncio.wait([leaving], timeout=10)
+    may_end.set()
+    assert await staying
     assert leaving.cancelled()
