@@ -10,23 +10,23 @@ from typing import Any
 
 @contextlib.contextmanager
 def deferring(*names: str) -> Iterator[None]:
-    """Within the block, let `import NAME` return a placeholder, which imports the module at its first use."""
-    placeholders = [_Placeholder(name) for name in names if name not in sys.modules]
-    sys.modules.update({placeholder.__name__: placeholder for placeholder in placeholders})
+    """Within the block, let `import NAME` return a lazy module, which imports the real one at its first use."""
+    modules = [_LazyModule(name) for name in names if name not in sys.modules]
+    sys.modules.update({module.__name__: module for module in modules})
     try:
         yield
     finally:
-        for placeholder in placeholders:
-            placeholder.leave_modules()
+        for module in modules:
+            module.unregister()
 
 
-class _Placeholder(ModuleType):
-    """Forwards to a module. importlib's LazyLoader does not help: in Python 3.11, `import` counts as a use."""
+class _LazyModule(ModuleType):
+    """Forwards attributes to the real module. In Python 3.11, importlib's LazyLoader loads at `import` already."""
 
     def __getattr__(self, name: str) -> Any:
-        self.leave_modules()
+        self.unregister()
         return getattr(importlib.import_module(self.__name__), name)
 
-    def leave_modules(self) -> None:
+    def unregister(self) -> None:
         if sys.modules.get(self.__name__) is self:
             del sys.modules[self.__name__]

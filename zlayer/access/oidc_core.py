@@ -72,7 +72,7 @@ class TrustedJob(NamedTuple):
 
 def read_id_token(token: str) -> IdToken:
     """Return key ID and issuer of a token without checking it. Raises UnauthorizedError."""
-    from jwt.exceptions import PyJWTError  # late, as in `signatures`
+    from jwt.exceptions import PyJWTError  # PyJWT is imported at the first token, to save memory
 
     if len(token) > MAX_TOKEN_CHARS:
         raise _refused(f"it has more than {MAX_TOKEN_CHARS} characters")

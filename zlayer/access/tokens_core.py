@@ -58,7 +58,7 @@ class Claims(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 @functools.cache
 def signatures(*algorithms: str) -> "PyJWS":
     """Return a signer and verifier that knows only these algorithms."""
-    from jwt import PyJWS  # imported at the first token: it needs 0.4 MB
+    from jwt import PyJWS  # PyJWT needs 0.4 MB, so it is imported at the first token
 
     return PyJWS(algorithms)
 

@@ -41,10 +41,9 @@ class LazyRouter:
         if resource not in self._routes:
             return self._without_routes
         if resource not in self._apps:
-            # This takes about 2 ms for each route. It runs in the event loop, so that the API also answers while all
-            # threads wait for a disk.
-            # Litestar notes the application in a handler, and finds the check of permissions that way. Without the
-            # copy, the thread that builds the OpenAPI document could note its own application at the same moment.
+            # Building takes about 2 ms for each route. It runs in the event loop, so that the API also answers while
+            # all threads wait for a disk. The handlers are copied because Litestar sets their `owner`, which provides
+            # the permission check: the thread that builds the OpenAPI document sets an owner without that check.
             self._apps[resource] = self._build([copy.copy(route) for route in self._routes[resource]])
         return self._apps[resource]
 

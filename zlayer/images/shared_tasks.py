@@ -70,8 +70,8 @@ class SharedTasks(Generic[K, V]):
 
 
 class SharedReads:
-    """Reads in threads. Callers that ask for the same read before it has begun share it, as the replicas of a service
-    do. No caller gets a result that is older than its call."""
+    """Runs blocking reads in threads. Callers share an equal read that has not started yet, as when the replicas of a
+    service load their image. A result is therefore never older than the call."""
 
     def __init__(self) -> None:
         self._tasks: SharedTasks[object, Any] = SharedTasks()

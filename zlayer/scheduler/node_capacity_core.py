@@ -228,7 +228,7 @@ def _usage_increase(usage: list[int], is_prepared: bool, amount: int) -> int:
 
 def _add_usage(usage: list[int], is_prepared: bool, amount: int) -> int:
     """Add `amount` to the sum of running or prepared replicas; return how much more the service takes of the node."""
-    # Usually the other sum is 0; this runs three times for each replica that is counted
+    # A service rarely has both running and prepared replicas; skipping the call speeds up each placement
     increase = _usage_increase(usage, is_prepared, amount) if usage[not is_prepared] else amount
     usage[is_prepared] += amount
     return increase

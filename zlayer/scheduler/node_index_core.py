@@ -67,7 +67,7 @@ class PlacementRequest(msgspec.Struct, frozen=True):
 
 def selector_key(placement: Placement) -> _SelectorKey:
     """Return the key under which placements share a sorted list of nodes."""
-    if not placement.node_selector:  # usual; each placement asks three times
+    if not placement.node_selector:  # the usual case; each placement computes this key three times
         return placement.strategy, placement.nodes
     return (placement.strategy, placement.nodes, *sorted(placement.node_selector.items()))
 

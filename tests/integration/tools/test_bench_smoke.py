@@ -77,7 +77,7 @@ def test_benchmarks_that_add_routes_run_in_a_separate_namespace(tmp_path: Path) 
 
 
 def test_two_builds_can_be_loaded_at_the_same_time(tmp_path: Path) -> None:
-    both_started = threading.Barrier(2, timeout=10)  # raises if the contestants are measured one after the other
+    both_started = threading.Barrier(2, timeout=10)  # BrokenBarrierError unless `run_case` measures concurrently
 
     def contestant(name: str, figure: float) -> Any:
         return SimpleNamespace(name=name, measure=lambda: (both_started.wait(), Sample(figure))[1])

@@ -208,7 +208,7 @@ def write_name_files(
         path = folder / name
         write_small_file(path, text.encode())
         path.chmod(0o644)
-        if name != "hostname":  # never refreshed
+        if name != "hostname":  # only `refresh_name_files` reads the copies, and the hostname never changes
             write_small_file(_path_of_copy(path), text.encode())
     is_read_only = assignment.service.read_only
     return tuple(BindFile(source=folder / name, target=f"/etc/{name}", read_only=is_read_only) for name in texts)

@@ -68,7 +68,7 @@ class Replica:
         self._image: StoredImage | None = None
         self._limits = ContainerLimits(self._record, services, self._wake)
         self._health: HealthProgress | None = None  # health of the running attempt; None: not probed yet
-        self._names_written: object = None  # what the name files were created from; None: they may be outdated
+        self._names_written: object = None  # assignment and name servers of the name files; None: unknown
         self._due_attempt = 0  # attempt that starts before its `start_at`, because the missing disk is back
         self._disk_check_took_s = 0.0  # duration of the last check for the missing disk
         self._is_shutting_down = False

@@ -67,12 +67,12 @@ def serve(**options: Any) -> None:
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
     gc.disable()  # collecting during the imports takes a sixth of their time
     import_aiohttp()
-    with deferring("pdb", "yaml"):  # Litestar imports them; they need 1.2 MB
+    with deferring("pdb", "yaml"):  # Litestar imports these modules, which need 1.2 MB
         from zlayer.observability import setup_logging
         from zlayer.server.heap import limit_malloc_arenas
         from zlayer.server.lifecycle import serve as run_server
 
-    gc.collect()  # 0.6 MB: decorators replace the classes that get slots
+    gc.collect()  # frees 0.6 MB of garbage from the imports, which `freeze` would keep
     gc.freeze()
     gc.enable()
 

@@ -204,7 +204,7 @@ class RolloutController:
             state, next_rollout_step(state, now, self._config.rollout), now, wants_canary=wants_canary_now
         )
         if next_step.roll_back and next_step.rollout is not None:
-            await _write_together(writes)  # after the roll-back, their guards would fail
+            await _write_together(writes)  # the roll-back changes the deployment, which guards these writes
             problem = await self._roll_back(snapshot, state, next_step)
             if not problem:
                 return None

@@ -344,7 +344,7 @@ def _closest_match(text: str, others: Collection[str]) -> str:
     best = heapq.nlargest(
         _MAX_COMPARED, sorted(others), key=lambda other: len(pairs.intersection(itertools.pairwise(other)))
     )
-    import difflib  # rarely needed
+    import difflib  # imported here to save memory: only a mistyped URL needs difflib
 
     return difflib.get_close_matches(text, best, n=1, cutoff=0.0)[0]
 

@@ -40,7 +40,7 @@ from zlayer.network.plan_core import (
 
 _GONE = frozenset({errno.ENODEV, errno.ENOENT, errno.ESRCH})
 _FAMILIES = ((socket.AF_INET, 4), (socket.AF_INET6, 16))  # address family, length of an address in bytes
-_SYSCTLS = "/proc/sys/net"  # not a Path: joining one takes as long as reading the file
+_SYSCTLS = "/proc/sys/net"  # a str, because joining Paths slows down each attach
 _LINK_SYSCTLS = {
     "ipv6/conf/{link}/disable_ipv6": "0",
     "ipv6/conf/{link}/accept_ra": "0",
