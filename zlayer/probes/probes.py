@@ -113,7 +113,11 @@ async def _request_status(streams: tuple[asyncio.StreamReader, asyncio.StreamWri
             if not chunk:
                 return None
             received += len(chunk)
-            parser.feed_data(chunk)
+            try:
+                parser.feed_data(chunk)
+            except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+                if not head.is_complete:  # what follows the head does not matter
+                    raise
         return int(parser.get_status_code()) if head.is_complete else None
     finally:
         writer.close()
