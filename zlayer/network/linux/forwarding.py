@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 
 from zlayer.errors import NetworkError, RecordUnreadableError, ZlayerError
-from zlayer.files import make_folder, remove_quietly, write_atomically
+from zlayer.files import make_folder, read_small_file, remove_quietly, write_atomically
 from zlayer.formats import FileFormat
 from zlayer.network.plan_core import SetSysctl
 
@@ -173,7 +173,7 @@ def _of_links(family: str, links: Iterable[str], setting: str) -> dict[str, str]
 
 
 def _read(name: str) -> str:
-    return (ROOT / name).read_text().strip()
+    return read_small_file(f"{ROOT}/{name}").decode().strip()
 
 
 def _write(name: str, value: str) -> None:

@@ -4,21 +4,21 @@ No other module changes the links and routes of containers. `plan_core.py` decid
 call blocks: network thread only.
 """
 
-import contextlib
 import errno
 import functools
+import io
 import socket
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from pathlib import Path
 
 from zlayer.errors import NetworkError
-from zlayer.files import read_small_file, write_small_file
 from zlayer.model.network import Attachment
 from zlayer.native import netlink
 from zlayer.native.netlink import Entry
 from zlayer.network.layout import GATEWAY4, GATEWAY6, HOST_MAC, INSIDE_LINK, ROUTE_PROTOCOL, Layout
 from zlayer.network.linux import namespace, route_requests, socket_diag
+from zlayer.network.linux.link_sysctls import LocalCongestion, prepare_link
 from zlayer.network.linux.netlink_socket import Request, RouteSocket
 from zlayer.network.plan_core import (
     AddLocalRoute,
@@ -40,12 +40,6 @@ from zlayer.network.plan_core import (
 
 _GONE = frozenset({errno.ENODEV, errno.ENOENT, errno.ESRCH})
 _FAMILIES = ((socket.AF_INET, 4), (socket.AF_INET6, 16))  # address family, length of an address in bytes
-_SYSCTLS = "/proc/sys/net"  # a str, because joining Paths slows down each attach
-_LINK_SYSCTLS = {
-    "ipv6/conf/{link}/disable_ipv6": "0",
-    "ipv6/conf/{link}/accept_ra": "0",
-    "ipv4/conf/{link}/forwarding": "1",
-}
 
 
 class Kernel:
@@ -59,10 +53,14 @@ class Kernel:
         self._socket = RouteSocket(timeout_s)
         self._lists = RouteSocket(timeout_s)  # separate, so that long dumps and batches do not wait for each other
         self._previous_addresses: frozenset[str] = frozenset()
+        self._last_entries: list[Entry] = []
+        self._service_prefixes = service_prefixes(layout)
+        self._congestion = LocalCongestion()
 
     def close(self) -> None:
         self._socket.close()
         self._lists.close()
+        self._congestion.close()
 
     def read_container_state(self, container: str) -> KernelState:
         """Return the container's state, including its routes if it has a namespace or link. Cheap for a new
@@ -155,7 +153,7 @@ class Kernel:
         """Execute the operations in order. Raises NetworkError at the first failure."""
         batch: list[Request] = []
         indexes: dict[str, int] = {}
-        congestion = _local_congestion() if any(isinstance(operation, AddRoute) for operation in operations) else ""
+        congestion = self._congestion.read() if any(isinstance(step, AddRoute) for step in operations) else ""
         for operation in operations:
             match operation:
                 case RaiseLink(link):
@@ -163,7 +161,7 @@ class Kernel:
                 case AddRoute() | AddNeighbour():
                     if operation.link not in indexes:
                         indexes[operation.link] = self._index(operation.link)
-                        _prepare_link(operation.link)
+                        prepare_link(operation.link)
                     batch.append(_host_request(operation, indexes[operation.link], congestion))
                 case _:
                     self._socket.apply(batch)
@@ -193,8 +191,11 @@ class Kernel:
             case RaiseLink() | AddRoute() | AddNeighbour():
                 self.execute([operation])
 
+    def _open_namespace(self, name: str) -> io.FileIO:
+        return io.FileIO(f"{self._folder}/{name}")
+
     def _create_pair(self, name: str, link: str, mac: str, mtu: int) -> None:
-        with (self._folder / name).open("rb", buffering=0) as namespace_file:
+        with self._open_namespace(name) as namespace_file:
             self._socket.apply(
                 route_requests.create_pair(link, HOST_MAC, mtu, INSIDE_LINK, mac, namespace_file.fileno())
             )
@@ -203,35 +204,24 @@ class Kernel:
         """Configure the container's end of the pair. Links are raised before routes are added (ENETDOWN). Safe to
         repeat.
         """
-        with (self._folder / name).open("rb", buffering=0) as namespace_file:
+        with self._open_namespace(name) as namespace_file:
             inside = RouteSocket(self._timeout_s, namespace_file.fileno())
         try:
             index = next((link.link for link in inside.find(Entry(netlink.LINK, name=INSIDE_LINK.encode()))), None)
             if index is None:
                 raise NetworkError(f"the namespace has no link {INSIDE_LINK}", why="it was renamed or deleted inside")
+            congestion = self._congestion.read()
+            prefixes = (*self._service_prefixes, *self._source_prefix()) if congestion else ()
             inside.apply(
                 [
                     route_requests.raise_link("lo"),
                     route_requests.raise_link(INSIDE_LINK, mac),
                     *(route_requests.add_address(index, address) for address in addresses),
-                    *(route_requests.add_neighbour(index, gateway, HOST_MAC) for gateway in (GATEWAY4, GATEWAY6)),
-                    *(route_requests.add_gateway_route(index, gateway) for gateway in (GATEWAY4, GATEWAY6)),
-                    *self._routes_without_bbr(index),
+                    *_gateway_requests(index, prefixes, congestion),
                 ]
             )
         finally:
             inside.close()
-
-    def _routes_without_bbr(self, index: int) -> Iterable[Request]:
-        """Yield a container's routes to its node, if connections would use BBR.
-
-        After a change of the node's addresses, connections from the new one use BBR until the container is replaced.
-        """
-        congestion = _local_congestion()
-        if congestion:
-            for prefix in (*service_prefixes(self._layout), *self._source_prefix()):
-                gateway = GATEWAY6 if ":" in prefix else GATEWAY4
-                yield route_requests.add_gateway_route(index, gateway, prefix, congestion)
 
     def _delete_links(self, links: Sequence[str]) -> None:
         """Delete the links in one request, by a device group. Missing links are ignored."""
@@ -258,13 +248,16 @@ class Kernel:
 
     def _address_entries(self) -> list[Entry]:
         addresses = self._lists.find(Entry(netlink.ADDRESS, family=socket.AF_INET))
-        return [entry for entry in addresses if entry.scope < route_requests.SCOPE_LINK]
+        self._last_entries = [entry for entry in addresses if entry.scope < route_requests.SCOPE_LINK]
+        return self._last_entries
 
     def _source_prefix(self) -> list[str]:
         """Return the address from which this node connects to its containers: that of the first link, because the
         containers' links have none (devinet.c, inet_select_addr).
+
+        The addresses are those of the last reading of the state, on which the operations were planned.
         """
-        entries = sorted(self._address_entries(), key=lambda entry: entry.link)
+        entries = sorted(self._last_entries or self._address_entries(), key=lambda entry: entry.link)
         return [f"{socket.inet_ntoa(entry.address[:4])}/32" for entry in entries[:1]]
 
     def _routes(self, protocol: int = 0, kind: int = 0) -> Iterable[tuple[IPv4Network | IPv6Network, Entry]]:
@@ -282,7 +275,7 @@ class Kernel:
 
     def _is_own_local(self, prefix: IPv4Network | IPv6Network, route: Entry) -> bool:
         is_own = route.type == route_requests.LOCAL and route.protocol == ROUTE_PROTOCOL
-        return is_own and str(prefix) in service_prefixes(self._layout)
+        return is_own and str(prefix) in self._service_prefixes
 
     def _index(self, link: str) -> int:
         index = _index_of(link)
@@ -301,32 +294,20 @@ def _host_request(operation: AddRoute | AddNeighbour, index: int, congestion: st
     return route_requests.add_neighbour(index, operation.address, operation.mac)
 
 
-def _prepare_link(link: str) -> None:
-    """Write the sysctls that the host's end of a container's link needs, whatever the defaults for new links are.
+@functools.lru_cache(maxsize=8)  # the arguments are the same for nearly all containers
+def _gateway_requests(index: int, node_prefixes: tuple[str, ...], congestion: str) -> tuple[Request, ...]:
+    """Return a container's neighbours and routes: the default routes, and routes to its node that name `congestion`.
 
-    A container must never give the machine a route by IPv6 router advertisements. A link removed meanwhile is ignored.
+    After a change of the node's addresses, connections from the new one use BBR until the container is replaced.
     """
-    for name, value in _LINK_SYSCTLS.items():
-        path = f"{_SYSCTLS}/{name.format(link=link)}"
-        with contextlib.suppress(FileNotFoundError):
-            if read_small_file(path).decode().strip() != value:
-                write_small_file(path, value.encode())
-
-
-def _local_congestion() -> str:
-    """Return the TCP congestion control for connections within this machine; empty: the default.
-
-    It replaces BBR, which costs more CPU time here: see avoid_bbr in csrc/loop/socket.c.
-    """
-    if not read_small_file(f"{_SYSCTLS}/ipv4/tcp_congestion_control").startswith(b"bbr"):
-        return ""
-    return _plain_congestion()
-
-
-@functools.cache
-def _plain_congestion() -> str:
-    available = read_small_file(f"{_SYSCTLS}/ipv4/tcp_available_congestion_control").decode().split()
-    return "cubic" if "cubic" in available else "reno"  # every kernel has reno
+    return (
+        *(route_requests.add_neighbour(index, gateway, HOST_MAC) for gateway in (GATEWAY4, GATEWAY6)),
+        *(route_requests.add_gateway_route(index, gateway) for gateway in (GATEWAY4, GATEWAY6)),
+        *(
+            route_requests.add_gateway_route(index, GATEWAY6 if ":" in prefix else GATEWAY4, prefix, congestion)
+            for prefix in node_prefixes
+        ),
+    )
 
 
 def _index_of(link: str) -> int | None:

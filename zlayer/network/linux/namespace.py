@@ -31,9 +31,8 @@ def create(path: Path, first_user_id: int | None = None) -> None:
 
     With `first_user_id`, the namespace belongs to a new user namespace whose root has this user id on the host.
     """
-    make_folder(path.parent)
     try:
-        os.close(os.open(path, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o400))
+        _create_file(path)
         if first_user_id is None:
             prepare_namespace(-1, str(path))
         else:
@@ -107,6 +106,16 @@ def is_kept(path: Path) -> bool:
         return path.stat().st_dev == Path(_OWN).stat().st_dev  # all namespace files are on the kernel's nsfs
     except FileNotFoundError:
         return False
+
+
+def _create_file(path: Path) -> None:
+    """Create an empty file for the mount, and its folder if that is missing."""
+    flags = os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC
+    try:
+        os.close(os.open(path, flags, 0o400))
+    except FileNotFoundError:
+        make_folder(path.parent)
+        os.close(os.open(path, flags, 0o400))
 
 
 def _make_owned(path: Path, first_user_id: int) -> None:
