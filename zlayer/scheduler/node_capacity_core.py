@@ -119,7 +119,9 @@ class NodeCapacity:
     def add_replica(self, replica: ReplicaIdentity) -> None:
         """Register a replica for anti-affinity."""
         service = (replica.deployment, replica.service)
-        self.services.setdefault(service, _ServiceUsage()).replicas.append(replica)
+        if service not in self.services:
+            self.services[service] = _ServiceUsage()
+        self.services[service].replicas.append(replica)
         if replica.is_exclusive:
             self.exclusive_services.append(service)
 

@@ -185,7 +185,7 @@ class NodeIndex:
         return next(
             (
                 node
-                for _, node in self.sorted_nodes(request.placement).entries
+                for _, _, node in self.sorted_nodes(request.placement).entries
                 if node.has_service((own.deployment, own.service), own.replica) and not request.why_rejected(node)
             ),
             None,
@@ -194,7 +194,7 @@ class NodeIndex:
     def _search_nodes(self, request: PlacementRequest, full: set[NodeId]) -> NodeCapacity | None:
         replica, siblings = request.reservation.replica, []
         own, is_spread = (replica.deployment, replica.service), request.placement.strategy == "spread"
-        for _, node in self.sorted_nodes(request.placement).entries:
+        for _, _, node in self.sorted_nodes(request.placement).entries:
             if node.record.id in full:
                 continue
             if is_spread and own in node.services:
@@ -304,11 +304,9 @@ class _SortedNodes:
     def __init__(self, nodes: Sequence[NodeCapacity], *, is_pack: bool) -> None:
         self._sign = -1.0 if is_pack else 1.0
         self._keys = {node.record.id: self._sort_key(node) for node in nodes}
-        self.entries = sorted(self._make_entries(nodes), key=_sort_key)
+        # The ids differ, so comparisons of entries never reach the nodes, and need no key function
+        self.entries = sorted((*self._keys[node.record.id], node) for node in nodes)
         self.applied_changes = 0  # how much of the index's log of changes is in `entries`
-
-    def _make_entries(self, nodes: Iterable[NodeCapacity]) -> Iterable[tuple[_SortKey, NodeCapacity]]:
-        return ((self._keys[node.record.id], node) for node in nodes)
 
     def _sort_key(self, node: NodeCapacity) -> _SortKey:
         return self._sign * node.load, node.record.id
@@ -322,13 +320,9 @@ class _SortedNodes:
         before = self._keys.get(node.record.id)
         if before is None or before == (key := self._sort_key(node)):
             return
-        del self.entries[bisect_left(self.entries, before, key=_sort_key)]
+        del self.entries[bisect_left(self.entries, before)]
         self._keys[node.record.id] = key
-        insort(self.entries, (key, node), key=_sort_key)
-
-
-def _sort_key(entry: tuple[_SortKey, NodeCapacity]) -> _SortKey:
-    return entry[0]
+        insort(self.entries, (*key, node))
 
 
 def _why_excluded(node: NodeCapacity, placement: Placement) -> str:
