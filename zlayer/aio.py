@@ -83,20 +83,36 @@ class Wakeup:
     """A coalescing wake-up: any number of `notify` calls before a `wait` wake it once. For one waiting task."""
 
     def __init__(self) -> None:
-        self._event = asyncio.Event()
+        self._is_notified = False
+        self._waiters: list[asyncio.Future[bool]] = []
 
     def notify(self) -> None:
-        self._event.set()
+        self._is_notified = True
+        for waiter in self._waiters:
+            _resolve(waiter, is_notified=True)
 
     async def wait(self, timeout_s: float | None = None) -> bool:
         """Wait for `notify`, and clear it. Return False when `timeout_s` expired first."""
-        try:
-            async with asyncio.timeout(timeout_s):
-                await self._event.wait()
-        except TimeoutError:
-            return False
-        self._event.clear()
+        if not self._is_notified:
+            # Not `asyncio.timeout`: on an idle node nearly every wait expires, and that raises two exceptions
+            loop = asyncio.get_running_loop()
+            waiter: asyncio.Future[bool] = loop.create_future()
+            timer = None if timeout_s is None else loop.call_later(timeout_s, _resolve, waiter)
+            self._waiters.append(waiter)
+            try:
+                if not await waiter:
+                    return False
+            finally:
+                self._waiters.remove(waiter)
+                if timer is not None:
+                    timer.cancel()
+        self._is_notified = False
         return True
+
+
+def _resolve(waiter: "asyncio.Future[bool]", *, is_notified: bool = False) -> None:
+    if not waiter.done():
+        waiter.set_result(is_notified)
 
 
 async def supervise(name: str, turn: Callable[[], Awaitable[None]], clock: Clock, limits: LoopLimits) -> None:
@@ -135,9 +151,10 @@ async def _run_turn(name: str, turn: Callable[[], Awaitable[None]], within_s: fl
     async def run() -> None:
         await turn()
 
-    task = asyncio.create_task(run(), name=name)
+    task, is_done = asyncio.create_task(run(), name=name), Wakeup()
+    task.add_done_callback(lambda _: is_done.notify())
     try:
-        await asyncio.wait([task], timeout=within_s)
+        await is_done.wait(within_s)
         if not task.done():
             raise TimeoutError(f"a turn took longer than {within_s:g} s")
     finally:

@@ -3,12 +3,14 @@
 import logging
 import math
 import os
+import re
 import shutil
 from pathlib import Path
 
 import msgspec
 
 from zlayer.clock import Clock
+from zlayer.files import read_small_file
 from zlayer.metrics import gauge
 from zlayer.model.machine import MachineHistory, MachineUsage
 
@@ -21,6 +23,7 @@ _IDLE, _IOWAIT, _GUEST = (
     4,
     8,
 )  # columns of a processor in /proc/stat; the time of guests is in the first columns, too
+_MEMORY_LINE = re.compile(r"(MemTotal|MemAvailable): +(\d+)")
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 _CPU = gauge("zlayer_node_cpu_cores", "Cores that all programs on the machine use")
@@ -51,7 +54,7 @@ class MachineMeter:
         """`folder` holds the node's data. `proc`: see proc(5)."""
         self._folder = folder
         self._clock = clock
-        self._proc = proc
+        self._stat, self._meminfo = proc / "stat", proc / "meminfo"
         self._last: _CpuTime | None = None
         self._last_of_minute: _CpuTime | None = None
         self._usage: MachineUsage | None = None
@@ -80,8 +83,8 @@ class MachineMeter:
 
     def _sample(self, now: float) -> MachineUsage:
         cores = os.sched_getaffinity(0)
-        cpu = _CpuTime(now, read_cpu_s((self._proc / "stat").read_text(), cores))
-        memory_bytes, memory_total_bytes = read_memory((self._proc / "meminfo").read_text())
+        cpu = _CpuTime(now, read_cpu_s(read_small_file(self._stat).decode(), cores))
+        memory_bytes, memory_total_bytes = read_memory(read_small_file(self._meminfo).decode())
         disk = shutil.disk_usage(self._folder)
         usage = MachineUsage(
             cpu_millicores=cpu.millicores_since(self._last),
@@ -117,5 +120,5 @@ def read_cpu_s(stat: str, cores: set[int]) -> float:
 def read_memory(meminfo: str) -> tuple[int, int]:
     """Return the used and the total memory in bytes, from the text of /proc/meminfo. Memory that the kernel can free at
     once, such as its file cache, is not used. Raises LookupError, ValueError."""
-    kib = {name: int(rest.split()[0]) for name, _, rest in (line.partition(":") for line in meminfo.splitlines())}
+    kib = {name: int(value) for name, value in _MEMORY_LINE.findall(meminfo)}
     return (kib["MemTotal"] - kib["MemAvailable"]) * 1024, kib["MemTotal"] * 1024

@@ -127,7 +127,7 @@ class StatsReporter:
         draining, unbound, left_out = self._draining_open(), self._proxy.unbound(), self._proxy.left_out()
         state = (self._routing_revision, draining, unbound, left_out)
         if state != self._sent or now >= self._due_at - TIMER_SLACK_S:
-            full_disk, machine = await asyncio.to_thread(self._read_machine)
+            full_disk, machine = self._read_machine()
             asked_at = self._fence.now() if self._fence is not None else 0.0
             await self._upstream.report_stats(
                 NodeStats(
@@ -158,7 +158,8 @@ class StatsReporter:
             await self._clock.sleep(self._paused_until - self._clock.now())
 
     def _read_machine(self) -> tuple[str, MachineUsage | None]:
-        """Return why the disk is full, and what the machine uses."""
+        """Return why the disk is full, and what the machine uses. The kernel answers from memory, and a thread would
+        cost more than the reading."""
         full_disk = describe_full_disk(self._folder) if self._folder is not None else ""
         return full_disk, self._machine.read() if self._machine is not None else None
 

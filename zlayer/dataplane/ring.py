@@ -14,6 +14,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from zlayer.aio import Wakeup
 from zlayer.clock import round_to_second
 from zlayer.dataplane import layout
 from zlayer.dataplane.counters import REASONS
@@ -60,7 +61,7 @@ class Ring:
     def __init__(self, memory_fd: int, event_fd: int) -> None:
         """Takes ownership of the eventfd, not of `memory_fd`. Raises FormatTooNewError, DataPlaneError."""
         self._event_fd = event_fd
-        self._woken = asyncio.Event()
+        self._woken = Wakeup()
         self._loop: asyncio.AbstractEventLoop | None = None  # the loop that watches the eventfd
         self._memory = mmap.mmap(memory_fd, 0, mmap.MAP_SHARED, mmap.PROT_READ | mmap.PROT_WRITE)
         head = dict(zip(layout.RING_HEADER_FIELDS, layout.RING_HEADER.unpack_from(self._memory, 0), strict=True))
@@ -118,10 +119,7 @@ class Ring:
         if self._loop is None:
             self._loop = asyncio.get_running_loop()
             self._loop.add_reader(self._event_fd, self._wake)
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(round_to_second(MAX_WAIT_S)):
-                await self._woken.wait()
-        self._woken.clear()
+        await self._woken.wait(round_to_second(MAX_WAIT_S))
 
     async def run(self, on_event: Callable[[Event], None], on_spans: Callable[[list[Span]], None]) -> None:
         """Pass events and spans to the callbacks until cancelled."""
@@ -137,7 +135,7 @@ class Ring:
 
     def _wake(self) -> None:
         self._drain_eventfd()
-        self._woken.set()
+        self._woken.notify()
 
     def _drain_eventfd(self) -> None:
         with contextlib.suppress(BlockingIOError):

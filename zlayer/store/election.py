@@ -14,7 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
-from zlayer.clock import Clock
+from zlayer.clock import Clock, round_to_second
 from zlayer.errors import LeaseExpiredError, StoreError, StoreUnavailableError
 from zlayer.model.election import ElectionRecord
 from zlayer.store.cache import WatchCache
@@ -127,7 +127,7 @@ class Election(Generic[T]):
         """Renew the lease. Raises ElectionLost as soon as the role is known to be lost, or when the lease was not
         renewed before `until`."""
         while True:
-            await self._changed.wait(min(self._lease_s / 3, max(0.0, until - self._clock.now())))
+            await self._changed.wait(min(round_to_second(self._lease_s / 3), max(0.0, until - self._clock.now())))
             if self._revision != revision:
                 raise ElectionLost("a write failed")
             if not self._cache.is_stale and self._cache.revision >= revision:

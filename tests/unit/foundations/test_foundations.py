@@ -44,6 +44,18 @@ async def test_wake_ups_are_coalesced() -> None:
     assert not await wakeup.wait(0.0)
 
 
+async def test_a_notification_outlives_a_cancelled_wait() -> None:
+    wakeup = Wakeup()
+    waiting = asyncio.create_task(wakeup.wait())
+    await asyncio.sleep(0)
+    wakeup.notify()
+    waiting.cancel()
+    await asyncio.wait([waiting])
+    assert waiting.cancelled()
+    assert await wakeup.wait(0.0)
+    assert not await wakeup.wait(-1.0)
+
+
 async def test_a_failed_turn_is_repeated_after_a_pause() -> None:
     clock, turns = ManualClock(), []
 

@@ -214,9 +214,10 @@ class Bundle:
 
     def take_log_end(self) -> str:
         """Return the warning of `note_log_end`, once."""
+        if not os.access(f"{self.folder}/log-end", os.F_OK):  # not with pathlib: each health check calls this
+            return ""
         try:
-            # Not with pathlib: each health check calls this
-            os.rename(f"{self.folder}/log-end", f"{self.folder}/log-end.told")  # noqa: PTH104
+            (self.folder / "log-end").rename(self.folder / "log-end.told")
         except OSError:
             return ""
         return LOG_END
