@@ -16,6 +16,7 @@ from pathlib import Path
 from types import FrameType
 
 from benchmarks.chart import chart_of
+from benchmarks.checkouts import Checkouts
 from benchmarks.curve import curve_of
 from benchmarks.goals import GOALS
 from benchmarks.machine import commit_id, machine_facts
@@ -27,6 +28,7 @@ from benchmarks.table import table_of
 
 FULL_ROUNDS = 9  # quartiles of fewer rounds mean little
 QUICK_ROUNDS = 3
+DATA_PLANE_ONLY = ("proxy", "proxy-connections", "dns")
 CHARTS = {
     "proxy-connections": curve_of,
     "scheduler-nodes": curve_of,
@@ -66,7 +68,7 @@ def main() -> int:
 
 def measure(name: str, plan: Plan, notes: Notes, load_before: float) -> Result:
     """Run all selected cases of a benchmark. Raises MeasureError when their common part cannot be set up."""
-    bench: Bench = importlib.import_module(f"benchmarks.{name.replace('-', '.')}").BENCH
+    bench = _bench_of(name, plan)
     measured: list[CaseResult] = []
     failed: dict[str, str] = {}
     with bench.opened(plan, notes):
@@ -82,6 +84,13 @@ def measure(name: str, plan: Plan, notes: Notes, load_before: float) -> Result:
     return result_of(name, machine_facts(notes.versions, load_before), commit_id(), at, measured, failed, notes.beside)
 
 
+def _bench_of(name: str, plan: Plan) -> Bench:
+    if plan.earlier and name not in DATA_PLANE_ONLY:
+        return Checkouts(name)
+    bench: Bench = importlib.import_module(f"benchmarks.{name.replace('-', '.')}").BENCH
+    return bench
+
+
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=(__doc__ or "").partition("\n\n")[0])
     parser.add_argument("name", choices=sorted(GOALS), help="which benchmark")
@@ -89,7 +98,10 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, metavar="N", help=f"default: {FULL_ROUNDS}, {QUICK_ROUNDS} with --quick")
     parser.add_argument("--quick", action="store_true", help="short rounds: to see that it works, not to compare")
     parser.add_argument(
-        "--earlier", default="", metavar="PROGRAM", help="proxy, dns: beside this zlayer-dataplane alone, not the peers"
+        "--earlier",
+        default="",
+        metavar="PATH",
+        help="compare with an earlier build, not the peers: its zlayer-dataplane (proxy, dns) or its checkout",
     )
     parser.add_argument("--together", action="store_true", help="with --earlier: load both builds at the same time")
     parser.add_argument("--out", type=Path, help="folder of the results [benchmarks/results for a whole run]")
@@ -100,7 +112,11 @@ def _options() -> argparse.Namespace:
             f"{options.name} has no case {', '.join(sorted(unknown))}; it has {', '.join(GOALS[options.name])}"
         )
     if options.together and not options.earlier:
-        parser.error("--together needs --earlier PROGRAM")
+        parser.error("--together needs --earlier PATH")
+    if options.name in DATA_PLANE_ONLY and options.earlier and not Path(options.earlier).is_file():
+        parser.error(f"{options.name}: --earlier needs a program, such as CHECKOUT/csrc/build/release/zlayer-dataplane")
+    if options.name not in DATA_PLANE_ONLY and options.earlier and not Path(options.earlier).is_dir():
+        parser.error(f"{options.name}: --earlier needs the folder of a checkout in which zlayer has been built")
     options.is_subset = bool(options.case)
     options.case = options.case or list(GOALS[options.name])
     options.rounds = options.rounds or (QUICK_ROUNDS if options.quick else FULL_ROUNDS)
