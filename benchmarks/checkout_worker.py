@@ -43,7 +43,8 @@ def _serve(bench: Bench, plan: Plan, requests: Iterable[bytes], answer: Callable
                     case ["open", name]:
                         contestants = list(open_case.enter_context(cases[name].contestants(plan)))
                     case ["measure"]:
-                        value = contestants[0].measure().figure
+                        sample = contestants[0].measure()
+                        value = sample.figure, dict(sample.beside)
                     case ["close"]:
                         open_case.close()
                 answer({"value": value})

@@ -45,7 +45,7 @@ class _Worker:
         self._channel = channel
 
     def measure(self) -> Sample:
-        return Sample(self.ask("measure"))
+        return Sample(*self.ask("measure"))
 
     def ask(self, *request: str) -> Any:
         """Return the worker's answer. Raises MeasureError."""

@@ -29,6 +29,8 @@ def enter_own_namespaces() -> None:
     ip("link", "set", "lo", "up")
     ip("address", "add", "198.51.100.1/32", "dev", "lo")  # the node's address, to which containers answer
     output_of(["mount", "--make-rprivate", "/"], timeout_s=TIMEOUT_S)
+    # wireguard-go names its socket after the link, which has the same name in every run
+    output_of(["mount", "--mkdir", "-t", "tmpfs", "tmpfs", "/var/run/wireguard"], timeout_s=TIMEOUT_S)
 
 
 def ip(*arguments: str) -> None:
