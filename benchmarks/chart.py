@@ -14,6 +14,7 @@ COLOURS = {
     "caddy": "#b0762a",
     "ctr": "#575fb3",
     "podman": "#892ca0",
+    "earlier": "#777",
 }
 STEPS = (0.25, 0.5, 1.0, 2.0, 5.0)  # distances between the marks of the axis
 

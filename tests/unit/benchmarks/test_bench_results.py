@@ -130,5 +130,13 @@ def test_a_curve_has_a_line_for_each_contestant_and_a_label_for_each_point() -> 
     assert len([element for element in drawn.iter() if element.tag.endswith("polyline")]) == 2
 
 
+def test_a_curve_shows_an_earlier_build() -> None:
+    cases = [
+        case_result("proxy-connections", name, "cpu_us/request", rounds([10.0, 12.0], earlier=[15.0, 15.0]))
+        for name in ("c1", "c64")
+    ]
+    assert ">earlier<" in curve_of(run_of(*cases))
+
+
 def test_the_page_has_the_committed_figures() -> None:
     assert page() == PAGE.read_text(), "run make docs"
