@@ -117,6 +117,8 @@ def _options() -> argparse.Namespace:
         parser.error(f"{options.name}: --earlier needs a program, such as CHECKOUT/csrc/build/release/zlayer-dataplane")
     if options.name not in DATA_PLANE_ONLY and options.earlier and not Path(options.earlier).is_dir():
         parser.error(f"{options.name}: --earlier needs the folder of a checkout in which zlayer has been built")
+    if options.name == "scheduler-agents" and options.earlier and not options.together:
+        parser.error("scheduler-agents: add --together; the leases of simulated nodes expire between their rounds")
     options.is_subset = bool(options.case)
     options.case = options.case or list(GOALS[options.name])
     options.rounds = options.rounds or (QUICK_ROUNDS if options.quick else FULL_ROUNDS)
