@@ -45,12 +45,17 @@ async def test_wake_ups_are_coalesced() -> None:
 
 
 async def test_a_notification_outlives_a_cancelled_wait() -> None:
-    wakeup = Wakeup()
-    waiting = asyncio.create_task(wakeup.wait())
-    await asyncio.sleep(0)
+    wakeup, is_waiting = Wakeup(), asyncio.Event()
+
+    async def wait() -> None:
+        is_waiting.set()  # the test continues only after the next line has suspended this task
+        await wakeup.wait()
+
+    waiting = asyncio.create_task(wait())
+    await asyncio.wait_for(is_waiting.wait(), 5)
     wakeup.notify()
     waiting.cancel()
-    await asyncio.wait([waiting])
+    await asyncio.wait([waiting], timeout=5)
     assert waiting.cancelled()
     assert await wakeup.wait(0.0)
     assert not await wakeup.wait(-1.0)
