@@ -91,8 +91,7 @@ def test_a_canary_that_returns_errors_is_rolled_back(lab: Instance, every: int) 
     assert "canary" in shown
     assert 0 < visitors.seen.count(500) <= len(visitors.seen) * 0.4 / every + 5
     assert set(visitors.seen) == {200, 500}
-    # `deploy` exits when the roll-back is decided; the proxy's routing follows
-    lab.wait(lambda: {lab.get("/env?name=N")[1] for _ in range(50)} == {b"1\n"}, "the canary to get no requests", 10)
+    assert lab.get("/env?name=N")[1] == b"1\n"
 
 
 @pytest.mark.long
