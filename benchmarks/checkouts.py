@@ -78,7 +78,7 @@ class _Case:
 
 @contextlib.contextmanager
 def _start(name: str, checkout: Path, benchmark: str, plan: Plan) -> Iterator[_Worker]:
-    """Run a worker in the checkout. At the end, it gets time to remove its nodes and containers."""
+    """Run a worker in the checkout. At the end, the worker gets time to remove its nodes and containers."""
     folder = plan.folder / name
     folder.mkdir()
     options = json.dumps([plan.cases, plan.rounds, plan.is_quick, str(folder)])
