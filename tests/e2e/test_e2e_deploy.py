@@ -96,6 +96,28 @@ def test_a_failed_update_is_rolled_back_while_the_service_answers(shared: Instan
     assert b"v1" in shared.get("/")[1]
 
 
+def replaced_then_failed(node: Instance, min_healthy_time: str) -> str:
+    """Deploy revision 1. Return a revision that replaces its replica, and then fails in another service."""
+    node.deploy(deployment("shop", echo=service(env={"N": "1"}, update={"min_healthy_time": min_healthy_time})))
+    update = {"min_healthy_time": "0s", "healthy_deadline": "4s"}
+    ill = service("web:v1", endpoints=[], health={"check": {"type": "tcp", "port": 9}}, update=update)
+    return deployment("shop", echo=service(env={"N": "2"}, update={"min_healthy_time": "0s"}), ill=ill)
+
+
+def test_a_failed_deploy_returns_when_the_earlier_revision_serves(shared: Instance) -> None:
+    done = shared.deploy(replaced_then_failed(shared, "2s"), check=False)
+    assert "revision 1 serves again" in done.stderr
+    assert {shared.get("/env?name=N")[1] for _ in range(20)} == {b"1\n"}
+
+
+def test_a_timeout_during_a_roll_back_says_that_it_continues(shared: Instance) -> None:
+    file = shared.spec_file(replaced_then_failed(shared, "1m"))
+    done = shared.zlayer("deploy", str(file), "--timeout", "10s", check=False)
+    assert done.returncode == 1
+    assert "revision 2 is not deployed; revision 1 is being restored" in done.stderr
+    assert "revision 1 is being restored" in shared.zlayer("rollout", "status", "shop", "--no-wait").stdout
+
+
 def test_a_failed_deploy_names_the_service_that_failed_and_no_other(shared: Instance) -> None:
     shared.deploy(deployment("shop", first=service("web:v1")))
     slow = service("web:v1", env={"CHANGED": "1"}, command={"entrypoint": ["sleep", "1000"]})

@@ -4,10 +4,10 @@ import contextlib
 import time
 from collections.abc import Callable, Iterator
 
-from zlayer.client.api_client import ApiClient
+from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.error_pages import read_error_pages
 from zlayer.client.watch import watch_deployment
-from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
+from zlayer.errors import DeployFailedError, TimedOutError, UnreachableError, ZlayerError
 from zlayer.files import decode_text
 from zlayer.model.api import (
     DeploymentDetails,
@@ -16,6 +16,8 @@ from zlayer.model.api import (
     ReplicaView,
     ServiceDetails,
 )
+
+ROLL_BACK_S = 30.0  # how long a failed deploy waits until the earlier revision serves
 
 
 def deploy_request(content: bytes, *, source: str, folder: str, is_remote: bool) -> DeployRequest:
@@ -51,8 +53,8 @@ def wait_until_ready(
 ) -> DeploymentProgress:
     """Return the deployment's state when all replicas of the revision are ready, or it has no replicas.
 
-    Without `timeout_s`, waits until the node has decided that the revision failed. Raises DeployFailedError,
-    TimedOutError.
+    Without `timeout_s`, waits until the node has decided that the revision failed. After a roll-back, also waits up to
+    `ROLL_BACK_S` until the earlier revision serves. Raises DeployFailedError, TimedOutError.
     """
     state: DeploymentProgress | None = None
     started_at, deadline = time.monotonic(), ReadinessDeadline(revision)
@@ -67,6 +69,9 @@ def wait_until_ready(
     if state is not None and state.deployment.revision == revision and state.deployment.status in ("ready", "stopped"):
         return state
     took_s = time.monotonic() - started_at
+    if state is not None and state.deployment.rolled_back_from == revision and is_rolling_back(state):
+        wait_s = ROLL_BACK_S if timeout_s is None else min(ROLL_BACK_S, timeout_s - took_s)
+        state = _wait_for_roll_back(client, state, wait_s, on_change)
     raise _failure(name, revision, state, took_s, has_timeout=timeout_s is not None)
 
 
@@ -118,6 +123,18 @@ def is_decided(state: DeploymentProgress, revision: int) -> bool:
     return deployment.is_settled and not any(_awaits_earlier_decision(service, revision) for service in state.services)
 
 
+def is_rolling_back(state: DeploymentProgress) -> bool:
+    """Return whether a roll-back is decided, but a replica of the failed revision may still get requests, or too few
+    others are ready."""
+    failed = state.deployment.rolled_back_from
+    return failed is not None and any(
+        service.replicas < service.desired_replicas
+        or any(replica.revision == failed and replica.phase == "running" for replica in service.instances)
+        for service in state.services
+        if service.status in ("pending", "deploying")
+    )
+
+
 def replica_to_check(state: DeploymentProgress) -> ReplicaView | None:
     """Return the replica whose log most likely explains a failure: the one that the node's reason names, else the
     replica with the most restarts that is not ready."""
@@ -151,6 +168,22 @@ def _states(
         left_s = 0.0 if timeout_s is not None or state is None else deadline.left_s(state, time.monotonic())
 
 
+def _wait_for_roll_back(
+    client: ApiClient, state: DeploymentProgress, wait_s: float, on_change: Callable[[DeploymentProgress], None]
+) -> DeploymentProgress:
+    """Return the last known state of the roll-back: when it has ended, or after `wait_s`."""
+    name, revision = state.deployment.name, state.deployment.revision
+    with contextlib.suppress(TimedOutError, UnreachableError, ApiError):  # the failure of the deploy matters more
+        for newer in watch_deployment(client, name, timeout_s=wait_s, timeout_message=f"{name} is rolling back"):
+            if newer.deployment.revision != revision or newer.deployment.status == "deleting":
+                break
+            state = newer
+            on_change(state)
+            if not is_rolling_back(state):
+                break
+    return state
+
+
 def _is_unserved(state: DeploymentProgress) -> bool:
     other_statuses = {service.status for service in state.services} - {"ready", "stopped"}
     return other_statuses == {"degraded"} and all(
@@ -178,7 +211,8 @@ def _failure(
             why = why or f"rolled back to what ran before revision {revision}"
         else:
             why = f"revision {deployment.revision} was deployed meanwhile"
-        restored = f"; revision {deployment.restores} serves again" if deployment.restores is not None else ""
+        outcome = "is being restored" if is_rolling_back(state) else "serves again"
+        restored = f"; revision {deployment.restores} {outcome}" if deployment.restores is not None else ""
         return DeployFailedError(f"{name} revision {revision} is not deployed{restored}", why=why, fix=fix)
     if deployment.status == "deleting":
         return DeployFailedError(f"{name} was deleted meanwhile", fix=fix)

@@ -1,8 +1,11 @@
 """How long a deploy waits for the node's own decision, and which decision it accepts."""
 
 import msgspec
+import pytest
 
+from zlayer.cli.app import deploy as command
 from zlayer.client.deploy import ReadinessDeadline, is_decided
+from zlayer.errors import DeployFailedError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ReplicaView, ServiceDetails, ServiceMetrics
 
 
@@ -69,3 +72,21 @@ def test_a_canary_of_the_previous_revision_does_not_decide_this_one() -> None:
 
     assert not is_decided(waiting(0), 2)
     assert is_decided(waiting(1), 2)
+
+
+def test_the_replica_that_failed_is_named_after_the_roll_back_has_removed_it(monkeypatch, capsys) -> None:
+    restored = state_with(0, old=3)
+    deployment = msgspec.structs.replace(restored.deployment, revision=3, rolled_back_from=2, restores=1)
+    failing = msgspec.structs.replace(_replica(2), is_ready=False, message="connection refused")
+    service = msgspec.structs.replace(restored.services[0], instances=(failing,))
+
+    def roll_back(*_, on_change, **__):
+        on_change(state_with(0, old=3))
+        on_change(DeploymentProgress(deployment=deployment, services=(service,)))
+        on_change(DeploymentProgress(deployment=deployment, services=restored.services))
+        raise DeployFailedError("rolled back")
+
+    monkeypatch.setattr(command, "wait_until_ready", roll_back)
+    with pytest.raises(DeployFailedError):
+        command.wait_for_revision(None, "shop", 2, timeout_s=None)
+    assert "shop/web/1: connection refused" in capsys.readouterr().err

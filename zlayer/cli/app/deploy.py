@@ -147,7 +147,8 @@ def wait_for_revision(
 
     def show(changed: DeploymentProgress) -> None:
         nonlocal state
-        state = changed
+        if state is None or state.deployment.revision <= revision:  # a roll-back removes the replica that failed
+            state = changed
         progress.show(changed)
         crash_logs.show(changed)
 
