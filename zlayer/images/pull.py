@@ -27,7 +27,7 @@ from zlayer.images.shared_tasks import SharedTasks, in_thread, run_all
 from zlayer.images.sources import Resolved, Source, read_small
 from zlayer.images.storage.content import BlobWriter, ContentStore, digest_of
 from zlayer.images.storage.downloads import BlobDownloads
-from zlayer.images.storage.group_commit import GroupCommit, Ticket
+from zlayer.images.storage.group_commit import Gathering, GroupCommit, Ticket
 from zlayer.images.storage.layer_writer import BATCH_BYTES, BatchQueue, LayerWriter, batches, stored_pieces
 from zlayer.images.storage.layers import LayerId, LayerStore, PartialLayer, StoredLayer, layer_ids
 from zlayer.images.storage.leases import Holds
@@ -186,6 +186,8 @@ class _Pull:
         self._origin_fields = origin_fields
         self._check_layer = check_layer
         self._own_errors: dict[str, Exception] = {}  # diff id → error of work that this pull started
+        self._stored_blobs: set[str] = set()  # digests of the layers' blobs that need no download
+        self._gathering = Gathering()
         self._progress: dict[str, LayerProgress] = {}  # layer digest → progress, lowest layer first
 
     async def run(self) -> ReferenceRecord:
@@ -307,10 +309,15 @@ class _Pull:
             await run_all([shared.fetch(self._source, layer) for layer in missing_blobs])
 
     async def _make_missing(self, pairs: dict[LayerId, Descriptor]) -> None:
-        """Unpack the layers that are not stored. One thread call looks all of them up, because it costs
-        more than a lookup."""
-        find = self._shared.layers.find
-        stored = await in_thread(lambda: {layer_id for layer_id in pairs if find(layer_id) is not None})
+        """Unpack the layers that are not stored. One thread call looks up all layers and blobs, because it costs more
+        than a lookup."""
+        find, has = self._shared.layers.find, self._shared.content.has
+
+        def look_up() -> tuple[set[LayerId], set[str]]:
+            blobs = {layer.digest for layer in pairs.values() if has(layer.digest)}
+            return {layer_id for layer_id in pairs if find(layer_id) is not None}, blobs
+
+        stored, self._stored_blobs = await in_thread(look_up)
         await run_all([self._layer(layer_id, layer, layer_id in stored) for layer_id, layer in pairs.items()])
 
     async def _commit_waiting(self, ids: tuple[LayerId, ...]) -> list[LayerId]:
@@ -374,7 +381,7 @@ class _Pull:
     async def _make_layer(self, diff_id: str, layer: Descriptor) -> None:
         shared = self._shared
         try:
-            if await in_thread(partial(shared.content.has, layer.digest)):
+            if layer.digest in self._stored_blobs:
                 try:
                     return await self._unpack(diff_id, layer, stored=True)
                 except DigestMismatchError:
@@ -399,7 +406,7 @@ class _Pull:
         try:
             # The download slot is free again before the commit waits for the disk, so that many layers are synced at
             # once.
-            async with shared.pause_downloads() if alone else shared.downloads:
+            async with self._gathering.member(), shared.pause_downloads() if alone else shared.downloads:
                 await in_thread(layer_writer.open)
                 if stored:
                     await self._feed(layer, layer_writer, stored_pieces(shared.content, layer))

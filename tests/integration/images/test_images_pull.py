@@ -28,6 +28,7 @@ from rig.images import registry_storage, start_registry
 
 from zlayer.errors import AlreadyRunningError, ImageError, ImageNotStoredError, RegistryUnavailableError
 from zlayer.images import PullProgress
+from zlayer.images.storage import group_commit
 from zlayer.paths import Paths
 
 pytestmark = pytest.mark.root
@@ -232,6 +233,18 @@ async def test_a_pull_is_cancelled_when_its_last_waiter_leaves(paths: Paths) -> 
             assert third.cancelled()
             assert drafts_in(paths) == []
             go_on.set()
+
+
+async def test_the_layers_of_an_image_share_a_sync(paths: Paths, monkeypatch: pytest.MonkeyPatch) -> None:
+    syncs = []
+    sync = group_commit.sync_file_system
+    monkeypatch.setattr(group_commit, "sync_file_system", lambda descriptor: syncs.append(sync(descriptor)))
+    monkeypatch.setattr(group_commit, "GATHER_S", 20.0)  # also a busy machine receives all layers in this time
+    layers = [layer(file(f"f{n}", str(n))) for n in range(30)]
+    async with fake_registry(image(*layers)) as registry, image_store(paths) as images:
+        await images.ensure(registry.reference())
+    assert count_layers(paths) == 30
+    assert 1 <= len(syncs) <= 3  # the documents, the last layer, and the layers that waited for it
 
 
 async def test_parallel_downloads_are_limited(paths: Paths) -> None:

@@ -9,8 +9,9 @@ the layer is then unpacked again from its blob.
 """
 
 import asyncio
+import contextlib
 import os
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NewType
@@ -24,6 +25,33 @@ from zlayer.images.storage.layers import LayerStore, PartialLayer
 from zlayer.native import sync_file_system
 
 Ticket = NewType("Ticket", int)
+
+GATHER_S = 0.1  # how long a finished layer waits for others of its image
+
+
+class Gathering:
+    """Lets the layers of one pull reach their commit together. On a fast disk, each would else get its own sync."""
+
+    def __init__(self) -> None:
+        self._working = 0
+        self._released = asyncio.Event()
+
+    @contextlib.asynccontextmanager
+    async def member(self) -> AsyncIterator[None]:
+        """After the block, wait until no other member works, or one has waited for GATHER_S. Errors are not delayed."""
+        self._working += 1
+        try:
+            yield
+        finally:
+            self._working -= 1
+        released = self._released
+        if self._working:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(GATHER_S):
+                    await released.wait()
+        if not released.is_set():
+            released.set()
+            self._released = asyncio.Event()
 
 
 class _Entry:
