@@ -24,7 +24,8 @@ class Occupancy:
         self._tables = tables
         self._cache = cache
         self._index = NodeIndex(limits)
-        self._nodes: dict[NodeId, tuple[NodeRecord, bool, str]] = {}  # record, is_alive, full_disk
+        self._nodes: dict[_Key, tuple[NodeRecord, bool, str]] = {}  # record, is_alive, full_disk
+        self._applied_node_change = self._applied_report_change = 0  # the last changes that `_nodes` includes
         self._edition: EditionRecord = FIRST_EDITION
         self._allocations: dict[_Key, Record[Allocation]] = {}
         self._applied_change = 0  # the last change of the allocations table that the index includes
@@ -70,23 +71,33 @@ class Occupancy:
             for node in self._nodes.values():  # the new edition may unblock a node, or block it
                 self._put_node(*node)
         new_nodes = set()
-        for key, record in nodes.items():
-            reported = stats.get(key)
-            full_disk = reported.value.full_disk if reported is not None else ""
-            id_, node = record.value.id, (record.value, reported is not None, full_disk)
-            known = self._nodes.get(id_)
+        for key in self._take_changed_nodes(nodes):
+            record, reported, known = nodes.get(key), stats.get(key), self._nodes.get(key)
+            if record is None:
+                if known is not None:
+                    del self._nodes[key]
+                    self._index.remove_node(known[0].id)
+                continue
+            node = record.value, reported is not None, reported.value.full_disk if reported is not None else ""
             if known is None or known[0] is not node[0] or known[1:] != node[1:]:
-                self._nodes[id_] = node
+                self._nodes[key] = node
                 self._put_node(*node)
                 if known is None:
-                    new_nodes.add(id_)
-        if len(self._nodes) > len(nodes):
-            for id_ in self._nodes.keys() - {record.value.id for record in nodes.values()}:
-                del self._nodes[id_]
-                self._index.remove_node(id_)
+                    new_nodes.add(record.value.id)
         for id_, reservation in self._reservations.values() if new_nodes else ():
             if id_ in new_nodes:  # the allocation was in the cache before its node, or the node was removed meanwhile
                 self._index.add(id_, reservation)
+
+    def _take_changed_nodes(self, nodes: Mapping[_Key, Record[NodeRecord]]) -> Collection[_Key]:
+        """Return the nodes whose record or report may have changed since the last call."""
+        cache, tables = self._cache, self._tables
+        records = cache.changed_since(tables.nodes, self._applied_node_change)
+        reports = cache.changed_since(tables.stats, self._applied_report_change)
+        self._applied_node_change = cache.change_number(tables.nodes)
+        self._applied_report_change = cache.change_number(tables.stats)
+        if records is None or reports is None:
+            return (*nodes, *(self._nodes.keys() - nodes.keys()))
+        return (*records, *reports)
 
     def _update_deployments(self) -> None:
         """Count the replicas of changed deployments again: new limits apply to allocations whose records stay."""

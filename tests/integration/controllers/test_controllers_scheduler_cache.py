@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from zlayer.clock import SteadyClock
 from zlayer.config import Config, SchedulerLimits
@@ -55,7 +56,8 @@ class World:
             case 1:
                 await tables.nodes.delete(node)
             case 2:
-                await tables.stats.put(node, NodeStats(node=node, at=float(self.made)))
+                full_disk = "its disk is full" if self.made % 3 == 0 else ""
+                await tables.stats.put(node, NodeStats(node=node, at=float(self.made), full_disk=full_disk))
             case 3:
                 await tables.stats.delete(node)
             case 4:
@@ -125,7 +127,7 @@ def placement_inputs(index: NodeIndex) -> object:
     """Return everything in the index that placements depend on."""
     return {
         id_: (
-            (node.record, node.is_alive, node.load, sorted(node.exclusive_services)),
+            (node.record, node.is_alive, node.blocked_reason, node.load, sorted(node.exclusive_services)),
             (node.used_cpu_millicores, node.used_memory_bytes, node.used_addresses),
             {service: sorted(map(repr, usage.replicas)) for service, usage in node.services.items()},
         )
@@ -133,7 +135,11 @@ def placement_inputs(index: NodeIndex) -> object:
     }
 
 
-async def test_after_any_changes_the_index_equals_a_rebuilt_one(tmp_path: Path) -> None:
+@pytest.mark.parametrize("remembered", [1, 100], ids=["changes-forgotten", "changes-remembered"])
+async def test_after_any_changes_the_index_equals_a_rebuilt_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remembered: int
+) -> None:
+    monkeypatch.setattr("zlayer.store.cache._REMEMBERED_CHANGES", remembered)
     async with running_world(tmp_path) as world:
         follower = Occupancy(world.tables, world.cache, LIMITS)
         for _ in range(ROUNDS):
