@@ -186,7 +186,7 @@ class _Pull:
         self._origin_fields = origin_fields
         self._check_layer = check_layer
         self._own_errors: dict[str, Exception] = {}  # diff id → error of work that this pull started
-        self._stored_blobs: set[str] = set()  # digests of the layers' blobs that need no download
+        self._stored_blobs: set[str] = set()  # digests of the layers' blobs that the last lookup found
         self._gathering = Gathering()
         self._progress: dict[str, LayerProgress] = {}  # layer digest → progress, lowest layer first
 
@@ -381,7 +381,8 @@ class _Pull:
     async def _make_layer(self, diff_id: str, layer: Descriptor) -> None:
         shared = self._shared
         try:
-            if layer.digest in self._stored_blobs:
+            # Since the lookup, another pull may have deleted the blob as corrupt
+            if layer.digest in self._stored_blobs and await in_thread(partial(shared.content.has, layer.digest)):
                 try:
                     return await self._unpack(diff_id, layer, stored=True)
                 except DigestMismatchError:

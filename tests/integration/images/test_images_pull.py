@@ -29,6 +29,7 @@ from rig.images import registry_storage, start_registry
 from zlayer.errors import AlreadyRunningError, ImageError, ImageNotStoredError, RegistryUnavailableError
 from zlayer.images import PullProgress
 from zlayer.images.storage import group_commit
+from zlayer.images.storage.content import ContentStore
 from zlayer.paths import Paths
 
 pytestmark = pytest.mark.root
@@ -245,6 +246,22 @@ async def test_the_layers_of_an_image_share_a_sync(paths: Paths, monkeypatch: py
         await images.ensure(registry.reference())
     assert count_layers(paths) == 30
     assert 1 <= len(syncs) <= 3  # the documents, the last layer, and the layers that waited for it
+
+
+async def test_a_blob_that_is_deleted_after_its_lookup_is_downloaded(
+    paths: Paths, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def has_once(content: ContentStore, digest: str) -> bool:
+        """Report the blob as stored for a moment, like a corrupt one that another pull deletes."""
+        is_first = digest == TOP.digest and digest not in asked
+        asked.add(digest)
+        return is_first or has(content, digest)
+
+    has, asked = ContentStore.has, set()
+    monkeypatch.setattr(ContentStore, "has", has_once)
+    async with fake_registry(image(TOP)) as registry, image_store(paths) as images:
+        await images.ensure(registry.reference())
+    assert count_layers(paths) == 1
 
 
 async def test_parallel_downloads_are_limited(paths: Paths) -> None:
