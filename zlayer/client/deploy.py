@@ -124,11 +124,11 @@ def is_decided(state: DeploymentProgress, revision: int) -> bool:
 
 
 def is_rolling_back(state: DeploymentProgress) -> bool:
-    """Return whether a roll-back is decided, but a replica of the failed revision may still get requests, or too few
-    others are ready."""
+    """Return whether a roll-back is decided, but a replica of the failed revision may still get requests, or a service
+    has no ready replica."""
     failed = state.deployment.rolled_back_from
     return failed is not None and any(
-        service.replicas < service.desired_replicas
+        service.replicas == 0 < service.desired_replicas
         or any(replica.revision == failed and replica.phase == "running" for replica in service.instances)
         for service in state.services
         if service.status in ("pending", "deploying")

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from zlayer.cli.app import deploy as command
-from zlayer.client.deploy import ReadinessDeadline, is_decided
+from zlayer.client.deploy import ReadinessDeadline, is_decided, is_rolling_back
 from zlayer.errors import DeployFailedError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ReplicaView, ServiceDetails, ServiceMetrics
 
@@ -72,6 +72,17 @@ def test_a_canary_of_the_previous_revision_does_not_decide_this_one() -> None:
 
     assert not is_decided(waiting(0), 2)
     assert is_decided(waiting(1), 2)
+
+
+@pytest.mark.parametrize(
+    ("failed", "restored", "expected"),
+    [(1, 3, True), (0, 0, True), (0, 1, False)],
+    ids=["the failed revision runs", "no replica is ready", "scaled up after the roll-back"],
+)
+def test_a_roll_back_lasts_until_only_the_earlier_revision_serves(failed: int, restored: int, expected: bool) -> None:
+    state = state_with(failed, old=restored)
+    deployment = msgspec.structs.replace(state.deployment, revision=3, rolled_back_from=2, restores=1)
+    assert is_rolling_back(DeploymentProgress(deployment=deployment, services=state.services)) == expected
 
 
 def test_the_replica_that_failed_is_named_after_the_roll_back_has_removed_it(monkeypatch, capsys) -> None:
