@@ -135,6 +135,11 @@ def is_rolling_back(state: DeploymentProgress) -> bool:
     )
 
 
+def describe_restored(state: DeploymentProgress) -> str:
+    """Return the state of the revision that a roll-back restores, as the words after the revision's name."""
+    return "is being restored" if is_rolling_back(state) else "serves again"
+
+
 def replica_to_check(state: DeploymentProgress) -> ReplicaView | None:
     """Return the replica whose log most likely explains a failure: the one that the node's reason names, else the
     replica with the most restarts that is not ready."""
@@ -171,9 +176,9 @@ def _states(
 def _wait_for_roll_back(
     client: ApiClient, state: DeploymentProgress, wait_s: float, on_change: Callable[[DeploymentProgress], None]
 ) -> DeploymentProgress:
-    """Return the last known state of the roll-back: when it has ended, or after `wait_s`."""
+    """Return the last known state of the deployment: when the roll-back has ended, or after `wait_s`."""
     name, revision = state.deployment.name, state.deployment.revision
-    with contextlib.suppress(TimedOutError, UnreachableError, ApiError):  # the failure of the deploy matters more
+    with contextlib.suppress(TimedOutError, UnreachableError, ApiError):  # the caller reports the failed deploy
         for newer in watch_deployment(client, name, timeout_s=wait_s, timeout_message=f"{name} is rolling back"):
             if newer.deployment.revision != revision or newer.deployment.status == "deleting":
                 break
@@ -211,9 +216,9 @@ def _failure(
             why = why or f"rolled back to what ran before revision {revision}"
         else:
             why = f"revision {deployment.revision} was deployed meanwhile"
-        outcome = "is being restored" if is_rolling_back(state) else "serves again"
-        restored = f"; revision {deployment.restores} {outcome}" if deployment.restores is not None else ""
-        return DeployFailedError(f"{name} revision {revision} is not deployed{restored}", why=why, fix=fix)
+        restored = f"; revision {deployment.restores} {describe_restored(state)}"
+        what = f"{name} revision {revision} is not deployed"
+        return DeployFailedError(what if deployment.restores is None else what + restored, why=why, fix=fix)
     if deployment.status == "deleting":
         return DeployFailedError(f"{name} was deleted meanwhile", fix=fix)
     if _is_unserved(state) and not has_timeout:

@@ -13,7 +13,7 @@ from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, output_option, print_for_programs, print_response, printable
 from zlayer.cli.parameters import DEPLOYMENT, DURATION, KUBECTL_KINDS, SERVICE
 from zlayer.client.api_client import deployment_path, service_path
-from zlayer.client.deploy import is_rolling_back
+from zlayer.client.deploy import describe_restored
 from zlayer.client.watch import NO_TIMEOUT_S, watch_deployment
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ServiceDetails
 from zlayer.model.plan import FieldChange, RevisionView, RolloutRequest, UndoRequest
@@ -86,8 +86,7 @@ def _status_lines(state: DeploymentProgress) -> Iterator[str]:
     yield f"{deployment.name} revision {deployment.revision}: {deployment.status}"
     if deployment.rolled_back_from is not None:
         restored = "an earlier one" if deployment.restores is None else f"revision {deployment.restores}"
-        outcome = "is being restored" if is_rolling_back(state) else "serves again"
-        yield f"  revision {deployment.rolled_back_from} was rolled back; {restored} {outcome}"
+        yield f"  revision {deployment.rolled_back_from} was rolled back; {restored} {describe_restored(state)}"
         if deployment.rolled_back_because:  # servers of release 0.1 do not send this field
             yield f"  why: {deployment.rolled_back_because}"
     for service in state.services:
