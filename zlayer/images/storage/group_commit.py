@@ -30,7 +30,7 @@ GATHER_S = 0.1  # how long a finished layer waits for others of its image
 
 
 class Gathering:
-    """Lets the layers of one pull reach their commit together. Without it, each gets its own sync on a fast disk."""
+    """Lets the layers of one pull reach their commit together. On a fast disk, each layer would get its own sync."""
 
     def __init__(self) -> None:
         self._working = 0
