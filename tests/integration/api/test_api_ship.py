@@ -22,13 +22,14 @@ from zlayer.model.node import NodeRecord
 
 pytestmark = pytest.mark.root
 
-REFUSAL = "ERROR: OCI exporter is not supported for the docker driver."
+# Buildx before 0.30 has created the file when it refuses
+REFUSE = ": >image.tar; echo 'ERROR: OCI exporter is not supported for the docker driver.' >&2; exit 1"
 DOCKER = """\
 #!/bin/sh
 echo "$@" >>{folder}/calls
 case "$1" in
   version) echo "Client: Docker Engine - Community" ;;
-  buildx) {buildx} ;;
+  buildx) if [ "$2" = inspect ]; then echo "Driver: {driver}"; else {buildx}; fi ;;
   build) echo sha256:1 >id ;;
   save) cp {folder}/saved.tar image.tar ;;
 esac
@@ -43,14 +44,15 @@ def make_project(folder: Path, dockerfile: str = DOCKERFILE) -> Path:
     return project
 
 
-def stand_in(folder: Path, buildx: str = f"echo '{REFUSAL}' >&2; exit 1") -> dict[str, str]:
+def stand_in(folder: Path, buildx: str = REFUSE) -> dict[str, str]:
     """Write a program called docker; return the variables with which it is found, and nothing else but tools."""
     programs = folder / "bin"
     programs.mkdir()
     for tool in ("sh", "cp", "cat", "echo"):
         (programs / tool).symlink_to(need(tool, "coreutils"))
     program = programs / "docker"
-    program.write_text(DOCKER.format(folder=folder, buildx=buildx))
+    driver = "docker" if buildx == REFUSE else "docker-container"
+    program.write_text(DOCKER.format(folder=folder, buildx=buildx, driver=driver))
     program.chmod(0o755)
     return {"PATH": str(programs)}
 
@@ -69,7 +71,7 @@ async def ship(api: ControlPlane, project: Path, *words: str, **env: str) -> End
 @pytest.mark.parametrize(
     ("kind", "buildx", "calls"),
     [
-        ("docker", f"echo '{REFUSAL}' >&2; exit 1", ["version", "buildx", "build", "save"]),
+        ("docker", REFUSE, ["version", "buildx", "build", "save"]),
         ("oci", "cp {folder}/saved.tar image.tar", ["version", "buildx"]),
     ],
 )

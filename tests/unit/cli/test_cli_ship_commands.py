@@ -30,10 +30,13 @@ def test_docker_writes_a_layout_while_it_builds() -> None:
 
 
 def test_docker_goes_through_its_store_where_it_cannot_export() -> None:
-    refusal = b"ERROR: OCI exporter is not supported for the docker driver.\nSwitch to a different driver\n"
-    assert needs_store(refusal)
+    own_store = (
+        b"Name:   default\nDriver: docker\n\nLabels:\n org.mobyproject.buildkit.worker.moby.host-gateway-ip: a\n"
+    )
+    assert needs_store(own_store)
     assert needs_store(b"docker: 'buildx' is not a docker command.\n")
-    assert not needs_store(b"ERROR: failed to solve: process /bin/sh -c false: exit code: 1\n")
+    assert not needs_store(own_store + b" org.mobyproject.buildkit.worker.snapshotter: overlayfs\n")
+    assert not needs_store(b"Name:          ci\nDriver:        docker-container\nStatus: inactive\n")
     assert " ".join(build_into_store(ORDER, "linux/amd64")) == f"docker build --iidfile id {OPTIONS}"
     assert export_command("docker", ORDER, "linux/arm64", "sha256:1") == [
         "docker",

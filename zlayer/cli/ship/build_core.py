@@ -13,9 +13,11 @@ ARCHIVE = "image.tar"
 ID_FILE = "id"
 PROGRAMS = ("docker", "podman", "buildah", "nerdctl")  # in order of preference
 
-# Buildx refuses to write an archive with Docker's own driver and image store: "OCI exporter is not supported for the
-# docker driver". Docker without the buildx plugin says that buildx is unknown.
-_NO_EXPORT = re.compile(rb"exporter is not supported|is not a docker command|unknown command: docker buildx")
+INSPECT_BUILDER = ("docker", "buildx", "inspect")
+
+_DRIVER = re.compile(rb"^Driver:\s+(\S+)", re.MULTILINE)
+# Only the containerd image store has this label. Buildx decides by it, too (its driver/docker/driver.go).
+_SNAPSHOTTER_LABEL = b"org.mobyproject.buildkit.worker.snapshotter:"
 
 
 class BuildOrder(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,8 +45,12 @@ def build_command(program: str, order: BuildOrder, platform: str) -> list[str]:
 
 
 def needs_store(output: bytes) -> bool:
-    """Return whether docker cannot write ARCHIVE while it builds, so that the image must go through its store."""
-    return _NO_EXPORT.search(output) is not None
+    """Return whether docker cannot write ARCHIVE while it builds, so that the image must go through its store.
+
+    `output`: that of INSPECT_BUILDER. True without buildx, and for the driver `docker` with Docker's own image store.
+    """
+    driver = _DRIVER.search(output)
+    return driver is None or (driver[1] == b"docker" and _SNAPSHOTTER_LABEL not in output)
 
 
 def build_into_store(order: BuildOrder, platform: str) -> list[str]:

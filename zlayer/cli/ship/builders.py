@@ -5,6 +5,7 @@ import sys
 import tempfile
 from collections.abc import Mapping
 from contextlib import ExitStack
+from functools import cached_property
 from pathlib import Path
 from typing import Protocol
 
@@ -19,6 +20,7 @@ from zlayer.cli.output import printable
 from zlayer.cli.ship.build_core import (
     ARCHIVE,
     ID_FILE,
+    INSPECT_BUILDER,
     PROGRAMS,
     BuildOrder,
     build_command,
@@ -92,6 +94,11 @@ class ProgramBuilder:
         images = {platform: self._build_for(platform, order, line, opened) for platform in order.platforms}
         return join_built(images)
 
+    @cached_property
+    def _needs_store(self) -> bool:
+        answer = answer_of(INSPECT_BUILDER) if self.name == "docker" else None
+        return answer is not None and needs_store(answer.output)
+
     def _build_for(self, platform: str, order: BuildOrder, line: StatusLine, opened: ExitStack) -> LocalImage:
         folder = Path(
             opened.enter_context(tempfile.TemporaryDirectory(prefix="zlayer-ship-", dir=folder_for_large_files()))
@@ -105,9 +112,8 @@ class ProgramBuilder:
         def run(words: list[str]) -> Finished:
             return run_program(words, folder, lambda text: line.show(printable(text)))
 
-        finished = run(build_command(self.name, order, platform))
-        if self.name == "docker" and finished.code != 0 and needs_store(finished.output):
-            finished = run(build_into_store(order, platform))
+        words = build_into_store(order, platform) if self._needs_store else build_command(self.name, order, platform)
+        finished = run(words)
         if finished.code == 0 and not (folder / ARCHIVE).exists():
             id_file = folder / ID_FILE
             image_id = id_file.read_text().strip() if id_file.exists() else ""
