@@ -1,8 +1,9 @@
 """A program written for a recorded release works with this one: nothing that it may use is gone.
 
-`first-release.json` is the surface of commit 09f4b4b, `second-release.json` that of 6c3f2ec7 without its Python names.
-`tests/rig/surface.py` wrote both; the `metrics` are the families of `/metrics`, which test_e2e_metrics.py compares. A
-record never changes. Renamed Python names are found through zlayer/renamed.py.
+`first-release.json` is the surface of commit 09f4b4b, `second-release.json` that of 6c3f2ec7 without its Python names,
+and `third-release.json` that of d4f9d75b. `tests/rig/surface.py` wrote them; the `metrics` are the families of
+`/metrics`, which test_e2e_metrics.py compares. A record never changes. Renamed Python names are found through
+zlayer/renamed.py.
 """
 
 import json
