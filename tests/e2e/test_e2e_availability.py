@@ -15,7 +15,7 @@ import pytest
 from rig.instance import Instance
 from rig.load import Load
 from rig.machine_state import wait_for_containers
-from rig.specs import web
+from rig.specs import deployment, service, web
 
 from zlayer.config import RestartLimits
 
@@ -97,6 +97,29 @@ def test_a_killed_control_process_fails_no_request_and_recovers_its_state(node: 
     node.zlayer("exec", "shop/web", "--", "sh", "-c", "echo still-logged > /proc/1/fd/1")
     node.wait(lambda: "still-logged" in node.zlayer("logs", "shop/web").stdout, "logs to go on", 20)
     assert "written-while-it-was-dead" in node.zlayer("logs", "shop/web").stdout
+
+
+def test_restarts_of_a_node_with_an_advertised_address_cut_no_container_off_its_services(instance: Instance) -> None:
+    instance.extra += ["--advertise", "192.0.2.2"]
+    instance.start()
+    script = "while :; do wget -qO /dev/null http://web:8080/ && echo answered || echo failed; usleep 10000; done"
+    caller = {
+        "image": {"name": "127.0.0.1:3675/zlayer/web:v1"},
+        "command": {"entrypoint": ["/bin/sh", "-c", script]},
+        "depends": [{"service": "web", "condition": "ready"}],
+        "stop": {"grace": "0s"},
+    }
+    instance.deploy(deployment("shop", web=service("web:v1"), caller=caller))
+
+    def results() -> list[str]:
+        return instance.zlayer("logs", "shop/caller", "-n", "10000").stdout.split()
+
+    for _ in range(2):
+        instance.stop_server()
+        instance.start()
+        count = results().count("answered")
+        instance.wait(lambda count=count: results().count("answered") > count + 10, "more requests", 20)
+    assert "failed" not in results()
 
 
 def test_a_restarted_control_process_reports_meanwhile_killed_replicas_within_three_seconds(node: Instance) -> None:

@@ -74,3 +74,5 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     public: tuple[PublicPort, ...] | None = None  # None: not known yet, so the ports of the previous policy stay open
     fronts: tuple[str, ...] | None = None  # addresses of routers in front of the node; None: not known yet
     machine: tuple[MachinePort, ...] = ()
+    # The node has no orders yet, so the services and containers of the previous policy stay
+    is_partial: bool = False

@@ -84,7 +84,7 @@ class NodeRouting:
         remote_containers = tuple(
             item for node, containers in sorted(orders.containers.items()) if node != self._node for item in containers
         )
-        if (orders.services, remote_containers) != (self._vips, self._remote_containers):
+        if self._routing is None or (orders.services, remote_containers) != (self._vips, self._remote_containers):
             self._vips, self._remote_containers = orders.services, remote_containers
             self.update_policy_soon()
         networks = {
@@ -254,4 +254,5 @@ class NodeRouting:
             public=None if self._public is None else tuple(sorted(self._public)),
             fronts=self._external.addresses,
             machine=self._machine_ports(),
+            is_partial=self._routing is None,
         )

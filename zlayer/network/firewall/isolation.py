@@ -47,7 +47,7 @@ class Isolation:
         Not synced to disk: a power failure stops all containers that it applies to.
         """
         if self._policy is not None:
-            policy = ruleset_core.with_known_ports(policy, self._policy)
+            policy = ruleset_core.complete_policy(policy, self._policy)
         ruleset_core.check_policy(policy)  # raises before anything changes
         if policy != self._policy:
             self._policy = policy

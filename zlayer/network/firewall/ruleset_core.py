@@ -138,11 +138,20 @@ def compute_elements(layout: Layout, attachments: Iterable[Attachment], policy: 
     return {name: frozenset(set_elements) for name, set_elements in elements_by_set.items()}
 
 
-def with_known_ports(policy: Policy, previous: Policy) -> Policy:
-    """Return the policy, with public ports and fronts from the previous one where the new one does not know them.
+def complete_policy(policy: Policy, previous: Policy) -> Policy:
+    """Return the policy, with the parts of the previous one that the new one does not know.
 
-    A control process that has just started has not asked the data plane yet.
+    A control process that has just started has not asked the data plane yet, and has no orders until a server answers.
     """
+    if policy.is_partial:
+        containers = {item.address4: item for item in (*previous.containers, *policy.containers)}
+        services = {item.address4: item for item in (*previous.services, *policy.services)}
+        policy = msgspec.structs.replace(
+            policy,
+            containers=tuple(sorted(containers.values(), key=lambda item: item.id)),
+            services=tuple(services.values()),
+            is_partial=False,
+        )
     return msgspec.structs.replace(
         policy,
         public=previous.public if policy.public is None else policy.public,
