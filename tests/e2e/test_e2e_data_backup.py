@@ -144,6 +144,20 @@ def test_first_backups_at_the_same_time_do_not_damage_the_repository(shop: Insta
 
 
 @pytest.mark.long
+def test_a_volume_that_was_moved_by_a_link_is_backed_up_with_its_files(shop: Instance, image: str) -> None:
+    volumes = [{"name": "data", "target": "/data"}]
+    db = {"image": {"name": image}, "volumes": volumes, "backup": {"method": "files", "schedule": "never"}}
+    shop.deploy(deployment("moved", db=db))
+    folder = shop.data / "volumes/moved/data"
+    (folder / "note").write_text("kept")
+    folder.symlink_to(folder.rename(shop.base / "other-disk"))
+    shop.zlayer("backup", "create", "moved/db")
+    shop.zlayer("restore", "moved/db", "--beside")
+    assert (shop.data / "volumes/moved-restored/data/note").read_text() == (folder / "note").read_text() == "kept"
+    shop.zlayer("down", "moved")
+
+
+@pytest.mark.long
 def test_a_restore_that_is_killed_leaves_the_old_or_the_new_data(shop: Instance) -> None:
     chance, count = random.Random(5), "select count(*) from killed"
     sql(shop, "shop/db", "create table killed as select generate_series(1, 50) n")

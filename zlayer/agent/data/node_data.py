@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import os
 import re
-import shutil
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from functools import partial
@@ -32,6 +31,7 @@ from zlayer.agent.data.dumps_core import (
 )
 from zlayer.agent.data.restic import NO_REPOSITORY, PIECE_BYTES, Restic
 from zlayer.agent.data.snapshots_core import CONTENT_TAG, LIVE_TAG, Snapshot, backup_tags, incomplete_snapshots
+from zlayer.agent.data.volume_files import copy_settings, lift_content, list_names
 from zlayer.agent.volumes.initial_content import TEMPORARY
 from zlayer.agent.volumes.node_volumes import PauseReplicas
 from zlayer.agent.volumes.volume_content import VolumeReplacement, exchange_volumes, open_volume
@@ -65,9 +65,6 @@ READY_EVERY_S = 0.5
 LIST_S = 60.0
 ERROR_BYTES = 2000
 NOT_SAVED = (TEMPORARY, "lost+found")
-SETTINGS_FILES = ("postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf")
-CONTROL_FILE = "**/global/pg_control"  # in the data folder of PostgreSQL
-SEARCH_DEPTH = 3  # PostgreSQL 18 keeps its files in VOLUME/18/docker
 
 
 class NodeData:
@@ -152,10 +149,11 @@ class NodeData:
                 fix="give the volume a name in the deployment file",
             )
         folders = {key[1]: self._paths.volumes.joinpath(*key) for key in keys}
-        own = {folders[key[1]] for key in keys if has_replica(key)}
+        own = {key[1] for key in keys if has_replica(key)}
         for name, folder in folders.items():
             if not await run_in_volume_thread(open_volume, folder):
                 raise NotFoundError(f"volume {name} has no data yet", where=str(folder))
+            folders[name] = await run_in_volume_thread(folder.resolve)  # of a moved volume, restic would store the link
         save = partial(restic.save_folder, leave_out=NOT_SAVED)
         live = [await save(folder, (*tags, LIVE_TAG), is_live=True) for folder in folders.values()]
         parts = []
@@ -164,7 +162,7 @@ class NodeData:
                 stored = await save(folder, tags, is_live=False)
                 sizes = (first.stored_bytes, stored.stored_bytes)
                 size = None if None in sizes else sum(filter(None, sizes))
-                replica = request.replica if folder in own else None
+                replica = request.replica if name in own else None
                 part = DataPart(name=name, file=folder.name, snapshot=stored.snapshot, replica=replica)
                 parts.append(msgspec.structs.replace(part, read_bytes=stored.read_bytes, stored_bytes=size))
         with contextlib.suppress(DataBackupError):  # while another backup runs; `clean` removes them later
@@ -283,7 +281,7 @@ class NodeData:
         replacement = await run_in_volume_thread(partial(VolumeReplacement, folder, size_bytes, is_replaced=False))
         try:
             await restic.run("restore", part.snapshot, "--target", str(replacement.folder))
-            await run_in_volume_thread(_lift_content, replacement.folder, part.file)
+            await run_in_volume_thread(lift_content, replacement.folder, part.file)
         except BaseException:
             await asyncio.shield(run_in_volume_thread(replacement.drop))
             raise
@@ -299,7 +297,7 @@ class NodeData:
                 if not open_volume(folder):  # the data was lost with the machine
                     make_folder(folder, mode=0o755)
             if keeps_settings:
-                _copy_settings(*folders)
+                copy_settings(*folders)
             exchange_volumes(*folders)
 
         try:
@@ -322,7 +320,7 @@ class NodeData:
 
         def find() -> Sequence[VolumeKey]:
             folders = {key: self._paths.volumes.joinpath(*key) for key in volumes}
-            return [key for key, folder in folders.items() if open_volume(folder) and has_database(_list_names(folder))]
+            return [key for key, folder in folders.items() if open_volume(folder) and has_database(list_names(folder))]
 
         return await run_in_volume_thread(find)
 
@@ -417,7 +415,7 @@ class NodeData:
         """Return the names in the upper folders of the replica's volumes."""
         names: set[str] = set()
         for key in volume_keys(request.spec, request.backup.deployment, request.replica):
-            names |= _list_names(self._paths.volumes.joinpath(*key))
+            names |= list_names(self._paths.volumes.joinpath(*key))
         return names
 
     @contextlib.contextmanager
@@ -434,16 +432,6 @@ class NodeData:
 
 def _access(repository: Repository) -> tuple[str, str]:
     return (repository.address, repository.password)
-
-
-def _list_names(top: Path) -> set[str]:
-    """Return the names of files and folders in the upper folders of a volume."""
-    names: set[str] = set()
-    for folder, folders, files in os.walk(top):
-        names.update(files, folders)
-        if len(Path(folder).relative_to(top).parts) >= SEARCH_DEPTH:
-            folders.clear()
-    return names
 
 
 class CommandMissingError(DataBackupError):
@@ -510,30 +498,6 @@ def _count(number: int, noun: str) -> str:
 
 def _last_text(output: bytes) -> str:
     return " ".join(output[-ERROR_BYTES:].decode(errors="replace").split()) or "it printed nothing"
-
-
-def _lift_content(folder: Path, name: str) -> None:
-    """Move the content of the folder's only subfolder up, with the subfolder's owner and attributes."""
-    inner = (folder / name).rename(folder / TEMPORARY)
-    status = inner.stat()
-    for entry in inner.iterdir():
-        entry.rename(folder / entry.name)
-    os.chown(folder, status.st_uid, status.st_gid)
-    shutil.copystat(inner, folder)  # also extended attributes and ACLs
-    inner.rmdir()
-    os.utime(folder, ns=(status.st_atime_ns, status.st_mtime_ns))
-
-
-def _copy_settings(source: Path, target: Path) -> None:
-    """Copy PostgreSQL's configuration files from the data folder in one volume to that in another."""
-    found = [next((path.parents[1] for path in sorted(volume.glob(CONTROL_FILE))), None) for volume in (source, target)]
-    before, after = found
-    if before is not None and after is not None:
-        for name in SETTINGS_FILES:
-            if (before / name).is_file():
-                status = (before / name).stat()
-                shutil.copy2(before / name, after / name)
-                os.chown(after / name, status.st_uid, status.st_gid)
 
 
 async def fetch_state(repository: Repository, folder: Path) -> Path:

@@ -114,7 +114,7 @@ def _move_up(root: int, user: Callable[[], Owner]) -> None:
         status = os.fstat(temporary)
         owner = (status.st_uid, status.st_gid)
         os.fchown(root, *(user() if owner == (0, 0) else owner))
-        _copy_attributes(temporary, root, status)
+        copy_attributes(temporary, root, status)
         _discard(root)
     finally:
         os.close(temporary)
@@ -164,7 +164,7 @@ class _Copier:
             try:
                 status = folder.place.lstat()
                 os.fchown(target, status.st_uid, status.st_gid)
-                _copy_attributes(folder.place, target, status)
+                copy_attributes(folder.place, target, status)
             finally:
                 os.close(target)
         return count
@@ -202,7 +202,7 @@ class _Copier:
             try:
                 _copy_content(source, written, status.st_size)
                 os.fchown(written, status.st_uid, status.st_gid)
-                _copy_attributes(source, written, status)
+                copy_attributes(source, written, status)
             finally:
                 os.close(written)
         elif stat.S_ISFIFO(status.st_mode):
@@ -241,7 +241,7 @@ def _copy_content(source: Path, target: int, size: int) -> None:
         os.close(origin)
 
 
-def _copy_attributes(source: Path | int, target: int, status: os.stat_result) -> None:
+def copy_attributes(source: Path | int, target: int, status: os.stat_result) -> None:
     """Copy mode, times and extended attributes. Call it after the owner is set, since chown(2) clears some of them."""
     os.fchmod(target, stat.S_IMODE(status.st_mode))
     for name in os.listxattr(source):
