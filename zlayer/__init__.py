@@ -6,7 +6,7 @@ belongs in that package.
 
 import sys
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 # the API's socket; defined here because shell completion imports no other module
 DEFAULT_SOCKET = "/run/zlayer/zlayer.sock"
 

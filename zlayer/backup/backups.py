@@ -29,6 +29,7 @@ from zlayer.files import make_folder, remove_tree, sync_folder
 from zlayer.identity import KeyringFile, SealingKey, new_key
 from zlayer.model.backups import BackupKey, BackupKeyRecord, BackupRecord, BackupView
 from zlayer.model.certificate_records import place_of
+from zlayer.model.editions import FIRST_EDITION, newest_common_edition
 from zlayer.model.ids import NodeId
 from zlayer.model.sealed import Sealer
 from zlayer.paths import Paths
@@ -170,14 +171,31 @@ class Backups:
         await self._record_result(of=last.name, looked_at=now, damage=f"{self.place}: {damage}" if damage else "")
 
     async def before_upgrade(self) -> None:
-        """Create a backup if another version of zlayer ran here last, so that the upgrade can be reverted.
+        """Create a backup if this start is an upgrade, so that the upgrade can be reverted.
 
-        Called at start. A failure does not keep the node from starting.
+        Called at start, before the leader can raise the edition. A failure does not keep the node from starting.
         """
-        if (await self._stored_result()).version not in ("", __version__):
+        if await self._is_upgrade():
             with contextlib.suppress(ZlayerError, TimeoutError):  # the backup record has the error for `zlayer status`
                 async with asyncio.timeout(UPGRADE_S):
                     await self._create_and_record(COPY_DELAYED if self._config.backups.command else "")
+
+    async def _is_upgrade(self) -> bool:
+        """Return whether another version ran here last, or the state will get an edition that older builds refuse."""
+        last = await self._stored_result()
+        try:
+            nodes = {node.value.id: node.value for node in await self._tables.nodes.all()}
+            edition = ((await self._tables.edition.get(CLUSTER)).value or FIRST_EDITION).edition
+        except ZlayerError as exc:  # an unreadable record must not keep the node from starting
+            log.warning("the previous release is not known", extra={"why": str(exc)})
+            return last.version not in ("", __version__)
+        own = nodes.get(self._node)
+        if last.version not in ("", __version__) or (own is not None and own.version != __version__):
+            return True
+        if own is None or edition >= own.editions.newest:
+            return False
+        # Beside older nodes, the edition rises later, without a start of this server. One backup is enough until then.
+        return not last.version or newest_common_edition(node.editions for node in nodes.values()) > edition
 
     async def create(self) -> BackupView:
         """Create a backup now. Raises HostError when the disk fails, SealError, StoreError."""

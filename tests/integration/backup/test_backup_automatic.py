@@ -7,9 +7,13 @@ import msgspec
 import pytest
 from rig.backup_server import BackupServer
 
+from zlayer import __version__
 from zlayer.backup import BackupsCollector
 from zlayer.config import BackupConfig
 from zlayer.errors import HostError
+from zlayer.model.editions import Editions
+from zlayer.model.ids import NodeId
+from zlayer.model.node import NodeRecord
 from zlayer.store import LAST_BACKUP
 
 DAY_S = 86400.0
@@ -93,3 +97,35 @@ async def test_a_new_version_of_zlayer_makes_a_backup_before_it_changes_anything
         await server.tables.backups.put(LAST_BACKUP, older)
         await server.backups.before_upgrade()
         assert len(await server.backups.list()) == 2
+
+
+@pytest.mark.parametrize(
+    ("version", "newest", "has_backup", "counts"),
+    [
+        ("0.0.9", [1], False, [1, 2]),
+        (__version__, [2], True, [2, 3]),
+        (__version__, [2, 1], False, [1, 1]),
+        (__version__, [1], False, [0, 0]),
+    ],
+    ids=["before the first daily backup", "only the edition rises", "beside an older node", "no upgrade"],
+)
+async def test_an_upgrade_is_noticed_without_a_backup_of_another_version(
+    tmp_path: Path, version: str, newest: list[int], has_backup: bool, counts: list[int]
+) -> None:
+    """`newest`: the editions of the nodes; the state has the first edition. `counts`: of backups after two starts."""
+    async with BackupServer(tmp_path).running() as server:
+        for number, edition in enumerate(newest, 1):
+            node = NodeRecord(
+                id=NodeId(f"n{number}"),
+                name=f"web-{number}",
+                version=version,
+                cpu_millicores=1000,
+                memory_bytes=2**30,
+                editions=Editions(1, edition),
+            )
+            await server.tables.nodes.put(node.id, node)
+        if has_backup:
+            await server.backups.create()
+        for count in counts:
+            await server.backups.before_upgrade()
+            assert len(await server.backups.list()) == count

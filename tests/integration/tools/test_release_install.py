@@ -5,7 +5,6 @@ The archive holds a program that only answers `--version`; `make test-server` in
 
 import hashlib
 import http.server
-import importlib.metadata
 import json
 import os
 import subprocess
@@ -20,6 +19,8 @@ from rig.instance import ROOT
 from rig.namespaces import need
 from rig.pages import pasted
 from rig.release import PROCESSOR, write_release
+
+from zlayer import __version__
 
 pytestmark = pytest.mark.root
 
@@ -154,7 +155,7 @@ def test_an_unknown_option_and_a_missing_archive_are_named(tmp_path: Path) -> No
 
 
 def test_the_clients_wheel_contains_its_release(tmp_path: Path) -> None:
-    version = importlib.metadata.version("zlayer-orchestrator")
+    version = __version__
     release = Release(tmp_path, version, url="https://releases.example/{version}/")
     subprocess.run([sys.executable, ROOT / "packaging" / "client.py", release.folder], check=True, capture_output=True)
     [path] = release.folder.glob("zlayer_client-*.whl")

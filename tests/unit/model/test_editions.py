@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from zlayer import __version__
 from zlayer.model.deployment import Deployment, Endpoint, ImageSpec, Service
 from zlayer.model.editions import (
     KNOWN,
@@ -28,6 +29,9 @@ class Whole(msgspec.Struct, frozen=True):
     others: tuple[Part, ...] = ()
 
 
+# The newest edition of each version. Add a row for a new version, and change none: `zlayer upgrade` and `zlayer machine
+# add` distinguish builds by their versions, so a new edition needs a new version.
+EDITION_OF = {"0.1.0": 1, "0.2.0": 2}
 BEGAN = {"Part.colour": 2, "Part.names": 3}
 
 
@@ -90,3 +94,11 @@ def test_a_maintenance_page_waits_until_every_node_knows_it() -> None:
 def test_this_version_knows_all_fields_of_its_newest_edition() -> None:
     assert KNOWN.oldest <= KNOWN.newest
     assert newer_fields(Deployment(name="shop", services={}), KNOWN.newest) == ()
+
+
+def test_a_new_edition_comes_with_a_new_version() -> None:
+    assert list(EDITION_OF.items())[-1] == (__version__, KNOWN.newest)
+
+
+def test_this_version_works_beside_the_previous_one() -> None:
+    assert KNOWN.oldest <= list(EDITION_OF.values())[-2] <= KNOWN.newest
