@@ -1,0 +1,1 @@
+"""Real applications on zlayer, judged by their own clients: `make test-apps`."""

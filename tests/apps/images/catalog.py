@@ -1,0 +1,197 @@
+"""The images, under the names of their originals, with the originals' users, volumes, ports and stop signals.
+
+The entrypoints in files/ accept the variables that the originals document, as far as the tests use them.
+"""
+
+from dataclasses import dataclass, field
+
+from apps.images import programs
+from apps.images.layers import PATH, Layer
+from apps.images.programs import BASE
+
+
+@dataclass(frozen=True)
+class Image:
+    """Layers, and the fields of a Dockerfile."""
+
+    layers: tuple[Layer, ...]
+    entrypoint: tuple[str, ...] = ()
+    command: tuple[str, ...] = ()
+    env: dict[str, str] = field(default_factory=dict)
+    ports: tuple[int, ...] = ()
+    volumes: tuple[str, ...] = ()
+    user: str = ""
+    folder: str = ""
+    stop_signal: str = ""
+
+
+COMMON = Layer("common", (BASE,), files="common", script="mkdir /docker-entrypoint-initdb.d")
+ENTRYPOINT = ("docker-entrypoint.sh",)
+
+
+def _with_setup(name: str, *below: Layer, files: str = "", script: str = "") -> tuple[Layer, ...]:
+    """Return the base, the layers, and a small layer with the entrypoint, users and folders."""
+    return BASE, *below, Layer(f"{name}-setup", (BASE, *below), files=files, script=script)
+
+
+def _user(name: str, number: int, home: str) -> str:
+    return f"groupadd -g {number} {name}; useradd -u {number} -g {name} -d {home} -s /bin/bash {name}"
+
+
+def _postgres(major: int) -> Image:
+    data = "/var/lib/postgresql/data" if major < 18 else f"/var/lib/postgresql/{major}/docker"
+    volume = data if major < 18 else "/var/lib/postgresql"
+    # conda-forge's clients look for the socket in /tmp, Debian's in /var/run/postgresql.
+    script = f"""
+        {_user("postgres", 999, "/var/lib/postgresql")}
+        install -d -o postgres -g postgres -m 1777 /var/lib/postgresql {volume} /run/postgresql
+        sample=$(find /usr/lib/postgresql -name postgresql.conf.sample)
+        echo "listen_addresses = '*'" >>$sample
+        sed -i "s|^#unix_socket_directories.*|&\\nunix_socket_directories = '/var/run/postgresql,/tmp'|" $sample
+    """
+    return Image(
+        _with_setup(f"postgres-{major}", programs.POSTGRES[major], COMMON, files="postgres", script=script),
+        ENTRYPOINT,
+        ("postgres",),
+        {"PATH": f"{PATH}:/usr/lib/postgresql/{major}/bin", "LANG": "C.UTF-8", "PG_MAJOR": str(major), "PGDATA": data},
+        ports=(5432,),
+        volumes=(volume,),
+        stop_signal="SIGINT",
+    )
+
+
+def _mysql(program: Layer, server: str) -> Image:
+    script = f"""
+        id mysql || {{ {_user("mysql", 999, "/var/lib/mysql")}; }}
+        mkdir -p /etc/mysql/conf.d
+        install -d -o mysql -g mysql -m 1777 /var/lib/mysql /run/mysqld
+    """
+    layers = _with_setup(program.name, program, COMMON, files="mysql", script=script)
+    return Image(layers, ENTRYPOINT, (server,), ports=(3306,), volumes=("/var/lib/mysql",))
+
+
+_MONGO = f"""
+    {_user("mongodb", 999, "/data/db")}
+    install -d -o mongodb -g mongodb /data/db /data/configdb
+    ln -s /opt/mongosh/node_modules/.bin/mongosh /usr/local/bin/
+"""
+_GITEA = f"""
+    {_user("git", 1000, "/data/git")}
+    usermod -p '*' git
+    useradd -r sshd
+    mkdir -p /data /var/empty /usr/local/var/empty
+"""
+_NODE_RED = f"{_user('node-red', 1000, '/usr/src/node-red')}; install -d -o node-red -g node-red /data"
+_DJANGO = f"""
+    {_user("django", 1000, "/app")}
+    install -d -o django -g django /app/media
+    cd /app
+    DATABASE_URL=postgres:///shop DJANGO_SECRET_KEY=build python manage.py makemigrations shop
+"""
+_NEXT_SITE = Layer(
+    "nextjs-site",
+    (BASE, programs.NODE, programs.NEXT),
+    files="nextjs",
+    script=f"""
+        {_user("node", 1000, "/app")}
+        cd /usr/src/site
+        NEXT_TELEMETRY_DISABLED=1 npx next build
+        cp -r .next/standalone /app
+        cp -r .next/static /app/.next/
+        chown -R node:node /app
+        rm -r .next
+    """,
+)
+
+IMAGES = {
+    "debian:bookworm": Image((BASE,), command=("bash",)),
+    "python:3.13": Image((BASE, programs.PYTHON), command=("python3",), env={"LANG": "C.UTF-8"}),
+    "example/django:5.2": Image((BASE, programs.PYTHON, programs.DJANGO), command=("python3",)),
+    "postgres:17": _postgres(17),
+    "postgres:16": _postgres(16),
+    "postgres:18": _postgres(18),
+    "redis:7": Image(
+        _with_setup("redis", programs.REDIS, COMMON, files="redis", script="install -d -o redis -g redis /data"),
+        ENTRYPOINT,
+        ("redis-server",),
+        ports=(6379,),
+        volumes=("/data",),
+        folder="/data",
+    ),
+    "example/shop:1": Image(
+        _with_setup("shop", programs.PYTHON, programs.DJANGO, files="django", script=_DJANGO),
+        command=("gunicorn", "shop.wsgi", "--bind", "0.0.0.0:8000"),
+        ports=(8000,),
+        user="django",
+        folder="/app",
+    ),
+    "mariadb:10.11": _mysql(programs.MARIADB, "mariadbd"),
+    "wordpress:6": Image(
+        _with_setup(
+            "wordpress",
+            programs.WORDPRESS,
+            files="wordpress",
+            script="a2enmod rewrite; chown www-data:www-data /var/www/html; chmod 1777 /var/www/html",
+        ),
+        ENTRYPOINT,
+        ("apache2-foreground",),
+        ports=(80,),
+        volumes=("/var/www/html",),
+        folder="/var/www/html",
+        stop_signal="SIGWINCH",
+    ),
+    "gitea/gitea:1.25": Image(
+        _with_setup("gitea", programs.GIT, programs.GITEA, files="gitea", script=_GITEA),
+        ("/usr/bin/entrypoint",),
+        env={"USER": "git", "GITEA_CUSTOM": "/data/gitea"},
+        ports=(22, 3000),
+        volumes=("/data",),
+    ),
+    "minio/minio:latest": Image(
+        _with_setup("minio", programs.MINIO, files="minio"),
+        ("/usr/bin/docker-entrypoint.sh",),
+        ("minio",),
+        {"MC_CONFIG_DIR": "/tmp/.mc"},
+        ports=(9000,),
+        volumes=("/data",),
+    ),
+    "boky/postfix:latest": Image(
+        _with_setup("postfix", programs.POSTFIX, files="postfix"),
+        command=("/scripts/run.sh",),
+        ports=(587,),
+        volumes=("/var/spool/postfix", "/etc/postfix"),
+    ),
+    "eclipse-mosquitto:2": Image(
+        _with_setup(
+            "mosquitto", programs.MOSQUITTO, files="mosquitto", script="mkdir -p /mosquitto/data /mosquitto/log"
+        ),
+        ("/docker-entrypoint.sh",),
+        ("/usr/sbin/mosquitto", "-c", "/mosquitto/config/mosquitto.conf"),
+        ports=(1883,),
+        volumes=("/mosquitto/data", "/mosquitto/log"),
+    ),
+    "nodered/node-red:4": Image(
+        _with_setup("node-red", programs.NODE, programs.NODE_RED, files="node-red", script=_NODE_RED),
+        ("./entrypoint.sh",),
+        ports=(1880,),
+        user="node-red",
+        folder="/usr/src/node-red",
+    ),
+    "example/site:1": Image(
+        (BASE, programs.NODE, _NEXT_SITE),
+        command=("node", "server.js"),
+        env={"NODE_ENV": "production", "PORT": "3000", "HOSTNAME": "0.0.0.0"},
+        ports=(3000,),
+        user="node",
+        folder="/app",
+    ),
+    "mysql:8.4": _mysql(programs.MYSQL, "mysqld"),
+    "mongo:8": Image(
+        _with_setup("mongo", programs.MONGODB, programs.NODE, programs.MONGOSH, COMMON, files="mongo", script=_MONGO),
+        ENTRYPOINT,
+        ("mongod",),
+        {"HOME": "/data/db"},
+        ports=(27017,),
+        volumes=("/data/db", "/data/configdb"),
+    ),
+}

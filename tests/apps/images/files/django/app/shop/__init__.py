@@ -1,0 +1,1 @@
+"""A small shop: orders in PostgreSQL, their receipts in files, and totals that a Celery worker computes."""

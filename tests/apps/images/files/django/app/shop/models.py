@@ -1,0 +1,10 @@
+"""The tables."""
+
+from django.db import models
+
+
+class Order(models.Model):
+    """An order with its uploaded receipt."""
+
+    price = models.IntegerField()
+    receipt = models.FileField()

@@ -1,0 +1,66 @@
+"""The large layers: Debian, and one layer for each program."""
+
+from apps.images.layers import Layer
+
+BASE = Layer("base", is_base=True, debian=("gosu", "curl", "hostname", "libnss-wrapper", "tzdata", "netbase"))
+POSTGRES = {
+    major: Layer(f"postgres-{major}", conda=(f"postgresql={major}",), prefix=f"/usr/lib/postgresql/{major}")
+    for major in (16, 17, 18)
+}
+MARIADB = Layer(
+    "mariadb",
+    (BASE,),
+    debian=("mariadb-server",),
+    before="groupadd -r -g 999 mysql; useradd -r -u 999 -g mysql -d /var/lib/mysql mysql",
+    script="rm -rf /var/lib/mysql/* /etc/mysql/debian.cnf",
+)
+MYSQL = Layer("mysql", conda=("mysql-server=8", "mysql-client=8"))
+MONGODB = Layer("mongodb", conda=("mongodb=8", "mongo-tools"))
+REDIS = Layer(
+    "redis",
+    (BASE,),
+    debian=("redis-server",),
+    before="groupadd -r -g 999 redis; useradd -r -u 999 -g redis redis",
+)
+WORDPRESS = Layer(
+    "wordpress",
+    (BASE,),
+    debian=(
+        *("wordpress", "wordpress-theme-twentytwentythree", "apache2", "libapache2-mod-php"),
+        *("php-mysql", "php-curl", "php-xml", "php-gd"),
+    ),
+    # Debian replaces WordPress's copies of libraries with links, some of which lead to packages that are not needed.
+    script="""
+        find /usr/share/wordpress /var/lib/wordpress -xtype l -delete
+        cp -rL /usr/share/wordpress /usr/src/wordpress
+        cp -rL /var/lib/wordpress/wp-content /usr/src/wordpress/
+        rm -rf /usr/share/wordpress /usr/src/wordpress/wp-config.php /usr/src/wordpress/.htaccess /var/www/html/*
+    """,
+)
+GIT = Layer("git", (BASE,), debian=("git",))
+GITEA = Layer("gitea", conda=("gitea=1.25", "openssh=10"))
+MINIO = Layer("minio", conda=("minio-server", "minio-client"))
+POSTFIX = Layer(
+    "postfix",
+    (BASE,),
+    debian=("postfix",),
+    before="echo 'postfix postfix/main_mailer_type select No configuration' | debconf-set-selections",
+)
+MOSQUITTO = Layer(
+    "mosquitto",
+    (BASE,),
+    debian=("mosquitto",),
+    before="groupadd -g 1883 mosquitto; useradd -u 1883 -g mosquitto mosquitto",
+)
+PYTHON = Layer("python", conda=("python=3.13", "pip"))
+DJANGO = Layer("django", (PYTHON,), pypi=("django==5.2.*", "gunicorn", "celery", "redis", "psycopg[binary]"))
+NODE = Layer("node", conda=("nodejs=22",))
+NODE_RED = Layer("node-red", (NODE,), npm=("node-red@4",), prefix="/usr/src/node-red")
+NEXT = Layer("next", (NODE,), npm=("next@16", "react@19", "react-dom@19"), prefix="/usr/src/site")
+RESTIC = {"0.14": Layer("restic-debian", (BASE,), debian=("restic",)), "newest": Layer("restic", conda=("restic",))}
+MONGOSH = Layer(
+    "mongosh",
+    (BASE, NODE),
+    npm=("mongosh@2",),
+    prefix="/opt/mongosh",
+)
