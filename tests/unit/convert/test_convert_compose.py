@@ -699,3 +699,19 @@ def test_an_invalid_project_is_rejected_with_the_reason(text: str, told: str) ->
     with pytest.raises(SpecError) as caught:
         of_text(text)
     assert told in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("command", "ports"),
+    [
+        ("sleep infinity", []),
+        ("[tail, -f, /dev/null]", []),
+        ("[/bin/sh, -c, 'echo ready && exec sleep 1d']", []),
+        ("sh -c 'sleep infinity'", []),
+        ("sh -c 'sleep 5; docker-entrypoint.sh postgres'", [5432]),
+        ("postgres -c fsync=off", [5432]),
+    ],
+)
+def test_a_servers_image_that_only_waits_has_no_port(command: str, ports: list[int]) -> None:
+    found = of_text(f"services:\n  tools:\n    image: postgres:17\n    command: {command}")
+    assert [one.port for one in deployment(found).services["tools"].endpoints] == ports
