@@ -15,9 +15,10 @@ from zlayer.errors import InvalidError, NotFoundError
 
 log = logging.getLogger(__name__)
 
-BUNDLES = (  # CA bundles of Debian and Alpine, Fedora, SUSE
+BUNDLES = (  # CA bundles of Debian and Alpine, RHEL, Fedora, SUSE
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/ssl/ca-bundle.pem",
 )
 MAX_BYTES = 1_048_576  # the data plane's limit (csrc/include/zl/snapshot.h, ZL_SNAPSHOT_MAX_PEM_BYTES)

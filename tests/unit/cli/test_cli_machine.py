@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from zlayer.certificates.system_authorities import BUNDLES
 from zlayer.cli.doctor import machine
 from zlayer.cli.doctor.listeners import find_listener
 from zlayer.cli.node import packages
@@ -51,6 +52,53 @@ def test_apparmor_parser_is_required_if_the_kernel_has_apparmor(
     assert packages.PROFILES not in packages.missing_requirements()
     (tmp_path / "enabled").write_text("Y\n")
     assert packages.PROFILES in packages.missing_requirements()
+
+
+@pytest.mark.parametrize(("manager", "has_runc"), [("apt-get", True), ("dnf", False)])
+def test_dnf_is_not_asked_for_runc(monkeypatch: pytest.MonkeyPatch, manager: str, has_runc: bool) -> None:
+    """RHEL 10 has no such package, and dnf would install nothing."""
+    monkeypatch.setattr(packages.shutil, "which", lambda name, **_: name if name == manager else None)
+    command = packages.install_commands(packages.missing_requirements())[-1]
+    assert (command[0], "crun" in command, "runc" in command) == (manager, True, has_runc)
+
+
+def test_the_certificates_of_fedora_44_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    bundle = "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem"
+    [requirement] = [entry for entry in packages.REQUIREMENTS if entry.kind == "certificates"]
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "exists", lambda path: str(path) == bundle)
+        found = packages.find(requirement)
+    assert (found, bundle in BUNDLES) == (bundle, True)
+
+
+@pytest.mark.parametrize(("version", "is_good"), [("0.12.1", False), ("0.14.0", True), ("1.0.0", True)])
+def test_a_restic_that_cannot_open_other_backups_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, is_good: bool
+) -> None:
+    (tmp_path / "restic").write_text(f"#!/bin/sh\necho restic {version} compiled with go1.18.1 on linux/amd64\n")
+    (tmp_path / "restic").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    finding = machine._requirement(next(entry for entry in packages.REQUIREMENTS if entry.name == "restic"))
+    assert (finding.is_good, "restic 0.14 or newer" in finding.fix) == (is_good, not is_good)
+
+
+@pytest.mark.parametrize(
+    ("words", "is_pi", "fix"),
+    [
+        ("cgroup_disable=memory rw", True, "add cgroup_enable=memory to the line in"),
+        ("cgroup_disable=memory rw", False, "remove cgroup_disable=memory"),
+        ("rw", True, "cgroup.subtree_control"),
+    ],
+)
+def test_a_memory_controller_that_is_off_since_the_boot_is_explained(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: str, is_pi: bool, fix: str
+) -> None:
+    (tmp_path / "cgroup.controllers").write_text("cpuset cpu io pids\n")
+    (tmp_path / "cmdline").write_text(words)
+    monkeypatch.setattr(machine, "CGROUP_ROOT", tmp_path)
+    monkeypatch.setattr(machine, "KERNEL_COMMAND_LINE", tmp_path / "cmdline")
+    monkeypatch.setattr(machine, "PI_COMMAND_LINE", tmp_path / ("cmdline" if is_pi else "none"))
+    assert fix in machine._cgroups().fix
 
 
 def test_a_library_that_no_compiled_part_loads_is_not_required(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@
 import json
 import os
 import platform
+import re
 import resource
 import shutil
 import socket
@@ -19,6 +20,7 @@ from zlayer.cli.node.packages import MORE_PATH, OCI_BINARIES, REQUIREMENTS, Requ
 from zlayer.firewall_rules import OWN_CHAIN, RANGE4, RANGE6, find_blocking_chains, suggest_commands
 
 OLDEST_KERNEL = (5, 10)
+OLDEST_RESTIC = (0, 14)  # older ones cannot open the repositories that other nodes create
 MIN_OPEN_FILES = 16_384
 CONTROLLERS = frozenset({"cpu", "memory", "pids"})
 COMMAND_TIMEOUT_S = 10.0
@@ -26,6 +28,8 @@ DNS_PORT = 53
 OWN_ROUTES, OWN_LINKS = "99", ("zlv", "zlm")  # as in zlayer/network/layout.py
 UNICAST, LOCAL = "1", "2"  # types of routes (rtnetlink(7)), as `ip -N` prints them
 CGROUP_ROOT = Path("/sys/fs/cgroup")
+KERNEL_COMMAND_LINE = Path("/proc/cmdline")
+PI_COMMAND_LINE = Path("/boot/firmware/cmdline.txt")  # Raspberry Pi OS
 FORWARDING_SETTINGS = ("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding")
 VERSION_WORDS = {"ip": "-V", "mkfs.ext4": "-V", "restic": "version"}  # of programs without --version
 
@@ -94,6 +98,11 @@ def _requirement(requirement: Requirement) -> Finding:
         return Finding(requirement.name, True, path)
     exit_code, text = _run(path, VERSION_WORDS.get(requirement.name, "--version"))
     version = text.splitlines()[0] if text else f"exited with {exit_code}"
+    numbers = re.match(r"restic (\d+)\.(\d+)", version)
+    if numbers is not None and (int(numbers[1]), int(numbers[2])) < OLDEST_RESTIC:
+        oldest = ".".join(map(str, OLDEST_RESTIC))
+        found = f"{path}: {numbers[0]} cannot open the backups of other machines"
+        return Finding(requirement.name, False, found, f"copy restic {oldest} or newer to /usr/local/bin")
     return _finding(requirement.name, exit_code == 0, f"{path}: {version}", f"install {requirement.debian} again")
 
 
@@ -134,6 +143,10 @@ def _cgroups() -> Finding:
     else:
         missing = {name for name in CONTROLLERS if not (CGROUP_ROOT / name).is_dir()}
         version, fix = "v1", f"mount the cgroup v1 controllers below {CGROUP_ROOT}"
+    if "memory" in missing and "cgroup_disable=memory" in KERNEL_COMMAND_LINE.read_text().split():
+        fix = "remove cgroup_disable=memory from the kernel's command line, and reboot"
+        if PI_COMMAND_LINE.exists():  # the firmware adds that word, which is in no file
+            fix = f"add cgroup_enable=memory to the line in {PI_COMMAND_LINE}, and reboot"
     lack = f" without {', '.join(sorted(missing))}" if missing else ""
     return _finding("cgroups", not missing, version + lack, fix)
 

@@ -47,7 +47,11 @@ OCI_BINARIES = ("runc", "crun")  # either runtime is enough
 # Needed if the kernel lacks WireGuard
 ENCRYPTION = Requirement("wireguard-go", "program", "wireguard-go", "wireguard-go")
 PROFILES = Requirement("apparmor_parser", "program", "apparmor", "apparmor-parser")  # needed if the kernel has AppArmor
-CERTIFICATES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt")
+CERTIFICATES = (  # of Debian, of RHEL, and of Fedora since its release 44
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+)
 
 
 def find(requirement: Requirement) -> str | None:
@@ -66,7 +70,9 @@ def missing_requirements() -> list[Requirement]:
     encryption = () if has_kernel_wireguard() else (ENCRYPTION,)
     profiles = (PROFILES,) if APPARMOR.exists() and APPARMOR.read_text().strip() == "Y" else ()
     requirements = (*encryption, *profiles, *REQUIREMENTS)
-    return [requirement for requirement in requirements if find(requirement) is None]
+    # runc replaces crun where crun refuses hybrid cgroups. Fedora and RHEL have none, and RHEL 10 has no runc.
+    unneeded = () if shutil.which("apt-get") else ("runc",)
+    return [entry for entry in requirements if entry.name not in unneeded and find(entry) is None]
 
 
 def has_kernel_wireguard() -> bool:

@@ -17,6 +17,7 @@ from zlayer.errors import MissingToolError, PermissionLackingError, ProcessFaile
 
 APT_LOCKS = (Path("/var/lib/dpkg/lock-frontend"), Path("/var/lib/apt/lists/lock"))
 APT_WAIT_S = 600.0  # a new server installs its updates at the first boot
+EPEL = "; RHEL, Alma and Rocky have restic and isa-l only in the repository EPEL: dnf install -y epel-release"
 
 
 @click.command()
@@ -58,7 +59,8 @@ def setup(yes: bool, only_print: bool, unit: bool) -> None:
     for command in commands:
         code = subprocess.run(command, check=False, env=install_environment(), stdin=subprocess.DEVNULL).returncode
         if code != 0:
-            raise ProcessFailedError(f"{shlex.join(command)} exited with {code}", fix="see its output above")
+            fix = f"see its output above{EPEL if command[0] == 'dnf' else ''}"
+            raise ProcessFailedError(f"{shlex.join(command)} exited with {code}", fix=fix)
 
 
 def _wait_for_apt() -> None:
