@@ -68,7 +68,7 @@ test-all: need-root setup-long setup-debian13 lint test-native test-sanitized ##
 
 .PHONY: test-server
 test-server: need-root ## tests on Debian servers in QEMU, from install to uninstall; PARTS="ufw join": only these; RELEASE=trixie or bullseye: Debian 13 or 11; DIST=dist: an archive of `make release`
-	@packaging/bootstrap.sh build example release server
+	@packaging/bootstrap.sh node build example test release server && packaging/docker.sh
 	@PYTHONPATH=tests $(PYTHON) -m machines $(PARTS)
 
 .PHONY: test-arm64
@@ -139,6 +139,12 @@ dist: setup-unit ## a wheel for Python 3.11 and every later one, and the source 
 	$(PYTHON) -c 'from setuptools.build_meta import build_sdist; build_sdist("$(DIST)")' >build/dist.log
 	$(PYTHON) -m pip wheel -q --no-build-isolation --no-deps -w $(DIST) .
 	@ls $(DIST)/*
+
+.PHONY: install
+install: need-root ## compile this source into /opt/zlayer and start it as this machine's node, or upgrade the node
+	@rm -rf build/install
+	@$(PYTHON3) packaging/release/source.py build/install
+	@sh build/install/install.sh
 
 ARCH ?= amd64 arm64
 # Where releases are published: install.sh and clients download from there. {version} in it is replaced. Empty: nowhere yet.

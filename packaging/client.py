@@ -1,22 +1,24 @@
 """Builds the wheel `zlayer-client`: the command line and the Python API in pure Python, for laptops.
 
 `python3 packaging/client.py FOLDER` needs Python 3.11 or later and no installed packages. The wheel contains each
-module that can be imported without the libraries and compiled modules of a node. If `make release` wrote release.json
-and install.sh into the folder, it contains them, too: `zlayer machine add` installs that release.
+module that can be imported without the libraries and compiled modules of a node. It also contains what
+`zlayer machine add` installs: the description of the published release in the folder, or else this checkout's source.
 """
 
 import ast
 import base64
 import hashlib
 import json
+import runpy
 import sys
+import tempfile
 import tomllib
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-VERSION = (ROOT / "zlayer" / "__init__.py").read_text().partition('__version__ = "')[2].partition('"')[0]
+VERSION = (ROOT / "zlayer" / "__init__.py").read_text("utf-8").partition('__version__ = "')[2].partition('"')[0]
 PACKAGES = ("cli", "client", "convert", "model", "spec")  # besides the modules directly in zlayer/
 DATA_SUFFIXES = {".json", ".typed", ".yaml"}
 RELEASE_FILES = ("release.json", "install.sh")  # of packaging/release/describe.py
@@ -50,7 +52,7 @@ def modules() -> dict[str, Path]:
     package = ROOT / "zlayer"
     files = [*package.glob("*.py"), *(file for name in PACKAGES for file in (package / name).rglob("*.py"))]
     modules = {_module_name(file): file for file in files}
-    imports = {name: set(_imports(ast.parse(file.read_text()).body)) for name, file in modules.items()}
+    imports = {name: set(_imports(ast.parse(file.read_bytes()).body)) for name, file in modules.items()}
     while broken := [name for name in modules if not all(_is_available(module, modules) for module in imports[name])]:
         for name in broken:
             del modules[name]
@@ -65,16 +67,20 @@ def data_files() -> list[Path]:
 
 
 def release_files(folder: Path) -> dict[str, bytes]:
-    """Return the files that describe this version's release, by their path in the wheel; none without a release."""
-    description = folder / "release.json"
-    if not description.exists() or json.loads(description.read_text())["version"] != VERSION:
-        return {}
-    return {f"zlayer/cli/remote/{name}": (folder / name).read_bytes() for name in RELEASE_FILES}
+    """Return the files that describe this version's release, by their path in the wheel. Unless the folder has a
+    release that servers can download, they include the source."""
+    path = folder / "release.json"
+    description = json.loads(path.read_bytes()) if path.exists() else {}
+    if description.get("version") == VERSION and description.get("url"):
+        return {f"zlayer/cli/remote/{name}": (folder / name).read_bytes() for name in RELEASE_FILES}
+    with tempfile.TemporaryDirectory() as source:
+        runpy.run_path(str(ROOT / "packaging" / "release" / "source.py"))["write_release"](Path(source))
+        return {f"zlayer/cli/remote/{file.name}": file.read_bytes() for file in sorted(Path(source).iterdir())}
 
 
 def build(folder: Path) -> Path:
     """Write the wheel into the folder and return its path (Python Packaging User Guide, Binary distribution format)."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     names = {name.lower() for name in LIBRARIES.values()}
     dependencies = [text for text in project["dependencies"] if text.partition(">")[0].lower() in names]
     metadata = METADATA.format(
@@ -82,7 +88,7 @@ def build(folder: Path) -> Path:
         license=project["license"],
         python=project["requires-python"],
         libraries="\n".join(f"Requires-Dist: {text}" for text in dependencies),
-        text=(ROOT / "docs" / "remote.md").read_text(),
+        text=(ROOT / "docs" / "remote.md").read_text("utf-8"),
     )
     folder.mkdir(parents=True, exist_ok=True)
     info = f"zlayer_client-{VERSION}.dist-info"

@@ -1,7 +1,7 @@
 #!/bin/bash
-# Puts CPython, the locked libraries and zlayer's wheel into one archive that runs from any folder.
+# Puts CPython, the locked libraries, zlayer's wheel, restic and etcd into one archive that runs from any folder.
 # Usage, in the chroot: assemble.sh ARCH VERSION   → /out/zlayer-VERSION-linux-ARCH.tar.xz
-# The libraries are in /out/ARCH/packages.
+# The libraries are in /out/ARCH/packages, the two programs in /out/ARCH/programs.
 set -euo pipefail
 
 arch=$1 version=$2 out=/out/$1 build_python=/out/amd64/python/bin/python3.13
@@ -17,6 +17,7 @@ cp -r "$out/python/lib" "$tree/lib"
 rm -rf "$tree"/lib/pkgconfig "$tree"/lib/*.a
 (cd "$python" && rm -rf config-3.13-* ensurepip idlelib pydoc_data site-packages test tkinter turtle.py turtledemo __phello__)
 
+cp -r "$out/programs" "$tree/libexec"
 cp -r "$out/packages" "$packages"
 "$build_python" -m zipfile -e "$out"/zlayer_orchestrator-*.whl "$packages"
 chmod 755 "$packages"/zlayer/_bin/*

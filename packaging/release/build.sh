@@ -56,6 +56,7 @@ for arch in "$@"; do
   compile "$arch"
   say "building zlayer $version for $arch"
   download "$root/out/$arch/packages" "$platform" "$scripts/release.lock"
+  "$scripts/programs.sh" "$arch" "$root/out/$arch/programs"
   inside /wheel.sh "$arch"
   inside /assemble.sh "$arch" "$version"
   mv "$root/out/zlayer-$version-linux-$arch.tar.xz" "$dist/"

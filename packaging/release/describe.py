@@ -12,19 +12,20 @@ import subprocess
 import sys
 from pathlib import Path
 
-PROCESSORS = ("amd64", "arm64")
+# The kinds of archives, and the ends of their names. A server compiles the source if its processor has no archive.
+KINDS = {"amd64": "linux-amd64.tar.xz", "arm64": "linux-arm64.tar.xz", "source": "source.tar.gz"}
 NAMESPACE = "zlayer-release"  # of the signatures: ssh-keygen(1)
 TEMPLATE = Path(__file__).with_name("install.sh.in")
 
 
 def describe(folder: Path, version: str, url: str = "") -> None:
-    """Write both files. A processor without an archive in the folder is left out."""
+    """Write both files. Archives that are not in the folder are left out."""
     url = url.replace("{version}", version).rstrip("/")
     archives = {}
-    for processor in PROCESSORS:
-        path = folder / f"zlayer-{version}-linux-{processor}.tar.xz"
+    for kind, ending in KINDS.items():
+        path = folder / f"zlayer-{version}-{ending}"
         if path.exists():
-            archives[processor] = {
+            archives[kind] = {
                 "name": path.name,
                 "size_bytes": path.stat().st_size,
                 "sha256": hashlib.sha256(path.read_bytes()).hexdigest(),
@@ -32,10 +33,10 @@ def describe(folder: Path, version: str, url: str = "") -> None:
             }
     if not archives:
         raise SystemExit(f"{folder} has no archive of zlayer {version}")
-    script = TEMPLATE.read_text().replace("@VERSION@", version).replace("@BASE@", url)
-    for processor in PROCESSORS:
-        script = script.replace(f"@SHA256_{processor}@", archives.get(processor, {"sha256": ""})["sha256"])
-    (folder / "install.sh").write_text(script)
+    script = TEMPLATE.read_text("utf-8").replace("@VERSION@", version).replace("@BASE@", url)
+    for kind in KINDS:
+        script = script.replace(f"@SHA256_{kind}@", archives.get(kind, {"sha256": ""})["sha256"])
+    (folder / "install.sh").write_text(script, "utf-8")
     (folder / "install.sh").chmod(0o755)
     text = json.dumps({"version": version, "url": url, "archives": archives}, indent=2)
     (folder / "release.json").write_text(f"{text}\n")

@@ -17,8 +17,9 @@ from rig.systemd import Systemd
 pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 
 URL = "file:///srv/releases"
-INSTALL, SHIP = pasted("first-app.md")  # the section for ssh alone
-INSTALL = INSTALL.replace("RELEASE_URL", URL)
+ACCEPT, SHIP = pasted("first-app.md")  # the section for ssh alone
+_, FROM_ARCHIVE, _, _, GO_BACK, REMOVE, _ = pasted("install.md")
+INSTALL = f"(cd /srv/releases\n{FROM_ARCHIVE})\n{ACCEPT}"
 TRUSTING = {"CURL_CA_BUNDLE": f"{LAPTOP}/root.pem"}
 YES = {"ZLAYER_AUTO_CONFIRM": "yes"}
 SHOP = """\
@@ -151,7 +152,6 @@ def test_the_guides_commands_work_on_one_node(server: Systemd, laptop: Laptop, t
 @pytest.mark.long
 def test_a_node_is_upgraded_backed_up_removed_and_restored(server: Systemd, laptop: Laptop, tmp_path: Path) -> None:
     back_up, look = pasted("operate.md")
-    online, offline, _, go_back, remove, _ = pasted("install.md")
     verify, _, restore, _, _, back_up_data, restore_data = pasted("backup.md")
     laptop.paste(INSTALL, "/root")
     laptop.has_built("shop:v1", 8080, tmp_path)
@@ -160,10 +160,10 @@ def test_a_node_is_upgraded_backed_up_removed_and_restored(server: Systemd, lapt
     pid = pid_of_db(server)
 
     publish(server, tmp_path, "0.2.0")
-    assert "ready" in laptop.paste(online.replace("RELEASE_URL", URL), "/root")
+    assert "ready" in laptop.paste(f"curl -fsSL {URL}/install.sh | sh", "/root")
     assert server.path("/usr/local/bin/zlayer").readlink() == Path("/opt/zlayer/0.2.0/bin/zlayer")
     assert pid_of_db(server) == pid
-    laptop.paste(go_back, "/root")
+    laptop.paste(GO_BACK, "/root")
     assert server.path("/usr/local/bin/zlayer").readlink() == Path("/opt/zlayer/0.1.0/bin/zlayer")
     assert pid_of_db(server) == pid
     assert "volumes" in laptop.paste(look, "/root")
@@ -178,11 +178,11 @@ def test_a_node_is_upgraded_backed_up_removed_and_restored(server: Systemd, lapt
     server.path("/root/zlayer.key").write_text(laptop.paste(back_up, "/root").partition("\n")[0])
     laptop.paste("cp web-1.zlbackup prod.zlbackup", "/root")
     assert "is complete" in laptop.paste(verify, "/root")
-    laptop.paste(remove, "/root", **YES)
+    laptop.paste(REMOVE, "/root", **YES)
     assert not any(server.path("/var/lib/zlayer").iterdir())
     assert not server.path("/etc/zlayer").exists()
 
-    laptop.paste(offline.replace("install.sh", "install.sh --no-start"), "/srv/releases")
+    laptop.paste(FROM_ARCHIVE.replace("install.sh", "install.sh --no-start"), "/srv/releases")
     restore, put_back = restore.replace("--stopped", "--stopped --key-file zlayer.key").split("zlayer volume")
     laptop.paste(restore, "/root")
     laptop.paste("docker save shop:v1 | zlayer push -", "/root")

@@ -35,12 +35,12 @@ PATH=/run/bin:$PATH exec "$0" "$@"
 class Release:
     """A folder with install.sh and its archive, and the folder into which it installs."""
 
-    def __init__(self, folder: Path, version: str, *, program: str = "exit 0", url: str = "") -> None:
+    def __init__(self, folder: Path, version: str, **content) -> None:
         self.folder = folder / f"release-{version}"
         self.prefix = folder / "opt"
         self.link = folder / "bin" / "zlayer"
         self.unit = folder / "zlayer.service"
-        self.archive = write_release(self.folder, version, program=program, url=url)
+        self.archive = write_release(self.folder, version, **content)
 
     def install(
         self, *words: str, script: str = "", has_systemd: bool = False, **variables: str
@@ -75,7 +75,8 @@ def test_no_start_leaves_the_release_that_runs_in_use(tmp_path: Path) -> None:
     old, new = Release(tmp_path, "1.0.0"), Release(tmp_path, "1.1.0")
     assert (old.install().returncode, new.install().returncode) == (0, 0)
     assert old.link.resolve().parts[-3] == "1.0.0"
-    assert sorted(path.name for path in old.prefix.iterdir()) == ["1.0.0", "1.1.0"]
+    assert sorted(path.name for path in old.prefix.iterdir()) == ["1.0.0", "1.1.0", "previous"]
+    assert (old.prefix / "previous").readlink() == old.prefix / "1.0.0"
 
 
 def test_a_release_from_a_disk_image_gets_its_unit_when_systemd_runs(tmp_path: Path) -> None:
@@ -95,6 +96,41 @@ def test_the_same_version_installed_by_pip_stays_as_it_is(tmp_path: Path) -> Non
     assert program.read_text() == "of pip"
     assert len(list(release.prefix.iterdir())) == 2
     assert release.link.resolve().parts[-3].startswith("1.0.0-")
+
+
+def test_a_release_that_lost_its_python_is_installed_again(tmp_path: Path) -> None:
+    release = Release(tmp_path, "1.0.0")
+    assert release.install().returncode == 0
+    (release.prefix / "1.0.0" / "bin" / "python3").unlink()
+    release.link.unlink()
+    assert release.install().returncode == 0
+    assert release.link.resolve().with_name("python3").exists()
+
+
+@pytest.mark.parametrize(
+    ("name", "there", "own", "is_linked"),
+    [
+        ("restic", "exit 127", "exit 0", True),
+        ("restic", "echo restic 0.12.1 compiled with go1.18.1 on linux/amd64", "exit 0", True),
+        ("restic", "echo restic 0.14.0 compiled with go1.19.8 on linux/amd64", "exit 0", False),
+        ("restic", "exit 127", "exit 1", False),
+        ("etcd", "echo etcd Version: 3.3.25; echo Go Version: go1.18.1", "exit 0", True),
+        ("etcd", "echo etcd Version: 3.4.23; echo Go Version: go1.19.8", "exit 0", False),
+    ],
+)
+def test_the_archives_programs_replace_only_missing_or_old_ones(
+    tmp_path: Path, name: str, there: str, own: str, is_linked: bool
+) -> None:
+    (tmp_path / name).write_text(f"#!/bin/sh\n{there}\n")
+    (tmp_path / name).chmod(0o755)
+    for version in ("1.0.0", "1.1.0"):
+        release = Release(tmp_path, version, others={f"libexec/{name}": own})
+        release.link.unlink(missing_ok=True)  # otherwise --no-start changes nothing
+        done = release.install(PATH=f"{release.link.parent}:{tmp_path}:{os.environ['PATH']}")
+        assert (done.returncode, done.stderr) == (0, "")
+        link = release.link.with_name(name)
+        assert link.exists() == is_linked
+        assert not is_linked or link.readlink() == release.prefix / version / "libexec" / name
 
 
 def test_a_damaged_archive_changes_nothing(tmp_path: Path) -> None:

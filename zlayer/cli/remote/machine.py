@@ -41,7 +41,7 @@ def machine() -> None:
     "folder",
     metavar="FOLDER",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Take the release from this folder, not from the internet.",
+    help="Install the archives that `make release` wrote into this folder.",
 )
 @click.option("--context", default="", metavar="NAME", help="The cluster's context. [the one in use; at first: prod]")
 @click.option("--http-port", type=click.IntRange(1, 65535), help="Public port for HTTP of a new cluster. [80]")
@@ -59,9 +59,10 @@ def add(
 ) -> None:
     """Install zlayer on a server, and make it a node of the cluster in use.
 
+    The server compiles the source from which this command line was installed, unless that is a published release.
     The first machine starts a cluster, and a context that leads there by ssh. You need root's login, or that of a user
     with sudo without a password. Keys, jump hosts and aliases come from your ssh. After a failure, type the same
-    command again: it continues where it stopped. It also upgrades a machine with an older release.
+    command again: it continues where it stopped. It also upgrades a machine with an older release or another build.
 
     \b
     Examples:

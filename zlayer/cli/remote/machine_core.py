@@ -25,6 +25,8 @@ PROCESSORS: Mapping[str, tuple[str, str]] = {  # uname -m → the archive's proc
     "aarch64": ("arm64", "arm64"),
 }
 MIN_FREE_MB = 600  # the archive, the unpacked program twice, and the distribution's packages
+MIN_FREE_TO_COMPILE_MB = 1200  # also the compiler, and the libraries with all their files
+UPGRADE_CLIENT = "pipx upgrade zlayer-client; if it comes from a clone, `git pull` there first"
 
 # Prints `zl:NAME=VALUE` lines, since login scripts may print other lines. Changes nothing.
 INSPECT = r"""
@@ -143,8 +145,11 @@ def check_machine(machine: Machine, ports: Sequence[int]) -> None:
             f"{machine.user} may not become root", fix="root@HOST, or a user with sudo without a password"
         )
     if not machine.has_systemd:
-        raise HostError("the machine has no systemd, which starts zlayer", fix="install zlayer there: sh install.sh")
-    if machine.version:
+        raise HostError(
+            "the machine has no systemd, which starts zlayer",
+            fix="install zlayer there: make install in a clone, or sh install.sh",
+        )
+    if machine.version or machine.archive:  # an installed program that does not start reports no version
         return
     for port in ports:
         if port in machine.listeners:
@@ -153,10 +158,19 @@ def check_machine(machine: Machine, ports: Sequence[int]) -> None:
                 why=f"{machine.listeners[port]} listens there",
                 fix=f"end that program, or choose another port: --http{'s' * (port == ports[-1])}-port",
             )
-    if machine.free_mb is not None and machine.free_mb < MIN_FREE_MB:
+    _check_room(machine, MIN_FREE_MB)
+
+
+def check_room_to_compile(machine: Machine) -> None:
+    """Raise HostError when compiling would fill the disk, which the services of a running node need, too."""
+    _check_room(machine, MIN_FREE_TO_COMPILE_MB)
+
+
+def _check_room(machine: Machine, needed_mb: int) -> None:
+    if machine.free_mb is not None and machine.free_mb < needed_mb:
         raise HostError(
             "the machine's disk is almost full",
-            why=f"{machine.free_mb} MB are free, and zlayer needs {MIN_FREE_MB}",
+            why=f"{machine.free_mb} MB are free, and zlayer needs {needed_mb}",
             fix="free some space, or use a larger disk",
         )
 
@@ -167,7 +181,7 @@ def is_older_there(machine: Machine, version: str) -> bool:
     if there > ours:
         raise ConflictError(
             f"the machine has zlayer {machine.version}, which is newer than {version}",
-            fix="pipx upgrade zlayer-client",
+            fix=UPGRADE_CLIENT,
         )
     return there < ours
 

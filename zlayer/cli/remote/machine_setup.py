@@ -14,7 +14,7 @@ from typing import TypeVar
 import msgspec
 
 from zlayer.cli.remote.machine_core import INSPECT, PROCESSORS, read_inspection
-from zlayer.cli.remote.release import Archive, ReleaseSource
+from zlayer.cli.remote.release import SOURCE, Archive, ReleaseSource
 from zlayer.cli.remote.ssh_shell import SshShell
 from zlayer.errors import ConfigError, ProcessFailedError
 from zlayer.model.api import SettingView
@@ -96,15 +96,21 @@ class MachineSetup:
 
     @property
     def is_current(self) -> bool:
-        """Whether the machine has this release. It may have been installed by pip, without an archive."""
-        return self.machine.version == self.version and self.machine.archive in ("", self.archive.sha256)
+        """Whether the machine has this build of the release. An installation by pip may have any source."""
+        return self.machine.version == self.version and self.machine.archive == self.archive.sha256
+
+    @property
+    def is_compiled(self) -> bool:
+        """Whether the machine compiles the source, because the release has no archive for its processor."""
+        archives = self._source.release.archives
+        return PROCESSORS[self.machine.machine][0] not in archives and SOURCE in archives
 
     @property
     def archive(self) -> Archive:
-        """The release's archive for the machine's processor. Raises ConfigError."""
+        """The release's archive for the machine's processor, or else that of the source. Raises ConfigError."""
         processor, name = PROCESSORS[self.machine.machine]
         try:
-            return self._source.release.archives[processor]
+            return self._source.release.archives[SOURCE if self.is_compiled else processor]
         except KeyError:
             raise ConfigError(
                 f"zlayer {self.version} has no archive for {name}", fix="use a machine of another kind"
@@ -173,7 +179,10 @@ exec {PROGRAM} {shlex.join(words)} 9>&-
         return lines[-1][0]
 
     def install_etcd(self) -> None:
-        """Install the program that servers use to share the state. Debian's own service for it is not started."""
+        """Install the program that servers use to share the state. Debian's own service for it is not started.
+
+        Call it after `install`, which provides the etcd of a release's archive.
+        """
         self._shell.run("""
 if command -v etcd || [ -x /usr/local/bin/etcd ] || ! command -v apt-get; then exit 0; fi
 systemctl mask etcd.service

@@ -11,7 +11,13 @@ import msgspec
 
 from zlayer.cli.cluster.token import TOKEN_TIMEOUT_S
 from zlayer.cli.cluster.upgrade_core import advise, release_key
-from zlayer.cli.remote.machine_core import check_machine, describe_machine, is_older_there
+from zlayer.cli.remote.machine_core import (
+    UPGRADE_CLIENT,
+    check_machine,
+    check_room_to_compile,
+    describe_machine,
+    is_older_there,
+)
 from zlayer.cli.remote.machine_setup import MachineSetup
 from zlayer.cli.remote.release import ReleaseSource
 from zlayer.client.address import transport_to
@@ -98,6 +104,8 @@ def join_cluster(url: str, source: ReleaseSource, options: NodeOptions, cluster:
             setup.write_settings({name: settings[name].value for name in settings if _is_of_authority(settings[name])})
         if not setup.is_current:
             _install(setup, is_started=False)
+        if options.is_server:
+            setup.install_etcd()
         name = _join(setup, options, cluster)
         _await_ready(cluster, name)
         _say(setup, f"joined {context_name} as {name}")
@@ -137,12 +145,16 @@ def _update_member(
 
 
 def _install(setup: MachineSetup, *, is_started: bool) -> None:
-    with _progress(setup, f"installing {setup.version} ({setup.archive.size_bytes / 1e6:.0f} MB)"):
+    text = f"installing {setup.version} ({setup.archive.size_bytes / 1e6:.0f} MB)"
+    if setup.is_compiled and not setup.is_current:
+        check_room_to_compile(setup.machine)
+        text = f"compiling and installing {setup.version}, which takes some minutes"
+    with _progress(setup, text):
         setup.install(is_started=is_started)
 
 
 def _prepare_server(setup: MachineSetup, cluster: ApiClient, nodes: Sequence[NodeSummary]) -> None:
-    """Install etcd on the machine, and let the cluster's only server share its state if it does not yet.
+    """Let the cluster's only server share its state if it does not yet.
 
     Raises ConflictError without a terminal, at which the user can agree.
     """
@@ -159,7 +171,6 @@ def _prepare_server(setup: MachineSetup, cluster: ApiClient, nodes: Sequence[Nod
         click.confirm(question, abort=True, prompt_suffix=" ")
         with setup.of_other(url) as first, _progress(first, "moving the state into etcd"):
             first.share_state()
-    setup.install_etcd()
 
 
 def _is_of_authority(setting: SettingView) -> bool:
@@ -180,7 +191,7 @@ def _check_servers(nodes: Sequence[NodeSummary], version: str) -> None:
         if node.role == "server" and release_key(node.version) > release_key(version):
             raise ConflictError(
                 f"{node.name} has zlayer {node.version}, which is newer than {version}",
-                fix="pipx upgrade zlayer-client",
+                fix=UPGRADE_CLIENT,
             )
 
 

@@ -1,6 +1,7 @@
 """The release that `zlayer machine add` installs: its description, install.sh, and its archives.
 
-`make release` writes release.json and install.sh, and the client's wheel contains both.
+The client's wheel contains release.json and install.sh: those of a published release, or those of the source from which
+the wheel was built, together with an archive of that source.
 """
 
 import hashlib
@@ -16,11 +17,12 @@ import msgspec
 from zlayer.errors import ConfigError, MissingToolError, UnreachableError
 
 DOWNLOAD_TIMEOUT_S = 30.0
+SOURCE = "source"  # the key of the archive that machines compile
 _OWN_FOLDER = Path(__file__).parent
 
 
 class Archive(msgspec.Struct, frozen=True, kw_only=True):
-    """The archive for one processor. `url` is empty while releases have no place of publication."""
+    """The archive for one processor, or of the source. `url` is empty unless the release is published."""
 
     name: str
     size_bytes: int
@@ -29,7 +31,7 @@ class Archive(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Release(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of release.json. `archives`: by processor, `amd64` or `arm64`."""
+    """The content of release.json. `archives`: by kind, `amd64`, `arm64` or `source`."""
 
     version: str
     archives: Mapping[str, Archive]
@@ -44,21 +46,23 @@ class ReleaseSource:
         files = folder or _OWN_FOLDER
         try:
             self.release = msgspec.json.decode((files / "release.json").read_bytes(), type=Release)
-            self.install_script = (files / "install.sh").read_text()
+            self.install_script = (files / "install.sh").read_text("utf-8")
         except FileNotFoundError as exc:
             if folder is None:
                 raise MissingToolError(
                     "this command line does not know which release to install",
-                    why="it was not installed from a release's zlayer-client",
-                    fix="zlayer machine add … --from FOLDER, which `make release` wrote",
+                    why="only zlayer-client contains one",
+                    fix="pipx install ./client in a clone; or add --from FOLDER, which `make release` wrote",
                 ) from exc
             raise ConfigError(
                 f"there is no {Path(exc.filename).name} in {folder}",
-                fix="name the folder with install.sh, release.json and the archives",
+                fix="name the folder that `make release` wrote; without --from, the machine compiles the source",
             ) from exc
         except (OSError, ValueError) as exc:  # msgspec's errors are ValueErrors
             raise ConfigError("the release cannot be read", where=str(files), why=str(exc)) from exc
-        if folder is None and not all(archive.url for archive in self.release.archives.values()):
+        if folder is None and SOURCE in self.release.archives and not self.release.archives[SOURCE].url:
+            self._folder = _OWN_FOLDER
+        if self._folder is None and not all(archive.url for archive in self.release.archives.values()):
             raise ConfigError(
                 f"zlayer {self.release.version} is not published, so it cannot be downloaded",
                 fix="zlayer machine add … --from FOLDER, with install.sh, release.json and the archives",
