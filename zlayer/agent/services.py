@@ -16,6 +16,7 @@ from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, ContainerId, NodeId
 from zlayer.model.network import Attachment, Policy
+from zlayer.model.routing import Backend
 from zlayer.network import NodeNetwork
 from zlayer.paths import Paths
 from zlayer.runtime import Runtime
@@ -29,6 +30,10 @@ class ReplicaRouting(Protocol):
 
     def is_served(self, address: str, port: int) -> bool:
         """Whether a connection to this address will reach a replica; True for all but virtual addresses."""
+
+    def wake_other_backend(self, allocation: Allocation, endpoint: str) -> Backend | None:
+        """Return another replica that serves an endpoint of the allocation's service; None: there is none. A replica
+        that sleeps on this node is woken."""
 
     async def wait_until_idle(self, allocation: AllocationId) -> None:
         """Return when the newest routing is served and the allocation has no open request."""

@@ -413,6 +413,9 @@ class Health(msgspec.Struct, frozen=True, kw_only=True):
     retries: int = 3
     check: HealthCheck | None = None  # None: the replica is healthy while its process runs
     on_unhealthy: Literal["eject", "restart"] = "eject"
+    # True: a replica must answer a request before it is healthy for the first time. None, which earlier releases
+    # stored, counts as False.
+    first_request: bool | None = None
 
 
 class WaitTcp(msgspec.Struct, frozen=True, kw_only=True, tag_field="uses", tag="init.wait_tcp"):

@@ -76,7 +76,7 @@ async def probe_http(
     request = f"GET {target} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: zlayer-health\r\nConnection: close\r\n\r\n"
     try:
         async with asyncio.timeout(timeout_s):
-            status = await _request_status(await connect(address, port), request.encode())
+            status = await request_status(await connect(address, port), request.encode())
     except TimeoutError:
         return Outcome(False, f"GET {target} on port {port}: no answer in {timeout_s:g} s")
     except (OSError, httptools.HttpParserError) as exc:
@@ -99,8 +99,11 @@ class _HeadReader:
         self.is_complete = True
 
 
-async def _request_status(streams: tuple[asyncio.StreamReader, asyncio.StreamWriter], request: bytes) -> int | None:
-    """Send the request and return the response's status; None if the connection closes or the head is too long."""
+async def request_status(streams: tuple[asyncio.StreamReader, asyncio.StreamWriter], request: bytes) -> int | None:
+    """Send the request and return the response's status; None if the connection closes or the head is too long.
+
+    Closes the connection. Raises OSError, httptools.HttpParserError.
+    """
     reader, writer = streams
     try:
         writer.write(request)

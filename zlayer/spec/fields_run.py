@@ -229,6 +229,13 @@ HEALTH = Table(
             default_text="tcp on the first endpoint that is not udp; without one, healthy while the process runs",
         ),
         Field(
+            "first_request",
+            Flag(),
+            "Before a replica is healthy for the first time, it must also answer a GET request for the path of its "
+            "HTTP endpoint. The status may be any below 500, and a 5xx if no other replica does better.",
+            default_text="`true` without `check`, else `false`",
+        ),
+        Field(
             "on_unhealthy",
             Choice("eject", "restart"),
             "eject: send the replica no requests until it is healthy again; restart: restart it, too.",

@@ -314,6 +314,8 @@ def _check_health(service: Draft, report: Report) -> None:
     if check is None:
         if not health.is_written("check") and tcp_port is not None:
             service.fill_child("health", "check", TcpCheck(port=tcp_port))
+            if any(endpoint.get("protocol") in HTTP_PROTOCOLS for endpoint in service.drafts("endpoints")):
+                service.fill_child("health", "first_request", value=True)
     elif check.table.record is TcpCheck and not check.is_written("port"):
         if tcp_port is not None:
             check.filled["port"] = tcp_port

@@ -243,6 +243,7 @@ def services(draw: st.DrawFn, name: str) -> m.Service:
             timeout_s=seconds,
             retries=st.integers(1, 9),
             check=checks,
+            first_request=st.booleans(),
             on_unhealthy=st.sampled_from(["eject", "restart"]),
         )
     )

@@ -12,6 +12,8 @@ from zlayer.config import HealthLimits
 from zlayer.model.allocation import HealthState
 from zlayer.model.deployment import Health
 
+REQUEST_PAUSE_S = 0.3  # least pause between two first requests: an app may log each one as an error
+
 
 class HealthProgress(msgspec.Struct, frozen=True):
     """Probe results of one attempt so far."""
@@ -29,6 +31,15 @@ class HealthProgress(msgspec.Struct, frozen=True):
 def start_progress(now: float, limits: HealthLimits) -> HealthProgress:
     """Return the state of a container that was just started; its first probe is due at once."""
     return HealthProgress(started_at=now, next_probe_at=now, wait_s=limits.first_probe_s / 2)
+
+
+def keep_waiting(progress: HealthProgress, message: str, now: float, health: Health) -> HealthProgress:
+    """Return the state of a container that passes its check, but has not answered its first request as it should.
+
+    That is no failure: the container is not healthy yet, and is not restarted for it either.
+    """
+    wait_s = min(max(progress.wait_s * 2, REQUEST_PAUSE_S), health.interval_s)
+    return msgspec.structs.replace(progress, failures=0, next_probe_at=now + wait_s, wait_s=wait_s, message=message)
 
 
 def apply_probe(progress: HealthProgress, ok: bool, message: str, now: float, health: Health) -> HealthProgress:

@@ -6,11 +6,14 @@ from collections.abc import Awaitable, Callable, Sequence
 import msgspec
 
 from zlayer.agent.health import health_core
+from zlayer.agent.health.first_request import FirstRequestProbe
+from zlayer.agent.health.first_request_core import choose_endpoint
 from zlayer.agent.health.health_core import HealthProgress
 from zlayer.agent.health.health_tls import connect_tls
 from zlayer.agent.health.protocol_check import check_protocols
 from zlayer.agent.network.loopback_core import LOOPBACK
 from zlayer.agent.replica.state import ReplicaState
+from zlayer.agent.replica.tasks import wait_for_wake_or_task
 from zlayer.agent.services import NodeServices
 from zlayer.aio import Wakeup
 from zlayer.clock import round_to_second
@@ -23,6 +26,7 @@ from zlayer.probes import Outcome, probe_command, probe_http, probe_tcp
 # sleep in between
 TOGETHER_S = 4.0
 LOG_CHECK_S = 60.0  # pause between two checks of the log of a container without a health check
+SLOW_ANSWER_S = 1.0  # after this time, the status says that the first request is still open
 
 NoteHealth = Callable[["HealthWatch"], Awaitable[None]]
 
@@ -31,8 +35,15 @@ class HealthWatch:
     """The health of one attempt. Continues from `before`, or else from the `state` that an earlier process saved."""
 
     def __init__(
-        self, state: ReplicaState, services: NodeServices, container: ContainerId, before: HealthProgress | None
+        self,
+        state: ReplicaState,
+        services: NodeServices,
+        container: ContainerId,
+        before: HealthProgress | None,
+        first_request: FirstRequestProbe,
     ) -> None:
+        self._state = state
+        self._first_request = first_request
         self._allocation = state.assignment.allocation
         self._health: Health = state.assignment.service.health
         self._endpoints = state.assignment.service.endpoints
@@ -44,6 +55,12 @@ class HealthWatch:
     async def turn(self, note: NoteHealth, changed: Wakeup) -> None:
         """Wait until a probe is due, run it, and call `note` with the outcome. Returns without a probe when `changed`
         is notified first. Cancelling it also ends the running probe."""
+        endpoint = choose_endpoint(self._state.assignment.service) if self.progress.successes == 0 else None
+        if endpoint is None:
+            await self._first_request.close()  # a new revision may no longer ask for it
+        elif self._first_request.task is not None:
+            await self._await_answer(self._first_request.task, note, changed)
+            return
         clock = self._services.clock
         due_in_s = self.progress.next_probe_at - clock.now()
         wait_s = max(0.0, min(due_in_s, self._health.interval_s))  # the declared interval may be shorter now
@@ -58,7 +75,28 @@ class HealthWatch:
         outcome = await self._probe()
         if outcome.ok and self.progress.successes == 0:
             outcome = await check_protocols(self._address, self._endpoints, outcome, timeout_s=self._health.timeout_s)
+        if outcome.ok and endpoint is not None:
+            self._first_request.send(self._state, self._services, endpoint, self._address)
+            return
         self.progress = health_core.apply_probe(self.progress, outcome.ok, outcome.message, clock.now(), self._health)
+        await note(self)
+
+    async def _await_answer(self, task: "asyncio.Task[Outcome]", note: NoteHealth, changed: Wakeup) -> None:
+        """Call `note` with the outcome of the first request, or with the fact that the request is slow."""
+        clock = self._services.clock
+        await wait_for_wake_or_task(changed, task, timeout_s=SLOW_ANSWER_S)
+        self._report_log_end()
+        if task.done():
+            outcome = task.result()
+            await self._first_request.close()
+        elif not self.progress.message.startswith(self._first_request.text):
+            outcome = Outcome(False, f"{self._first_request.text}: the port is open, but there is no answer yet")
+        else:
+            return
+        if outcome.ok:
+            self.progress = health_core.apply_probe(self.progress, True, outcome.message, clock.now(), self._health)
+        else:
+            self.progress = health_core.keep_waiting(self.progress, outcome.message, clock.now(), self._health)
         await note(self)
 
     def _report_log_end(self) -> None:
@@ -96,7 +134,7 @@ def _progress_of(state: ReplicaState, services: NodeServices) -> HealthProgress:
     return HealthProgress(
         started_at=progress.started_at,
         state=state.health,
-        successes=1,
+        successes=int(state.health == "healthy"),  # an unhealthy container may never have answered
         next_probe_at=now,
         wait_s=state.assignment.service.health.interval_s,
         healthy_since=state.healthy_since,

@@ -23,11 +23,12 @@ from zlayer.aio import Wakeup
 from zlayer.clock import Clock, round_to_second
 from zlayer.config import NodePolicy
 from zlayer.dispatch import NodeOrders
+from zlayer.model.allocation import Allocation
 from zlayer.model.certificates import NodeCertificates, SealedCertificates
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.names import NamedService, Names
 from zlayer.model.network import MachinePort, Policy, PolicyContainer, PolicyService, PublicPort
-from zlayer.model.routing import Listener, Routing, RoutingApplied
+from zlayer.model.routing import Backend, Listener, Routing, RoutingApplied
 from zlayer.network import NodeNetwork
 
 log = logging.getLogger(__name__)
@@ -124,6 +125,24 @@ class NodeRouting:
         return not virtual_listeners or any(
             listener.holds or any(not backend.draining for backend in listener.backends) for listener in routes
         )
+
+    def wake_other_backend(self, allocation: Allocation, endpoint: str) -> Backend | None:
+        """Return another replica that serves an endpoint of the allocation's service; None: there is none. A replica
+        that sleeps on this node is woken."""
+        key = allocation.deployment.lower(), allocation.service, endpoint
+        backends = [
+            backend
+            for listener in (self._routing.listeners if self._routing is not None else ())
+            for route in listener.routes
+            if (route.deployment.lower(), route.service, route.endpoint) == key
+            for backend in route.backends
+            if backend.allocation != allocation.id and not backend.draining
+        ]
+        backend = min(backends, key=lambda other: (other.asleep, other.allocation not in self._replicas), default=None)
+        if backend is not None and backend.asleep and backend.allocation in self._replicas:
+            self._replicas[backend.allocation].wake()
+            return msgspec.structs.replace(backend, asleep=False)
+        return backend
 
     async def wait_until_idle(self, allocation: AllocationId) -> None:
         """Return when the data plane serves the newest routing and the allocation has no open request."""

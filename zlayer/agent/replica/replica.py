@@ -16,6 +16,7 @@ from zlayer.agent.container.container_network import reserve_network
 from zlayer.agent.container.container_spec import refresh_name_files, write_name_files
 from zlayer.agent.container.gpus import choose_gpus
 from zlayer.agent.container.start_check import PREPARED, build_checked_spec, check_start, has_disks
+from zlayer.agent.health.first_request import FirstRequestProbe
 from zlayer.agent.health.health_core import HealthProgress
 from zlayer.agent.health.health_watch import HealthWatch
 from zlayer.agent.replica.freezer import Freezer
@@ -423,10 +424,14 @@ class Replica:
     async def _watch_health(self) -> None:
         """Probe the container's health, or keep it paused; never returns. Changes do not interrupt a running check:
         some programs (PostgreSQL) treat a killed child as a crash."""
-        while True:
-            await self._freezer.settle()
-            health = HealthWatch(self.state, self._services, self.container, self._health)
-            await health.turn(self._note_health, self._task_wake)
+        first_request = FirstRequestProbe()
+        try:
+            while True:
+                await self._freezer.settle()
+                health = HealthWatch(self.state, self._services, self.container, self._health, first_request)
+                await health.turn(self._note_health, self._task_wake)
+        finally:
+            await first_request.close()
 
     async def _refresh_name_files(self) -> None:
         """Update the container's hosts and resolv.conf: services and name servers may have changed since it was

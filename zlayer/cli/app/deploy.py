@@ -27,6 +27,7 @@ from zlayer.model.decision import Decision
 
 LOG_LINES = 20
 MAX_EVENTS = 1000
+LATE_WARNINGS = ("volume", "canary-skipped", "dns-failed", "dns-records-of-others", "server-error")  # kinds of events
 
 print_error_line = partial(click.echo, err=True)
 
@@ -121,13 +122,13 @@ def _service_line(service: ServiceDetails) -> tuple[str, str, str]:
 
 
 def _print_late_warnings(client: ApiClient, accepted: DeploymentDetails) -> None:
-    """Print the warnings that the node could only give after it had pulled the image or read the DNS records."""
+    """Print the warnings that the node could only give after it had pulled the image, read the DNS records or asked
+    the app."""
     events = client.get("/api/v1/events", list[Decision], deployment=accepted.name, limit=MAX_EVENTS)
     warnings = {
         (event.service, event.message): None
         for event in events
-        if event.kind in ("volume", "canary-skipped", "dns-failed", "dns-records-of-others")
-        and (event.level, event.revision) == ("warning", accepted.revision)
+        if event.kind in LATE_WARNINGS and (event.level, event.revision) == ("warning", accepted.revision)
     }
     for service, message in warnings:
         click.echo(f"warning: services.{service}: {message}", err=True)

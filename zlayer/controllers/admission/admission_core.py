@@ -110,8 +110,18 @@ def carry_over(spec: Deployment, before: Deployment | None) -> Deployment:
                 image = msgspec.structs.replace(image, digest=current.image.digest)
             if image.digest == current.image.digest:
                 image = msgspec.structs.replace(image, architectures=current.image.architectures)
-            services[name] = msgspec.structs.replace(service, image=image, restarts=current.restarts)
+            carried = msgspec.structs.replace(service, image=image, restarts=current.restarts)
+            services[name] = _without_new_default(carried, current)
     return msgspec.structs.replace(spec, services=services)
+
+
+def _without_new_default(service: Service, current: Service) -> Service:
+    """Return the service without `health.first_request` if nothing else has changed. Earlier releases stored no such
+    field, and a file that they deployed must not count as a change."""
+    if not service.health.first_request or current.health.first_request is not None:
+        return service
+    earlier = msgspec.structs.replace(service, health=msgspec.structs.replace(service.health, first_request=None))
+    return earlier if msgspec.structs.replace(earlier, secrets=current.secrets) == current else service
 
 
 def check_scale(service: Service, wanted: int, deployment: str) -> None:

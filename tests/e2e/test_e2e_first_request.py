@@ -1,0 +1,82 @@
+"""Without a written health check, a version takes over when it answers, not when its port is open."""
+
+import pytest
+from rig.instance import Instance
+from rig.specs import deployment, service
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+
+# Opens its port before it has loaded the app, as gunicorn does
+PROGRAM = """\
+import os, signal, socket, time
+signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+port = socket.create_server(("", 8080))
+time.sleep({load_s})
+while True:
+    with port.accept()[0] as client:
+        try:
+            if client.recv(4096):
+                client.sendall(b"HTTP/1.1 {status} A\\r\\nContent-Length: 0\\r\\nConnection: close\\r\\n\\r\\n")
+        except OSError:
+            pass
+"""
+
+
+def app(status: int = 200, load_s: float = 0, deadline: str = "60s", **more: object) -> str:
+    command = {"entrypoint": ["python3", "-c", PROGRAM.format(status=status, load_s=load_s)], "args": []}
+    update = {"min_healthy_time": "0s", "healthy_deadline": deadline}
+    return deployment("shop", web=service(command=command, health={"timeout": "1s"}, update=update) | more)
+
+
+def test_a_version_that_only_opens_its_port_is_rolled_back(shared: Instance) -> None:
+    shared.deploy(app(404))
+    failed = shared.deploy(app(load_s=600, deadline="4s"), check=False)
+    assert failed.returncode == 1, failed
+    assert "GET / on port 8080: the port is open, but there is no answer yet" in failed.stderr
+    assert shared.get("/")[0] == 404
+
+
+@pytest.mark.long
+def test_a_first_deploy_that_never_answers_fails(shared: Instance) -> None:
+    assert shared.deploy(app(load_s=600, deadline="4s"), check=False).returncode == 1
+
+
+@pytest.mark.long
+def test_a_server_error_is_a_warning_unless_it_replaces_a_version_that_works(shared: Instance) -> None:
+    warning = "warning: services.web: GET / on port 8080 answered 500. Try: zlayer logs shop/web\n"
+    assert warning in shared.deploy(app(500)).stderr
+    assert "answered 501. Try" in shared.deploy(app(501)).stderr
+    assert "warning" not in shared.deploy(app(200)).stderr
+    failed = shared.deploy(app(500, deadline="4s"), check=False)
+    assert (failed.returncode, "answered 500, unlike the replicas that serve" in failed.stderr) == (1, True), failed
+    assert shared.get("/")[0] == 200
+
+
+@pytest.mark.long
+def test_a_sleeping_version_is_woken_to_compare_the_answers(shared: Instance) -> None:
+    scale = {"mode": "adaptive", "min": 0, "max": 1, "idle": "1s"}
+    for status in (500, 501):
+        shared.deploy(app(status, scale=scale))
+        shared.wait(lambda: shared.zlayer("events", "shop").stdout.count("paused until") > status - 500, "sleep", 40)  # noqa: B023
+    assert shared.get("/")[0] == 501
+
+
+@pytest.mark.long
+def test_a_slow_start_is_awaited_across_a_restart_of_the_node(node: Instance) -> None:
+    node.deploy(app(404))
+    node.zlayer("deploy", str(node.spec_file(app(load_s=15))), "--detach")
+    node.wait(lambda: any("no answer yet" in one["message"] for one in node.replicas("shop/web")), "the request", 20)
+    node.kill_server()
+    node.start()
+    assert node.get("/")[0] == 404
+    node.zlayer("rollout", "status", "shop")
+    assert node.get("/")[0] == 200
+    assert [one["restarts"] for one in node.replicas("shop/web")] == [0]
+
+
+@pytest.mark.long
+def test_turning_the_request_off_frees_a_replica_that_waits(shared: Instance) -> None:
+    assert shared.deploy(app(load_s=600), check=False, timeout="4s").returncode == 124
+    [before] = shared.replicas("shop/web")
+    shared.deploy(app(load_s=600, health={"first_request": False}))
+    assert [one["pid"] for one in shared.replicas("shop/web")] == [before["pid"]]

@@ -1,0 +1,191 @@
+"""The request that a new replica must answer, against real servers on loopback."""
+
+import asyncio
+import contextlib
+import ssl
+from collections.abc import AsyncIterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from rig.tls import Authority, pem_file
+from websockets.asyncio.server import serve
+
+from zlayer.agent.health.first_request import FirstRequestProbe
+from zlayer.agent.health.first_request_core import choose_endpoint, make_request
+from zlayer.agent.replica.state import ReplicaState
+from zlayer.config import SpecLimits
+from zlayer.controllers.admission.admission_core import carry_over
+from zlayer.model.allocation import Allocation, Assignment
+from zlayer.model.routing import Backend, BackendProtocol
+from zlayer.model.workload import fingerprint
+from zlayer.spec import parse
+
+WEB = "{name: web, protocol: http, port: 80, expose: public}"
+
+
+def read(endpoints: str, more: str = ""):
+    text = f"version: v1\ndeployment: shop\nservices:\n  web: {{image: {{name: a}}, endpoints: [{endpoints}], {more}}}"
+    return parse(text, source="f.yaml", limits=SpecLimits()).require()
+
+
+def answer(status: int) -> bytes:
+    return f"HTTP/1.1 {status} A\r\nContent-Length: 0\r\n\r\n".encode()
+
+
+@contextlib.asynccontextmanager
+async def server(plain: bytes | None, upgrade: bytes | None = b"", *, delay_s=0.0, heads=None, context=None):
+    """Answer plain requests and WebSocket handshakes; empty: close; None: never answer. Yields the port."""
+
+    async def reply(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(OSError, asyncio.IncompleteReadError), contextlib.closing(writer):
+            head = await reader.readuntil(b"GET ") + await reader.readuntil(b"\r\n\r\n")
+            (heads if heads is not None else []).append(head)
+            body = upgrade if b"Upgrade:" in head else plain
+            await asyncio.sleep(0 if b"Upgrade:" in head else delay_s)
+            writer.write(await reader.read() if body is None else body)
+            await writer.drain()
+
+    async with await asyncio.start_server(reply, "127.0.0.1", 0, ssl=context) as listener:
+        yield listener.sockets[0].getsockname()[1]
+
+
+async def judge(port: int, fields: str = "protocol: http", *, other: Backend | None = None, running_s: float = 0.0):
+    """Return the outcome of the first request to a port, and the events that it caused."""
+    service = read(f"{{name: web, port: {port}, {fields}}}", "health: {timeout: 50ms}").services["web"]
+    allocation = Allocation(id="a", deployment="shop", service="web", replica=1, revision=2, workload="w")
+    state = ReplicaState(assignment=Assignment(allocation=allocation, service=service), started_at=100.0)
+    events = []
+    services = SimpleNamespace(
+        routing=SimpleNamespace(wake_other_backend=lambda *_: other),
+        clock=SimpleNamespace(now=lambda: 100.0 + running_s),
+        events=SimpleNamespace(note=events.append),
+    )
+    probe = FirstRequestProbe()
+    probe.send(state, services, choose_endpoint(service), "127.0.0.1")
+    async with asyncio.timeout(20):
+        return await probe.task, [event.message for event in events]
+
+
+@contextlib.asynccontextmanager
+async def old_replica(status: int, **fields: object) -> AsyncIterator[Backend]:
+    async with server(answer(status)) as port:
+        yield Backend(allocation="old", address4="127.0.0.1", address6="", port=port, **fields)
+
+
+@pytest.mark.parametrize("status", [200, 301, 400, 401, 404, 426])
+async def test_a_status_below_500_counts(status: int) -> None:
+    async with server(answer(status)) as port:
+        outcome, events = await judge(port)
+    assert (outcome.ok, outcome.message, events) == (True, f"GET / on port {port} answered {status}", [])
+
+
+@pytest.mark.parametrize(("reply", "why"), [(b"", "closed without an answer"), (b"SSH-2.0-a\r\n", "Expected HTTP/")])
+async def test_no_http_answer_does_not_count(reply: bytes, why: str) -> None:
+    async with server(reply, answer(400)) as port:
+        outcome, _ = await judge(port)
+    assert not outcome.ok
+    assert why in outcome.message
+
+
+async def test_an_answer_may_take_longer_than_a_probe() -> None:
+    async with server(answer(200), answer(400), delay_s=0.2) as port:
+        outcome, _ = await judge(port)
+    assert outcome.message.endswith("answered 200")
+
+
+@pytest.mark.parametrize(("old_status", "counts"), [(200, False), (404, False), (500, True)])
+async def test_a_5xx_counts_only_if_the_serving_replica_has_one(old_status: int, counts: bool) -> None:
+    async with server(answer(500)) as port, old_replica(old_status) as old:
+        outcome, events = await judge(port, other=old)
+    assert outcome.ok is counts
+    assert events == [f"GET / on port {port} answered 500. Try: zlayer logs shop/web"] * counts
+
+
+@pytest.mark.parametrize("fields", [{"asleep": True}, {"dialect": BackendProtocol(upstream="h2c")}])
+async def test_a_replica_that_cannot_be_asked_is_assumed_to_work(fields: dict) -> None:
+    async with server(answer(500)) as port, old_replica(500, **fields) as old:
+        assert not (await judge(port, other=old))[0].ok
+
+
+@pytest.mark.parametrize(("status", "running_s", "counts"), [(500, 0, True), (503, 29, False), (503, 31, True)])
+async def test_an_app_that_says_that_it_starts_gets_time(status: int, running_s: float, counts: bool) -> None:
+    async with server(answer(status)) as port:
+        assert (await judge(port, running_s=running_s))[0].ok is counts
+
+
+@pytest.mark.parametrize(
+    ("protocol", "plain", "upgrade"),
+    [
+        ("http", None, answer(101)),
+        ("http", b"", answer(101)),
+        ("websocket", None, answer(403)),
+        ("websocket", answer(404), b""),
+        ("websocket", answer(404), None),
+    ],
+)
+async def test_a_server_for_one_kind_of_request_answers(protocol: str, plain: bytes, upgrade: bytes) -> None:
+    async with server(plain, upgrade) as port:
+        assert (await judge(port, f"protocol: {protocol}"))[0].ok
+
+
+async def test_a_real_websocket_server_accepts_the_handshake() -> None:
+    async with serve(lambda connection: connection.wait_closed(), "127.0.0.1", 0) as listener:
+        outcome, _ = await judge(listener.sockets[0].getsockname()[1], "protocol: websocket")
+    assert outcome.message.endswith("answered 101")
+
+
+async def test_a_tls_server_is_asked_by_tls(tmp_path: Path) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    leaf = Authority().issue("a.test")
+    context.load_cert_chain(pem_file(tmp_path, "leaf.pem", leaf.chain_pem, leaf.key_pem))
+    async with server(answer(204), context=context) as port:
+        assert (await judge(port, "protocol: http, upstream: tls"))[0].message.endswith("answered 204")
+
+
+async def test_the_request_is_the_one_of_the_proxy() -> None:
+    heads = []
+    fields = (
+        "protocol: https, expose: public, host: shop.example.com, path: /a, strip_prefix: true, add_prefix: /b, "
+        "request_headers: {x-tenant: one}, proxy_protocol: out_v1"
+    )
+    async with server(answer(200), heads=heads) as port:
+        await judge(port, fields)
+    [head] = heads
+    assert head.startswith(b"PROXY UNKNOWN\r\nGET /b/ HTTP/1.1\r\nHost: shop.example.com\r\n")
+    assert b"\r\nX-Forwarded-Proto: https\r\n" in head
+    assert b"\r\nX-Tenant: one\r\n" in head
+
+
+def test_a_wildcard_host_becomes_a_name() -> None:
+    [endpoint] = read(WEB.replace("}", ", host: '*.example.com', path: /a}")).services["web"].endpoints
+    request = make_request("web", endpoint, "10.0.0.1")
+    assert (request.headers["Host"], request.target) == ("www.example.com", "/a")
+
+
+@pytest.mark.parametrize(
+    ("endpoints", "more", "chosen"),
+    [
+        (WEB, "", "web"),
+        (f"{{name: ssh, protocol: tcp, port: 22}}, {{name: stats, protocol: http, port: 9}}, {WEB}", "", "web"),
+        ("{name: api, protocol: http, port: 9}", "", "api"),
+        ("{name: db, protocol: tcp, port: 22}, {name: stats, protocol: http, port: 9}", "", None),
+        ("{name: rpc, protocol: http, port: 9, upstream: h2c}", "", None),
+        (WEB, "health: {check: {type: tcp}}", None),
+        (WEB, "health: {first_request: false}", None),
+        (WEB, "health: {check: {type: tcp}, first_request: true}", "web"),
+    ],
+)
+def test_the_endpoint_that_must_answer(endpoints: str, more: str, chosen: str | None) -> None:
+    endpoint = choose_endpoint(read(endpoints, more).services["web"])
+    assert (endpoint and endpoint.name) == chosen
+
+
+def test_a_file_that_an_earlier_release_deployed_is_unchanged_until_it_is_edited() -> None:
+    spec = read(WEB)
+    stored = msgspec.json.decode(msgspec.json.encode(spec).replace(b',"first_request":true', b""), type=type(spec))
+    assert choose_endpoint(stored.services["web"]) is None
+    assert fingerprint(stored.services["web"]) == fingerprint(spec.services["web"])
+    assert carry_over(spec, stored) == stored
+    assert carry_over(read(WEB, "env: {A: b}"), stored).services["web"].health.first_request
