@@ -18,6 +18,7 @@ from zlayer.api.auth.authorization import check_image, check_image_name, limits_
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import MACHINE, ApiDeps, Deps, NodeDeps, OwnNode
 from zlayer.api.problems import problems
+from zlayer.api.streams.compressed_body import inflate
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.controllers import ReferencedImages
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, StoreUnavailableError, ZlayerError
@@ -252,12 +253,20 @@ class ContentRoutes(Controller):
             raise NotFoundError(f"blob {digest} is not stored on this node")
 
     @put("/{digest:str}", status_code=201, request_max_body_size=None, responses=problems(400, 422))
-    async def put_blob(self, deps: Deps, digest: FromPath[str], request: Caller) -> Response[None]:
-        """Store a blob. The body is its content, and Content-Length is required."""
-        length = request.headers.get("content-length", "")
+    async def put_blob(
+        self, deps: Deps, digest: FromPath[str], request: Caller, inflated_bytes: FromQuery[str] = ""
+    ) -> Response[None]:
+        """Store a blob. The body is its content, and Content-Length is required.
+
+        With `inflated_bytes`, the size of the blob, the body is the blob compressed by gzip, and may be chunked.
+        """
+        length = inflated_bytes or request.headers.get("content-length", "")
         if not (length.isascii() and length.isdigit()):
-            raise InvalidError("a blob needs its length", why="Content-Length is missing or not a number")
-        await deps.node.images.receive(digest, int(length), request.stream(), limits_of(request))
+            raise InvalidError(
+                "a blob needs its length", why="Content-Length or inflated_bytes is missing or not a number"
+            )
+        content = inflate(request.stream()) if inflated_bytes else request.stream()
+        await deps.node.images.receive(digest, int(length), content, limits_of(request))
         return Response(None, status_code=201)
 
 

@@ -1,7 +1,8 @@
 """`zlayer push`: sends an image to a node without a registry, or from the node to a registry."""
 
 import sys
-from collections.abc import Callable
+import zlib
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from http import HTTPStatus
 from pathlib import Path
@@ -22,6 +23,10 @@ from zlayer.model.image_api import ImageView, ImportRequest, PushRequest, PushRe
 from zlayer.model.platform import parse_platform
 
 CONTENT_PATH = "/api/v1/content"
+READ_BYTES = 1 << 20
+MIN_COMPRESSED_BYTES = 1 << 16  # smaller blobs are sent as they are
+_COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd")  # the first bytes of gzip and zstd
+_GZIP = 16 + zlib.MAX_WBITS
 
 
 @click.command()
@@ -94,21 +99,22 @@ class SentImage(msgspec.Struct, frozen=True):
     existing: int  # number of blobs that the node had
     layers: int
     new_layers: int
-
-    @property
-    def sent_bytes(self) -> int:
-        """The size of all sent blobs."""
-        return sum(blob.size_bytes for blob in self.sent)
+    sent_bytes: int  # after compression
 
 
 def send_image(client: ApiClient, image: LocalImage, name: str, line: StatusLine) -> SentImage:
     """Upload the blobs of an image that the node lacks, and store the image as `name`. Raises ApiError."""
     blobs = (*image.blobs, image.manifest)
-    sent = [blob for number, blob in enumerate(blobs, 1) if _send_blob(client, blob, f"{number} of {len(blobs)}", line)]
+    sent, sent_bytes = [], 0
+    for number, blob in enumerate(blobs, 1):
+        if not client.exists(f"{CONTENT_PATH}/{blob.digest}"):
+            sent.append(blob)
+            sent_bytes += _send_blob(client, blob, f"{number} of {len(blobs)}", line)
     body = ImportRequest(reference=name, digest=image.manifest.digest)
     stored = client.send("POST", "/api/v1/images/import", body, ImageView, timeout_s=TRANSFER_TIMEOUT_S)
     new_layers = sum(blob.digest in image.layers for blob in sent)
-    return SentImage(stored.name, stored.digest, tuple(sent), len(blobs) - len(sent), len(image.layers), new_layers)
+    existing = len(blobs) - len(sent)
+    return SentImage(stored.name, stored.digest, tuple(sent), existing, len(image.layers), new_layers, sent_bytes)
 
 
 def _send_named_image(client: ApiClient, image: LocalImage, name: str | None, line: StatusLine) -> str:
@@ -121,20 +127,39 @@ def _send_named_image(client: ApiClient, image: LocalImage, name: str | None, li
     return f"{stored.name}  {stored.digest}  {counts}"
 
 
-def _send_blob(client: ApiClient, blob: Blob, position: str, line: StatusLine) -> bool:
-    """Upload a blob unless the node has it, and return whether it was uploaded. `position`: such as `2 of 5`."""
+def _send_blob(client: ApiClient, blob: Blob, position: str, line: StatusLine) -> int:
+    """Upload a blob, and return the number of bytes sent. `position`: such as `2 of 5`.
+
+    Docker's own image store exports layers uncompressed. They are compressed only for the transfer, so that their
+    digests, by which the node finds the layers that it has, need no compression.
+    """
     path = f"{CONTENT_PATH}/{blob.digest}"
-    if client.exists(path):
-        return False
 
     def show_progress(sent_bytes: int) -> None:
         line.show(f"blob {position}: sent {_mib(sent_bytes)} of {_mib(blob.size_bytes)}")
 
+    if client.is_remote and _is_worth_compressing(blob):
+        with blob.open() as file:
+            body = _CompressedBody(_ReportingReader(file, show_progress))
+            try:
+                client.upload(path, body, timeout_s=TRANSFER_TIMEOUT_S, inflated_bytes=blob.size_bytes)
+            except ApiError as exc:
+                if exc.status != HTTPStatus.BAD_REQUEST:  # servers of earlier releases require Content-Length
+                    raise
+            else:
+                return body.size_bytes
     with blob.open() as file:
         client.upload(
             path, _ReportingReader(file, show_progress), size_bytes=blob.size_bytes, timeout_s=TRANSFER_TIMEOUT_S
         )
-    return True
+    return blob.size_bytes
+
+
+def _is_worth_compressing(blob: Blob) -> bool:
+    if blob.size_bytes < MIN_COMPRESSED_BYTES:
+        return False
+    with blob.open() as file:
+        return not file.read(4).startswith(_COMPRESSED)
 
 
 class _ReportingReader:
@@ -150,6 +175,24 @@ class _ReportingReader:
         self._read_bytes += len(piece)
         self._on_progress(self._read_bytes)
         return piece
+
+
+class _CompressedBody:
+    """The pieces of a file, compressed by gzip's fastest level. `size_bytes`: of the pieces so far."""
+
+    def __init__(self, file: _ReportingReader) -> None:
+        self._file = file
+        self.size_bytes = 0
+
+    def __iter__(self) -> Iterator[bytes]:
+        compressor = zlib.compressobj(zlib.Z_BEST_SPEED, wbits=_GZIP)
+        is_over = False
+        while not is_over:
+            content = self._file.read(READ_BYTES)
+            is_over = not content
+            piece = compressor.flush() if is_over else compressor.compress(content)
+            self.size_bytes += len(piece)
+            yield piece
 
 
 def _mib(size_bytes: int) -> str:
