@@ -3,6 +3,8 @@
 import contextlib
 import io
 import json
+import re
+import subprocess
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
@@ -105,3 +107,44 @@ def test_a_second_build_waits_until_the_first_is_stopped(node: Instance, shop: P
     assert next(second).output == "waiting for another build on this node\n"
     first.close()
     assert list(second)[-1].image is not None
+
+
+@pytest.mark.long
+def test_a_builder_node_reads_a_dockerfile_as_docker_does(node: Instance, shop: Path) -> None:
+    node.zlayer("node", "label", "node-1", "builder=yes")
+    (shop / ".dockerignore").rename(shop / "Dockerfile.dockerignore")
+    (shop / ".dockerignore").write_text("www\n")
+    node.zlayer("ship", str(shop), "--builder", "node-1")
+    assert node.get("/") == (200, b"one")
+    pipefail = 'SHELL ["/bin/busybox", "sh", "-o", "pipefail", "-c"]\nRUN /bin/busybox cat /missing | /bin/busybox sort'
+    for steps, expected in ((pipefail, "can't open '/missing'"), ("COPY --link www /a", "try: buildah 1.")):
+        (shop / "Dockerfile").write_text(f"{DOCKERFILE}{steps}\n")
+        failed = node.zlayer("ship", str(shop), "--builder", "node-1", check=False)
+        assert (failed.returncode, expected in failed.stderr) == (1, True), failed
+
+
+@pytest.mark.long
+def test_a_starved_build_is_reported(node: Instance, shop: Path) -> None:
+    """A quota of 1 % of a core has the effect of busy services, without their load on the machine."""
+    node.zlayer("node", "label", "node-1", "builder=yes")
+    busy = json.dumps(["/bin/busybox", "sh", "-c", "while :; do :; done"])
+    (shop / "Dockerfile").write_text(f"{DOCKERFILE}RUN {busy}\n")
+
+    def set_quota(v1: str, v2: str) -> bool:
+        quotas = {"cpu.cfs_quota_us": v1, "cpu.max": v2}
+        files = [folder / name for folder in cgroups_of(f"{node.tag}-build") for name in quotas]
+        return bool([file.write_text(quotas[file.name]) for file in files if file.exists()])
+
+    def has_processes() -> bool:
+        return any((folder / "cgroup.procs").read_text() for folder in cgroups_of(f"{node.tag}-build"))
+
+    with node.spawn("ship", str(shop), "--builder", "node-1", stderr=subprocess.PIPE) as ship:
+        try:
+            node.wait(lambda: has_processes() and set_quota("1000", "1000 100000"), "the build", 20)
+            warning = ship.stderr.readline().decode()
+        finally:
+            set_quota("-1", "max")
+            ship.terminate()
+    assert re.match(
+        r"warning: node-1: the build gets [0-4]% of a core, .* Try: Ctrl-C, then .*--builder buildah", warning
+    )

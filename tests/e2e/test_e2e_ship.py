@@ -89,3 +89,24 @@ def test_a_failed_build_deploys_nothing(node: Instance, shop: Path) -> None:
     assert "nothing was deployed" in done.stderr
     assert not (shop / "zlayer.yaml").exists()
     assert node.json("get", "deployments") == []
+
+
+PIPEFAIL = """\
+SHELL ["/bin/busybox", "sh", "-o", "pipefail", "-c"]
+RUN /bin/busybox cat /missing | /bin/busybox sort
+"""
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        (PIPEFAIL, "can't open '/missing'"),
+        pytest.param("COPY --link www /copy\n", "does not know a flag of `COPY --link …`", marks=pytest.mark.long),
+        pytest.param("COPY <<EOF /a\nb\nEOF\n", "does not know here-documents (`COPY <<EOF`)", marks=pytest.mark.long),
+    ],
+)
+def test_a_failed_step_is_explained(shared: Instance, shop: Path, steps: str, expected: str) -> None:
+    (shop / "Dockerfile").write_text(DOCKERFILE + steps)
+    stderr = ship(shared, code=1).stderr
+    assert expected in stderr
+    assert ("try: buildah 1." in stderr) == ("does not know" in expected)

@@ -45,6 +45,7 @@ class BuildGroup:
         self._build_cpus = build_cpus or BuildCpus()
         self._disks = disks
         self._are_writes_limited = False
+        self._has_own_cpus = False
 
     def create(self, limits: BuildLimits) -> tuple[Path, ...]:
         """Create the group, and return the files to which its first process writes its PID.
@@ -56,7 +57,7 @@ class BuildGroup:
         folders = self._folders()
         for folder in folders:
             folder.mkdir(exist_ok=True)
-        has_own_cpus = self._restrict_cpus()
+        has_own_cpus = self._has_own_cpus = self._restrict_cpus()
         resources = ResourceLimits(
             cpu_millicores=None if has_own_cpus else limits.cpu_millicores,
             cpu_weight=1,
@@ -120,6 +121,18 @@ class BuildGroup:
             return False
         self._build_cpus.restrict_kernel_threads()
         return True
+
+    @property
+    def members(self) -> Path:
+        """The file that lists the group's processes."""
+        return self._folder("cpu") / "cgroup.procs"
+
+    def note_starvation(self, *, is_starved: bool) -> None:
+        """Let kernel threads use all CPUs while the build barely runs, and so writes little."""
+        if is_starved:
+            self._build_cpus.release_kernel_threads()
+        elif self._has_own_cpus:
+            self._build_cpus.restrict_kernel_threads()
 
     def has_exceeded_memory(self) -> bool:
         """Return whether the kernel killed a process because the group had used all its memory."""

@@ -25,16 +25,18 @@ from zlayer.builds.limits_core import (
     limits_for,
     reserved_disk_bytes,
 )
+from zlayer.builds.starvation import Starvation, sample_cpu
 from zlayer.errors import BuildFailedError, ConflictError, InvalidError, MissingToolError, ZlayerError
 from zlayer.files import make_folder, remove_tree
 from zlayer.model.builds import (
     CONTEXT_FOLDER,
-    IGNORE_FILES,
     ORDER_FILE,
     SECRETS_FOLDER,
+    STARVED,
     BuildRequest,
     BuiltBlob,
     BuiltImage,
+    ignore_files,
 )
 from zlayer.process import Child
 
@@ -141,18 +143,22 @@ class NodeBuilds:
         group = BuildGroup(self._instance)
         await group.remove()
         join = ("/bin/sh", "-c", JOIN, "sh", *map(str, group.create(limits)), "--", *ISOLATION)
-        run = partial(self._run, _Place(folder, group, join, limits, time.monotonic() + TIMEOUT_S))
+        run = partial(self._run, _Place(folder, group, join, limits, time.monotonic() + TIMEOUT_S, Starvation()))
         buildah = ("buildah", "--root", str(self._storage), "--runroot", str(folder / "run"))
         try:
             if self._storage.exists():
                 measured = await _read_all(run("du", "-sk", str(self._storage)))
                 if int(measured.split()[0]) << 10 > cache_bytes(shutil.disk_usage(self._folder).total):
                     await _read_all(run("rm", "-rf", str(self._storage)))
-            async with contextlib.aclosing(run(*buildah, *words)) as outputs:
+            for argv in (("buildah", "--version"), (*buildah, *words)):  # the client's advice names the version
+                async with contextlib.aclosing(run(*argv)) as outputs:
+                    async for output in outputs:
+                        yield output
+            image_id = (folder / ID_FILE).read_text().strip().removeprefix("sha256:")
+            export = run(*buildah, "push", "--quiet", image_id, f"oci:{folder / IMAGE_FOLDER}")
+            async with contextlib.aclosing(export) as outputs:
                 async for output in outputs:
                     yield output
-            image_id = (folder / ID_FILE).read_text().strip().removeprefix("sha256:")
-            await _read_all(run(*buildah, "push", "--quiet", image_id, f"oci:{folder / IMAGE_FOLDER}"))
         finally:
             await group.remove()
 
@@ -180,7 +186,8 @@ class NodeBuilds:
             os.close(reader)
 
     async def _read(self, reader: int, place: "_Place") -> bytes:
-        """Return the next output; nothing at its end. Raises BuildFailedError when the build exceeds a limit."""
+        """Return the next output, or the report that the build is starved; nothing at the output's end. Raises
+        BuildFailedError when the build exceeds a limit."""
         while True:
             self._check_disk()
             place.check()
@@ -188,6 +195,8 @@ class NodeBuilds:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CHECK_EVERY_S):
                     return await read_pipe(reader, READ_BYTES)
+            if report := await place.check_starvation():
+                return report.encode()
 
     def _check_disk(self) -> None:
         disk = shutil.disk_usage(self._folder)
@@ -202,7 +211,7 @@ class NodeBuilds:
 
 async def _read_all(outputs: AsyncGenerator[bytes, None]) -> bytes:
     async with contextlib.aclosing(outputs):
-        return b"".join([output async for output in outputs])
+        return b"".join([output async for output in outputs if not output.startswith(STARVED.encode())])
 
 
 class _Place(msgspec.Struct, frozen=True):
@@ -213,6 +222,17 @@ class _Place(msgspec.Struct, frozen=True):
     join: tuple[str, ...]  # the start of each command line
     limits: BuildLimits
     deadline: float  # monotonic
+    starvation: Starvation
+
+    async def check_starvation(self) -> str:
+        """Sample the build's CPU time. Return a line for the client when the build has become starved."""
+        was_starved = self.starvation.share is not None
+        self.starvation.add(await in_thread(sample_cpu, self.group.members, time.monotonic()))
+        share = self.starvation.share
+        if was_starved == (share is not None):
+            return ""
+        self.group.note_starvation(is_starved=share is not None)
+        return "" if share is None else f"{STARVED}{share:.0%} of a core, because other programs have priority\n"
 
     def check(self) -> None:
         """Raise BuildFailedError when the time or the memory is used up.
@@ -236,11 +256,16 @@ def _build_words(folder: Path) -> list[str]:
     except ValueError as exc:
         raise InvalidError("the order of the build is invalid", why=str(exc)) from exc
     context = folder / CONTEXT_FOLDER
-    for name in IGNORE_FILES:
+    dockerfile = _find_file(context, order.file)
+    names = ignore_files(order.file)
+    for name in ignore_files(str(dockerfile)):  # buildah also looks beside the target of a link
         if os.path.lexists(context / name):
             _find_file(context, name)
-    words = ["build", "--isolation", "chroot", "--layers", "--iidfile", str(folder / ID_FILE)]
-    words += ["--platform", order.platform, "--file", str(_find_file(context, order.file))]
+    ignored = [_find_file(context, name) for name in names if os.path.lexists(context / name)]
+    # In its default format, buildah ignores SHELL and ONBUILD
+    words = ["build", "--isolation", "chroot", "--format", "docker", "--layers", "--iidfile", str(folder / ID_FILE)]
+    words += ["--platform", order.platform, "--file", str(dockerfile)]
+    words += ["--ignorefile", str(ignored[0])] if ignored else []
     words += ["--target", order.target] if order.target else []
     for name, value in order.args.items():
         words += ["--build-arg", f"{name}={value}"]

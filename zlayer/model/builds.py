@@ -6,7 +6,14 @@ LABEL = "builder"  # a node builds images only if it has this label
 ORDER_FILE = "order.json"  # names in the archive that the client sends
 CONTEXT_FOLDER = "context"
 SECRETS_FOLDER = "secrets"
-IGNORE_FILES = (".containerignore", ".dockerignore")  # buildah reads the first one that exists
+IGNORE_FILES = (".containerignore", ".dockerignore")  # in the context; see `ignore_files`
+STARVED = "zlayer: the build gets "  # starts the line of output with which a node reports a lack of CPU time
+
+
+def ignore_files(dockerfile: str) -> tuple[str, ...]:
+    """Return the files that may list what a build ignores; the first one that exists counts. `dockerfile` and the
+    results are relative to the context."""
+    return (f"{dockerfile}.dockerignore", f"{dockerfile}.containerignore", *IGNORE_FILES)
 
 
 class BuildRequest(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,7 +1,7 @@
 """The command lines of the programs that build images.
 
 Their options are documented at docs.docker.com/reference/cli/docker/buildx/build, in podman-build(1), buildah-push(1)
-and nerdctl's command reference. Docker and nerdctl do not run in the tests.
+and nerdctl's command reference. nerdctl does not run in the tests.
 """
 
 from pathlib import Path
@@ -48,8 +48,14 @@ def test_docker_goes_through_its_store_where_it_cannot_export() -> None:
 
 
 def test_other_programs_build_first_and_export_by_id() -> None:
-    assert " ".join(build_command("podman", ORDER, "linux/amd64")) == f"podman build --layers --iidfile id {OPTIONS}"
-    assert " ".join(build_command("buildah", ORDER, "linux/amd64")) == f"buildah build --layers --iidfile id {OPTIONS}"
+    assert (
+        " ".join(build_command("podman", ORDER, "linux/amd64"))
+        == f"podman build --format docker --layers --iidfile id {OPTIONS}"
+    )
+    assert (
+        " ".join(build_command("buildah", ORDER, "linux/amd64"))
+        == f"buildah build --format docker --layers --iidfile id {OPTIONS}"
+    )
     assert " ".join(build_command("nerdctl", ORDER, "linux/amd64")) == f"nerdctl build --progress=plain {OPTIONS}"
     assert export_command("buildah", ORDER, "linux/arm64", "sha256:1") == [
         "buildah",

@@ -53,3 +53,22 @@ def test_the_archive_has_what_the_build_needs(tmp_path: Path) -> None:
         sizes = {entry.name.removeprefix("context/"): entry.size for entry in archive if not entry.isdir()}
     assert sizes.pop("order.json")
     assert sizes == {"Dockerfile": 10, ".dockerignore": 27, "a/shown": 7, "link": 0, "one": 3, "two": 3}
+
+
+def test_the_ignore_file_of_the_dockerfile_replaces_that_of_the_context(tmp_path: Path) -> None:
+    for name, text in {
+        "Dockerfile": "",
+        "a": "",
+        "b": "",
+        ".dockerignore": "a",
+        "Dockerfile.dockerignore": "*\n!a",
+    }.items():
+        (tmp_path / name).write_text(text)
+    file = io.BytesIO()
+    write_archive(
+        BuildOrder(name="a", context=tmp_path, file=tmp_path / "Dockerfile", platforms=()), "linux/amd64", file
+    )
+    file.seek(0)
+    with tarfile.open(fileobj=file) as archive:
+        names = {name.removeprefix("context/") for name in archive.getnames()}
+    assert names & {"a", "b", "Dockerfile.dockerignore"} == {"a", "Dockerfile.dockerignore"}

@@ -18,6 +18,11 @@ INSPECT_BUILDER = ("docker", "buildx", "inspect")
 _DRIVER = re.compile(rb"^Driver:\s+(\S+)", re.MULTILINE)
 # Only the containerd image store has this label. Buildx decides by it, too (its driver/docker/driver.go).
 _SNAPSHOTTER_LABEL = b"org.mobyproject.buildkit.worker.snapshotter:"
+# How buildah and podman refuse syntax that only newer versions know: a flag such as `COPY --link`, or a here-document
+_UNKNOWN_FLAG = re.compile(rb'at STEP "([A-Z]+ --[a-z-]+)[^\n]* only supports the ')
+_HERE_DOCUMENT = re.compile(rb"STEP \d+/\d+: (RUN|COPY|ADD) [^\n]*<<-?[\"']?[A-Za-z_]")
+_UNREAD_HERE_DOCUMENT = re.compile(rb'Unknown instruction: |stat: "/<<')
+_VERSION = re.compile(rb"^(?:Version: +|buildah version )(\S+)", re.MULTILINE)
 
 
 class BuildOrder(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,7 +45,8 @@ def build_command(program: str, order: BuildOrder, platform: str) -> list[str]:
         case "nerdctl":
             words = ["nerdctl", "build", "--progress=plain"]
         case _:
-            words = [program, "build", "--layers", "--iidfile", ID_FILE]
+            # In their default format, podman and buildah ignore SHELL and ONBUILD
+            words = [program, "build", "--format", "docker", "--layers", "--iidfile", ID_FILE]
     return [*words, *_options(order, platform)]
 
 
@@ -56,6 +62,19 @@ def needs_store(output: bytes) -> bool:
 def build_into_store(order: BuildOrder, platform: str) -> list[str]:
     """Return the command that builds the image into docker's store."""
     return ["docker", "build", "--iidfile", ID_FILE, *_options(order, platform)]
+
+
+def advise_on_syntax(builder: str, version_output: bytes, output: bytes) -> str:
+    """Return the advice for a build that failed because buildah or podman is too old; empty for any other failure."""
+    if flag := _UNKNOWN_FLAG.search(output):
+        syntax = f"a flag of `{flag[1].decode()} …`"
+    elif (instruction := _HERE_DOCUMENT.search(output)) and _UNREAD_HERE_DOCUMENT.search(output):
+        syntax = f"here-documents (`{instruction[1].decode()} <<EOF`)"
+    else:
+        return ""
+    version = _VERSION.search(version_output)
+    named = f"{builder} {version[1].decode(errors='replace')}" if version else f"this {builder}"
+    return f"{named} does not know {syntax}: write the step without, or build with Docker: --builder docker"
 
 
 def _options(order: BuildOrder, platform: str) -> list[str]:

@@ -3,6 +3,7 @@
 import shutil
 import sys
 import tempfile
+import time
 from collections.abc import Mapping
 from contextlib import ExitStack
 from functools import cached_property
@@ -23,6 +24,7 @@ from zlayer.cli.ship.build_core import (
     INSPECT_BUILDER,
     PROGRAMS,
     BuildOrder,
+    advise_on_syntax,
     build_command,
     build_into_store,
     export_command,
@@ -31,6 +33,7 @@ from zlayer.cli.ship.build_core import (
 from zlayer.cli.ship.programs import Finished, answer_of, last_lines, run_program
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import BuildFailedError, MissingToolError
+from zlayer.model.builds import ignore_files
 from zlayer.model.platform import parse_platform, this_platform
 
 SHOWN_LINES = 20
@@ -55,6 +58,7 @@ class Builder(Protocol):
     """Builds images. `name`: what the user sees."""
 
     name: str
+    export_s: float  # the time so far for reading built images out of the builder's store
 
     def build(self, order: BuildOrder, line: StatusLine, opened: ExitStack) -> BuiltImage:
         """Build one image, which exists until `opened` is closed. Raises BuildFailedError."""
@@ -70,7 +74,7 @@ def choose_program(name: str = "") -> Builder:
         if answer.code == 0:
             # Debian's package podman-docker calls podman `docker`
             is_podman = program == "docker" and b"podman" in answer.output.lower()
-            return ProgramBuilder("podman" if is_podman else program)
+            return ProgramBuilder("podman" if is_podman else program, answer.output)
         silent.append(f"{program}: {' '.join(last_lines(answer.output, 1))}")
     if silent:
         raise MissingToolError(
@@ -86,8 +90,10 @@ def choose_program(name: str = "") -> Builder:
 class ProgramBuilder:
     """A program of this machine: docker, podman, buildah or nerdctl."""
 
-    def __init__(self, program: str) -> None:
+    def __init__(self, program: str, version_output: bytes) -> None:
         self.name = program
+        self.export_s = 0.0
+        self._version_output = version_output
 
     def build(self, order: BuildOrder, line: StatusLine, opened: ExitStack) -> BuiltImage:
         """Build one image, which exists until `opened` is closed. Raises BuildFailedError."""
@@ -106,6 +112,9 @@ class ProgramBuilder:
 
         if "," in str(order.file):  # podman and buildah read the path as a list of files
             link = folder / order.file.name.replace(",", "")
+            for own, original in zip(ignore_files(str(link)), ignore_files(str(order.file)), strict=True):
+                if own != original and Path(original).exists():
+                    Path(own).symlink_to(original)
             link.symlink_to(order.file)
             order = msgspec.structs.replace(order, file=link)
 
@@ -117,9 +126,11 @@ class ProgramBuilder:
         if finished.code == 0 and not (folder / ARCHIVE).exists():
             id_file = folder / ID_FILE
             image_id = id_file.read_text().strip() if id_file.exists() else ""
+            started_at = time.monotonic()
             finished = run(export_command(self.name, order, platform, image_id))
+            self.export_s += time.monotonic() - started_at
         if finished.code != 0:
-            raise _failure(self.name, order, platform, finished)
+            raise _failure(self.name, self._version_output, order, platform, finished)
         return opened.enter_context(open_images(folder / ARCHIVE, parse_platform(platform), is_one=True))[0]
 
 
@@ -156,10 +167,13 @@ def print_last_lines(program: str, output: bytes) -> None:
         click.echo(f"  | {printable(line)}", err=True)
 
 
-def _failure(program: str, order: BuildOrder, platform: str, finished: Finished) -> BuildFailedError:
+def _failure(
+    program: str, version_output: bytes, order: BuildOrder, platform: str, finished: Finished
+) -> BuildFailedError:
     """Print the end of the program's output, and return the error."""
     print_last_lines(program, finished.output)
-    fix = f"correct {order.file.name}, and type the same again"
+    fix = advise_on_syntax(program, version_output, finished.output)
+    fix = fix or f"correct {order.file.name}, and type the same again"
     if b"exec format error" in finished.output.lower():
         fix = f"install qemu-user-static, which runs programs for {platform} on {this_platform()}"
     return BuildFailedError(

@@ -14,7 +14,7 @@ from zlayer.cli.ship.build_core import BuildOrder
 from zlayer.cli.ship.ignore_core import IgnoreRules
 from zlayer.errors import InvalidError
 from zlayer.files import decode_text
-from zlayer.model.builds import CONTEXT_FOLDER, IGNORE_FILES, ORDER_FILE, SECRETS_FOLDER, BuildRequest
+from zlayer.model.builds import CONTEXT_FOLDER, ORDER_FILE, SECRETS_FOLDER, BuildRequest, ignore_files
 
 
 def write_archive(order: BuildOrder, platform: str, file: IO[bytes]) -> None:
@@ -47,11 +47,12 @@ def write_archive(order: BuildOrder, platform: str, file: IO[bytes]) -> None:
 
 def _included_files(order: BuildOrder) -> Iterator[str]:
     """Yield the paths of files and folders in the context that `.dockerignore` does not exclude, folders first."""
-    ignore_file = next((order.context / name for name in IGNORE_FILES if (order.context / name).is_file()), None)
+    names = ignore_files(os.path.relpath(order.file, order.context))
+    ignore_file = next((order.context / name for name in names if (order.context / name).is_file()), None)
     rules = IgnoreRules("" if ignore_file is None else decode_text(ignore_file.read_bytes(), errors="replace"))
     # buildah reads these files even if the image must not contain them
     needed = {os.path.relpath(order.file, order.context), os.path.relpath(order.file.resolve(), order.context)}
-    needed |= {*IGNORE_FILES}
+    needed |= {*names, *([os.path.relpath(ignore_file.resolve(), order.context)] if ignore_file else [])}
     for parent, folders, files in os.walk(order.context):
         for name in sorted([*folders, *files]):
             path = Path(parent, name).relative_to(order.context).as_posix()

@@ -5,15 +5,15 @@ import os
 import time
 from pathlib import Path
 
-from zlayer.model.builds import IGNORE_FILES
+from zlayer.model.builds import ignore_files
 
 LARGE_BYTES = 200 << 20
 SEARCH_S = 1.0  # a longer search would delay each build
 
 
-def context_warning(context: Path) -> str:
+def context_warning(context: Path, dockerfile: str = "Dockerfile") -> str:
     """Return a warning that names the largest entry. Empty for a small context, and for one with an ignore file."""
-    if any((context / name).exists() for name in IGNORE_FILES):
+    if any((context / name).exists() for name in ignore_files(dockerfile)):
         return ""
     deadline = time.monotonic() + SEARCH_S
     sizes = {entry.name: _size_bytes(entry, deadline) for entry in context.iterdir()}

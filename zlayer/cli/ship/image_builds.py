@@ -68,15 +68,17 @@ class ImageBuilds:
     ) -> BuiltImage:
         if self._builder is None:
             self._builder = choose_builder(self._client, self._wanted)
-        started_at = time.monotonic()
+        started_at, earlier_export_s = time.monotonic(), self._builder.export_s
         with tempfile.TemporaryDirectory(prefix="zlayer-secrets-") as secrets:
             order = make_order(name, build, folder, platforms, Path(secrets))
-            if warning := context_warning(order.context):
+            if warning := context_warning(order.context, str(order.file)):
                 click.echo(f"warning: {warning}", err=True)
             image = self._builder.build(order, line, opened)
         line.clear()
         took_s = time.monotonic() - started_at
         how = f"with {self._builder.name}, {' and '.join(platforms)}, {took_s:.0f} s"
+        if (export_s := self._builder.export_s - earlier_export_s) >= 1:
+            how += f", of which {export_s:.0f} s to export it"
         click.echo(f"built     {name.rpartition('/')[2]}  {how}", err=True)
         return image
 

@@ -1,22 +1,25 @@
 """Builds images on a builder node of the cluster, and chooses between it and the programs of this machine."""
 
 import io
+import shutil
 import tempfile
 from contextlib import ExitStack
 from typing import BinaryIO
+
+import click
 
 from zlayer.cli.images.local_images import Blob, LocalImage
 from zlayer.cli.images.piped_archive import folder_for_large_files
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.output import printable
-from zlayer.cli.ship.build_core import PROGRAMS, BuildOrder
+from zlayer.cli.ship.build_core import PROGRAMS, BuildOrder, advise_on_syntax
 from zlayer.cli.ship.builders import Builder, BuiltImage, choose_program, join_built, print_last_lines
 from zlayer.cli.ship.context_archive import write_archive
 from zlayer.cli.ship.programs import MAX_OUTPUT_BYTES, last_lines
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.responses import decode_response
 from zlayer.errors import BuildFailedError, ImageError, MissingToolError, UnreachableError
-from zlayer.model.builds import BuilderView, BuildLine
+from zlayer.model.builds import STARVED, BuilderView, BuildLine, may_build
 from zlayer.model.builds import BuiltImage as BuiltRecord
 
 PATH = "/api/v1/builds"
@@ -47,6 +50,7 @@ class NodeBuilder:
     def __init__(self, client: ApiClient, node: str) -> None:
         self._client = client
         self.name = node
+        self.export_s = 0.0  # the export is part of the build
 
     def build(self, order: BuildOrder, line: StatusLine, opened: ExitStack) -> BuiltImage:
         """Build one image. Raises BuildFailedError, InvalidError, ApiError."""
@@ -70,12 +74,24 @@ class NodeBuilder:
                     line.clear()
                     print_last_lines(f"the build on {self.name}", output)
                     texts = {name: part.error.get(name, "") for name in ("where", "why", "fix")}
+                    texts["fix"] = advise_on_syntax("buildah", output, output) or texts["fix"]
                     raise BuildFailedError(
                         f"{part.error.get('what', 'the build failed')}; nothing was deployed", **texts
                     )
+                if part.output.startswith(STARVED):
+                    line.clear()
+                    click.echo(f"warning: {self._advise_on_starvation(part.output)}", err=True)
+                    continue
                 output = (output + part.output.encode())[-MAX_OUTPUT_BYTES:]
                 line.show(printable(last_lines(output, 1)[-1]) if output.strip() else "")
         raise UnreachableError("the connection to the API was lost", why="the answer ended during the build")
+
+    def _advise_on_starvation(self, report: str) -> str:
+        """Return the node's report of a lack of CPU time, with the builders that the user could choose."""
+        others = [node.name for node in self._client.nodes() if may_build(node.labels) and node.name != self.name]
+        options = [f"--builder {name}" for name in (*others, *filter(shutil.which, PROGRAMS))]
+        advice = " or ".join(options) or "zlayer node label NODE builder=yes, for a node with free cores"
+        return f"{self.name}: {printable(report.removeprefix('zlayer: ').strip())}. Try: Ctrl-C, then {advice}"
 
 
 def _stored_image(image: BuiltRecord) -> LocalImage:
