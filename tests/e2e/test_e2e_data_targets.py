@@ -50,6 +50,12 @@ def contents(instance: Instance) -> list[str]:
     return [(instance.data / "volumes/lab/files" / replica / "data").read_text() for replica in "12"]
 
 
+def test_a_new_target_announces_the_backups_that_it_starts(node: Instance) -> None:
+    node.deploy(deployment("lab", echo=service(volumes=[{"name": "files", "target": "/files"}], backup={})))
+    assert "are backed up now" in node.zlayer("backup", "target", "add", "disk", str(node.base / "disk")).stdout
+    node.wait(lambda: node.json("backup", "ls", "lab/echo"), "the backup", 60)
+
+
 def test_each_problem_of_a_target_is_one_message_and_one_when_it_is_solved(
     instance: Instance, hook: WebReceiver
 ) -> None:

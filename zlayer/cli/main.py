@@ -10,7 +10,7 @@ import click
 from zlayer import __version__
 from zlayer.cli.api_options import api_options
 from zlayer.cli.lazy import SETTINGS, LazyGroup, Table
-from zlayer.errors import NotFoundError, ZlayerError
+from zlayer.errors import ZlayerError
 
 COMMANDS: Table = {
     "serve": ("zlayer.cli.node.serve:serve", "Run this node: API, controllers, agent, data plane."),
@@ -123,16 +123,25 @@ class ZlayerGroup(LazyGroup):
         return resolved
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run a command. When the node knows no object of the given name, add a similar name to the error."""
+        """Run a command. When the node knows no object of the given name, add a similar name to the error. What is
+        missing on this machine, such as a file, gets none."""
         try:
             return super().invoke(ctx)
         except ZlayerError as exc:
-            if isinstance(exc, NotFoundError) or getattr(exc, "is_unknown_name", False):
+            if getattr(exc, "is_unknown_name", False):
                 from zlayer.cli.suggestions import suggest_name
 
-                if similar := suggest_name(ctx.meta.get(__name__, ())):
+                if similar := suggest_name(self._arguments(ctx)):
                     exc.what += f". Did you mean {similar}?"
             raise
+
+    def _arguments(self, ctx: click.Context) -> list[str]:
+        """Return the words after the names of the command and its subcommands."""
+        words: list[str] = [*ctx.meta.get(__name__, ())]
+        command: click.Command | None = self
+        while words and isinstance(command, click.Group):
+            command = command.get_command(ctx, words.pop(0))
+        return words
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the most used commands with their descriptions, and the names of all others in groups."""

@@ -76,6 +76,14 @@ def test_an_unknown_name_gets_a_suggestion(tmp_path: Path) -> None:
     assert done.exception.what.endswith("Did you mean shop?")
 
 
+@pytest.mark.parametrize("words", [["ship", "{folder}"], ["stop", "blog"]])
+def test_the_name_of_a_command_gets_no_suggestion(tmp_path: Path, words: list[str]) -> None:
+    with answering(tmp_path / "s", {"/api/v1/names": ANSWERS["/api/v1/names"]}):
+        argv = ["--socket", str(tmp_path / "s"), *(word.format(folder=tmp_path) for word in words)]
+        done = CliRunner().invoke(cli, argv, obj={})
+    assert "Did you mean" not in done.exception.what
+
+
 def test_an_image_is_shown_without_its_registry() -> None:
     assert shorten_image("registry.example:5000/team/web:v1") == "web:v1"
     assert shorten_image("ghcr.io/team/web@sha256:0123456789abcdef") == "web@0123456789ab"

@@ -31,7 +31,10 @@ def test_all_problems_with_secrets_are_reported_together_with_their_fixes() -> N
     file = FileSpec(target="/key", secret="key")
     with pytest.raises(SecretRefusedError) as caught:
         with_versions(deployment(service(files=(file,))), {"db": secret(may_use=("other",))})
-    assert caught.value.fix == "zlayer secret grant db Shop; zlayer secret set key --grant Shop"
+    assert caught.value.fix == (
+        "zlayer secret grant db Shop; zlayer secret set key --grant Shop"
+        "  # with --random, `secret set` generates a value"
+    )
     assert "services.web.env.PASSWORD" in caught.value.why
 
 

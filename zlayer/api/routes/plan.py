@@ -34,5 +34,7 @@ async def make_plan(
     deployment, image_warnings = await resolve_images(
         deployment, deps, limits.registry_timeout_s, is_limited=bool(limits_of(request))
     )
+    # `zlayer ship` asks for the plan before it builds, so the images of these services do not exist yet
+    image_warnings = tuple(warning for warning in image_warnings if warning.partition(":")[0] not in data.built)
     plan = await deps.admission.preview(deployment, if_revision=if_match(request))
     return msgspec.structs.replace(plan, warnings=warnings + image_warnings)

@@ -57,15 +57,23 @@ def add(name: str, address: str, has_all: bool | None) -> None:
     click.echo(f"{added.name}: wrote, read and removed a test file in {added.took_s:.1f} s")
     if added.has_all:
         click.echo("All services with named volumes are backed up each night, the first time now: zlayer status")
-    elif unprotected := client.get("/api/v1/data-backups", DataSummary).unprotected:
-        click.echo(
-            f"In no backup yet: {', '.join(unprotected)}. Write `backup: {{}}` in the deployment file, or repeat this "
-            "with --all",
-            err=True,
-        )
+    else:
+        _print_coverage(client.get("/api/v1/data-backups", DataSummary))
     if not client.get("/api/v1/node", NodeView).is_backup_key_known:
         click.echo(
             "The recovery key was never printed. Other machines cannot open a backup without it: zlayer backup key",
+            err=True,
+        )
+
+
+def _print_coverage(summary: DataSummary) -> None:
+    """Print which backups the new target starts, and which services it does not get."""
+    if summary.total - len(summary.unprotected) > summary.good:
+        click.echo("Services with `backup` that have no recent one are backed up now: zlayer status")
+    if summary.unprotected:
+        click.echo(
+            f"In no backup yet: {', '.join(summary.unprotected)}. Write `backup: {{}}` in the deployment file, or "
+            "repeat this with --all",
             err=True,
         )
 

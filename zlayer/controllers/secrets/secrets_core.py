@@ -17,6 +17,8 @@ from zlayer.model.secrets import SecretRecord
 
 KEPT_VERSIONS = 3  # always kept, even if no revision names them: a revision that does may be about to be written
 
+_RANDOM = "  # with --random, `secret set` generates a value"
+
 
 def with_versions(spec: Deployment, secrets: Mapping[str, SecretRecord]) -> Deployment:
     """Return `spec` with the newest version of each secret that it names. Raises SecretRefusedError."""
@@ -45,7 +47,7 @@ def check_secrets(spec: Deployment, secrets: Mapping[str, SecretRecord]) -> None
         raise SecretRefusedError(
             f"{spec.name} cannot use {' and '.join(problems)}",
             why="; ".join(why for why, _ in problems.values()),
-            fix="; ".join(fix for _, fix in problems.values()),
+            fix="; ".join(fix for _, fix in problems.values()) + ("" if problems.keys() <= secrets.keys() else _RANDOM),
         )
 
 
