@@ -187,3 +187,16 @@ def test_an_init_step_survives_the_control_process_and_runs_once(node: Instance,
         for name in ("runs", "ends"):
             found = node.zlayer("exec", "shop/web", "--", "cat", f"/data/{name}").stdout.split()
             assert found == [str(one) for one in range(1, number + 1)]
+
+
+@pytest.mark.parametrize("is_update", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_the_output_of_a_failed_job_is_printed(shared: Instance, is_update: bool) -> None:
+    def shop(script: str) -> str:
+        migrate = {"rtype": "job", "image": service("web:v1")["image"], "command": {"args": ["sh", "-c", script]}}
+        web = service("web:v1", env={"A": script}, depends=[{"service": "migrate", "condition": "completed"}])
+        return deployment("shop", migrate=migrate, web=web)
+
+    if is_update:
+        shared.deploy(shop("true"))
+    done = shared.deploy(shop("echo no such table; exit 1"), check=False)
+    assert (done.returncode, done.stderr.count("  | no such table\n")) == (1, 1), done

@@ -1,9 +1,10 @@
 """`zlayer deploy FILE`: sends the file and waits until every replica is ready, or explains why it is not."""
 
+import re
 import sys
 import textwrap
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
@@ -28,6 +29,7 @@ from zlayer.model.decision import Decision
 LOG_LINES = 20
 MAX_EVENTS = 1000
 LATE_WARNINGS = ("volume", "canary-skipped", "dns-failed", "dns-records-of-others", "server-error")  # kinds of events
+_FAILED_RUN = re.compile(r"\brun (\d+) failed")
 
 print_error_line = partial(click.echo, err=True)
 
@@ -96,7 +98,7 @@ def follow_deploy(client: ApiClient, accepted: DeploymentDetails, *, timeout_s: 
     with continues_after_interrupt(accepted.name, f"zlayer status {accepted.name}"):
         state = wait_for_revision(client, accepted.name, accepted.revision, timeout_s=timeout_s, is_erased=True)
     if accepted.is_changed:
-        _print_late_warnings(client, accepted)
+        print_late_warnings(client, accepted)
     if state.deployment.status == "stopped":
         click.echo(f"{accepted.name} revision {accepted.revision} is deployed, with no replicas: see zlayer scale")
         return
@@ -121,7 +123,7 @@ def _service_line(service: ServiceDetails) -> tuple[str, str, str]:
     return service.name, count, " ".join(public_addresses(service))
 
 
-def _print_late_warnings(client: ApiClient, accepted: DeploymentDetails) -> None:
+def print_late_warnings(client: ApiClient, accepted: DeploymentDetails) -> None:
     """Print the warnings that the node could only give after it had pulled the image, read the DNS records or asked
     the app."""
     events = client.get("/api/v1/events", list[Decision], deployment=accepted.name, limit=MAX_EVENTS)
@@ -135,16 +137,23 @@ def _print_late_warnings(client: ApiClient, accepted: DeploymentDetails) -> None
 
 
 def wait_for_revision(
-    client: ApiClient, name: str, revision: int, *, timeout_s: float | None, is_erased: bool = False
+    client: ApiClient,
+    name: str,
+    revision: int,
+    *,
+    timeout_s: float | None,
+    is_erased: bool = False,
+    announce: Callable[[DeploymentProgress], Iterable[str]] = lambda _: (),
 ) -> DeploymentProgress:
     """Wait until the revision is ready, and show its progress and the logs of replicas that crash. `is_erased`: remove
-    the table of the progress at the end.
+    the table of the progress at the end. `announce`: returns further lines to print for a state.
 
     Raises DeployFailedError, TimedOutError, after printing the log of the replica that explains the failure.
     """
     state: DeploymentProgress | None = None
     progress = show_progress(is_erased=is_erased)
     crash_logs = _CrashLogs(client, revision, progress.print_line)
+    job_logs = _JobLogs(client, progress.print_line)
 
     def show(changed: DeploymentProgress) -> None:
         nonlocal state
@@ -152,6 +161,9 @@ def wait_for_revision(
             state = changed
         progress.show(changed)
         crash_logs.show(changed)
+        job_logs.show(changed)
+        for line in announce(changed):
+            progress.print_line(line)
 
     try:
         with progress:
@@ -191,15 +203,40 @@ class _CrashLogs:
         return should_run and replica.exit_code is not None
 
 
+class _JobLogs:
+    """Prints the end of a job's output when the run that the deploy started has failed."""
+
+    def __init__(self, client: ApiClient, print_line: Callable[[str], None]) -> None:
+        self._client = client
+        self._print_line = print_line
+        self._shown: set[tuple[str, str]] = set()  # job and run
+
+    def show(self, state: DeploymentProgress) -> None:
+        """Print the output of each failed run once. After a roll-back, only the reason still names the run."""
+        deployment = state.deployment
+        reasons = {job.name: job.message for job in state.services if job.rtype == "job" and job.status == "failed"}
+        for job in state.services:
+            if job.rtype == "job" and re.search(rf"(?<![\w-]){job.name}(?![\w-])", deployment.rolled_back_because):
+                reasons.setdefault(job.name, deployment.rolled_back_because)
+        for name, reason in reasons.items():
+            run = _FAILED_RUN.search(reason)
+            if run is not None and (name, run[1]) not in self._shown:
+                self._shown.add((name, run[1]))
+                self._print_line(f"{deployment.name}/{name}/{run[1]} failed")
+                path = service_path(deployment.name, name, "/logs")
+                _print_log_end(self._client, path, {"instance": run[1]}, self._print_line)
+
+
 def _print_log(client: ApiClient, deployment: str, replica: ReplicaView, print_line: Callable[[str], None]) -> None:
     if replica.started_at is None and replica.exit_code is None:
         return  # the replica's process never ran, so it has no log
+    path = service_path(deployment, service_of(replica), "/logs")
+    _print_log_end(client, path, {"allocation": replica.allocation}, print_line)
+
+
+def _print_log_end(client: ApiClient, path: str, query: dict[str, str], print_line: Callable[[str], None]) -> None:
     try:
-        raw = client.raw(
-            "GET",
-            service_path(deployment, service_of(replica), "/logs"),
-            query={"lines": LOG_LINES, "allocation": replica.allocation},
-        )
+        raw = client.raw("GET", path, query={"lines": LOG_LINES, **query})
     except ZlayerError as exc:
         print_line(f"  its log cannot be read: {exc}")
         return
