@@ -1,8 +1,11 @@
 """Without a written health check, a version takes over when it answers, not when its port is open."""
 
+import json
+
 import pytest
 from rig.instance import Instance
-from rig.specs import deployment, service
+from rig.specs import deployment, endpoint, service
+from rig.tls import Authority
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
 
@@ -19,6 +22,14 @@ while True:
                 client.sendall(b"HTTP/1.1 {status} A\\r\\nContent-Length: 0\\r\\nConnection: close\\r\\n\\r\\n")
         except OSError:
             pass
+"""
+TLS_PROGRAM = """\
+import http.server, ssl
+context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+context.load_cert_chain("/key.pem")
+server = http.server.HTTPServer(("", 8080), http.server.BaseHTTPRequestHandler)
+server.socket = context.wrap_socket(server.socket, server_side=True)
+server.serve_forever()
 """
 
 
@@ -72,6 +83,17 @@ def test_a_slow_start_is_awaited_across_a_restart_of_the_node(node: Instance) ->
     node.zlayer("rollout", "status", "shop")
     assert node.get("/")[0] == 200
     assert [one["restarts"] for one in node.replicas("shop/web")] == [0]
+
+
+@pytest.mark.long
+def test_a_server_with_tls_is_asked_by_tls(shared: Instance) -> None:
+    leaf = Authority().issue("web.test")
+    spec = json.loads(app(endpoints=endpoint(upstream="tls")))
+    web = spec["services"]["web"]
+    web["files"] = [{"target": "/key.pem", "content": (leaf.chain_pem + leaf.key_pem).decode(), "mode": "0444"}]
+    web["command"]["entrypoint"][-1] = TLS_PROGRAM
+    shared.deploy(json.dumps(spec))
+    assert "GET / on port 8080 answered 501" in shared.zlayer("events", "shop").stdout
 
 
 @pytest.mark.long

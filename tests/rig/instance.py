@@ -187,10 +187,11 @@ class Instance:
     ) -> subprocess.CompletedProcess[str]:
         """Run the command line against this node, with `piped` as its standard input."""
         words = ["--socket", str(self.socket), *argv]
+        inside = self.space.pid if argv[:1] == ("ship",) else None  # ship requests the URL of the node
         if can_be_warm():
-            done = run_warm(words, folder=ROOT, timeout_s=timeout_s, piped=piped)
+            done = run_warm(words, folder=ROOT, timeout_s=timeout_s, piped=piped, inside=inside)
         else:
-            cold = [PYTHON, "-m", "zlayer", *words]
+            cold = [*(self.space.enter([]) if inside else []), PYTHON, "-m", "zlayer", *words]
             done = subprocess.run(cold, capture_output=True, text=True, timeout=timeout_s, cwd=ROOT, input=piped)
         if check:
             assert done.returncode == 0, f"zlayer {' '.join(argv)} → {done.returncode}\n{done.stdout}{done.stderr}"

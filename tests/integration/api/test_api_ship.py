@@ -1,7 +1,8 @@
-"""`zlayer ship` with stand-ins for docker, and the mistakes that users make. Docker itself does not run here.
+"""`zlayer ship` against the API: tokens, processors, and the mistakes that users make.
 
-The stand-in answers as documented, and writes archives that skopeo made: as `docker save` before version 25, or as an
-OCI layout.
+tests/e2e/test_e2e_ship_docker.py has a real Docker Engine. The stand-in here is for two kinds that it cannot be: Docker
+before version 25, whose `docker save` writes no OCI layout, and a builder with the driver docker-container, which needs
+an image from Docker Hub. It answers as buildx 0.13 does, and writes archives that skopeo made.
 """
 
 import asyncio
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 from rig.builder_node import usual_weight, write_project
 from rig.control_plane import NODE, ControlPlane, Ended, serving
+from rig.docker_engine import STORES, DockerEngine
 from rig.image_rig import build, file, image, layer
 from rig.namespaces import need
 from rig.remote import reached
@@ -105,6 +107,43 @@ async def test_an_image_is_built_for_each_processor_that_may_run_it(tmp_path: Pa
         (project / "zlayer.yaml").write_text(f"{text}    placement: {{node_selector: {{disk: hdd}}}}\n")
         other = await ship(api, project, **found)
         assert "with docker, linux/amd64, " in other.err, other
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("store", STORES)
+async def test_a_real_docker_builds_for_two_processors(tmp_path: Path, store: str) -> None:
+    project = make_project(tmp_path, "FROM scratch\nCOPY Dockerfile /\nEXPOSE 80\n")
+    with DockerEngine(store=store, has_bridge=False) as docker:
+        async with serving(tmp_path) as api:
+            labels = {"zlayer.arch": "arm64"}
+            arm = NodeRecord(id=NodeId("arm"), name="arm", version="0", cpu_millicores=1, memory_bytes=1, labels=labels)
+            await api.tables.nodes.put("arm", arm)
+            for _ in range(2):
+                done = await api.zlayer("ship", str(project), "--detach", within_s=100, **docker.env)
+                assert (done.code, done.out) == (0, "my-shop revision 1\n"), done
+            record = (await api.tables.deployments.get("my-shop")).value
+            assert sorted(record.spec.services["web"].image.architectures) == ["amd64", "arm64"]
+
+
+async def test_secrets_of_a_compose_project_replace_no_others(tmp_path: Path) -> None:
+    project = make_project(tmp_path)
+    (project / "compose.yaml").write_text("services:\n  web: {build: ., environment: {API_TOKEN: hunter2}}\n")
+    found = stand_in(tmp_path, f"cp {tmp_path}/saved.tar image.tar")
+    await save_image(tmp_path, "oci")
+    async with serving(tmp_path) as api, reached(api) as remote:
+        await api.zlayer("secret", "set", "my-shop-api-token", "--random", "--grant", "blog")
+        refused = await ship(api, project, **found)
+        assert (refused.code, "which is not only for my-shop" in refused.err) == (1, True), refused
+        assert [secret["version"] for secret in (await api.get("/api/v1/secrets")).json] == [1]
+        await api.zlayer("secret", "rm", "my-shop-api-token", "--yes")
+        place = {
+            "ZLAYER_HOST": f"https://127.0.0.1:{remote.port}",
+            "ZLAYER_SOCKET": "",
+            "ZLAYER_CA": remote.authority_pem,
+        }
+        done = await ship(api, project, **found, **place, ZLAYER_TOKEN=await remote.token("deployer", "my-shop"))
+        assert (done.code, "you may not store secrets" in done.err) == (0, True), done
+        assert (project / "zlayer.yaml").stat().st_mode & 0o777 == 0o600
 
 
 async def test_a_caller_of_one_deployment_ships_it(tmp_path: Path) -> None:
@@ -218,6 +257,7 @@ async def test_a_dry_run_shows_the_plan_of_the_node_and_changes_nothing(tmp_path
         second = await ship(api, project, "--dry-run", **found)
         assert second.code == 0, second
         assert "my-shop: revision 1 → 2\n" in second.out
+        assert second.err == ""
         assert "+ services.web.env.COLOUR: blue\n" in second.out
         assert (await api.get("/api/v1/deployments/my-shop")).json["revision"] == 1
         (project / "zlayer.yaml").write_text(f"{text}    env: {{A: $S:missing}}\n")

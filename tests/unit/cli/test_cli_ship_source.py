@@ -74,3 +74,34 @@ def test_a_large_context_is_reported_unless_it_has_an_ignore_file(tmp_path: Path
     assert "such as node_modules (200 MiB)" in context_warning(tmp_path)
     (tmp_path / ".dockerignore").touch()
     assert context_warning(tmp_path) == ""
+
+
+def test_passwords_of_a_compose_project_are_not_in_its_file(tmp_path: Path) -> None:
+    (tmp_path / "compose.yaml").write_text("name: shop\nservices:\n  web: {image: a, env_file: .env}\n")
+    (tmp_path / ".env").write_text("SECRET_KEY=hunter2\nDATABASE_URL=postgres://a:swordfish@db/a\n")
+    source = read(tmp_path / "compose.yaml")
+    assert sorted(source.secrets.values()) == ["hunter2", "swordfish"]
+    assert source.parse().services["web"].env == {
+        "SECRET_KEY": "$S:shop-secret-key",
+        "DATABASE_URL": "postgres://a:${S:shop-database-url-password}@db/a",
+    }
+    assert "hunter2" in source.with_passwords.text
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_folders_of_the_project_become_volumes_of_a_remote_node(tmp_path: Path, is_remote: bool) -> None:
+    for name in ("uploads", "my pages"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "picture").write_bytes(b"\0")
+    mounts = "./uploads:/a, './my pages:/b:ro', /mnt/media:/c, uploads:/d"
+    text = f"name: shop\nservices:\n  web: {{image: a, volumes: [{mounts}]}}\nvolumes: {{uploads: }}\n"
+    (tmp_path / "compose.yaml").write_text(text)
+    source = read_source(tmp_path / "compose.yaml", str, min, is_remote=is_remote)
+    names = [volume.name for volume in source.parse().services["web"].volumes if volume.name]
+    if is_remote:
+        assert (len({*names}), names[1:]) == (3, ["my-pages", "uploads"])
+        assert source.needs.settings == {"allow_host_path": ("/mnt/media",)}
+        assert source.needs.commands == (f"tar -C '{tmp_path}/my pages' -c . | zlayer volume restore shop/my-pages",)
+    else:
+        assert names == ["uploads"]
+    assert (str(tmp_path) in source.text) is not is_remote

@@ -10,14 +10,13 @@ from pathlib import Path
 import click
 import msgspec
 
-from zlayer.cli.app.certificate_warnings import wait_for_certificates, warn_of_certificates
-from zlayer.cli.app.deploy import confirm_losses, wait_for_revision
+from zlayer.cli.app.deploy import confirm_losses
 from zlayer.cli.app.deploy_request import print_mistakes
 from zlayer.cli.app.plan import print_plan, request_plan
-from zlayer.cli.app.progress import continues_after_interrupt
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
-from zlayer.cli.public_address import public_addresses
+from zlayer.cli.ship.compose_secrets import ComposeSecrets
+from zlayer.cli.ship.follow import follow
 from zlayer.cli.ship.git_note import git_note
 from zlayer.cli.ship.image_builds import ImageBuilds
 from zlayer.cli.ship.orders import image_name, shared_builds
@@ -27,8 +26,7 @@ from zlayer.client.api_client import ApiClient
 from zlayer.client.deploy import submit
 from zlayer.errors import InvalidError
 from zlayer.files import write_atomically
-from zlayer.model.api import DeploymentDetails, DeployRequest
-from zlayer.model.deployment import Deployment
+from zlayer.model.api import DeployRequest
 from zlayer.spec.translate import WEB_PORTS
 
 HOST_QUESTION = "Host name of the app (empty: plain HTTP at the node's address)"
@@ -70,9 +68,52 @@ def ship(
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # a build stops, too
     client = connect()
     builds = ImageBuilds(client, builder)
-    source = _read(find_file(file), host, port, builds)
+    source = _read(find_file(file), host, port, builds, is_remote=client.is_remote)
     deployment = source.parse()
-    request = DeployRequest(
+    secrets = ComposeSecrets(client, deployment.name, source.secrets)
+    if dry_run:
+        _print_dry_run(client, source, secrets)
+        return 0
+    steps = _first_steps(source)
+    if not steps and source.made_from is not None and client.has_deployment(deployment.name):
+        confirm(f"There is a deployment {deployment.name} already. Replace it?", yes=yes)
+    with secrets.removed_on_failure():
+        if not secrets.create_missing() and source.with_passwords is not None:
+            source, secrets = source.with_passwords, ComposeSecrets(client, deployment.name, {})
+            click.echo(
+                f"warning: you may not store secrets, so {source.path.name} has passwords: keep it out of git", err=True
+            )
+        with _written_file(source):
+            if steps:
+                secrets.update_existing(is_used_kept=True)
+                click.echo(f"wrote {source.path}. Before the first deploy:\n{steps}  zlayer ship", err=True)
+                return 1
+            request = _make_request(client, source)
+            revision = _check(client, request, yes=yes)
+            with _reported_interrupt():
+                request = msgspec.structs.replace(request, built=builds.build_and_send(deployment, source.folder))
+            if secrets.update_existing():
+                revision = None  # a changed secret makes a revision
+            started_at = time.monotonic()
+            with print_mistakes(request):
+                accepted = submit(client, request, if_revision=revision)
+    for warning in accepted.warnings:
+        click.echo(f"warning: {warning}", err=True)
+    try:
+        if detach:
+            click.echo(f"{accepted.name} revision {accepted.revision}")
+        else:
+            follow(client, accepted, started_at)
+    finally:
+        if source.made_from is not None:
+            click.echo(f"wrote {source.path.name}: {source.advice}. Next time: zlayer ship", err=True)
+    return 0
+
+
+def _make_request(client: ApiClient, source: Source) -> DeployRequest:
+    """Return the request that deploys the file. The names of its images lack their tags until they are built."""
+    deployment = source.parse()
+    return DeployRequest(
         spec=source.text,
         source=str(source.path),
         folder="" if client.is_remote else str(source.folder),
@@ -80,42 +121,9 @@ def ship(
         built={name: image_name(deployment.name, name) for _, names in shared_builds(deployment) for name in names},
         note=git_note(source.folder),
     )
-    steps = _first_steps(source)
-    if dry_run:
-        _print_builds(source, deployment)
-        if steps:  # without them, the node would refuse the file
-            click.echo(f"before the first deploy:\n{steps}", nl=False)
-        else:
-            click.echo()
-            print_plan(client, request)
-        return 0
-    if steps:
-        write_atomically(source.path, source.text.encode())
-        click.echo(f"wrote {source.path}. Before the first deploy:\n{steps}  zlayer ship", err=True)
-        return 1
-    if source.made_from is not None and client.has_deployment(deployment.name):
-        confirm(f"There is a deployment {deployment.name} already. Replace it?", yes=yes)
-    with _written_file(source):
-        revision = _check(client, request, yes=yes)
-        with _reported_interrupt():
-            request = msgspec.structs.replace(request, built=builds.build_and_send(deployment, source.folder))
-        started_at = time.monotonic()
-        with print_mistakes(request):
-            accepted = submit(client, request, if_revision=revision)
-    for warning in accepted.warnings:
-        click.echo(f"warning: {warning}", err=True)
-    try:
-        if detach:
-            click.echo(f"{accepted.name} revision {accepted.revision}")
-        else:
-            _follow(client, accepted, started_at)
-    finally:
-        if source.made_from is not None:
-            click.echo(f"wrote {source.path.name}: {source.advice}. Next time: zlayer ship", err=True)
-    return 0
 
 
-def _read(file: Path, host: str | None, port: int | None, builds: ImageBuilds) -> Source:
+def _read(file: Path, host: str | None, port: int | None, builds: ImageBuilds, *, is_remote: bool) -> Source:
     """Return the deployment file. Asks for the host of a new one at a terminal. Raises InvalidError."""
 
     def find_host() -> str:
@@ -134,7 +142,7 @@ def _read(file: Path, host: str | None, port: int | None, builds: ImageBuilds) -
             )
         return next((one for one in ports if one in WEB_PORTS), ports[0])
 
-    source = read_source(file, find_host, find_port)
+    source = read_source(file, find_host, find_port, is_remote=is_remote)
     if source.made_from is None:
         _check_options(source, host, port)
     for remark in source.remarks:
@@ -198,24 +206,19 @@ def _first_steps(source: Source) -> str:
     return "".join(f"  {step}\n" for step in first_steps(needs, "SERVER"))
 
 
-def _print_builds(source: Source, deployment: Deployment) -> None:
-    """Print the new deployment file, and what would be built."""
+def _print_dry_run(client: ApiClient, source: Source, secrets: ComposeSecrets) -> None:
+    """Print the new deployment file, what would be stored and built, and the node's plan."""
     if source.made_from is not None:
         click.echo(f"would write {source.path}:\n{source.text}")
-    for build, services in shared_builds(deployment):
+    if source.secrets:
+        click.echo(f"would store the secrets {', '.join(source.secrets)}")
+    for build, services in shared_builds(source.parse()):
         click.echo(f"would build {', '.join(services)} in {source.folder / build.context}")
-
-
-def _follow(client: ApiClient, accepted: DeploymentDetails, started_at: float) -> None:
-    """Wait until the revision is ready, then print its URLs. Raises DeployFailedError, TimedOutError."""
-    with continues_after_interrupt(accepted.name, f"zlayer status {accepted.name}"):
-        state = wait_for_revision(client, accepted.name, accepted.revision, timeout_s=None, is_erased=True)
-    took_s = time.monotonic() - started_at
-    revision = f"{accepted.name} revision {accepted.revision}"
-    changed = f"deployed  {revision}, ready in {took_s:.0f} s" if accepted.is_changed else f"unchanged {revision}"
-    click.echo(changed, err=True)
-    wait_for_certificates(client, accepted.name)
-    for service in state.services:
-        for address in public_addresses(service):
-            click.echo(address)
-    warn_of_certificates(client, accepted.name, is_awaited=True)
+    if steps := _first_steps(source):  # without them, the node would refuse the file
+        click.echo(f"before the first deploy:\n{steps}", nl=False)
+    elif secrets.are_stored():
+        click.echo()
+        print_plan(client, _make_request(client, source))
+    else:  # the node refuses references to missing secrets, and a plan could show the passwords
+        request_plan(client, _make_request(client, source.with_passwords or source))
+        click.echo("the node accepts the file")

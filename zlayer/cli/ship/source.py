@@ -1,16 +1,17 @@
 """Finds what to ship: a deployment file, or a compose file or Dockerfile from which one is written."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import msgspec
 
+from zlayer.cli.ship.local_folders_core import with_volumes
 from zlayer.cli.ship.orders import DOCKERFILES
 from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
-from zlayer.convert import Disk, Needs, check_host, convert, deployment_name, exposed_ports, usual_files
+from zlayer.convert import Converted, Disk, Needs, check_host, convert, deployment_name, exposed_ports, usual_files
 from zlayer.errors import InvalidError, NotFoundError
 from zlayer.files import decode_text
 from zlayer.model.deployment import Deployment
@@ -28,6 +29,8 @@ class Source(msgspec.Struct, frozen=True):
     made_from: Path | None = None
     remarks: tuple[str, ...] = ()
     needs: Needs = Needs()
+    secrets: Mapping[str, str] = {}  # the passwords of a compose file, to which the text refers, by name
+    with_passwords: "Source | None" = None  # the same file without references, for callers who may not store secrets
 
     def parse(self) -> Deployment:
         """Return the parsed file. Raises SpecInvalidError."""
@@ -43,7 +46,7 @@ class Source(msgspec.Struct, frozen=True):
 
     @property
     def has_secrets(self) -> bool:
-        """Whether the text may contain passwords: compose files often do."""
+        """Whether the text may contain passwords: commands and files of a compose project may have some."""
         return self.made_from is not None and not is_dockerfile(self.made_from)
 
     @property
@@ -79,11 +82,14 @@ def find_file(asked: Path | None) -> Path:
     )
 
 
-def read_source(file: Path, find_host: Callable[[], str], find_port: Callable[[list[int]], int]) -> Source:
+def read_source(
+    file: Path, find_host: Callable[[], str], find_port: Callable[[list[int]], int], *, is_remote: bool = False
+) -> Source:
     """Return the deployment file, or a new one for a compose file or Dockerfile.
 
     `find_host`: returns where a new file serves the app; empty: by plain HTTP at the node's addresses. `find_port`:
-    chooses the port of a new service from those that its Dockerfile exposes. Raises InvalidError.
+    chooses the port of a new service from those that its Dockerfile exposes. `is_remote`: the node is another machine.
+    Raises InvalidError.
     """
     if is_dockerfile(file):
         _check_is_new(file)
@@ -95,7 +101,7 @@ def read_source(file: Path, find_host: Callable[[], str], find_port: Callable[[l
     if not _is_compose(text):
         return Source(file, text)
     _check_is_new(file)
-    return _from_compose(file, find_host())
+    return _from_compose(file, find_host(), is_remote=is_remote)
 
 
 def is_dockerfile(path: Path) -> bool:
@@ -134,13 +140,19 @@ def _is_compose(text: str) -> bool:
     return not is_ours and bool({"services", "include"} & whole.keys())
 
 
-def _from_compose(file: Path, host: str) -> Source:
+def _from_compose(file: Path, host: str, *, is_remote: bool) -> Source:
     folder = file.absolute().parent
     usual = usual_files([path.name for path in folder.iterdir()])
     names = usual if file.name in usual[:1] else (file.name,)
+    files, disk = tuple(str(folder / name) for name in names), Disk(read_if_exists, list_names)
     hosts = (host,) if host else ()
-    converted = convert(
-        tuple(str(folder / name) for name in names), Disk(read_if_exists, list_names), os.environ, hosts=hosts
-    )
-    remarks = tuple(str(remark).removeprefix(f"{folder}/") for remark in converted.remarks)
-    return Source(folder / FILE, converted.text, file, remarks, converted.needs)
+    # Other absolute paths, such as /mnt/media, are meant for the node
+    own_folders = [os.path.normpath(path) for path in (folder, Path.home())] if is_remote else []
+
+    def make_source(converted: Converted, with_passwords: Source | None = None) -> Source:
+        converted = with_volumes(converted, own_folders)
+        remarks = tuple(str(remark).removeprefix(f"{folder}/") for remark in converted.remarks)
+        return Source(folder / FILE, converted.text, file, remarks, converted.needs, converted.secrets, with_passwords)
+
+    with_passwords = make_source(convert(files, disk, os.environ, hosts=hosts))
+    return make_source(convert(files, disk, os.environ, hosts=hosts, moves_passwords=True), with_passwords)

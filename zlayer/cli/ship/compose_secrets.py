@@ -1,0 +1,90 @@
+"""Stores the passwords of a compose project as secrets, so that its deployment file only refers to them."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from http import HTTPStatus
+from urllib.parse import quote
+
+import click
+
+from zlayer.client.api_client import ApiClient, ApiError
+from zlayer.errors import ConflictError, ZlayerError
+from zlayer.model.secrets import SecretRequest, SecretView
+
+PATH = "/api/v1/secrets"
+
+
+class ComposeSecrets:
+    """The passwords of one project. `values`: by the secret's name."""
+
+    def __init__(self, client: ApiClient, deployment: str, values: Mapping[str, str]) -> None:
+        self._client = client
+        self._deployment = deployment
+        self._values = values
+        self._created: list[str] = []
+        self._used: set[str] = set()  # by a running service
+
+    def create_missing(self) -> bool:
+        """Store the secrets that do not exist, without which the node refuses the file. Return False if the caller may
+        not store secrets.
+
+        Raises ConflictError if a name belongs to another deployment, and ApiError.
+        """
+        try:
+            for name in self._find_missing():
+                self._store(name)
+                self._created.append(name)
+        except ApiError as exc:
+            if exc.status != HTTPStatus.FORBIDDEN:
+                raise
+            return False
+        return True
+
+    def are_stored(self) -> bool:
+        """Return whether all secrets exist, as far as the caller may know. Raises ConflictError, ApiError."""
+        try:
+            return not self._find_missing()
+        except ApiError as exc:
+            if exc.status != HTTPStatus.FORBIDDEN:
+                raise
+            return False
+
+    def _find_missing(self) -> list[str]:
+        """Return the names of the secrets that do not exist. Raises ConflictError, ApiError."""
+        stored = {view.name: view for view in self._client.get(PATH, list[SecretView])} if self._values else {}
+        for name in sorted(stored.keys() & self._values.keys()):
+            if [user.lower() for user in stored[name].may_use] != [self._deployment.lower()]:
+                raise ConflictError(
+                    f"there is a secret {name} already, which is not only for {self._deployment}",
+                    why="ship would store a password of the compose file under this name",
+                    fix="write another `name:` in the compose file",
+                )
+        self._used = {name for name, view in stored.items() if view.used_by}
+        return [name for name in self._values if name not in stored]
+
+    def update_existing(self, *, is_used_kept: bool = False) -> bool:
+        """Store the values of the secrets that existed. Return whether that has updated running services.
+
+        Call it as late as possible: a failed build must not change them. `is_used_kept`: do not change the secrets
+        of running services. Raises ApiError.
+        """
+        names = [name for name in self._values if not (is_used_kept and name in self._used)]
+        views = [self._store(name) for name in names if name not in self._created]
+        if names:
+            click.echo(f"stored    secrets {', '.join(names)}", err=True)
+        return any(view.is_changed and view.used_by for view in views)
+
+    @contextmanager
+    def removed_on_failure(self) -> Iterator[None]:
+        """Remove the secrets that the block has created, if it fails."""
+        try:
+            yield
+        except BaseException:
+            for name in self._created:
+                with suppress(ZlayerError):  # the block's own error is the one to report
+                    self._client.raw("DELETE", f"{PATH}/{quote(name)}")
+            raise
+
+    def _store(self, name: str) -> SecretView:
+        body = SecretRequest(text=self._values[name], grant=(self._deployment,))
+        return self._client.send("PUT", f"{PATH}/{quote(name)}", body, SecretView)

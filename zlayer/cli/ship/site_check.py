@@ -1,0 +1,80 @@
+"""Requests the URLs of a first deploy as a visitor would, and reports those that do not work.
+
+The node has only asked the container. A firewall, or an app that refuses its host name, shows only from outside.
+"""
+
+import contextlib
+import http.client
+import socket
+import ssl
+from collections.abc import Iterable, Iterator
+from http import HTTPStatus
+from urllib.parse import quote, urlsplit
+
+from zlayer.cli.public_address import address_from_here, host_from_here, public_address
+from zlayer.client.api_client import ApiClient
+from zlayer.model.api import EndpointView, ServiceDetails
+
+CONNECT_S = 5.0
+ANSWER_S = 15.0
+
+
+def site_warnings(client: ApiClient, services: Iterable[ServiceDetails]) -> Iterator[str]:
+    """Yield a warning for each public URL that answers with a status of 400 or more, or cannot be reached."""
+    if client.is_remote and not host_from_here(client.transport.where):
+        return  # behind a jump host or a forwarded port, the server's address is unknown
+    closed: set[str] = set()
+    for service in services:
+        for endpoint in service.endpoints:
+            url = public_address(endpoint)
+            if not endpoint.url or "*" in url or endpoint.public_address in closed:
+                continue
+            address, port = _server_of(client, endpoint)
+            try:
+                channel = socket.create_connection((address, port), CONNECT_S)
+            except OSError as exc:
+                closed.add(endpoint.public_address)
+                why = f"{address} port {port}: {exc.strerror or exc}"
+                yield f"{url} cannot be reached from here ({why}). Try: open that port in the provider's firewall"
+                continue
+            with channel:
+                problem = _find_problem(channel, url)
+            if problem:
+                yield f"{url} {problem}. Try: zlayer logs {service.deployment}/{service.name}"
+
+
+def _server_of(client: ApiClient, endpoint: EndpointView) -> tuple[str, int]:
+    """Return the server's address and the endpoint's port. The URL's host may still lead to an earlier server."""
+    place = endpoint.public_address
+    if client.is_remote and not endpoint.is_address_fixed:
+        place = address_from_here(place, client.transport.where)
+    host, _, port = place.rpartition(":")
+    return host.strip("[]"), int(port)
+
+
+def _find_problem(channel: socket.socket, url: str) -> str:
+    """Request the URL on the connection. Return what is wrong with the answer; empty: nothing."""
+    parts = urlsplit(url)
+    channel.settimeout(ANSWER_S)
+    with contextlib.closing(http.client.HTTPConnection(parts.netloc)) as connection:
+        try:
+            connection.sock = _start_tls(channel, parts.hostname) if parts.scheme == "https" else channel
+            headers = {"Host": parts.netloc, "User-Agent": "zlayer-ship", "Accept": "*/*"}
+            connection.request("GET", quote(parts.path or "/", safe="/%"), headers=headers)
+            with connection.getresponse() as response:
+                status = response.status
+        except ssl.SSLError:
+            return ""  # there is no certificate yet, which has its own warning, or clients need one
+        except (OSError, http.client.HTTPException) as exc:
+            return f"does not answer: {exc}"
+    if status == HTTPStatus.BAD_REQUEST:
+        return f"answers 400; the app may not allow the host {parts.hostname}, as Django's ALLOWED_HOSTS"
+    return f"answers {status}" if status > HTTPStatus.BAD_REQUEST else ""
+
+
+def _start_tls(channel: socket.socket, host: str | None) -> ssl.SSLSocket:
+    """The certificate is not verified: the request carries no secret, and `certificate_warnings` judges it."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context.wrap_socket(channel, server_hostname=host)
