@@ -107,7 +107,11 @@ bench-images: need-root
 bench-runtime: need-root
 	$(BENCH) runtime $(BENCH_ARGS)
 bench-lifecycle: need-root
-	$(BENCH) lifecycle $(BENCH_ARGS)
+	$(if $(findstring ship-,$(BENCH_ARGS)),,$(BENCH) lifecycle $(BENCH_ARGS))
+	$(if $(findstring --case,$(subst --case ship-,,$(BENCH_ARGS))),,@$(MAKE) --no-print-directory bench-lifecycle-ship)
+.PHONY: bench-lifecycle-ship
+bench-lifecycle-ship: need-root setup-test
+	$(PYTHON) -m benchmarks lifecycle-ship $(BENCH_ARGS)
 bench-netlink: need-root
 	$(BENCH) netlink $(BENCH_ARGS)
 bench-dns: need-root

@@ -55,6 +55,7 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "beside-computing-build": {"no-build": Goal(1 / 1.1)},  # at most a tenth slower
         "beside-writing-build": {"no-build": Goal(1 / 1.1)},
     },
+    "lifecycle-ship": {f"ship-{store}": {"limit-15s": Goal(1.0, 15 / 8)} for store in ("classic", "containerd")},
     "dns": {
         "a-1000": {"unbound": Goal(1.0), "knot": Goal(0.95), "udp-floor": Goal(0.9)},
         "srv-1000": {"unbound": Goal(1.0), "knot": Goal(0.95), "dnsmasq": Goal(6.0)},
@@ -90,6 +91,7 @@ LIMITS: dict[str, float] = {
     "limit-1ms": 1000.0,
     "limit-20ms": 20.0,
     "limit-1s": 1000.0,
+    "limit-15s": 15.0,
     "limit-100mb": 100.0,
     "limit-0.5%": 0.5,
     "limit-200us": 200.0,
