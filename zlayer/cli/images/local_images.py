@@ -23,6 +23,7 @@ OCI_LAYER = "application/vnd.oci.image.layer.v1.tar"
 INDEXES = ("application/vnd.oci.image.index.v1+json", "application/vnd.docker.distribution.manifest.list.v2+json")
 REF_NAME = "org.opencontainers.image.ref.name"
 FULL_NAME = "io.containerd.image.name"  # `docker save` writes the full name here, and only the tag in ref.name
+SUBJECT = "io.containerd.manifest.subject"  # marks a signature or an attestation of another entry
 MAX_DOCUMENT_BYTES = 4 << 20
 
 
@@ -63,7 +64,7 @@ def open_images(
         with tarfile.open(path if file is None else None, "r:*", file) as archive:
             files = _Archive(archive)
             names = _select_names(files, tag, path, is_one=is_one)
-            is_layout = "index.json" in files
+            is_layout = _is_layout(files, path)
             yield [
                 _from_layout(files, platform, name, path) if is_layout else _from_docker(files, name, path)
                 for name in names
@@ -128,8 +129,8 @@ def _select_names(files: _Files, tag: str, path: Path, *, is_one: bool) -> list[
     """Return the names of the images to read: `tag`, else all names; an empty name stands for the only image."""
     if tag or is_one:
         return [tag]
-    if "index.json" in files:
-        entries = _document(files, "index.json", path)["manifests"]
+    if _is_layout(files, path):
+        entries = _list_entries(files, path)
         # An image with two names has two entries.
         images_and_names = [(entry["digest"], _names(entry)[:1]) for entry in entries]
     else:
@@ -140,6 +141,17 @@ def _select_names(files: _Files, tag: str, path: Path, *, is_one: bool) -> list[
         image for image, image_names in images_and_names if image_names
     }
     return names if len(names) > 1 and not unnamed_images else [""]
+
+
+def _is_layout(files: _Files, path: Path) -> bool:
+    """Return whether index.json lists the images. Docker may list an image without a name only in manifest.json."""
+    return "index.json" in files and ("manifest.json" not in files or bool(_list_entries(files, path)))
+
+
+def _list_entries(files: _Files, path: Path) -> list[dict[str, Any]]:
+    """Return the images in index.json. Since Docker 29.1, `docker save` also lists their signatures there."""
+    entries = _document(files, "index.json", path)["manifests"] or ()
+    return [entry for entry in entries if _names(entry) or SUBJECT not in (entry.get("annotations") or {})]
 
 
 def _document(files: _Files, name: str, path: Path) -> Any:
@@ -160,7 +172,7 @@ def _blob(files: _Files, digest: str) -> Blob:
 
 
 def _from_layout(files: _Files, platform: Platform, tag: str, path: Path) -> LocalImage:
-    entries = _document(files, "index.json", path)["manifests"]
+    entries = _list_entries(files, path)
     matching = [entry for entry in entries if not tag or tag in _names(entry)]
     if not matching:
         raise ImageNotFoundError(f"the archive has no {tag or 'image'}", where=str(path), why=_available_names(entries))
