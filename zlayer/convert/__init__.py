@@ -8,7 +8,7 @@ from zlayer.convert.mounts import Disk
 from zlayer.convert.needs import Needs
 from zlayer.convert.project import named_files, usual_files
 from zlayer.convert.remarks import Remark
-from zlayer.convert.service_draft import deployment_name
+from zlayer.convert.service_draft import deployment_name, service_name
 from zlayer.convert.to_compose import to_compose
 
 __all__ = [
@@ -22,6 +22,7 @@ __all__ = [
     "exposed_ports",
     "named_files",
     "read_env_file",
+    "service_name",
     "to_compose",
     "usual_files",
     "write_env_line",
