@@ -1,4 +1,4 @@
-"""`zlayer import docker --switch` with podman as the Docker host, and PostgreSQL as the project's database."""
+"""`zlayer import docker --switch` with a real Docker Engine, and projects that Docker Compose started."""
 
 import itertools
 import signal
@@ -9,8 +9,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from rig.docker_host import DockerHost
+from rig.docker_host import SLEEP, DockerHost, each_store
 from rig.instance import Instance
+from rig.podman_host import PodmanHost
 from rig.postgres import BINARIES, write_postgres_image
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
@@ -27,10 +28,10 @@ class Shop:
     """The compose project `shop` on a Docker host, and the commands that move it."""
 
     def __init__(self, node: Instance, docker: DockerHost) -> None:
-        self.node, self.docker = node, docker
-        self.out = node.base / "out"
-        options = ["--volume", "shop_data:/data", "--publish", f"{PORT}:5432"]
-        self.container = docker.compose_up("shop", "db", IMAGE, *options, "--env", "POSTGRES_PASSWORD=pa$word")
+        self.node, self.docker, self.out, self.container = node, docker, docker.out, "shop-db-1"
+        database = {"image": IMAGE, "volumes": ["data:/data"], "ports": [f"{PORT}:5432"], "restart": "always"}
+        environment = {"POSTGRES_PASSWORD": "pa$$word"}
+        docker.compose_up("shop", {"db": {**database, "environment": environment}}, volumes={"data": {}})
         node.wait(lambda: self.try_sql("select 1"), "the database to start", 30)
 
     def words(self, *more: str) -> list[str]:
@@ -52,13 +53,38 @@ class Shop:
 
 
 @pytest.fixture
-def shop(node: Instance, tmp_path: Path) -> Iterator[Shop]:
-    with DockerHost(node) as docker:
-        docker.load(write_postgres_image(tmp_path / "image"), IMAGE)
+def shop(node: Instance, store: str, tmp_path: Path) -> Iterator[Shop]:
+    with DockerHost(node, store) as docker:
+        write_postgres_image(tmp_path / "image")
+        docker.load(tmp_path / "image", IMAGE)
         yield Shop(node, docker)
 
 
+@each_store
+def test_a_project_moves_with_a_plain_volume_and_one_that_docker_mounts_from_a_folder(
+    node: Instance, store: str
+) -> None:
+    disk = node.base / "disk"
+    disk.mkdir()
+    with DockerHost(node, store, has_bridge=False) as docker:
+        # The service writes its last order when it is stopped
+        script = "trap 'echo last | tee -a /plain/orders >>/disk/orders; exit' TERM; touch /tmp/up; sleep 1000 & wait"
+        web = {"command": ["sh", "-c", script], "volumes": ["plain:/plain", "disk:/disk"], "network_mode": "none"}
+        bound = {"driver_opts": {"type": "none", "o": "bind", "device": str(disk)}}
+        docker.compose_up("shop", {"web": web}, volumes={"plain": {}, "disk": bound})
+        first = "until [ -e /tmp/up ]; do sleep 0.1; done; echo first | tee /plain/orders >/disk/orders"
+        docker.run("exec", "shop-web-1", "sh", "-c", first)
+        moved = docker.switch("shop")
+        assert moved.returncode == 0, moved.stderr
+        assert docker.read("shop/web", "/plain/orders", "/disk/orders") == "first\nlast\n" * 2
+        assert docker.running() == set()
+        assert (disk / "orders").read_text() == "first\nlast\n"
+        assert "was left out" not in moved.stderr
+        assert "stay behind" not in moved.stderr
+
+
 @pytest.mark.long
+@each_store
 def test_a_database_moves_and_returns_if_the_new_one_fails(shop: Shop) -> None:
     shop.try_sql("create table rows as select generate_series(1, 1000) n")
     shop.node.zlayer(*shop.words())
@@ -86,6 +112,7 @@ def test_a_database_moves_and_returns_if_the_new_one_fails(shop: Shop) -> None:
     moved = shop.switch()
     assert moved.returncode == 0, moved.stderr
     assert not shop.is_in_docker()
+    assert shop.docker.run("inspect", "--format", "{{.HostConfig.RestartPolicy.Name}}", shop.container) == "no"
     assert shop.try_sql("select count(*), max(n) from rows") == "1002|1002"
     assert shop.node.zlayer("exec", "shop/db", "--", "sh", "-c", "echo $POSTGRES_PASSWORD").stdout == "pa$word\n"
     again = shop.switch()
@@ -97,33 +124,44 @@ def test_a_database_moves_and_returns_if_the_new_one_fails(shop: Shop) -> None:
     assert (shop.node.data / "volumes/shop/data/db/PG_VERSION").exists()
 
 
-def test_a_site_moves_with_its_folder_and_the_port_of_its_proxy(node: Instance) -> None:
-    folder = node.base / "site"
-    (folder / "www").mkdir(parents=True)
-    (folder / "www/index.html").write_text("moved")
-    with DockerHost(node) as docker:
-        web = "127.0.0.1:3675/zlayer/web:v1"
-        docker.run("pull", "--quiet", "--tls-verify=false", web)
-        docker.run("tag", web, "localhost/traefik:v3")  # the import only reads its name, command and ports
+@pytest.mark.long
+@each_store
+def test_a_site_moves_with_its_folder_and_the_port_of_its_proxy(node: Instance, store: str) -> None:
+    with DockerHost(node, store) as docker:
+        (docker.folder("site") / "www").mkdir()
+        (docker.folder("site") / "www/index.html").write_text("moved")
+        docker.run("tag", "busybox", "traefik:v3")  # the import only reads its name, command and ports
         entry = ["sh", "-c", "sleep 1000", "--entrypoints.web.address=:8080", "--providers.docker=true"]
-        docker.compose_up("proxy", "traefik", "localhost/traefik:v3", "--publish", "8080:8080", command=entry)
+        docker.compose_up("proxy", {"traefik": {"image": "traefik:v3", "command": entry, "ports": ["8080:8080"]}})
         labels = {
-            "com.docker.compose.project.working_dir": str(folder),
             "traefik.http.routers.site.rule": "PathPrefix(`/`)",
             "traefik.http.services.site.loadbalancer.server.port": "8080",
         }
-        words = [word for label in labels.items() for word in ("--label", "=".join(label))]
-        docker.compose_up("site", "web", web, "--volume", f"{folder}/www:/www", *words)
-        command = ["import", "docker", "--switch", "--yes", "--host", docker.address, "--out", str(node.base / "out")]
-        moved = node.zlayer(*command, "site")
+        web = {"command": "httpd -f -p 8080 -h /www", "volumes": ["./www:/www"], "labels": labels}
+        docker.compose_up("site", {"web": web})
+        moved = docker.switch("site")
         assert "site runs on zlayer" in moved.stdout, moved.stderr
         assert node.get("/index.html") == (200, b"moved")
-        assert docker.run("ps", "--quiet") == ""
+        assert docker.running() == set()
         assert [one["name"] for one in node.json("volume", "ls")] == ["site/www"]
 
 
 @pytest.mark.long
+def test_a_container_of_podman_moves(node: Instance) -> None:
+    with PodmanHost(node) as podman:
+        web = "127.0.0.1:3675/zlayer/web:v1"
+        podman.run("pull", "--quiet", "--tls-verify=false", web)
+        podman.run("run", "--detach", "--name", "notes", "--stop-timeout", "1", "--volume", "data:/data", web, *SLEEP)
+        podman.run("exec", "--user", "0", "notes", "sh", "-c", "echo kept >/data/note")
+        words = ["import", "docker", "--switch", "--yes", "--host", podman.address, "--out", str(node.base / "out")]
+        moved = node.zlayer(*words)
+        assert node.zlayer("exec", "notes/notes", "--", "cat", "/data/note").stdout == "kept\n"
+        assert "left out" not in moved.stderr
+
+
+@pytest.mark.long
 @pytest.mark.timeout(900)
+@each_store
 def test_a_busy_database_of_one_gigabyte_stands_still_for_less_than_a_minute(shop: Shop) -> None:
     shop.try_sql("create table big as select n, repeat(md5(n::text), 30) text from generate_series(1, 1000000) n")
     shop.try_sql("create index on big (n); create table seen (n int)")

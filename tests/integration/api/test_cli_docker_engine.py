@@ -35,6 +35,10 @@ class Swarm:
                 return 200, [{"Id": "c1"}] if self.replicas else []
             case "GET", ["containers", "c1", "json"] if self.replicas:
                 return 200, {**CONTAINER, "State": {"Running": True}}
+            case "GET", ["networks"]:
+                return 200, []
+            case "GET", ["info"]:
+                return 200, {"CgroupVersion": "2", "SecurityOptions": None}
             case "GET", ["volumes"]:
                 return 200, {"Volumes": None}
             case "GET", ["services", "s1"]:

@@ -6,12 +6,18 @@ from typing import Any
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 
 from zlayer.cli.docker.compose_core import written_folders
-from zlayer.cli.docker.conversion import Planned, plan_project, read_deployment
-from zlayer.cli.docker.inspected import Container, Host, Image, Volume
+from zlayer.cli.docker.conversion import Planned, find_routed_by_files, plan_project, read_deployment
+from zlayer.cli.docker.folder_passes import FolderPasses
+from zlayer.cli.docker.import_docker import import_docker
+from zlayer.cli.docker.inspected import Container, Host, Image, Info, Volume, read_container
+from zlayer.cli.docker.inventory import Inventory, take_inventory
+from zlayer.cli.docker.mounts_core import locate_mounts
 from zlayer.cli.docker.projects_core import group, routers_to_stop, service_name
-from zlayer.errors import ConflictError
+from zlayer.cli.docker.switching import EMPTY
+from zlayer.errors import ConflictError, HostError
 from zlayer.model.deployment import Command, Service
 
 POSTGRES = {
@@ -40,7 +46,7 @@ def container(name: str, labels: dict[str, str], **fields: Any) -> Container:
         "NetworkSettings": {"Networks": {one: {} for one in fields.pop("networks", ["shop_default"])}},
         **fields,
     }
-    return msgspec.convert(answer, Container)
+    return read_container(answer)
 
 
 def compose(service: str, project: str = "shop", **more: str) -> dict[str, str]:
@@ -49,6 +55,7 @@ def compose(service: str, project: str = "shop", **more: str) -> dict[str, str]:
 
 def planned(*containers: Container, volumes: tuple[Volume, ...] = ()) -> Planned:
     """Return the plan of the only project."""
+    containers = locate_mounts(containers, {one.name: one for one in volumes})
     host = Host(containers, IMAGES, {one.name: one for one in volumes})
     grouped = group(containers)
     (project,) = grouped.projects.values()
@@ -292,9 +299,161 @@ def test_apps_of_dokploy_have_the_hosts_in_the_files_of_its_proxy(tmp_path: Path
     assert [*found] == ["blog-web-jxz2iy"]
     (endpoint,) = found["blog-web-jxz2iy"].endpoints
     assert (endpoint.protocol, endpoint.hosts, endpoint.port) == ("https", ("blog.example.com",), 3000)
+    grouped = group([proxy, app])
+    assert routers_to_stop(grouped, ["dokploy"], find_routed_by_files(grouped)) == (proxy,)
 
 
 def test_files_outside_of_volumes_are_reported() -> None:
     changed = ["/app", "/app/uploads", "/app/uploads/a.png", "/app/uploads/2026", "/app/uploads/2026/b.png", "/tmp/x"]
     changed += ["/var", "/var/lib", "/var/lib/postgresql", "/var/lib/postgresql/data", "/run/nginx.pid", "/app/x.pyc"]
     assert written_folders(changed, database()) == ["/app/uploads"]
+    assert written_folders(["/dump.rdb", "/usr", "/usr/sbin", "/usr/sbin/docker-init"], database()) == ["/dump.rdb"]
+
+
+def members(*containers: Container) -> dict[str, dict[str, list[str]]]:
+    """Return the names of the containers, by project and service."""
+    return {
+        name: {member.name: [one.short_name for one in member.containers] for member in project.members}
+        for name, project in group(containers).projects.items()
+    }
+
+
+def coolify(resource: str, uuid: str, service: str) -> Container:
+    labels = {"coolify.projectName": "acme", "coolify.resourceName": resource}
+    return container(f"{service}-{uuid}", compose(service, uuid) | labels, networks=[uuid])
+
+
+def test_resources_of_coolify_with_equal_services_become_separate_deployments() -> None:
+    shop = [coolify("shop", "k8w", "web"), coolify("shop", "k8w", "db")]
+    assert members(*shop, coolify("wiki", "q7c", "redis"), coolify("chat", "z2m", "redis")) == {
+        "acme": {"web": ["web-k8w"], "db": ["db-k8w"]},
+        "acme-chat": {"redis": ["redis-z2m"]},
+        "acme-wiki": {"redis": ["redis-q7c"]},
+    }
+
+
+def test_the_proxy_of_a_public_database_of_coolify_moves_with_the_database() -> None:
+    data = container("q78", compose("q78", "q78") | {"coolify.projectName": "acme", "coolify.resourceName": "db"})
+    proxy = container("q78-proxy", compose("q78-proxy", "proxy"))
+    assert "q78" in str(services(data, proxy)["q78-proxy"].extra_hosts)
+
+
+@pytest.mark.parametrize(
+    "difference",
+    [
+        {"Image": "sha256:pg"},
+        {"config": {"Cmd": ["work"]}},
+        {"config": {"Env": ["QUEUE=mail"]}},
+        {"Mounts": [{"Type": "volume", "Source": "/v/own", "Destination": "/data"}]},
+    ],
+)
+def test_only_equal_containers_are_replicas(difference: dict[str, Any]) -> None:
+    equal = [container(name, compose("web")) for name in ("a", "b")]
+    other = container("c", compose("web"), **difference)
+    assert members(*equal, other) == {"shop": {"web": ["a", "b"], "web-2": ["c"]}}
+
+
+def test_projects_with_similar_names_get_different_deployments() -> None:
+    assert [*members(*(container(name, compose("web", name)) for name in ("my-app", "my_app")))] == [
+        "my-app",
+        "my_app-2",
+    ]
+
+
+def test_an_accessory_of_kamal_belongs_to_the_destination_that_uses_it() -> None:
+    def app(destination: str, env: list[str]) -> Container:
+        labels = {"service": "shop", "role": "web", "destination": destination}
+        return container(f"shop-web-{destination}-4f3a", labels, networks=["kamal"], config={"Env": env})
+
+    accessories = [container(name, {"service": name}, networks=["kamal"]) for name in ("shop-db", "shop-mail", "kv")]
+    apps = [app("staging", ["DB_HOST=shop-db", "CACHE=redis://kv:6379/0"]), app("production", [])]
+    assert {name: [*found] for name, found in members(*apps, *accessories).items()} == {
+        "shop-production": ["web", "shop-mail"],
+        "shop-staging": ["web", "shop-db", "kv"],
+    }
+
+
+@pytest.mark.parametrize(
+    ("public", "own"),
+    [
+        ("postgres:17", "postgres:17"),
+        ("shop_web", "shop_web:latest"),
+        ("Registry.example:5000/team/web:v1@sha256:00", "registry.example-5000/team/web:v1"),
+        ("[::1]:5000/web", "1-5000/web:latest"),
+    ],
+)
+def test_an_image_gets_a_name_that_belongs_to_the_deployment(public: str, own: str) -> None:
+    (web,) = services(container("web", compose("web"), config={"Image": public})).values()
+    assert web.image.name == f"zlayer.local/shop/{own}"
+
+
+def test_a_changed_entrypoint_keeps_a_command_that_equals_the_images() -> None:
+    (db,) = services(database(Entrypoint=["wrapper"])).values()
+    assert (db.command.entrypoint, db.command.args) == (("wrapper",), ("postgres",))
+
+
+def test_text_beyond_ascii_arrives() -> None:
+    (db,) = services(database(Env=["GREETING=grüß 🙂"])).values()
+    assert db.env["GREETING"] == "grüß 🙂"
+
+
+def test_udp_ports_stay_reachable() -> None:
+    (db,) = services(database(ExposedPorts={"53/udp": {}, "5432/tcp": {}})).values()
+    assert [(endpoint.port, endpoint.protocol) for endpoint in db.endpoints] == [(5432, "tcp"), (53, "udp")]
+
+
+def test_a_setting_of_a_later_docker_is_named() -> None:
+    host = {"FutureLimit": 7, "FutureFlag": False, "IpcMode": "host", "PidMode": "", "Runtime": "runsc"}
+    places = [remark.partition(":")[0] for remark in planned(container("a", compose("router-a"), host=host)).remarks]
+    assert sorted(places) == [f"services.router-a.{key}" for key in ("future_limit", "ipc", "runtime")]
+
+
+def inventory_of(plan: Planned) -> Inventory:
+    return take_inventory(plan, read_deployment(plan.converted.text), ())
+
+
+@pytest.mark.parametrize(
+    ("driver", "options", "shown"),
+    [
+        ("local", {"type": "nfs", "o": "addr=192.0.2.7", "device": ":/export"}, "nfs :/export"),
+        ("local", {"type": "cifs", "o": "username=u,password=hidden", "device": "//nas/data"}, "cifs //nas/data"),
+        ("local", {"type": "ext4", "device": "/dev/sdb1"}, "ext4 /dev/sdb1"),
+        ("rclone:latest", {}, "the driver rclone:latest"),
+    ],
+)
+def test_a_volume_that_is_in_no_folder_prevents_the_switch(driver: str, options: dict[str, str], shown: str) -> None:
+    plan = planned(database(), volumes=(Volume("shop_data", driver, options=options),))
+    (obstacle,) = inventory_of(plan).obstacles
+    assert f"the volume shop_data from {shown} only" in obstacle.why
+
+
+def test_shifted_owners_prevent_the_switch() -> None:
+    plan = planned(database())
+    host = msgspec.structs.replace(plan.facts.host, info=Info(security_options=["name=userns"]))
+    (obstacle,) = inventory_of(
+        msgspec.structs.replace(plan, facts=msgspec.structs.replace(plan.facts, host=host))
+    ).obstacles
+    assert "wrong owners" in obstacle.why
+
+
+def test_a_file_that_is_older_than_the_containers_prevents_the_switch() -> None:
+    plan = planned(container("web", compose("web")))
+    older = read_deployment(plan.converted.text.replace("web:v1", "web:v0"))
+    (obstacle,) = take_inventory(plan, older, ()).obstacles
+    assert "older than the containers" in obstacle.why
+
+
+def test_a_folder_that_is_replaced_between_two_passes_fails_the_copy(tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    passes = FolderPasses(tmp_path / "data", is_compressed=False)
+    passes.measure()
+    (tmp_path / "data").rename(tmp_path / "unmounted")
+    (tmp_path / "data").mkdir()
+    with pytest.raises(HostError, match="unmounted or replaced"):
+        next(passes.read(EMPTY, is_last=True))
+
+
+def test_a_switch_without_a_terminal_asks_for_yes_before_it_reads_docker(tmp_path: Path) -> None:
+    words = ["--switch", "shop", "--host", f"unix://{tmp_path}/none.sock"]
+    result = CliRunner().invoke(import_docker, words, env={"ZLAYER_AUTO_CONFIRM": None})
+    assert (result.exit_code, "add --yes" in result.output) == (2, True)

@@ -3,14 +3,27 @@
 import http.client
 import socket
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any, TypeVar, get_origin
 from urllib.parse import quote, urlencode
 
 import msgspec
 
-from zlayer.cli.docker.inspected import Change, Container, Host, Image, Listed, PortBinding, Volumes
+from zlayer.cli.docker.inspected import (
+    Change,
+    Container,
+    Host,
+    Image,
+    Info,
+    Listed,
+    NetworkDetails,
+    PortBinding,
+    Volume,
+    Volumes,
+    read_container,
+)
+from zlayer.cli.docker.mounts_core import locate_mounts
 from zlayer.errors import (
     ConfigError,
     ConflictError,
@@ -50,21 +63,37 @@ class Engine:
     def read(self) -> Host:
         """Return all containers with their images and volumes. Raises ZlayerError."""
         listed = self._get("/containers/json", list[Listed], all=1)
-        containers = tuple(self.inspect(one.id) for one in reversed(listed))  # Docker lists the newest container first
+        volumes = self._list_volumes()
+        containers = locate_mounts(self._inspect_all(listed[::-1]), volumes)  # Docker lists the newest container first
         containers = tuple(self._add_service(one) if SWARM_SERVICE in one.labels else one for one in containers)
         images: dict[str, Image] = {}
-        for container in containers:
-            if container.image not in images:
-                try:
-                    images[container.image] = self.inspect_image(container.image)
-                except NotFoundError:  # removed by force while the container uses it
-                    images[container.image] = Image(id=container.image)
-        volumes = self._get("/volumes", Volumes).volumes
-        return Host(containers, images, {volume.name: volume for volume in volumes})
+        for image in dict.fromkeys(container.image for container in containers):
+            with suppress(NotFoundError):  # removed by force while the container uses it
+                images[image] = self.inspect_image(image)
+        networks = {network.name: network for network in self._get("/networks", list[NetworkDetails])}
+        return Host(containers, images, volumes, networks, self._get("/info", Info))
+
+    def list_running(self, *, besides: Collection[str]) -> tuple[Container, ...]:
+        """Return the containers that run now, except those with these IDs. Raises ZlayerError."""
+        listed = [one for one in self._get("/containers/json", list[Listed]) if one.id not in besides]
+        running = [container for container in self._inspect_all(listed) if container.state.running]
+        return locate_mounts(running, self._list_volumes()) if running else ()
+
+    def _inspect_all(self, listed: Sequence[Listed]) -> list[Container]:
+        containers = []
+        for entry in listed:
+            with suppress(NotFoundError):  # removed since it was listed
+                containers.append(self.inspect(entry.id))
+        return containers
+
+    def _list_volumes(self) -> dict[str, Volume]:
+        return {volume.name: volume for volume in self._get("/volumes", Volumes).volumes}
 
     def inspect(self, container: str) -> Container:
         """Return one container."""
-        return self._get(f"/containers/{quote(container, safe='')}/json", Container)
+        path = f"/containers/{quote(container, safe='')}/json"
+        with self._decoding(path):
+            return read_container(self._get(path, dict[str, Any]))
 
     def inspect_image(self, image: str) -> Image:
         """Return one image. Raises NotFoundError."""
@@ -165,9 +194,14 @@ class Engine:
     def _get(self, path: str, type_: type[T], **query: object) -> T:
         with self._answer("GET", f"{path}?{urlencode(query)}" if query else path, TIMEOUT_S) as response:
             raw = response.read()
+        with self._decoding(path):
+            is_list = get_origin(type_) is list
+            return msgspec.convert(_without_nulls(msgspec.json.decode(raw)) or ([] if is_list else {}), type_)
+
+    @contextmanager
+    def _decoding(self, path: str) -> Iterator[None]:
         try:
-            found = _without_nulls(msgspec.json.decode(raw))
-            return msgspec.convert([] if found is None else found, type_)
+            yield
         except msgspec.DecodeError as exc:
             raise UnreachableError(
                 "Docker's answer cannot be read", where=f"{self.path}: {path}", why=str(exc)

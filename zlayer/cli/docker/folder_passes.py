@@ -63,6 +63,7 @@ class FolderPasses:
         self._is_compressed = is_compressed
         self._started_at = 0.0  # of the last accepted pass
         self._next_started_at = 0.0
+        self._identity: tuple[int, int] | None = None  # device and inode of the folder
 
     def measure(self) -> int:
         """Return the size of all files. Raises HostError."""
@@ -141,9 +142,19 @@ class FolderPasses:
                             if entry.kind != b"s" and path not in LEFT_OUT:
                                 found[path] = entry
                                 folders += [path + b"/"] if entry.kind == b"d" else []
+            self._check_identity()
         except OSError as exc:
-            raise HostError("a volume cannot be read", where=str(exc.filename), why=exc.strerror or "") from exc
+            raise HostError("a volume cannot be read", where=str(self.folder), why=str(exc)) from exc
         return found
+
+    def _check_identity(self) -> None:
+        """Raise HostError if another folder is at the path now: the pass would empty the copy. Raises OSError."""
+        status = self.folder.stat()
+        identity = (status.st_dev, status.st_ino)
+        if self._identity not in (None, identity):
+            why = "the folder was unmounted or replaced during the copy"
+            raise HostError("a volume cannot be read", where=str(self.folder), why=why)
+        self._identity = identity
 
     def _pack(self, unchanged: list[bytes], *, is_last: bool) -> Iterator[bytes]:
         _need("tar", *(["zstd"] if self._is_compressed else []))

@@ -4,27 +4,64 @@ Its parent writes `arm` before it stops containers, and `done` when it needs no 
 while the guard is armed, the parent has died.
 """
 
+import hashlib
 import os
 import signal
+import socket
 import subprocess
 import sys
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Self
 
+from zlayer.errors import ConflictError
+
 ARM, DONE = b"a", b"d"
-START_S = 60.0  # longer than a stop that the parent began takes
+MARGIN_S = 20.0  # how much longer than the grace periods the guard starts containers
+LOCK_WAIT_S = 90.0
+RETRY_S = 0.2
 _OWN_SIGNALS = (signal.SIGINT, signal.SIGHUP, signal.SIGTERM)
+
+
+def lock_host(path: str, on_wait: Callable[[], None]) -> socket.socket:
+    """Return the lock of the Docker host with this socket; closing it releases the lock. Raises ConflictError.
+
+    The guard inherits the lock. Otherwise the guard of a killed switch would start the containers that the next switch
+    has stopped. The lock is an abstract socket (unix(7)), so no crash leaves it behind.
+    """
+    name = f"\0zlayer-import-{hashlib.sha256(os.fsencode(os.path.realpath(path))).hexdigest()}"
+    lock, deadline, is_reported = socket.socket(socket.AF_UNIX), time.monotonic() + LOCK_WAIT_S, False
+    while time.monotonic() < deadline:
+        try:
+            lock.bind(name)
+        except OSError:
+            if not is_reported:
+                on_wait()
+            is_reported = True
+            time.sleep(RETRY_S)
+        else:
+            return lock
+    lock.close()
+    raise ConflictError(
+        "another switch of this Docker host is running", where=path, fix="repeat this when it has ended"
+    )
 
 
 class Guard:
     """Use as a context manager around the time in which containers may be stopped."""
 
-    def __init__(self, host: str, targets: Sequence[str]) -> None:
-        """`host`: the address of Docker's socket. `targets`: what it starts, see `Engine.start`."""
-        command = [sys.executable, "-m", "zlayer.cli.docker.guard", host, *targets]
+    def __init__(self, host: str, targets: Sequence[str], *, grace_s: float, lock: socket.socket) -> None:
+        """`host`: the address of Docker's socket. `targets`: what it starts, see `Engine.start`. `grace_s`: the longest
+        grace period of their containers. `lock`: from `lock_host`."""
+        command = [sys.executable, "-m", "zlayer.cli.docker.guard", host, str(grace_s + MARGIN_S), *targets]
         self._process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True
+            command,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+            pass_fds=[lock.fileno()],
         )
 
     def __enter__(self) -> Self:
@@ -51,7 +88,7 @@ class Guard:
         os.write(self._process.stdin.fileno(), word)
 
 
-def main(host: str, targets: Sequence[str]) -> None:
+def main(host: str, for_s: float, targets: Sequence[str]) -> None:
     """Wait until the parent is done or dead."""
     for number in _OWN_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
@@ -61,8 +98,8 @@ def main(host: str, targets: Sequence[str]) -> None:
     if last == ARM:
         from zlayer.cli.docker.engine import Engine
 
-        Engine(host).keep_running(targets, for_s=START_S)
+        Engine(host).keep_running(targets, for_s=for_s)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], sys.argv[2:])
+    main(sys.argv[1], float(sys.argv[2]), sys.argv[3:])

@@ -20,7 +20,11 @@ def send_images(client: ApiClient, engine: Engine, images: Mapping[str, str]) ->
     ZlayerError."""
     platform = parse_platform(node_platforms(client)[0])
     lines = []
+    names_by_image: dict[str, list[str]] = {}
     for name, image in images.items():
+        names_by_image.setdefault(image, []).append(name)
+    for image, names in names_by_image.items():
+        name = names[0]
         architecture = engine.inspect_image(image).architecture
         if architecture and architecture != platform.architecture:
             raise ConflictError(
@@ -38,6 +42,6 @@ def send_images(client: ApiClient, engine: Engine, images: Mapping[str, str]) ->
                 where = folder_for_large_files() or tempfile.gettempdir()
                 raise HostError(f"{name} cannot be stored", where=where, why=exc.strerror or str(exc)) from exc
             with open_images(Path(name), platform, file=file, is_one=True) as found:
-                sent = send_image(client, found[0], name, line)
-        lines.append(f"{name}: {format_size(sent.sent_bytes)} sent")
+                for name in names:
+                    lines.append(f"{name}: {format_size(send_image(client, found[0], name, line).sent_bytes)} sent")
     return lines

@@ -6,8 +6,9 @@ Until the new services are ready, every failure starts the old containers again.
 
 import contextlib
 import math
+import socket
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from pathlib import Path
@@ -21,19 +22,20 @@ from zlayer.cli.app.deploy import wait_for_revision
 from zlayer.cli.app.deploy_request import print_mistakes, read_request
 from zlayer.cli.app.plan import request_plan
 from zlayer.cli.app.wait import wait_until_removed
-from zlayer.cli.docker.compose_core import image_name, name_volumes
 from zlayer.cli.docker.conversion import Planned
-from zlayer.cli.docker.engine import Engine
+from zlayer.cli.docker.engine import GRACE_S, SWARM_SERVICE, Engine
 from zlayer.cli.docker.folder_passes import FolderPasses
 from zlayer.cli.docker.guard import Guard
 from zlayer.cli.docker.image_transfer import send_images
 from zlayer.cli.docker.inspected import Container
+from zlayer.cli.docker.inventory import Inventory
+from zlayer.cli.docker.mounts_core import list_users
 from zlayer.cli.docker.projects_core import is_running
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.output import format_size
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.deploy import submit
-from zlayer.errors import ConflictError, DeployFailedError, ZlayerError
+from zlayer.errors import ConflictError, DeployFailedError, NotFoundError, ZlayerError
 from zlayer.model.api import DeployRequest
 from zlayer.model.deployment import Deployment
 from zlayer.model.volumes import VolumeView
@@ -44,17 +46,20 @@ SHORT_PASS_S = 5.0  # a pass that takes less is followed by the last one
 EMPTY = msgspec.msgpack.encode(CopyListing(b""))
 EMPTY_FOLDER_BYTES = 4096
 REMOVAL_S = 60.0
+RESTARTING = ("always", "on-failure")  # policies with which a new dockerd starts a container that was stopped
 START_S = 30.0  # how long the ports of removed services may stay in use
 
 
 class Move(msgspec.Struct, frozen=True):
-    """One project on its way. `volumes`: the folders to copy, by the name of the volume."""
+    """One project on its way. `volumes`: the folders to copy, by the name of the volume. `images`: the ID of each image
+    to send, by its name in the file."""
 
     planned: Planned
     file: Path
     deployment: Deployment
     request: DeployRequest
     volumes: dict[str, FolderPasses]
+    images: dict[str, str]
 
     @property
     def name(self) -> str:
@@ -66,7 +71,7 @@ class Move(msgspec.Struct, frozen=True):
         return f"{_volume_path(self.name, volume)}/copy"
 
 
-def plan_move(client: ApiClient, planned: Planned, file: Path, deployment: Deployment) -> Move:
+def plan_move(client: ApiClient, planned: Planned, file: Path, deployment: Deployment, inventory: Inventory) -> Move:
     """Return a project's move. Raises ZlayerError when it cannot start."""
     request = read_request(file, client)
     if client.has_deployment(deployment.name):
@@ -78,38 +83,32 @@ def plan_move(client: ApiClient, planned: Planned, file: Path, deployment: Deplo
             fix=f"`zlayer status {deployment.name}`; to return to Docker: zlayer down {deployment.name}"
             + (f" && docker start {old}" if not runs_twice else ""),
         )
-    needed = {volume.name for service in deployment.services.values() for volume in service.volumes if volume.name}
-    names = name_volumes(planned.project, planned.facts)
     volumes = {
-        name: FolderPasses(Path(folder), is_compressed=client.is_remote)
-        for folder, name in names.items()
-        if name in needed
+        name: FolderPasses(Path(folder), is_compressed=client.is_remote) for name, folder in inventory.folders.items()
     }
-    for one in volumes.values():
-        if not one.folder.is_dir():
-            raise ConflictError(
-                f"{one.folder} is not on this machine", fix="run the command on the Docker host, as root"
-            )
     for known in client.get("/api/v1/volumes", list[VolumeView], usage=True) if volumes else ():
         name = known.name.removeprefix(f"{deployment.name}/")
         if name in volumes and known.use is not None and (known.use.used_bytes or 0) > EMPTY_FOLDER_BYTES:
             raise ConflictError(f"volume {known.name} has data in zlayer", fix=f"zlayer volume rm {known.name}")
-    return Move(planned, file, deployment, request, volumes)
+    return Move(planned, file, deployment, request, volumes, inventory.images)
 
 
 def switch(
-    client: ApiClient, engine: Engine, moves: Sequence[Move], routers: Sequence[Container], wait_s: float
+    client: ApiClient,
+    engine: Engine,
+    moves: Sequence[Move],
+    routers: Sequence[Container],
+    wait_s: float,
+    *,
+    lock: socket.socket,
 ) -> None:
-    """Move all projects together. `routers`: proxies that hold their ports and serve no others. Raises ZlayerError."""
+    """Move all projects together. `routers`: proxies that hold their ports and serve no others. `lock`: from
+    `lock_host`. Raises ZlayerError."""
     names = ", ".join(move.name for move in moves)
     running = [one for move in moves for one in move.planned.project.containers if one.state.running]
     running += [one for one in routers if one.state.running]
     targets = [*dict.fromkeys(engine.start_target(one) for one in running)]
-    images = {
-        image_name(one, move.planned.project, move.planned.facts): one.image
-        for move in moves
-        for one in move.planned.project.containers
-    }
+    images = {name: image for move in moves for name, image in move.images.items()}
     for line in send_images(client, engine, images):
         click.echo(line, err=True)
     for move in moves:
@@ -118,14 +117,17 @@ def switch(
     paths = [move.copy_path(volume) for move in moves for volume in move.volumes]
     try:
         _copy_while_running(client, moves, names)
+        # Before the containers stop, since the node reads the copies of large files for that
+        listings = {path: client.raw("GET", path, timeout_s=None) for path in paths}
+        _check_still_running(engine, running)
+        _check_other_users(engine, moves, {one.id for one in running})
     except BaseException:
         for path in paths:
             with contextlib.suppress(ZlayerError):
                 client.raw("DELETE", path, timeout_s=None)
         raise
-    # Before the containers stop, since the node reads the copies of large files for that
-    listings = {path: client.raw("GET", path, timeout_s=None) for path in paths}
-    with Guard(engine.host, targets) as guard:
+    grace_s = max((GRACE_S, *(one.config.stop_timeout for one in running)))
+    with Guard(engine.host, targets, grace_s=grace_s, lock=lock) as guard:
         click.echo(f"stopping {names} in Docker. If this command is killed now, Docker starts it again", err=True)
         stopped_at = time.monotonic()
         deployed: list[Move] = []
@@ -137,6 +139,7 @@ def switch(
                 for move in moves
                 for name in move.volumes
             )
+            _check_other_users(engine, moves, ())
             click.echo(f"copied the rest in {time.monotonic() - stopped_at:.0f} s: {format_size(rest)}", err=True)
             click.echo(
                 f"{names} starts on zlayer. If this command is killed now: zlayer status {moves[0].name}", err=True
@@ -158,16 +161,44 @@ def switch(
                 ) from exc
             raise
         guard.disarm()
-    _keep_stopped(engine, running)
+    _keep_stopped(engine, [*(one for move in moves for one in move.planned.project.containers), *routers])
     click.echo(f"{names} runs on zlayer. It stood still for {time.monotonic() - stopped_at:.0f} s")
     if old := ", ".join(one.short_name for one in running):
         click.echo(f"the old containers and their volumes stay in Docker until you remove them: {old}", err=True)
 
 
+def _check_still_running(engine: Engine, containers: Sequence[Container]) -> None:
+    """Raise ConflictError if a container was stopped or replaced since the file was compared with it."""
+    for container in containers:
+        with contextlib.suppress(NotFoundError):
+            if engine.inspect(container.id).state.running:
+                continue
+        raise ConflictError(
+            f"{container.short_name} was stopped or replaced during the copy",
+            why="another program manages the container; this command has stopped nothing",
+            fix="repeat this",
+        )
+
+
+def _check_other_users(engine: Engine, moves: Sequence[Move], expected: Collection[str]) -> None:
+    """Raise ConflictError if a container uses a copied folder now, except for those with the `expected` IDs."""
+    host = moves[0].planned.facts.host
+    moving = {container.id for move in moves for container in move.planned.project.containers}
+    checked = {one.id for one in host.containers if one.state.running and one.id not in moving}  # by the inventory
+    others = engine.list_running(besides={*checked, *expected})
+    for move in moves:
+        for name, passes in move.volumes.items():
+            if users := list_users(str(passes.folder), move.planned.project.containers, others):
+                raise ConflictError(
+                    f"{users[0].short_name} was started during the copy, and uses the volume {name}",
+                    fix="stop the program that starts it, such as a systemd unit or a cron job, and repeat this",
+                )
+
+
 def _keep_stopped(engine: Engine, containers: Sequence[Container]) -> None:
-    """Keep Docker from starting containers after a reboot, which it does with `restart: always`."""
+    """Keep Docker from starting containers after a reboot, which it does with some restart policies."""
     for one in containers:
-        if one.host_config.restart_policy.name == "always":
+        if one.host_config.restart_policy.name in RESTARTING and SWARM_SERVICE not in one.labels:
             try:
                 engine.forget_restarts(one.id)
             except ZlayerError as exc:
@@ -236,6 +267,8 @@ def _return(
 ) -> None:
     """Remove what was deployed, start the old containers, and delete the copies of their volumes."""
     click.echo("starting the old containers again", err=True)
+    if deployed:
+        click.echo("what the services wrote to their volumes on zlayer since the switch is discarded", err=True)
     for move in deployed:
         with contextlib.suppress(ZlayerError):
             client.raw("DELETE", deployment_path(move.name))
