@@ -1,26 +1,30 @@
 """Uploads of blobs that are compressed only for the transfer."""
 
+import asyncio
+import contextlib
 import gzip
 import hashlib
 import io
+import random
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from rig.control_plane import serving
 from rig.remote import reached
 
-from zlayer.cli.images.local_images import Blob, LocalImage
-from zlayer.cli.images.push import send_image
+from zlayer.cli.images.local_images import Blob
+from zlayer.cli.images.push import _send_blob
 from zlayer.cli.images.status_line import StatusLine
-from zlayer.client.api_client import ApiError
+from zlayer.client.api_client import ApiClient
+from zlayer.client.transport import TlsTransport
+
+pytestmark = pytest.mark.root
 
 CONTENT = b"layer " * 500_000  # more than the server inflates at once
 DIGEST = f"sha256:{hashlib.sha256(CONTENT).hexdigest()}"
 PACKED = gzip.compress(CONTENT)
 
 
-@pytest.mark.root
 async def test_a_compressed_body_must_inflate_to_exactly_the_blob(tmp_path: Path) -> None:
     async with serving(tmp_path) as api, reached(api) as remote:
         token, path = await remote.token(), f"/api/v1/content/{DIGEST}"
@@ -36,16 +40,20 @@ async def test_a_compressed_body_must_inflate_to_exactly_the_blob(tmp_path: Path
         assert (await remote.request("HEAD", path, token=token)).status == 200
 
 
-def test_a_server_that_requires_a_length_gets_the_blob_as_it_is() -> None:
-    received = []
+class WithoutInflatedBytes(ApiClient):
+    """Drops the parameter that servers of earlier releases ignore. They then miss Content-Length."""
 
-    def upload(path: str, body, *, size_bytes: int | None = None, **_: object) -> None:
-        if size_bytes is None:
-            raise ApiError(400, {"message": "a blob needs its length"})
-        received.append(body.read())
+    def upload(self, path: str, body, /, *, inflated_bytes: int = 0, **options: object) -> None:
+        super().upload(path, body, **options)
 
-    stored = SimpleNamespace(name="a", digest=DIGEST)
-    client = SimpleNamespace(is_remote=True, exists=lambda _: False, upload=upload, send=lambda *_, **__: stored)
-    image = LocalImage(Blob(DIGEST, len(CONTENT), lambda: io.BytesIO(CONTENT)), (), ())
-    assert send_image(client, image, "a", StatusLine()).sent_bytes == len(CONTENT)
-    assert received == [CONTENT]
+
+@pytest.mark.parametrize(("kind", "share"), [(ApiClient, 0.5), (WithoutInflatedBytes, 1.0)])
+async def test_a_layer_is_sent_compressed_if_the_server_accepts_that(tmp_path: Path, kind: type, share: float) -> None:
+    content = random.Random(1).randbytes(6 << 20) + bytes(6 << 20)  # more than the sockets' buffers hold
+    blob = Blob(f"sha256:{hashlib.sha256(content).hexdigest()}", len(content), lambda: io.BytesIO(content))
+    async with serving(tmp_path) as api, reached(api) as remote:
+        transport = TlsTransport([("127.0.0.1", remote.port)], remote.authority_pem, await remote.token())
+        with contextlib.closing(kind(transport)) as client:
+            sent_bytes = await asyncio.to_thread(_send_blob, client, blob, "1 of 1", StatusLine())
+            assert await asyncio.to_thread(client.exists, f"/api/v1/content/{blob.digest}")
+    assert sent_bytes / len(content) == pytest.approx(share, abs=0.01)
