@@ -1,6 +1,7 @@
 """`zlayer ship` with a real Docker Engine, with each of its image stores."""
 
 import shlex
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -49,7 +50,8 @@ def docker(request: pytest.FixtureRequest) -> Iterator[DockerEngine]:
 
 
 @pytest.fixture
-def shop(tmp_path: Path) -> Path:
+def shop(tmp_path: Path, docker: DockerEngine) -> Path:
+    shutil.rmtree(docker.base / "cache", ignore_errors=True)
     folder = tmp_path / "shop"
     (folder / "www").mkdir(parents=True)
     (folder / "www" / "index.html").write_text("one")
@@ -86,6 +88,32 @@ def test_only_a_changed_layer_is_sent_and_no_request_fails(shared: Instance, doc
     assert (load.failed, shared.get("/")) == (0, (200, b"two"))
     assert "sent      1 new layer, " in changed.stderr
     assert f"live      {url}  revision 2 gets requests\n" in changed.stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("docker", ["containerd"], indirect=True)
+def test_only_layers_that_the_node_lacks_are_exported(shared: Instance, docker: DockerEngine, shop: Path) -> None:
+    """A wrapper around docker notes how much it has written."""
+    wrapper, written = shop.with_name("bin") / "docker", shop.with_name("written")
+    wrapper.parent.mkdir()
+    wrapper.write_text(f'#!/bin/sh\n{PROGRAMS}/bin/docker "$@" && {{ [ "$2" != build ] || du -sk . >{written}; }}\n')
+    wrapper.chmod(0o755)
+
+    def ship(page: str) -> int:
+        (shop / "www" / "index.html").write_text(page)
+        run(shared, docker.env | {"PATH": f"{wrapper.parent}:{docker.env['PATH']}"}, "ship", str(shop))
+        assert shared.get("/") == (200, page.encode())
+        return int(written.read_text().split()[0])
+
+    (shop / "zlayer.yaml").write_text(f"{FILE}    update: {{min_healthy_time: 0s}}\n")
+    assert ship("one") > 500 > ship("two")
+    [cache] = (docker.base / "cache" / "zlayer" / "layers").iterdir()
+    cache.write_text("damaged")
+    assert ship("three") > 500
+    with Instance() as other:  # the cache lists layers that this node lacks
+        other.start()
+        run(other, docker.env, "ship", str(shop))
+        assert other.get("/") == (200, b"three")
 
 
 @pytest.mark.long

@@ -95,6 +95,7 @@ class DockerEngine:
             "PATH": f"{PROGRAMS / 'bin'}:{os.environ['PATH']}:/usr/sbin:/sbin",
             "DOCKER_HOST": self.address,
             "DOCKER_CONFIG": str(self.base / "client"),
+            "XDG_CACHE_HOME": str(self.base / "cache"),  # `zlayer ship` lists the layers of its builds there
         }
 
     def start(self) -> None:

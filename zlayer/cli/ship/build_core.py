@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 
 ARCHIVE = "image.tar"
+LAYOUT = "image"  # a folder in place of ARCHIVE
 ID_FILE = "id"
 PROGRAMS = ("docker", "podman", "buildah", "nerdctl")  # in order of preference
 
@@ -57,6 +58,19 @@ def needs_store(output: bytes) -> bool:
     """
     driver = _DRIVER.search(output)
     return driver is None or (driver[1] == b"docker" and _SNAPSHOTTER_LABEL not in output)
+
+
+def can_write_layout(output: bytes) -> bool:
+    """Return whether docker uses the containerd image store, whose BuildKit is new enough to write LAYOUT. `output`:
+    that of INSPECT_BUILDER."""
+    driver = _DRIVER.search(output)
+    return driver is not None and driver[1] == b"docker" and _SNAPSHOTTER_LABEL in output
+
+
+def build_into_layout(order: BuildOrder, platform: str) -> list[str]:
+    """Return the command with which docker builds the image, and writes the blobs that LAYOUT lacks."""
+    output = f"type=oci,tar=false,dest={LAYOUT}"
+    return ["docker", "buildx", "build", "--progress=plain", "--output", output, *_options(order, platform)]
 
 
 def build_into_store(order: BuildOrder, platform: str) -> list[str]:

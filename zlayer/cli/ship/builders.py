@@ -22,14 +22,18 @@ from zlayer.cli.ship.build_core import (
     ARCHIVE,
     ID_FILE,
     INSPECT_BUILDER,
+    LAYOUT,
     PROGRAMS,
     BuildOrder,
     advise_on_syntax,
     build_command,
+    build_into_layout,
     build_into_store,
+    can_write_layout,
     export_command,
     needs_store,
 )
+from zlayer.cli.ship.known_layers import KnownLayers
 from zlayer.cli.ship.programs import Finished, answer_of, last_lines, run_program
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import BuildFailedError, MissingToolError
@@ -64,7 +68,7 @@ class Builder(Protocol):
         """Build one image, which exists until `opened` is closed. Raises BuildFailedError."""
 
 
-def choose_program(name: str = "") -> Builder:
+def choose_program(client: ApiClient, name: str = "") -> Builder:
     """Return the program called `name`, else the first one that answers. Raises MissingToolError."""
     silent = []
     for program in (name,) if name else PROGRAMS:
@@ -74,7 +78,7 @@ def choose_program(name: str = "") -> Builder:
         if answer.code == 0:
             # Debian's package podman-docker calls podman `docker`
             is_podman = program == "docker" and b"podman" in answer.output.lower()
-            return ProgramBuilder("podman" if is_podman else program, answer.output)
+            return ProgramBuilder("podman" if is_podman else program, answer.output, KnownLayers(client))
         silent.append(f"{program}: {' '.join(last_lines(answer.output, 1))}")
     if silent:
         raise MissingToolError(
@@ -90,10 +94,11 @@ def choose_program(name: str = "") -> Builder:
 class ProgramBuilder:
     """A program of this machine: docker, podman, buildah or nerdctl."""
 
-    def __init__(self, program: str, version_output: bytes) -> None:
+    def __init__(self, program: str, version_output: bytes, known_layers: KnownLayers) -> None:
         self.name = program
         self.export_s = 0.0
         self._version_output = version_output
+        self._known_layers = known_layers
 
     def build(self, order: BuildOrder, line: StatusLine, opened: ExitStack) -> BuiltImage:
         """Build one image, which exists until `opened` is closed. Raises BuildFailedError."""
@@ -101,9 +106,10 @@ class ProgramBuilder:
         return join_built(images)
 
     @cached_property
-    def _needs_store(self) -> bool:
+    def _docker_builder(self) -> bytes | None:
+        """Docker's description of its builder; None for other programs."""
         answer = answer_of(INSPECT_BUILDER) if self.name == "docker" else None
-        return answer is not None and needs_store(answer.output)
+        return None if answer is None else answer.output
 
     def _build_for(self, platform: str, order: BuildOrder, line: StatusLine, opened: ExitStack) -> LocalImage:
         folder = Path(
@@ -121,9 +127,16 @@ class ProgramBuilder:
         def run(words: list[str]) -> Finished:
             return run_program(words, folder, lambda text: line.show(printable(text)))
 
-        words = build_into_store(order, platform) if self._needs_store else build_command(self.name, order, platform)
-        finished = run(words)
-        if finished.code == 0 and not (folder / ARCHIVE).exists():
+        result, key = folder / ARCHIVE, f"{order.name} {platform}"
+        if self._docker_builder is not None and needs_store(self._docker_builder):
+            finished = run(build_into_store(order, platform))
+        elif self._docker_builder is not None and can_write_layout(self._docker_builder):
+            result = folder / LAYOUT
+            self._known_layers.write_placeholders(key, result)
+            finished = run(build_into_layout(order, platform))
+        else:
+            finished = run(build_command(self.name, order, platform))
+        if finished.code == 0 and not result.exists():
             id_file = folder / ID_FILE
             image_id = id_file.read_text().strip() if id_file.exists() else ""
             started_at = time.monotonic()
@@ -131,7 +144,10 @@ class ProgramBuilder:
             self.export_s += time.monotonic() - started_at
         if finished.code != 0:
             raise _failure(self.name, self._version_output, order, platform, finished)
-        return opened.enter_context(open_images(folder / ARCHIVE, parse_platform(platform), is_one=True))[0]
+        image = opened.enter_context(open_images(result, parse_platform(platform), is_one=True))[0]
+        if result.is_dir():
+            self._known_layers.note(key, image)
+        return image
 
 
 def join_built(images: Mapping[str, LocalImage]) -> BuiltImage:

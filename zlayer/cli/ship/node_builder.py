@@ -33,7 +33,7 @@ def choose_builder(client: ApiClient, name: str = "") -> Builder:
     if name and name not in PROGRAMS:
         return NodeBuilder(client, client.get(f"{PATH}/builder", BuilderView, builder=name).node)
     try:
-        return choose_program(name)
+        return choose_program(client, name)
     except MissingToolError as exc:
         if name:
             raise
