@@ -1,0 +1,92 @@
+"""After an upgrade from a real earlier release, the way back of docs/install.md loses nothing."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from rig.earlier_release import earlier_release
+from rig.instance import ROOT, Instance
+from rig.specs import deployment, endpoint, service
+
+from zlayer import __version__
+
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1200)]
+
+
+def switch(node: Instance, program: Path) -> None:
+    node.stop_server()
+    node.program = program
+    node.start(ready=False)
+    node.wait(lambda: node.zlayer("get", "node", check=False).returncode == 0, "the node's API", 60)
+
+
+def pids(node: Instance) -> list[int]:
+    return [replica["pid"] for name in ("shop/web", "late/web") for replica in node.replicas(name)]
+
+
+def test_the_release_without_backups_needs_no_restore(tmp_path: Path) -> None:
+    old = earlier_release(tmp_path, "09f4b4b")
+    with Instance() as node:
+        switch(node, old)
+        node.wait(node._is_ready, "the earlier release to be ready", 60)
+        node.deploy(deployment("shop", web=service("web:v1")))
+        [before] = node.replicas("shop/web")
+        switch(node, ROOT)
+        assert [backup["version"] for backup in node.json("backup", "ls")] == [__version__]
+        node.wait(lambda: "supports a later edition" in node.log_end(100_000), "the next edition", 30)
+        switch(node, old)
+        node.wait(node._is_ready, "the earlier release to be ready again", 60)
+        assert ([replica["pid"] for replica in node.replicas("shop/web")], node.get("/")[0]) == ([before["pid"]], 200)
+        node.deploy(deployment("shop", web=service("web:v2")))
+
+
+@pytest.mark.parametrize(("commit", "needs_restore"), [("6c3f2ec7", True), ("d4f9d75b", False)])
+def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str, needs_restore: bool) -> None:
+    old = earlier_release(tmp_path, commit)
+    with Instance() as node:
+        node.program = old
+        node.start(ready=False)
+        node.wait(node._is_ready, "the earlier release to be ready", 60)
+        node.deploy(deployment("shop", web=service("web:v1")))
+        node.zlayer("backup", "create")
+        node.zlayer("secret", "set", "password", "--grant", "late", piped="hidden")
+        late = service("echo:v1", endpoints=endpoint(path="/late"), env={"PASSWORD": "$S:password"})
+        node.deploy(deployment("late", web=late))
+        before = pids(node)
+
+        switch(node, ROOT)
+        upgrade, daily = node.json("backup", "ls")
+        assert (upgrade["version"], daily["version"]) == (__version__, "0.1.0")
+        node.wait(node._is_ready, "the new release to be ready", 60)
+        if needs_restore:
+            node.wait(lambda: "supports a later edition" in node.log_end(100_000), "the next edition", 30)
+        switch(node, ROOT)
+        assert len(node.json("backup", "ls")) == 2, "a restart is no upgrade"
+
+        if needs_restore:
+            node.stop_server()
+            words = ["backup", "restore", upgrade["path"], *node.folders(), "--config-dir", str(node.config)]
+            words += ["--instance", node.tag, "--yes"]
+            restored = subprocess.run(
+                node.space.enter([sys.executable, "-P", "-m", "zlayer", *words]),
+                env={**os.environ, "PYTHONPATH": str(old)},
+                capture_output=True,
+                text=True,
+                timeout=120,
+            )
+            assert restored.returncode == 0, restored.stderr
+            node.program = old
+            node.start(ready=False)
+        else:
+            switch(node, old)
+        node.wait(node._is_ready, "the earlier release to be ready again", 60)
+        assert node.json("get", "node")["version"] == "0.1.0"
+        node.wait(lambda: pids(node) == before, "the same containers", 30)
+        assert [node.get(path)[0] for path in ("/", "/late")] == [200, 200]
+        assert node.zlayer("exec", "late/web", "--", "sh", "-c", "echo $PASSWORD").stdout == "hidden\n"
+
+        switch(node, ROOT)
+        again = node.json("backup", "ls")[0]
+        assert (again["version"], again["made_at"] > upgrade["made_at"]) == (__version__, True)
