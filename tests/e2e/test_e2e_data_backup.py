@@ -79,14 +79,18 @@ def test_a_restored_database_has_the_rows_and_roles_of_the_backup(shop: Instance
 def test_a_restore_in_place_keeps_the_former_data(shop: Instance) -> None:
     deployments = shop.zlayer("get", "deployments", "-o", "name").stdout
     sql(shop, "shop/db", "alter system set work_mem = '5MB'")  # no dump contains it
+    (shop.data / "volumes/shop/archive/earlier").touch()
+    (shop.data / "volumes/shop/data/invoices").mkdir()
+    (shop.data / "volumes/shop/data/invoices/1.pdf").write_text("paid")
     created = shop.zlayer("backup", "create", "shop/db").stdout.split()[-1]
+    (shop.data / "volumes/shop/data/invoices/1.pdf").unlink()
     sql(shop, "shop/db", "create table later (n int)", DATABASE)
     (shop.data / "volumes/shop/archive/later").touch()
     count = "select count(*) from pg_tables where tablename in ('orders', 'later')"
     restored = shop.zlayer("restore", "shop/db", "--at", created, "--yes").stdout
     assert "zlayer restore shop/db --undo" in restored
-    assert "has no files of them: shop/archive" in restored
-    assert (shop.data / "volumes/shop/archive/later").exists()
+    assert [path.name for path in (shop.data / "volumes/shop/archive").iterdir()] == ["earlier"]
+    assert (shop.data / "volumes/shop/data/invoices/1.pdf").read_text() == "paid"
     shop.wait(lambda: is_ready(shop), "the database", 20)
     assert sql(shop, "shop/db", count, DATABASE) == "1"
     assert sql(shop, "shop/db", "show work_mem") == "5MB"
@@ -95,6 +99,8 @@ def test_a_restore_in_place_keeps_the_former_data(shop: Instance) -> None:
     shop.zlayer("restore", "shop/db", "--undo", "--yes")
     shop.wait(lambda: is_ready(shop), "the database", 20)
     assert sql(shop, "shop/db", count, DATABASE) == "2"
+    for name in ("archive/earlier", "archive/later"):
+        (shop.data / "volumes/shop" / name).unlink()
 
 
 def test_unusable_targets_and_services_are_refused(shop: Instance) -> None:

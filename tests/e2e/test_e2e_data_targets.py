@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from rig.instance import Instance
 from rig.receivers import WebReceiver, with_limits
+from rig.rest_target import PASSWORD, USER, rest_server
 from rig.s3_target import KEY, SECRET, S3Server
 from rig.specs import deployment, service
 from rig.sshd import NAME, Sshd
@@ -155,3 +156,51 @@ def test_a_kill_during_a_restore_leaves_all_volumes_with_data_of_the_same_time(i
         (content,) = {note.read_text() for note in notes}
         results[f"{content}, {'undo' if is_undone else 'restore'}"] += 1
     assert len(results) == 4, results
+
+
+def test_a_broken_target_stops_no_other_and_each_has_the_state(node: Instance) -> None:
+    for name in ("near", "far"):
+        node.zlayer("backup", "target", "add", name, str(node.base / name))
+    node.wait(lambda: any((node.base / "far/@cluster/snapshots").iterdir()), "the state at the second target", 30)
+    (node.base / "near/lab").touch()
+    backup = {"to": ["near", "far"], "proof": {"every": "never"}}
+    node.deploy(deployment("lab", echo=service(volumes=[{"name": "files", "target": "/files"}], backup=backup)))
+    node.wait(lambda: "target near:" in node.zlayer("status", check=False).stdout, "the failure", 60)
+    assert [backup["target"] for backup in node.json("backup", "ls", "lab/echo")] == ["far"]
+    assert "0 of 1 good" in node.zlayer("status", check=False).stdout
+
+
+def test_a_target_that_stops_answering_does_not_keep_a_service_paused(instance: Instance) -> None:
+    # The target stops at the moment of the pause
+    instance.preparation = f"""
+import os, signal, zlayer.agent.data.replica_save as save
+save.PAUSE_S, paused = 2.0, save.ReplicaSave._save_paused
+def stop_target(*given):
+    os.kill(int(open("{instance.base}/target.pid").read()), signal.SIGSTOP)
+    return paused(*given)
+save.ReplicaSave._save_paused = stop_target
+"""
+    instance.start()
+    instance.deploy(files())
+    note_pid = ["sh", "-c", f'echo $$ >{instance.base}/target.pid; exec "$@"', "sh"]
+    with rest_server(instance.base / "nas", instance.space.enter(note_pid)) as address:
+        instance.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
+        failed = instance.zlayer("backup", "create", "lab/echo", check=False)
+        assert "the target is too slow" in failed.stderr
+        assert instance.get("/")[0] == 200
+
+
+def test_a_restore_after_which_the_service_is_not_healthy_is_undone(node: Instance) -> None:
+    check = {"type": "command", "command": ["sh", "-c", "! test -e /files/broken"]}
+    fields = {"health": {"interval": "200ms", "check": check}, "volumes": [{"name": "files", "target": "/files"}]}
+    node.deploy(deployment("lab", echo=service(**fields, update={"min_healthy_time": "0s", "healthy_deadline": "20s"})))
+    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    broken = node.data / "volumes/lab/files/broken"
+    broken.touch()
+    node.zlayer("backup", "create", "lab/echo")
+    broken.unlink()
+    node.wait(lambda: node.replicas("lab/echo")[0]["health"] == "healthy", "the service", 20)
+    failed = node.zlayer("restore", "lab/echo", "--yes", check=False)
+    assert (failed.returncode, "has its former data again" in failed.stderr) == (1, True)
+    assert not broken.exists()
+    assert node.get("/")[0] == 200

@@ -117,6 +117,10 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self._data.restore(ref.container, request))
             case w.RestoreVolume(repository=repository, part=part, volume=volume, size_bytes=size_bytes):
                 await self._data.restore_volume(repository, part, volume, size_bytes)
+            case w.AddFiles(repository=repository, part=part, volume=volume, method=method):
+                await self._data.restore_files(repository, part, volume, method)
+            case w.CopyFiles(source=source, volume=volume, method=method):
+                await self._data.copy_files(source, volume, method)
             case w.ExchangeVolumes(one=one, other=other, keeps_settings=keeps_settings):
                 await self._data.exchange(one, other, keeps_settings=keeps_settings)
             case w.IdentifyVolume(volume=volume):

@@ -129,6 +129,21 @@ class Backups:
             while chunk := await in_thread(file.read, CHUNK_BYTES):
                 yield chunk
 
+    async def read_current(self) -> AsyncGenerator[bytes, None]:
+        """Yield a backup of the state as it is now, which is not kept on this node. Raises as `create`."""
+        with _host_errors(self._storage.folder):
+            async with self._create_lock:
+                await in_thread(make_folder, self._storage.folder)
+                partial = partial_path(await in_thread(self._storage.new_path, self._clock.now()))
+                try:
+                    await self._write_and_verify(partial)
+                    file = partial.open("rb")
+                finally:
+                    partial.unlink(missing_ok=True)
+            with file:
+                while chunk := await in_thread(file.read, CHUNK_BYTES):
+                    yield chunk
+
     # -- creating backups ----------------------------------------------------------------------------------------------
 
     async def recheck(self) -> None:

@@ -3,12 +3,22 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from typing import Protocol
+from weakref import WeakValueDictionary
 
 import msgspec
 
-from zlayer.backup.data_core import id_at, note_proof, note_result
+from zlayer.backup.data_core import (
+    definition_of,
+    due_targets,
+    find_failed_dump,
+    id_at,
+    note_proof,
+    note_result,
+    sort_backups,
+)
+from zlayer.backup.passwords import PasswordNodes, check_password
 from zlayer.backup.repositories import DataTargets
 from zlayer.clock import Clock
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
@@ -24,8 +34,9 @@ from zlayer.model.data import (
     RestoreRequest,
     SaveRequest,
 )
-from zlayer.model.deployment import Service
+from zlayer.model.deployment import BackupMethod, Service
 from zlayer.model.ids import AllocationId, NodeId
+from zlayer.model.records import Decision
 from zlayer.model.volumes import VolumeKey, VolumeUse, volume_keys
 from zlayer.store import Tables, WatchCache, allocation_spec, replica_views, service_key, views_of
 
@@ -36,7 +47,7 @@ CREATE_S = 60.0  # a server that creates a repository for longer was killed; res
 CREATE_TRIES = 60
 
 
-class DataNodes(Protocol):
+class DataNodes(PasswordNodes, Protocol):
     """The nodes of the cluster, which do the work."""
 
     async def save(self, replica: AllocationStatus, request: SaveRequest) -> DataBackup:
@@ -68,6 +79,14 @@ class DataNodes(Protocol):
     ) -> None:
         """Restore files into a new volume of a node."""
 
+    async def add_files(
+        self, node: NodeId, repository: Repository, part: DataPart, volume: VolumeKey, method: BackupMethod
+    ) -> None:
+        """Add the files of a backup to a volume into which its dump was loaded."""
+
+    async def copy_files(self, node: NodeId, source: VolumeKey, volume: VolumeKey, method: BackupMethod) -> None:
+        """Add all files of `source` except its database to a volume into which a dump was loaded."""
+
     async def exchange_volumes(self, node: NodeId, one: VolumeKey, other: VolumeKey, *, keeps_settings: bool) -> None:
         """Exchange the data of two volumes that nothing uses. `keeps_settings`: copy a database's configuration files
         from the first one to the other before."""
@@ -77,9 +96,6 @@ class DataNodes(Protocol):
 
     async def measure_volume(self, node: NodeId, volume: VolumeKey) -> VolumeUse:
         """Return the size of a volume."""
-
-    async def find_databases(self, node: NodeId, volumes: Sequence[VolumeKey]) -> Sequence[VolumeKey]:
-        """Return the volumes that have files of a database server."""
 
     async def write_checkpoint(self, replica: AllocationStatus) -> None:
         """Let PostgreSQL write its changes to its files, so that it stops and starts quickly."""
@@ -101,39 +117,51 @@ class DataBackups:
         targets: DataTargets,
         clock: Clock,
         nodes: DataNodes,
+        copy_state: Callable[[str], Awaitable[None]] | None = None,
     ) -> None:
+        """`copy_state` brings the cluster's state at a target up to date: a backup needs its secrets."""
+        self._copy_state = copy_state
         self._tables = tables
         self._cache = cache
         self.targets = targets
         self._clock = clock
         self._nodes = nodes
+        self._turns: WeakValueDictionary[tuple[str, ...], asyncio.Lock] = WeakValueDictionary()  # by service
         self._running: set[asyncio.Task[DataBackup]] = set()
 
     def list(self, deployment: str, service: str) -> Sequence[DataBackup]:
         """Return the backups of a service, the newest first. Raises NotFoundError when it never existed."""
-        key = service_key(deployment, service)
-        records = self._cache.snapshot(self._tables.data_backups)
-        backups = [
-            record.value
-            for store_key, record in records.items()
-            if store_key[:2] == key and not record.value.is_expired
-        ]
+        backups = self._stored(deployment, service)
         if not backups:
             self._check_service(deployment, service)
-        return sorted(backups, key=lambda backup: backup.made_at, reverse=True)
+        return backups
+
+    def _stored(self, deployment: str, service: str) -> Sequence[DataBackup]:
+        key, records = service_key(deployment, service), self._cache.snapshot(self._tables.data_backups)
+        backups = [record.value for stored, record in records.items() if stored[:2] == key]
+        return sort_backups((backup for backup in backups if not backup.is_expired), self._clock.now())
 
     async def refresh(self, deployment: str) -> int:
         """Add the backups at all targets that this cluster does not know, for example after a restore of its state.
-        Return their number. Raises DataBackupError, MissingToolError."""
+        Return their number. Raises DataBackupError, MissingToolError, if no target can be read."""
         records, count = self._tables.data_backups, 0
         known = [key[2] for key in self._cache.snapshot(records) if key[0] == deployment.lower()]
+        errors: list[ZlayerError] = []
         for view in self.targets.list():
             _, repository = await self.targets.open(view.name, deployment)
-            for backup in await self._nodes.list_backups(repository, known):
+            try:
+                listed = await self._nodes.list_backups(repository, known)
+            except ZlayerError as exc:  # for example a folder of a lost server
+                log.warning("backups not listed", extra={"target": view.name, "why": str(exc)})
+                errors.append(exc)
+                continue
+            for backup in listed:
                 key = (*service_key(deployment, backup.service), backup.id)
                 found = msgspec.structs.replace(backup, target=view.name)
                 await self._cache.write(self._tables, (), (records.op_put(key, found),))
                 count += 1
+        if errors and len(errors) == len(self.targets.list()):
+            raise errors[0]
         return count
 
     async def create(self, deployment: str, service: str, target: str = "") -> DataBackup:
@@ -153,16 +181,59 @@ class DataBackups:
         for the backup sees it."""
         started_at = self._clock.now()
         try:
-            backup = await self._make(deployment, service, target, started_at)
+            backup = await self._make_in_turn(deployment, service, target or self._targets_of(deployment, service)[0])
+        except ZlayerError as exc:
+            if is_scheduled:
+                await self._note_result(deployment, service, started_at, _describe(exc))
+            raise
+        if not self._find_due(deployment, service):
+            await self._note_result(deployment, service, started_at, "")
+        return backup
+
+    async def make_due(self, deployment: str, service: str) -> Sequence[DataBackup]:
+        """Back up a service to each target whose scheduled backup is missing, and return the new backups. A target that
+        fails stops no other; the plan then has its error."""
+        started_at, has_several = self._clock.now(), len(self._targets_of(deployment, service)) > 1
+        made, problems = [], []
+        for target in self._find_due(deployment, service):
+            try:
+                made.append(await self._make_in_turn(deployment, service, target))
+            except ZlayerError as exc:
+                problems.append(f"target {target}: {_describe(exc)}" if has_several else _describe(exc))
+        await self._note_result(deployment, service, started_at, "; ".join(problems))
+        return made
+
+    def _targets_of(self, deployment: str, service: str) -> Sequence[str]:
+        """Return the names of the service's targets; the only name is empty if there is no target."""
+        record = self._cache.snapshot(self._tables.deployments).get((deployment.lower(),))
+        spec = record.value.spec.services.get(service) if record is not None else None
+        policy = (spec.backup if spec is not None else None) or self.targets.default_policy
+        return (policy.to if policy is not None else ()) or [view.name for view in self.targets.list()[:1]] or [""]
+
+    def _find_due(self, deployment: str, service: str) -> Sequence[str]:
+        """Return the targets that lack the service's last scheduled backup."""
+        plan = self._cache.find(self._tables.data_plans, *service_key(deployment, service)).value
+        if plan is None:
+            return ()
+        targets, backups = self._targets_of(deployment, service), self._stored(deployment, service)
+        return due_targets(plan.line, targets, backups, self._clock.now())
+
+    async def _make_in_turn(self, deployment: str, service: str, target: str) -> DataBackup:
+        """Make a backup when the service's previous one has ended, and copy the cluster's state to its target."""
+        try:
+            async with self._turns.setdefault(service_key(deployment, service), asyncio.Lock()):
+                backup = await self._make(deployment, service, target, self._clock.now())
+            if self._copy_state is not None:
+                await self._copy_state(backup.target)
         except ZlayerError as exc:
             log.error("data not backed up", extra={"service": f"{deployment}/{service}", "why": str(exc)})
-            if is_scheduled:
-                problem = f"{exc.what}: {exc.why}" if exc.why else exc.what
-                await self._note_result(deployment, service, started_at, problem)
             raise
-        await self._note_result(deployment, service, started_at, "")
         log.info("data backed up", extra={"service": f"{deployment}/{service}", "backup": backup.id})
         return backup
+
+    def find_failed_dump(self, backup: DataBackup) -> DataBackup | None:
+        """Return the dump whose failed proof makes zlayer copy the files of this backup's service instead."""
+        return find_failed_dump(self._stored(backup.deployment, backup.service), backup.definition)
 
     async def _make(self, deployment: str, service: str, target: str, now: float) -> DataBackup:
         self._check_service(deployment, service)
@@ -184,7 +255,11 @@ class DataBackups:
             made_at=now,
             target=target_name,
             image=spec.image.name,
+            definition=definition_of(spec),
         )
+        if backup.method == "auto" and (failed := self.find_failed_dump(backup)) and failed.proof:
+            note = f"the dump {failed.id} could not be restored: {failed.proof.problem}"
+            backup = msgspec.structs.replace(backup, method="files", note=note)
         request = SaveRequest(
             repository=repository,
             backup=backup,
@@ -205,6 +280,7 @@ class DataBackups:
                 )
             request = msgspec.structs.replace(
                 request,
+                backup=msgspec.structs.replace(done, parts=()),
                 replica=allocation.replica,
                 held=self._users_of_volumes(spec, allocation),
                 has_more=bool(others),
@@ -212,7 +288,14 @@ class DataBackups:
             )
             done = await self._nodes.save(view.status, request)
         record_key = (*service_key(deployment, service), done.id)
-        await self._cache.write(self._tables, (), (self._tables.data_backups.op_put(record_key, done),))
+        writes = [self._tables.data_backups.op_put(record_key, done)]
+        if done.note and not any(earlier.note for earlier in self._stored(deployment, service)[:1]):
+            message = f"its files are backed up instead of a dump: {done.note}"
+            event = Decision(
+                at=now, kind="backup", deployment=done.deployment, service=service, message=message, level="warning"
+            )
+            writes.append(self._tables.op_put_decision(event))
+        await self._cache.write(self._tables, (), writes)
         return done
 
     async def _create_repository(self, target: str, deployment: str, repository: Repository) -> None:
@@ -247,7 +330,7 @@ class DataBackups:
         key = service_key(backup.deployment, backup.service)
         proven = msgspec.structs.replace(backup, proof=proof)
         await self._cache.write(self._tables, (), (self._tables.data_backups.op_put((*key, backup.id), proven),))
-        await self._change_plan(key, lambda plan: note_proof(plan, proof))
+        await self._change_plan(key, lambda plan: note_proof(plan, proof, backup.definition))
         return proven
 
     async def _change_plan(self, key: tuple[str, ...], change: Callable[[DataPlan], DataPlan]) -> None:
@@ -278,9 +361,13 @@ class DataBackups:
             there = [backup for backup in backups if backup.target == target]
             _, repository = await self.targets.open(target, there[0].deployment)
             replica, _ = self.find_replica(there[0].deployment, there[0].service)
-            snapshots = [part.snapshot for backup in there for part in backup.parts]
+            snapshots = [part.snapshot for backup in there for part in (*backup.parts, *backup.files)]
             await self._nodes.clean(replica, repository, [*snapshots, *(backup.content for backup in there)])
             await self._cache.write(self._tables, (), [records.op_delete(keys[backup.id]) for backup in there])
+
+    async def check_secret(self, name: str, value: bytes) -> None:
+        """Raise ConflictError if the secret is a password inside a database that does not accept the value."""
+        await check_password(self._tables, self._cache, self._nodes, name, value)
 
     def is_running(self, deployment: str, service: str) -> bool:
         """Return whether the service has a running replica."""
@@ -332,3 +419,7 @@ class DataBackups:
         if service not in record.value.spec.services:
             names = ", ".join(record.value.spec.services)
             raise NotFoundError(f"there is no service {deployment}/{service}", why=f"there are: {names}")
+
+
+def _describe(error: ZlayerError) -> str:
+    return f"{error.what}: {error.why}" if error.why else error.what

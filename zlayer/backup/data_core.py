@@ -2,6 +2,7 @@
 
 import hashlib
 import itertools
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Literal
@@ -15,6 +16,8 @@ from zlayer.model.data import (
     CLUSTER_REPOSITORY,
     FILE_METHODS,
     PROOF_LABEL,
+    QUERY_FAILED,
+    QUERY_NOT_TRUE,
     BackupContent,
     DataBackup,
     DataPlan,
@@ -23,29 +26,13 @@ from zlayer.model.data import (
     RestoreRecord,
 )
 from zlayer.model.data_summary import DataProblem
-from zlayer.model.deployment import (
-    BackupKeep,
-    BackupPolicy,
-    Deployment,
-    ErrorPolicy,
-    FixedScale,
-    Health,
-    Init,
-    Network,
-    Overlay,
-    Overlays,
-    Resources,
-    Service,
-    Update,
-    env_source,
-)
-from zlayer.model.text_references import fill_in
+from zlayer.model.deployment import BackupKeep, BackupPolicy, Deployment, Service
 from zlayer.model.volumes import VolumeKey, has_replica
 
 BACKUP_CONTENT = FileFormat(BackupContent)
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 RESTORED = "-restored"
-PROOF_RESOURCES = Resources(cpu_millicores=1000, memory_bytes=1 << 30)
+FUTURE_S = 300.0  # a backup that is dated later than now by more was made with a wrong clock
 PROOF_MAX_S = 86400.0  # a proof by another server that is older was interrupted
 PROOF_EVERY_S = 7 * 86400.0
 UNPROVEN_S = 14 * 86400.0  # without a successful proof for so long, there is a problem
@@ -66,55 +53,34 @@ def id_at(at: float) -> str:
     return text
 
 
-def restored_deployment(name: str, spec: Service, password: str, *, proven_by: str = "") -> Deployment:
-    """Return the deployment `name`, into which a backup is restored beside the original.
+def definition_of(spec: Service) -> str:
+    """Return what identifies the parts of a service that decide whether its backup can be restored."""
+    parts = (spec.image.name, spec.image.digest, spec.command, spec.env, spec.files, spec.secrets)
+    return hashlib.sha256(msgspec.json.encode(parts, order="deterministic")).hexdigest()[:16]
 
-    It has its own volumes, no endpoints, and no secrets: `password` replaces them. The roles in the backup have their
-    own passwords. For a proof, it has no network, limited resources, and a label with the server `proven_by`, which
-    removes it.
-    """
 
-    def without_secrets(place: str, text: str) -> str:
-        if place not in spec.filled:
-            return password if env_source(text)[0] == "secret" else text
-        return fill_in(text, lambda source, name: password if source == "secret" else f"${{E:{name}}}")
+def find_failed_dump(newest_first: Iterable[DataBackup], definition: str) -> DataBackup | None:
+    """Return the last tested dump of the service as it is defined now, if that dump could not be restored."""
+    for backup in newest_first:
+        if backup.method not in FILE_METHODS and backup.definition == definition and backup.proof is not None:
+            problem = backup.proof.problem
+            return backup if problem and not problem.startswith((QUERY_FAILED, QUERY_NOT_TRUE)) else None
+    return None
 
-    env = {name: without_secrets(f"env.{name}", value) for name, value in spec.env.items()}
-    files = tuple(
-        msgspec.structs.replace(
-            file,
-            secret=None,
-            content=password if file.secret else without_secrets(f"files {file.target}", file.content or ""),
-        )
-        for file in spec.files
-    )
-    volumes = tuple(volume for volume in spec.volumes if volume.host is None or volume.read_only)
-    service = msgspec.structs.replace(
-        spec,
-        env=env,
-        files=files,
-        volumes=volumes,
-        secrets={},
-        restarts=0,
-        endpoints=(),
-        depends=(),
-        init=Init(),
-        errors=ErrorPolicy(),
-        health=Health(),
-        scale=FixedScale(replicas=1),
-        update=Update(),
-        labels={},
-        backup=BackupPolicy(schedule="never"),
-        standby=None,
-    )
-    if proven_by:
-        service = msgspec.structs.replace(
-            service,
-            network=Network(overlays=Overlays(service=Overlay(enabled=False), global_=Overlay(enabled=False))),
-            resources=PROOF_RESOURCES,
-            labels={PROOF_LABEL: proven_by},
-        )
-    return Deployment(name=name, services={spec.name: service})
+
+def sort_backups(backups: Iterable[DataBackup], now: float) -> Sequence[DataBackup]:
+    """Return the backups, the newest first. Those with a date in the future are last: their age is not known."""
+    return sorted(backups, key=lambda backup: (backup.made_at <= now + FUTURE_S, backup.made_at), reverse=True)
+
+
+def due_targets(line: str, targets: Sequence[str], backups: Iterable[DataBackup], now: float) -> Sequence[str]:
+    """Return the targets that have received no backup since the last time of the schedule `line`."""
+    newest = {backup.target: backup.made_at for backup in reversed(sort_backups(backups, now))}
+    return [
+        target
+        for target in targets
+        if not 0 < newest.get(target, 0.0) <= now + FUTURE_S or (next_time(line, "UTC", newest[target]) or 0.0) <= now
+    ]
 
 
 def is_abandoned(copy: Deployment, server: str, now: float) -> bool:
@@ -223,7 +189,10 @@ def next_attempt(plan: DataPlan, *, target_changed_at: float, now: float) -> flo
     """Return when the next backup is due. The first one is due at once, and a failed one after a change of a target."""
     if plan.failures:
         pause_s = QUICK_RETRY_S if plan.failures < QUICK_RETRIES else RETRY_S
-        return now if target_changed_at > plan.started_at else min(plan.started_at, now) + pause_s
+        failed_at = min(plan.started_at, now)
+        # The other targets get their backups on time
+        retry_at = min(failed_at + pause_s, (plan.line and next_time(plan.line, "UTC", failed_at)) or math.inf)
+        return now if target_changed_at > plan.started_at else retry_at
     if not plan.good_at:
         return now
     good_at = min(plan.good_at, now)  # later: the clock was set back
@@ -245,21 +214,24 @@ def note_result(plan: DataPlan, started_at: float, problem: str, now: float) -> 
     )
 
 
-def is_proof_due(plan: DataPlan, policy: BackupPolicy, now: float) -> bool:
-    """Return whether to restore the newest backup as a test."""
+def is_proof_due(plan: DataPlan, policy: BackupPolicy, now: float, definition: str = "") -> bool:
+    """Return whether to restore the newest backup as a test. `definition`: that of the backup."""
     match policy.proof.every:
         case "backup":
             return True
         case "weekly":
-            return now >= min(plan.tested_at, now) + PROOF_EVERY_S or bool(plan.proof_problem)
+            is_changed = definition != plan.tested_definition
+            return now >= min(plan.tested_at, now) + PROOF_EVERY_S or bool(plan.proof_problem) or is_changed
         case "never":
             return False
 
 
-def note_proof(plan: DataPlan, proof: Proof) -> DataPlan:
-    """Return the plan after a proof."""
+def note_proof(plan: DataPlan, proof: Proof, definition: str = "") -> DataPlan:
+    """Return the plan after a proof. `definition`: that of the tested backup."""
     proven_at = plan.proven_at if proof.problem else proof.at
-    return msgspec.structs.replace(plan, tested_at=proof.at, proven_at=proven_at, proof_problem=proof.problem)
+    return msgspec.structs.replace(
+        plan, tested_at=proof.at, proven_at=proven_at, proof_problem=proof.problem, tested_definition=definition
+    )
 
 
 def find_data_problems(plans: Mapping[tuple[str, ...], DataPlan], now: float) -> tuple[DataProblem, ...]:
@@ -295,9 +267,11 @@ def _find_problem(deployment: str, service: str, plan: DataPlan, now: float) -> 
 
 
 def expired_backups(backups: Sequence[DataBackup], keep: BackupKeep, now: float) -> Sequence[DataBackup]:
-    """Return the backups of one service to remove. The newest one, and all of the last 24 hours, are never removed."""
-    newest_first = sorted(backups, key=lambda backup: backup.made_at, reverse=True)
-    kept = {backup.id for backup in newest_first[:1]} | {
+    """Return the backups of one service to remove. The newest one, the newest proven one, and all of the last 24
+    hours are never removed."""
+    newest_first = sort_backups(backups, now)
+    proven = [backup for backup in newest_first if backup.proof is not None and not backup.proof.problem]
+    kept = {backup.id for backup in (*newest_first[:1], *proven[:1])} | {
         backup.id for backup in newest_first if backup.made_at > now - DAY_S
     }
     for count, period in ((keep.daily, "%Y-%j"), (keep.weekly, "%G-%V"), (keep.monthly, "%Y-%m")):

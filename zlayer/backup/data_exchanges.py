@@ -8,7 +8,8 @@ replica until the leader has repaired what a killed process or a lost node has l
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+import time
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -16,14 +17,17 @@ from zlayer.backup.data_backups import DataBackups, DataNodes
 from zlayer.backup.data_core import id_at, restore_record, restored_name
 from zlayer.backup.restored_copies import RestoredCopies, Services, VolumeLocks
 from zlayer.clock import Clock
-from zlayer.errors import ConflictError, NotFoundError, ZlayerError
+from zlayer.errors import ConflictError, DataBackupError, NotFoundError, NotServedError, TimedOutError, ZlayerError
 from zlayer.model.data import ExchangedVolume, RestoreRecord
+from zlayer.model.deployment import BackupMethod, Service
 from zlayer.model.ids import NodeId
-from zlayer.store import Tables, WatchCache, service_key
+from zlayer.model.volumes import VolumeKey
+from zlayer.store import Tables, WatchCache, replica_views, service_key
 
 log = logging.getLogger(__name__)
 
 KEPT_S = 7 * 86400.0  # how long the former data is kept
+TRUSTED_CLOCK_S = 6 * 3600.0  # former data is removed only after so long a run: the clock may be wrong at a start
 HEALTHY_S = 60.0  # time for a service to become healthy after the exchange of its data
 ABANDONED_S = 120.0  # an exchange by another server whose locks have ended was interrupted
 LOADING_S = 86400.0  # a restore that another server began so long ago was interrupted
@@ -57,6 +61,7 @@ class DataExchanges:
         self._volumes = volumes
         self._copies = copies
         self._server = server
+        self._started_at = time.monotonic()
         self._active: set[tuple[str, ...]] = set()  # services whose data this process replaces
         self._loading: set[str] = set()  # copies into which this process restores backups
         self._changed = cache.changed(tables.data_restores)
@@ -106,21 +111,108 @@ class DataExchanges:
                 await asyncio.shield(self._remove_copy(deployment, service, record, ""))
             self._loading.discard(copy)
 
-    async def exchange(
-        self, deployment: str, service: str, record: RestoreRecord, *, keeps_settings: bool = False
+    def check_available(self, volumes: Iterable[VolumeKey]) -> None:
+        """Raise ConflictError if one of the volumes is being moved, or is on a node that was removed."""
+        moves = [move.value for move in self._cache.snapshot(self._tables.volume_moves).values()]
+        for key in volumes:
+            name = "/".join(key)
+            if any(key in move.volumes and not move.has_ended for move in moves):
+                fix = f"wait, or cancel it: zlayer volume move --cancel {name}"
+                raise ConflictError(f"volume {name} is being moved", fix=fix)
+            if (self._volumes.node_of(key),) not in self._cache.snapshot(self._tables.nodes):
+                fix = f"zlayer volume release {name}, and repeat this when the service runs"
+                raise ConflictError(f"the node of volume {name} was removed", fix=fix)
+
+    async def replace(
+        self,
+        deployment: str,
+        service: str,
+        record: RestoreRecord,
+        *,
+        keeps_settings: bool,
+        keeps_files: BackupMethod | None,
     ) -> float:
+        """Give a service the restored data, as `exchange` does. A service that was healthy, and does not become healthy
+        with that data, gets its former data back. Raises DataBackupError then."""
+        name, was_healthy = f"{deployment}/{service}", self._is_healthy(deployment, service)
+        spec = self._check_unchanged(deployment, service, record)
+        healthy_s = spec.update.healthy_deadline_s if was_healthy else HEALTHY_S
+        started_at = self._clock.now()
+        used = await self._exchange(deployment, service, record, keeps_settings=keeps_settings, keeps_files=keeps_files)
+        if await self._wait_until_healthy(deployment, service, used, healthy_s) or not was_healthy:
+            return self._clock.now() - started_at
+        views = replica_views(self._cache, self._tables).get(service_key(deployment, service), ())
+        messages = [view.status.message for view in views if view.status and view.allocation.desired != "stopped"]
+        await self.exchange(deployment, service, msgspec.structs.replace(record, is_former=True))
+        raise DataBackupError(
+            f"{name} has its former data again: it was not healthy with that of {record.backup}",
+            why=next(filter(None, messages), f"it did not become healthy in {healthy_s:g} s"),
+            fix=f"zlayer logs {name}; to use the data of the backup all the same: zlayer restore {name} --undo",
+        )
+
+    async def exchange(self, deployment: str, service: str, record: RestoreRecord) -> float:
         """Stop the replicas, give them other data, and start them again. Return for how many seconds they were stopped.
 
         `record.is_former`: whether they get the former data or that of the backup. After an error, all volumes have the
-        same data as before. `keeps_settings`: see `DataNodes.exchange_volumes`.
+        same data as before.
         """
+        started_at = self._clock.now()
+        used = await self._exchange(deployment, service, record)
+        await self._wait_until_healthy(deployment, service, used, HEALTHY_S)  # it may have been unhealthy before
+        return self._clock.now() - started_at
+
+    def _check_unchanged(self, deployment: str, service: str, record: RestoreRecord) -> Service:
+        """Return the service. Raises ConflictError if it was removed, or a volume has left the node of the record."""
+        deployed = self._cache.find(self._tables.deployments, deployment.lower()).value
+        spec = deployed.spec.services.get(service) if deployed is not None and not deployed.deleting else None
+        what = f"the data of {deployment}/{service} was not replaced"
+        if spec is None:
+            raise ConflictError(what, why="the service is not deployed any more", fix="deploy it, and repeat this")
+        if len(self._present(record)) < len(record.exchanges):
+            raise ConflictError(what, why="a volume has left its node meanwhile", fix="repeat this")
+        return spec
+
+    async def _wait_until_healthy(
+        self, deployment: str, service: str, used: Sequence[VolumeKey], timeout_s: float
+    ) -> bool:
+        """Return whether the service has become healthy, with replicas on all `used` volumes."""
+        with contextlib.suppress(TimeoutError, TimedOutError):
+            async with asyncio.timeout(timeout_s):
+                await self._copies.wait(
+                    lambda: all(map(self._volumes.users, used)) and self._is_healthy(deployment, service),
+                    f"{deployment}/{service}",
+                )
+            return True
+        return False
+
+    async def _exchange(
+        self,
+        deployment: str,
+        service: str,
+        record: RestoreRecord,
+        *,
+        keeps_settings: bool = False,
+        keeps_files: BackupMethod | None = None,
+    ) -> Sequence[VolumeKey]:
+        """Do the exchange, start the service, and return the volumes that replicas used before.
+
+        `keeps_settings`: see `DataNodes.exchange_volumes`. `keeps_files`: the restored volumes first get all files that
+        a dump by this method does not replace.
+        """
+        self._check_unchanged(deployment, service, record)
+        self.check_available(one.volume for one in record.exchanges)
         started_at = self._clock.now()
         switching = msgspec.structs.replace(record, is_switching=True, at=started_at, server=self._server)
         await self._put(deployment, service, switching)
         async with self._locked(switching, may_be_used=True):
+            self._check_unchanged(deployment, service, record)
             keys = [one.volume for one in record.exchanges]
             used = [key for key in keys if self._volumes.users(key)]
             await self._volumes.stop_users(keys, "its data is being replaced by `zlayer restore`")
+            if keeps_files is not None:
+                with contextlib.suppress(NotServedError):  # an older node leaves the files in the former data
+                    for one in record.exchanges:
+                        await self._nodes.copy_files(one.node, one.volume, one.kept, keeps_files)
             if record.others:
                 await self._put(deployment, service, msgspec.structs.replace(switching, is_mixed=True))
             try:
@@ -134,14 +226,7 @@ class DataExchanges:
         # Not before the locks have ended: after a kill, `turn` ends the locks of unsettled restores
         await self._put(deployment, service, msgspec.structs.replace(record, at=started_at))
         await self._services.start(deployment, service)
-        await self._copies.wait_for_replica(deployment, service)
-        with contextlib.suppress(TimeoutError):  # the service may have been unhealthy before the restore
-            async with asyncio.timeout(HEALTHY_S):
-                await self._copies.wait(
-                    lambda: all(map(self._volumes.users, used)) and self._is_healthy(deployment, service),
-                    f"{deployment}/{service}",
-                )
-        return self._clock.now() - started_at
+        return used
 
     async def undo(self, deployment: str, service: str, replica: int = 0) -> RestoreRecord:
         """Exchange the service's data and the data that the last restore replaced. `replica`: the last restore that
@@ -205,7 +290,7 @@ class DataExchanges:
         elif record.is_switching:
             if is_own or now > record.at + ABANDONED_S:
                 await self._repair(deployment, service, record)
-        elif now > record.at + KEPT_S:
+        elif now > record.at + KEPT_S and time.monotonic() > self._started_at + TRUSTED_CLOCK_S:
             event = f"former data of {deployment}/{service} was removed"
             await self._remove_copy(deployment, service, record, event)
 

@@ -13,13 +13,13 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from zlayer.backup.copies_core import restored_deployment
 from zlayer.backup.data_backups import DataBackups, DataNodes
 from zlayer.backup.data_core import (
     id_at,
     is_abandoned,
     present_volumes,
     restore_record,
-    restored_deployment,
     restored_name,
     restored_volumes,
 )
@@ -47,7 +47,7 @@ from zlayer.model.data import (
     TableRestored,
     is_proof,
 )
-from zlayer.model.deployment import Service
+from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.volumes import VolumeKey
 from zlayer.store import Tables, WatchCache
@@ -115,6 +115,9 @@ class DataRestores:
         """
         backup, now = self._find_backup(deployment, service, backup_id), self._clock.now()
         name = f"{deployment[:40]}-proof-{id_at(now)}"
+        while name.lower() in self._proofs:  # of another service
+            now += 1.0
+            name = f"{deployment[:40]}-proof-{id_at(now)}"
         self._proofs.add(name.lower())
         try:
             _, repository = await self._backups.targets.open(backup.target, deployment)
@@ -128,7 +131,9 @@ class DataRestores:
                     volumes = await self._restore_volumes(backup, spec, name)
                 proof = Proof(at=now, found=f"all files of {', '.join(volume.partition('/')[2] for volume in volumes)}")
             else:
-                proof = Proof(at=now, found=await self._restore_database(backup, spec, name, query, is_proof=True))
+                copy = self._define_copy(backup, spec, name, proven_by=self._server)
+                proof = Proof(at=now, found=await self._restore_database(backup, copy, query, is_proof=True))
+                await self._add_files(backup, backup.files, copy)
         except BackupTargetError:  # reveals nothing about the backup
             raise
         except ZlayerError as exc:
@@ -163,16 +168,17 @@ class DataRestores:
         """Yield a file of a backup, or a folder as a tar archive. Raises InvalidError, NotFoundError,
         DataBackupError."""
         backup = self._find_backup(deployment, service, backup_id)
-        if backup.method not in FILE_METHODS:
+        parts = backup.parts if backup.method in FILE_METHODS else backup.files
+        if not parts:
             raise InvalidError(
                 f"the backup of {deployment}/{service} has no files",
                 why=f"it is a dump by {backup.method}",
                 fix=f"zlayer restore {deployment}/{service} --beside",
             )
         inner = path.strip("/")
-        part = next((part for part in backup.parts if f"{inner}/".startswith(_folder(part))), None)
+        part = next((part for part in parts if f"{inner}/".startswith(_folder(part))), None)
         inner = inner[len(_folder(part)) :] if part is not None else inner
-        part = part or backup.parts[0]
+        part = part or parts[0]
         _, repository = await self._backups.targets.open(backup.target, deployment)
         async with contextlib.aclosing(
             self._nodes.read_file(repository, part.snapshot, f"{part.file}/{inner}".rstrip("/"))
@@ -210,7 +216,11 @@ class DataRestores:
         if backup.method in FILE_METHODS:
             volumes = await self._restore_volumes(backup, spec, name)
         else:
-            found = await self._restore_database(backup, spec, name)
+            copy = self._define_copy(backup, spec, name)
+            found = await self._restore_database(backup, copy)
+            if parts := [part for part in backup.files if not part.is_settings]:
+                await self._add_files(backup, parts, copy)
+                await self._copies.start(copy, spec.name)
             used = tuple("/".join(key) for key in self._copies.volumes_of(name))
         return DataRestored(
             backup=backup,
@@ -233,6 +243,7 @@ class DataRestores:
         spec = self._find_service(deployment, service)
         copy = self._exchanges.name_copy(deployment, started_at)
         present = present_volumes(deployment, spec, self._cache.snapshot(self._tables.volumes), replica)
+        self._exchanges.check_available(present)
         exchanges: Sequence[ExchangedVolume] = [
             ExchangedVolume(volume=key, kept=(copy.lower(), *end), node=self._volumes.node_of(key))
             for key, end in restored_volumes(backup, present).items()
@@ -244,12 +255,14 @@ class DataRestores:
                 found = await self._restore_files_of_database(backup, spec, copy, exchanges)
             else:
                 await self._restore_volumes(backup, spec, copy, present)
-            exchanges = await self._identify(exchanges, is_dump=is_dump)
+            exchanges = await self._identify(exchanges, backup)
         if backup.method == "postgres":
             await self._write_checkpoint(exchanges[0].volume)
         record = restore_record(exchanges, backup.id, started_at)
-        stopped_s = await self._exchanges.exchange(
-            deployment, service, record, keeps_settings=backup.method == "postgres"
+        # The dump of an earlier release has no files: those beside the database stay as they are
+        keeps_files = backup.method if is_dump and not backup.files else None
+        stopped_s = await self._exchanges.replace(
+            deployment, service, record, keeps_settings=backup.method == "postgres", keeps_files=keeps_files
         )
         exchanged = [one.volume for one in exchanges]
         return DataRestored(
@@ -282,25 +295,40 @@ class DataRestores:
         for one in exchanges:
             async with self._volumes.lock(one.kept, "is being created", one.node):
                 pass  # binds the copy to the node that has the present data
-        found = await self._restore_database(backup, spec, copy)
+        defined = self._define_copy(backup, spec, copy, is_temporary=True)
+        found = await self._restore_database(backup, defined)
         if backup.method == "postgres":
             await self._write_checkpoint(exchanges[0].kept)
-        await self._copies.stop(copy)
+        await self._add_files(backup, backup.files, defined)
         return found
 
-    async def _identify(self, exchanges: Sequence[ExchangedVolume], *, is_dump: bool) -> Sequence[ExchangedVolume]:
-        """Return the volumes to exchange, with the identity of their restored files. Of several volumes of a database,
-        only those with its files: it may share them with backups or logs. Raises DataBackupError, NotServedError."""
-        if len(exchanges) == 1:
-            with contextlib.suppress(NotServedError):  # the node is older
-                return [await self._identify_one(exchanges[0])]
+    async def _add_files(self, backup: DataBackup, parts: Sequence[DataPart], copy: Deployment) -> None:
+        """Stop the server into which the dump was loaded, and add these files of the backup to its volumes."""
+        await self._copies.stop(copy.name)
+        _, repository = await self._backups.targets.open(backup.target, backup.deployment)
+        for key in self._copies.volumes_of(copy.name):
+            for part in (part for part in parts if part.name == key[1]):
+                async with self._volumes.lock(key, "is being restored"):
+                    await self._nodes.add_files(self._volumes.node_of(key), repository, part, key, backup.method)
+
+    async def _identify(self, exchanges: Sequence[ExchangedVolume], backup: DataBackup) -> Sequence[ExchangedVolume]:
+        """Return the volumes to exchange, with the identity of their restored files. After a dump, these are the
+        volumes with the database, and those whose files the backup has. Raises DataBackupError, NotServedError."""
+        try:
+            if backup.method not in FILE_METHODS:
+                databases = await self._nodes.find_databases(exchanges[0].node, [one.kept for one in exchanges])
+                if not databases:
+                    raise DataBackupError(
+                        "the new database server wrote to none of the service's named volumes",
+                        fix=f"zlayer restore {backup.deployment}/{backup.service} --beside",
+                    )
+                names = {part.name for part in backup.files}
+                exchanges = [one for one in exchanges if one.kept in databases or one.kept[1] in names]
+            return [await self._identify_one(one) for one in exchanges]
+        except NotServedError:  # the node is older
+            if len(exchanges) > 1:
+                raise
             return exchanges
-        if is_dump:
-            databases = await self._nodes.find_databases(exchanges[0].node, [one.kept for one in exchanges])
-            exchanges = [one for one in exchanges if one.kept in databases]
-            if not exchanges:
-                raise DataBackupError("the new database server wrote to none of the service's volumes")
-        return [await self._identify_one(one) for one in exchanges]
 
     async def _identify_one(self, one: ExchangedVolume) -> ExchangedVolume:
         return msgspec.structs.replace(one, restored_id=await self._nodes.identify_volume(one.node, one.kept))
@@ -330,13 +358,23 @@ class DataRestores:
                 restored.append(key)
         return tuple("/".join(key) for key in restored)
 
+    def _define_copy(
+        self, backup: DataBackup, spec: Service, name: str, *, proven_by: str = "", is_temporary: bool = False
+    ) -> Deployment:
+        """Return the deployment `name`, into which the dump is loaded."""
+        source, known = backup.deployment, self._cache.snapshot(self._tables.secrets).values()
+        usable = {record.value.name for record in known if record.value.lets(source.lower())}
+        password = secrets.token_urlsafe(18)
+        return restored_deployment(
+            name, spec, password, proven_by=proven_by, source=source, usable=usable, is_temporary=is_temporary
+        )
+
     async def _restore_database(
-        self, backup: DataBackup, spec: Service, name: str, query: str = "", *, is_proof: bool = False
+        self, backup: DataBackup, copy: Deployment, query: str = "", *, is_proof: bool = False
     ) -> str:
-        """Start a new server as the deployment `name`, load the backup, and return what it consists of."""
+        """Start a new server, load the dump, and return what it consists of."""
         _, repository = await self._backups.targets.open(backup.target, backup.deployment)
-        copy = restored_deployment(name, spec, secrets.token_urlsafe(18), proven_by=self._server if is_proof else "")
-        replica = await self._copies.start(copy, spec.name)
+        replica = await self._copies.start(copy, backup.service)
         request = RestoreRequest(repository=repository, backup=backup, is_proof=is_proof, query=query)
         return await self._nodes.restore(replica, request)
 

@@ -22,7 +22,7 @@ from zlayer.backup.data_restores import DataRestores
 from zlayer.backup.state_uploads import KEY as STATE_KEY
 from zlayer.clock import Clock
 from zlayer.errors import ZlayerError
-from zlayer.model.data import DataPlan
+from zlayer.model.data import FILE_METHODS, DataBackup, DataPlan
 from zlayer.model.data_summary import DataSummary
 from zlayer.model.deployment import BackupPolicy, Deployment
 from zlayer.store import Operation, Tables, WatchCache, service_key
@@ -114,31 +114,35 @@ class DataSchedule:
     async def _run(self, services: Mapping[ServiceKey, BackupPolicy], limit: asyncio.Semaphore) -> None:
         """Back up these services of one deployment. Then remove expired backups, and test the new ones."""
         async with limit:
-            good: list[ServiceKey] = []
-            for (deployment, service), policy in services.items():
-                with contextlib.suppress(ZlayerError):  # the plan has the error for `zlayer status`
-                    for target in policy.to or ("",):
-                        await self._backups.make(deployment, service, target)
-                    good.append((deployment, service))
-            for key in good:
-                await self._remove_expired(key, services[key])
-            for key in good:
-                plan, policy = self.plans().get(key), services[key]
-                if plan is not None and is_proof_due(plan, policy, self._clock.now()):
-                    with contextlib.suppress(ZlayerError):  # the service was removed meanwhile
-                        await self._restores.prove(key[0], key[1], query=policy.proof.query)
+            made = {key: await self._backups.make_due(*key) for key in services}
+            for key, backups in made.items():
+                for backup in backups:
+                    await self._remove_expired(key, backup.target, services[key])
+            for key, backups in made.items():
+                with contextlib.suppress(ZlayerError):  # the service was removed meanwhile, or the plan has the error
+                    for backup in backups[-1:]:
+                        await self._prove(backup, services[key])
 
-    async def _remove_expired(self, key: ServiceKey, policy: BackupPolicy) -> None:
+    async def _prove(self, backup: DataBackup, policy: BackupPolicy) -> None:
+        """Test a new backup if that is due. If it is a dump that cannot be restored, back up the files at once."""
+        name = (backup.deployment, backup.service)
+        plan = self.plans().get(service_key(*name))
+        if plan is None or not is_proof_due(plan, policy, self._clock.now(), backup.definition):
+            return
+        await self._restores.prove(*name, backup.id, policy.proof.query)
+        if policy.method == "auto" and backup.method not in FILE_METHODS and self._backups.find_failed_dump(backup):
+            copies = [await self._backups.make(*name, target) for target in policy.to or ("",)]
+            await self._restores.prove(*name, copies[-1].id)
+
+    async def _remove_expired(self, key: ServiceKey, target: str, policy: BackupPolicy) -> None:
         backups = [
             record.value
             for stored, record in self._cache.snapshot(self._tables.data_backups).items()
-            if stored[:2] == key
+            if stored[:2] == key and record.value.target == target
         ]
         present = [backup for backup in backups if not backup.is_expired]
         expired = [backup for backup in backups if backup.is_expired]
-        for target in {backup.target for backup in present}:
-            there = [backup for backup in present if backup.target == target]
-            expired += expired_backups(there, policy.keep, self._clock.now())
+        expired += expired_backups(present, policy.keep, self._clock.now())
         if expired:
             try:
                 await self._backups.remove(expired)

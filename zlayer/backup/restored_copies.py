@@ -1,5 +1,6 @@
 """Deployments and volumes into which backups are restored, and the waiting for their replicas."""
 
+import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Sequence
@@ -13,10 +14,11 @@ from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
 from zlayer.model.volumes import VolumeKey
-from zlayer.store import Tables, WatchCache
+from zlayer.store import Tables, WatchCache, replica_views, service_key
 
 log = logging.getLogger(__name__)
 
+PLACE_S = 15.0  # a reason against all nodes that lasts so long is final
 WAIT_S = 600.0  # time for a service to be placed, to pull its image and to start
 
 
@@ -84,8 +86,21 @@ class RestoredCopies:
         self._volumes = volumes
 
     async def start(self, copy: Deployment, service: str) -> AllocationStatus:
-        """Deploy a copy, and return the status of its replica once it runs. Raises TimedOutError."""
+        """Deploy a copy, and return the status of its replica once it runs. Raises TimedOutError, and ConflictError
+        when no node can run it."""
         await self._services.admit(copy)
+        key = service_key(copy.name, service)
+
+        def find_obstacle() -> str:
+            views = replica_views(self._cache, self._tables).get(key, ())
+            return next((view.allocation.unplaced for view in views if view.allocation.node is None), "")
+
+        await self.wait(lambda: bool(find_obstacle()) or self._backups.is_running(*key), "/".join(key))
+        try:
+            async with asyncio.timeout(PLACE_S):
+                await self.wait(lambda: not find_obstacle(), "/".join(key))
+        except TimeoutError:
+            raise ConflictError("no node can run the new database server", why=find_obstacle()) from None
         return await self.wait_for_replica(copy.name, service)
 
     async def stop(self, name: str) -> None:

@@ -1,8 +1,12 @@
-"""Copies each backup of the cluster's state to the first target for services' data. The leader runs `turn` in a loop.
+"""Copies the cluster's state to every target for services' data, so that a new machine needs only one target and the
+recovery key.
 
-So a new machine needs only the target and the recovery key.
+The leader runs `turn` in a loop, which follows the daily backups of the state. Each backup of data calls `copy`, so
+that its target has the secrets and deployments of that time.
 """
 
+import asyncio
+import contextlib
 import logging
 
 from zlayer.backup.backups import Backups
@@ -10,8 +14,8 @@ from zlayer.backup.data_backups import DataNodes
 from zlayer.backup.data_core import next_attempt, note_result
 from zlayer.backup.repositories import DataTargets
 from zlayer.clock import Clock
-from zlayer.errors import ZlayerError
-from zlayer.model.data import CLUSTER_REPOSITORY, STATE, DataPlan
+from zlayer.errors import DataBackupError, ZlayerError
+from zlayer.model.data import CLUSTER_REPOSITORY, STATE, DataPlan, is_proof
 from zlayer.model.ids import NodeId
 from zlayer.store import Tables, WatchCache
 
@@ -44,27 +48,58 @@ class StateUploads:
         self._clock = clock
         self._node = node
         self._changed = cache.changed(tables.backups, tables.data_targets)
+        self._locks: dict[str, asyncio.Lock] = {}  # by target, like the next two
+        self._occasions: dict[str, object] = {}  # `_occasion` at the last copy that this process made
+        self._contents: dict[str, object] = {}  # `_content` then
 
     async def turn(self) -> None:
-        """One turn of the leader's loop: wait until a backup is to be copied, then copy it."""
+        """One turn of the leader's loop: wait until the state is to be copied, then copy it."""
         await self._cache.reached(1)
-        plans, last, now = self._tables.data_plans, self._backups.last, self._clock.now()
+        plans, now = self._tables.data_plans, self._clock.now()
         stored = await plans.get(*KEY)
         plan = stored.value or DataPlan(line="", since=now, interval_s=NEVER_LATE_S)
-        is_new = bool(last.name) and last.node == self._node and last.made_at != plan.good_at
-        if not self._targets.list() or not is_new:
-            await self._changed.wait(timeout_s=MAX_WAIT_S)
-            return
+        targets = [view.name for view in self._targets.list()]
+        pending = [target for target in targets if self._occasions.get(target) != self._occasion()]
         due_at = next_attempt(plan, target_changed_at=self._targets.changed_at, now=now) if plan.failures else now
-        if due_at > now:
-            await self._changed.wait(timeout_s=min(due_at - now, MAX_WAIT_S))
+        if not (pending or plan.failures) or due_at > now:
+            await self._changed.wait(timeout_s=min(due_at - now, MAX_WAIT_S) if plan.failures else MAX_WAIT_S)
             return
-        problem = ""
-        try:
-            _, repository = await self._targets.open("", CLUSTER_REPOSITORY)
-            await self._nodes.save_state(repository, self._backups.read(last.name))
-        except ZlayerError as exc:
-            problem = f"{exc.what}: {exc.why}" if exc.why else exc.what
-            log.error("backup of the state not copied", extra={"why": str(exc)})
-        result = note_result(plan, last.made_at, problem, now)
+        problems = []
+        for target in pending:
+            try:
+                await self.copy(target)
+            except ZlayerError as exc:
+                problems.append(f"{exc.what}: {exc.why}" if exc.why else exc.what)
+                log.error("backup of the state not copied", extra={"target": target, "why": str(exc)})
+        result = note_result(plan, now, "; ".join(problems), self._clock.now())
         await self._cache.write(self._tables, (plans.compare(stored),), (plans.op_put(KEY, result),))
+
+    async def copy(self, target: str) -> None:
+        """Copy the state to a target, unless that has the present deployments, secrets and targets. Raises
+        DataBackupError."""
+        async with self._locks.setdefault(target, asyncio.Lock()):
+            occasion, content = self._occasion(), self._content()
+            if (self._occasions.get(target), self._contents.get(target)) == (occasion, content):
+                return
+            try:
+                _, repository = await self._targets.open(target, CLUSTER_REPOSITORY)
+                async with contextlib.aclosing(self._backups.read_current()) as chunks:
+                    await self._nodes.save_state(repository, chunks)
+            except ZlayerError as exc:
+                why = f"{exc.what}: {exc.why}" if exc.why else exc.what
+                raise DataBackupError(f"the cluster's state was not copied to {target}", why=why, fix=exc.fix) from exc
+            self._occasions[target], self._contents[target] = occasion, content
+
+    def _occasion(self) -> object:
+        """Return what changes with each backup of the state, and with each change of a target."""
+        return self._backups.last.name, self._targets.changed_at
+
+    def _content(self) -> object:
+        """Return what changes when a restore of data would need a newer state."""
+        cache, tables = self._cache, self._tables
+        deployments = cache.snapshot(tables.deployments).values()
+        return {
+            *(record.mod_revision for record in deployments if not is_proof(record.value.spec)),
+            *(record.mod_revision for record in cache.snapshot(tables.secrets).values()),
+            *(record.mod_revision for record in cache.snapshot(tables.backup_keys).values()),
+        }

@@ -20,6 +20,8 @@ CLUSTER_REPOSITORY = "@cluster"  # no deployment can have this name
 STATE = "state"  # the cluster's state has a plan with the key (CLUSTER_REPOSITORY, STATE)
 FILE_METHODS = ("files", "redis")  # their backups have the files of volumes
 PROOF_LABEL = "zlayer.proof"  # of the services of deployments that test a backup
+# How a proof ends whose restore has worked
+QUERY_FAILED, QUERY_NOT_TRUE = "the query failed", "the query is not true"
 WITHOUT_DATA = "restored without the data of its volumes"  # why a service is stopped after a restore of the state
 
 # scheme of an address → the variables that restic reads, and how to ask for them
@@ -102,6 +104,7 @@ class DataPart(msgspec.Struct, frozen=True, kw_only=True):
     read_bytes: int = 0
     stored_bytes: int | None = None  # new data at the target after compression; None: restic did not report it
     replica: int | None = None  # number of the replica whose own volume this is; None: a dump or a shared volume
+    is_settings: bool = False  # beside a dump: the volume has no files outside of the server's own folders
 
     @property
     def volume(self) -> tuple[str, ...]:
@@ -136,17 +139,19 @@ class DataBackup(msgspec.Struct, frozen=True, kw_only=True):
     proof: Proof | None = None  # None: not tested yet
     is_expired: bool = False  # being removed from the target, and no longer listed
     content: str = ""  # snapshot with the BackupContent; empty in the BackupContent itself
+    files: tuple[DataPart, ...] = ()  # beside a dump: the volumes without the server's storage; none before 0.2.0
+    definition: str = ""  # identifies the image, command, variables and secrets that the service had
 
     @property
     def read_bytes(self) -> int:
         """Size of the data before deduplication and compression."""
-        return sum(part.read_bytes for part in self.parts)
+        return sum(part.read_bytes for part in (*self.parts, *self.files))
 
     @property
     def stored_bytes(self) -> int | None:
         """New data at the target; None: unknown."""
-        sizes = [part.stored_bytes for part in self.parts if part.stored_bytes is not None]
-        return sum(sizes) if len(sizes) == len(self.parts) else None
+        sizes = [part.stored_bytes for part in (*self.parts, *self.files)]
+        return None if None in sizes else sum(filter(None, sizes))
 
 
 class DataPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -163,6 +168,7 @@ class DataPlan(msgspec.Struct, frozen=True, kw_only=True):
     proven_at: float = 0.0  # last restore as a test that succeeded
     tested_at: float = 0.0
     proof_problem: str = ""  # why the last test failed
+    tested_definition: str = ""  # `DataBackup.definition` of the backup that was tested last
 
 
 class BackupContent(msgspec.Struct, frozen=True, kw_only=True):
@@ -197,7 +203,7 @@ class RestoreRequest(msgspec.Struct, frozen=True, kw_only=True):
 class BackupRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Back up a service now."""
 
-    target: str = ""  # empty: the first one
+    target: str = ""  # empty: the first one in the service's `to`, or of all
 
 
 class ProofRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -281,7 +287,7 @@ class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True):
 
 def is_proof(deployment: Deployment) -> bool:
     """Return whether a deployment only tests a backup. It is neither listed nor reported."""
-    return any(PROOF_LABEL in service.labels for service in deployment.services.values())
+    return any(service.copy_of and PROOF_LABEL in service.labels for service in deployment.services.values())
 
 
 def check_target(name: str, request: TargetRequest) -> None:

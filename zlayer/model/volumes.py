@@ -29,6 +29,7 @@ CopyStep = Literal[
 
 
 TAKEN_OVER = "is taken over by the standby"  # `VolumeRecord.busy` until the volume has the standby's data
+NODE_REMOVED = "its node was removed"  # a `VolumeView.problem`
 IMAGE_VOLUMES = "@"  # prefix in keys of `image_volume_key`; deployment files cannot use it in a volume's name
 
 

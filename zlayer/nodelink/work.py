@@ -16,7 +16,7 @@ from zlayer.access import Principal
 from zlayer.errors import NotServedError, UnreachableError, ZlayerError
 from zlayer.images import Credential
 from zlayer.model.data import DataPart, Repository, RestoreRequest, SaveRequest
-from zlayer.model.deployment import ImageSpec
+from zlayer.model.deployment import BackupMethod, ImageSpec
 from zlayer.model.ids import AllocationId
 from zlayer.model.volumes import CopyStep, VolumeKey
 from zlayer.nodelink.wire_core import decode_error, encode_error
@@ -265,6 +265,23 @@ class RestoreVolume(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     size_bytes: int | None = None
 
 
+class AddFiles(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Add the files of a backup to a volume into which its dump was loaded."""
+
+    repository: Repository
+    part: DataPart
+    volume: VolumeKey
+    method: BackupMethod
+
+
+class CopyFiles(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Add all files of `source` except its database to a volume into which a dump was loaded."""
+
+    source: VolumeKey
+    volume: VolumeKey
+    method: BackupMethod
+
+
 class ExchangeVolumes(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Exchange the data of two volumes. `keeps_settings`: see NodeData.exchange."""
 
@@ -353,6 +370,8 @@ Work: TypeAlias = (
     | RestoreTable
     | ReadBackupFile
     | RestoreVolume
+    | AddFiles
+    | CopyFiles
     | ExchangeVolumes
     | IdentifyVolume
     | FindDatabases

@@ -96,6 +96,10 @@ class VolumeMoves:
                     f"volume {'/'.join(key)} is being moved to {self._name_of(other.target)}",
                     fix=f"wait, or cancel it: zlayer volume move --cancel {'/'.join(other.volumes[0])}",
                 )
+        for (deployment, service, _), restore in self._cache.snapshot(self._tables.data_restores).items():
+            is_running = restore.value.is_loading or restore.value.is_switching
+            if is_running and any(one.volume in plan.volumes for one in restore.value.exchanges):
+                raise ConflictError(f"{deployment}/{service} is being restored", fix="wait until this has finished")
         stored = self._cache.find(self._tables.volume_moves, *volume)
         if stored.value is not None and stored.value.has_original:
             await self._retire(volume, stored.value)

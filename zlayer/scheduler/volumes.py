@@ -14,9 +14,10 @@ from zlayer.errors import ConflictError, NotFoundError, StoreError, TimedOutErro
 from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision, decided
-from zlayer.model.standbys import StandbyView
+from zlayer.model.standbys import StandbyRecord, StandbyView
 from zlayer.model.volume_copies import CopyRecord
 from zlayer.model.volumes import (
+    NODE_REMOVED,
     VolumeKey,
     VolumeRecord,
     VolumeStandbyView,
@@ -321,6 +322,13 @@ class Volumes:
                     fix=f"zlayer volume move {name} {view.standby.node} --from-standby; to give up the copy as well, "
                     "remove `standby` from the deployment file first",
                 )
+            if view.problem and (standby := self._find_streaming_standby(key)):
+                raise ConflictError(
+                    f"volume {name} has a standby on {self._name_of(standby.node)}",
+                    why="its service would start without data",
+                    fix=f"let the standby take over: zlayer node lost {view.node}; if its node is lost, too: zlayer "
+                    f"node rm {self._name_of(standby.node)} --force",
+                )
             now = self._clock.now()
             released = VolumeRecord(node=None, at=now)
             event = Decision(
@@ -373,7 +381,7 @@ class Volumes:
             node_record = self._cache.snapshot(self._tables.nodes).get((node,))
             name = node_record.value.name if node_record is not None else node
             if node_record is None:
-                problem = "its node was removed"
+                problem = NODE_REMOVED
             elif (node,) not in self._cache.snapshot(self._tables.stats):
                 problem = "its node does not report"
             elif record.value.busy_until > self._clock.now():
@@ -407,6 +415,16 @@ class Volumes:
             for service in copy.services or (copy.volumes[0][0],)
         ]
 
+    def _find_streaming_standby(self, key: VolumeKey) -> StandbyRecord | None:
+        """Return the PostgreSQL standby that has the volume's database on a node of the cluster."""
+        volumes = self._cache.snapshot(self._tables.volumes)
+        for (deployment, _), stored in self._cache.snapshot(self._tables.standbys).items():
+            standby = stored.value
+            has_volume = deployment == key[0] and (standby.copy.lower(), *key[1:]) in volumes
+            if has_volume and standby.has_data and standby.build and self._name_of(standby.node):
+                return standby
+        return None
+
     def _name_of(self, node: NodeId | None) -> str:
         record = self._cache.snapshot(self._tables.nodes).get((node or "",))
         return record.value.name if record is not None else ""
@@ -434,7 +452,7 @@ def _conflict_error(name: str) -> ConflictError:
 def _users_of(cache: WatchCache, tables: Tables) -> dict[VolumeKey, list[Allocation]]:
     """Return, by volume, the replicas that may write to it."""
     users: dict[VolumeKey, list[Allocation]] = {}
-    volumes = cache.snapshot(tables.volumes)
+    volumes, nodes = cache.snapshot(tables.volumes), cache.snapshot(tables.nodes)
     for view in views_of(cache, tables).values():
         allocation, status = view.allocation, view.status
         has_stopped = allocation.desired == "stopped" and status is not None and status.phase == "stopped"
@@ -442,7 +460,10 @@ def _users_of(cache: WatchCache, tables: Tables) -> dict[VolumeKey, list[Allocat
         if allocation.node is None or has_stopped or service is None:
             continue
         for key in bound_volumes(service, allocation.deployment, allocation.replica, volumes):
-            users.setdefault(key, []).append(allocation)
+            # A lost node never reports that its replica has stopped, and cannot write to the volume on another node
+            is_elsewhere = key in volumes and volumes[key].value.node not in (None, allocation.node)
+            if allocation.desired != "stopped" or not (is_elsewhere or (allocation.node,) not in nodes):
+                users.setdefault(key, []).append(allocation)
     return users
 
 

@@ -158,7 +158,8 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         return pull_secrets.open(check_secret(secret, await pull_secrets.find(secret), image))
 
     volume_nodes = ClusterVolumes(record.id, workplace_of(node).do, linking.relay, find_credential)
-    data = DataBackups(tables, cache, targets, WallClock(), data_nodes)
+    state_uploads = StateUploads(tables, cache, backups, targets, data_nodes, WallClock(), record.id)
+    data = DataBackups(tables, cache, targets, WallClock(), data_nodes, state_uploads.copy)
     restores = DataRestores(tables, cache, data, WallClock(), data_nodes, admission, volumes, record.id)
     return Server(
         node=node,
@@ -201,7 +202,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
                 limits=config.nodes,
             )
         ),
-        state_uploads=StateUploads(tables, cache, backups, targets, data_nodes, WallClock(), record.id),
+        state_uploads=state_uploads,
         data_schedule=DataSchedule(tables, cache, data, restores, WallClock()),
         notices=NoticeTargets(tables, cache, certificates.sealer, clock, record.name),
         restored=restored,

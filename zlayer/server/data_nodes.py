@@ -10,13 +10,16 @@ from zlayer.backup import BACKUP_CONTENT
 from zlayer.errors import HostError
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.data import BackupContent, DataBackup, DataPart, Repository, RestoreRequest, SaveRequest
+from zlayer.model.deployment import BackupMethod
 from zlayer.model.ids import NodeId
 from zlayer.model.volumes import VolumeKey, VolumeUse
 from zlayer.nodelink import Relay
 from zlayer.nodelink.work import (
+    AddFiles,
     CheckTarget,
     CleanRepository,
     ContainerRef,
+    CopyFiles,
     CreateRepository,
     DoWork,
     ExchangeVolumes,
@@ -96,6 +99,16 @@ class ClusterData:
         """Restore files into a new volume of a node."""
         work = RestoreVolume(repository=repository, part=part, volume=volume, size_bytes=size_bytes)
         await self._answer(node, work)
+
+    async def add_files(
+        self, node: NodeId, repository: Repository, part: DataPart, volume: VolumeKey, method: BackupMethod
+    ) -> None:
+        """Add the files of a backup to a volume into which its dump was loaded."""
+        await self._answer(node, AddFiles(repository=repository, part=part, volume=volume, method=method))
+
+    async def copy_files(self, node: NodeId, source: VolumeKey, volume: VolumeKey, method: BackupMethod) -> None:
+        """Add all files of `source` except its database to a volume into which a dump was loaded."""
+        await self._answer(node, CopyFiles(source=source, volume=volume, method=method))
 
     async def exchange_volumes(self, node: NodeId, one: VolumeKey, other: VolumeKey, *, keeps_settings: bool) -> None:
         """Exchange the data of two volumes that nothing uses."""

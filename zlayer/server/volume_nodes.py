@@ -10,6 +10,7 @@ from zlayer.aio import cancel_and_wait
 from zlayer.errors import HostError, ZlayerError
 from zlayer.images import Credential
 from zlayer.model.allocation import AllocationStatus
+from zlayer.model.database_logins import POSTGRES_LOGIN
 from zlayer.model.deployment import ImageSpec
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.volume_moves import FolderSummary, PassStart
@@ -34,7 +35,7 @@ from zlayer.nodelink.work import (
 QUEUED = 8  # pieces of a volume that wait for the target
 CHECKPOINT_S = 120.0
 HOLD_S = 60.0  # how long replicas may be paused for a standby
-CHECKPOINT = 'export PGUSER="${PGUSER:-${POSTGRES_USER:-postgres}}"; exec psql --no-psqlrc -qd postgres -c checkpoint'
+CHECKPOINT = f"{POSTGRES_LOGIN}exec psql --no-psqlrc -qwd postgres -c checkpoint"
 
 
 class ClusterVolumes:

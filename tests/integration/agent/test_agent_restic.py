@@ -124,6 +124,14 @@ def locked(folder: Path) -> Iterator[Callable[[], None]]:
         process.wait(30)
 
 
+async def test_a_notice_of_the_target_is_not_in_the_result(tmp_path: Path) -> None:
+    # restic passes on what rclone prints, as it does a login banner of ssh
+    settings = {"RCLONE_CONFIG": str(tmp_path / "missing.conf"), "RCLONE_LOG_LEVEL": "DEBUG"}
+    restic = Restic(repository(f"rclone::local:{tmp_path}/nas", **settings), tmp_path / "cache")
+    await restic.run("init")
+    assert await snapshots(restic) == []
+
+
 async def test_a_wrong_login_is_reported(server: str, tmp_path: Path) -> None:
     restic = Restic(repository(f"{server}x", **{**LOGIN, "REST_PASSWORD": "hidden"}), tmp_path)
     with pytest.raises(DataBackupError, match="check the credentials") as refused:

@@ -209,3 +209,20 @@ async def test_the_volumes_of_all_replicas_or_of_one_are_replaced(tmp_path: Path
         assert found() == ["former", "backup", "former"]
         with pytest.raises(InvalidError, match="shop/web/4 cannot be replaced"):
             await restores.restore("shop", "web", is_beside=False, replica=4)
+
+
+async def test_a_restore_whose_deployment_is_removed_meanwhile_replaces_nothing(tmp_path: Path) -> None:
+    async with serving(tmp_path) as plane:
+        disk = Disk()
+        restores = await restores_of(plane, disk)
+        restore_volume = disk.restore_volume
+
+        async def down_meanwhile(*given: object) -> None:
+            await plane.admission.delete("shop")
+            await restore_volume(*given)
+
+        disk.restore_volume = down_meanwhile
+        with pytest.raises(ConflictError, match="not deployed any more"):
+            await restores.restore("shop", "web", is_beside=False)
+        await restores.turn()
+        assert disk.volumes == {DATA: "former"}

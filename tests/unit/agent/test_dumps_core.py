@@ -2,7 +2,7 @@
 
 import pytest
 
-from zlayer.agent.data.dumps_core import GLOBALS, dump_commands, find_method, has_database, load_commands
+from zlayer.agent.data.dumps_core import GLOBALS, dump_commands, find_method, has_database, load_commands, save_command
 
 
 @pytest.mark.parametrize(
@@ -40,3 +40,16 @@ def test_a_database_is_not_replaced_from_a_connection_to_itself() -> None:
 def test_only_roles_may_exist_already() -> None:
     parts = [dump.part for dump in dump_commands("postgres", ["shop"])]
     assert [load.part.file for load in load_commands("postgres", parts) if load.may_fail] == [GLOBALS]
+
+
+@pytest.mark.parametrize(
+    ("command", "words"),
+    [
+        (("redis-server", "--requirepass", "a b"), ("a b", "")),
+        (("sh", "-c", "redis-server --requirepass 'a b' --save 60 1"), ("a b", "")),
+        (("sh", "-c", 'redis-server --requirepass "${KEY}"'), ("", "KEY")),
+        (("redis-server",), ("", "")),
+    ],
+)
+def test_the_password_of_redis_is_found_in_its_command(command: tuple[str, ...], words: tuple[str, str]) -> None:
+    assert save_command("redis", command)[-2:] == words

@@ -5,27 +5,30 @@ import time
 import msgspec
 import pytest
 
+from zlayer.backup.copies_core import restored_deployment
 from zlayer.backup.data_core import (
     backup_policies,
     cron_line,
+    due_targets,
     expired_backups,
     find_data_problems,
+    find_failed_dump,
     id_at,
     new_plan,
     next_attempt,
     note_result,
     present_volumes,
-    restored_deployment,
     restored_name,
     restored_volumes,
+    sort_backups,
     unprotected_services,
 )
 from zlayer.backup.repositories import repository_password
 from zlayer.config import SpecLimits
 from zlayer.errors import InvalidError
 from zlayer.identity import SealingKey
-from zlayer.model.data import DataBackup, DataPart, TargetRequest, check_target, repository_address
-from zlayer.model.deployment import BackupKeep, BackupPolicy, StandbyPolicy
+from zlayer.model.data import DataBackup, DataPart, Proof, TargetRequest, check_target, is_proof, repository_address
+from zlayer.model.deployment import BackupKeep, BackupPolicy, Command, StandbyPolicy
 from zlayer.spec import parse
 
 SPEC = """
@@ -63,6 +66,57 @@ def test_a_restored_copy_cannot_touch_anything_of_the_original() -> None:
     assert [(file.secret, file.content) for file in service.files] == [(None, "random")]
     assert (service.secret_places, service.endpoints, service.depends, service.standby) == ({}, (), (), None)
     assert [volume.name for volume in service.volumes] == ["data"]
+
+
+def test_a_temporary_copy_gets_the_secrets_of_its_database_and_no_others() -> None:
+    spec = parse(SPEC, source="shop.yaml", limits=SpecLimits()).require().services["db"]
+    copy = restored_deployment("copy", spec, "random", source="shop", usable={"db-password", "key"}, is_temporary=True)
+    service = copy.services["db"]
+    assert service.env == {"POSTGRES_PASSWORD": "$S:db-password", "POSTGRES_USER": "shop", "URL": "db://random@db"}
+    assert (service.files, service.copy_of) == (spec.files, "shop")
+
+
+def test_a_copy_of_a_member_of_a_replica_set_is_a_single_server() -> None:
+    spec = parse(SPEC, source="shop.yaml", limits=SpecLimits()).require().services["db"]
+    for args, single in (
+        (("mongod", "--replSet", "rs0", "--quiet"), ("mongod", "--quiet")),
+        (("--replSet=rs0",), ()),
+        (("sh", "-c", "exec mongod --replSet $NAME --quiet"), ("sh", "-c", "exec mongod  --quiet")),
+    ):
+        member = msgspec.structs.replace(spec, command=Command(args=args))
+        assert restored_deployment("copy", member, "random").services["db"].command.args == single
+
+
+def test_a_label_in_a_file_makes_no_deployment_a_proof() -> None:
+    labelled = parse(f"{SPEC}    labels: {{zlayer.proof: x}}\n", source="shop.yaml", limits=SpecLimits()).require()
+    assert not is_proof(labelled)
+    assert is_proof(restored_deployment("copy", labelled.services["db"], "random", proven_by="n1", source="shop"))
+
+
+def made(at: float, **fields: object) -> DataBackup:
+    backup = DataBackup(id=id_at(at), deployment="shop", service="db", method="postgres", made_at=at)
+    return msgspec.structs.replace(backup, **fields)
+
+
+def test_only_targets_without_the_last_scheduled_backup_are_due() -> None:
+    backups = [made(START - 10, target="near"), made(START - 2 * DAY, target="far")]
+    assert due_targets("0 3 * * *", ["near", "far", "new"], backups, START) == ["far", "new"]
+
+
+def test_a_backup_with_a_date_in_the_future_is_not_the_newest() -> None:
+    future, newest = made(START + 20 * DAY, target="nas"), made(START - 2 * DAY, target="nas")
+    assert sort_backups([future, newest], START) == [newest, future]
+    assert due_targets("0 3 * * *", ["nas"], [future, newest], START) == ["nas"]
+
+
+def test_only_a_dump_of_the_present_service_that_failed_to_load_counts_as_failed() -> None:
+    failed = made(START, definition="a", proof=Proof(at=START, problem="shop was not restored"))
+    assert find_failed_dump([made(START + 1, method="files", definition="a"), failed], "a") == failed
+    assert find_failed_dump([failed], "b") is None
+    for problem in ("", "the query is not true: it returned f"):
+        assert (
+            find_failed_dump([made(START + 1, definition="a", proof=Proof(at=0, problem=problem)), failed], "a") is None
+        )
 
 
 def test_each_repository_has_its_own_password_of_the_recovery_key() -> None:

@@ -4,12 +4,13 @@ The commands run in the service's own container, because dumps need the tools of
 """
 
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from types import MappingProxyType
 
 import msgspec
 
 from zlayer.model.data import DataPart
+from zlayer.model.database_logins import POSTGRES_LOGIN, SETTING
 from zlayer.model.deployment import BackupMethod
 
 # a file in the data folder → the method
@@ -42,45 +43,76 @@ GLOBALS = "globals.sql"
 LOCK_WAIT = "--lock-wait-timeout=5min"  # a migration may lock a table for long
 TOOL_MISSING = 127  # exit code of a shell that does not find a command
 
-# The variables are those of the official images. Those that the tools read themselves take precedence.
-_POSTGRES = """\
-for folder in /usr/lib/postgresql/*/bin; do newest=$folder:$newest; done  # Debian's pg_dump is not in PATH
-PATH=$PATH:$newest
-export PGUSER="${PGUSER:-${POSTGRES_USER:-postgres}}"
-PGPASSWORD=${PGPASSWORD:-$POSTGRES_PASSWORD}
-[ -z "$PGPASSWORD" ] && [ -r "$POSTGRES_PASSWORD_FILE" ] && PGPASSWORD=$(cat "$POSTGRES_PASSWORD_FILE")
-export PGPASSWORD
-exec "$@"
-"""
-_MYSQL = """\
-password=${MYSQL_PWD:-${MARIADB_ROOT_PASSWORD:-$MYSQL_ROOT_PASSWORD}}
-file=${MARIADB_ROOT_PASSWORD_FILE:-$MYSQL_ROOT_PASSWORD_FILE}
-[ -z "$password" ] && [ -r "$file" ] && password=$(cat "$file")
+MAX_PACKET = 1 << 30  # the largest value that MySQL and MariaDB allow; a dump doubles the size of binary values
+CHECKER = "zlayer_restore"  # an account of MySQL that exists only while a restored server is checked
+
+_POSTGRES = f'{POSTGRES_LOGIN}exec "$@"\n'
+# $1: the end of the tool's name. $2: the password of CHECKER; empty: log in as root
+_MYSQL = f"""\
+{SETTING}tool=$1 user={CHECKER} password=$2
+shift 2
+if [ -z "$password" ]; then
+  user=root password=${{MYSQL_PWD:-$(setting MARIADB_ROOT_PASSWORD)}}
+  password=${{password:-$(setting MYSQL_ROOT_PASSWORD)}}
+fi
 export MYSQL_PWD="$password"
-tool=$1
-shift
-command -v "mariadb$tool" >/dev/null && exec "mariadb$tool" --user=root "$@"
+command -v "mariadb$tool" >/dev/null && exec "mariadb$tool" --user=$user "$@"
 case $tool in -dump) tool=dump ;; -admin) tool=admin ;; esac
-exec "mysql$tool" --user=root "$@"
+exec "mysql$tool" --user=$user "$@"
 """
-_MONGODB = """\
-quoted() { printf '%s' "$1" | sed "s/'/''/g"; }
-password=$MONGO_INITDB_ROOT_PASSWORD
-[ -z "$password" ] && [ -r "$MONGO_INITDB_ROOT_PASSWORD_FILE" ] && password=$(cat "$MONGO_INITDB_ROOT_PASSWORD_FILE")
-user=${MONGO_INITDB_ROOT_USERNAME:-$(cat "$MONGO_INITDB_ROOT_USERNAME_FILE" 2>/dev/null)}
+_MONGODB = f"""\
+{SETTING}user=$(setting MONGO_INITDB_ROOT_USERNAME)
 [ -z "$user" ] && exec "$@"
 exec "$@" --username "$user" --authenticationDatabase admin --config /dev/fd/3 3<<end
-password: '$(quoted "$password")'
+password: '$(setting MONGO_INITDB_ROOT_PASSWORD | sed "s/'/''/g")'
 end
 """
-_REDIS = """\
-export REDISCLI_AUTH="${REDISCLI_AUTH:-$REDIS_PASSWORD}"
+# $1: the user's query
+_MONGODB_QUERY = f"""\
+{SETTING}user=$(setting MONGO_INITDB_ROOT_USERNAME)
+set -- --quiet --eval "$1" "${{MONGO_INITDB_DATABASE:-test}}"
+[ -z "$user" ] || set -- -u "$user" -p "$(setting MONGO_INITDB_ROOT_PASSWORD)" --authenticationDatabase admin "$@"
+exec "$(command -v mongosh || echo mongo)" "$@"
+"""
+_MONGODB_READY = 'for address in $(hostname -i); do (exec 3<>"/dev/tcp/$address/27017") && exit; done; exit 1'
+# $1: the password in the server's command. $2: the variable that the command has in its place
+_REDIS = f"""\
+{SETTING}password=$1
+[ -z "$2" ] || password=$(setting "$2")
+password=${{REDISCLI_AUTH:-${{password:-$(setting REDIS_PASSWORD)}}}}
+[ -z "$password" ] || export REDISCLI_AUTH="$password"
 cli=$(command -v redis-cli || command -v valkey-cli) || exit 127
 started=$("$cli" bgsave)
 case $started in *"saving started"* | *"already in progress"*) ;; *) echo "$started" >&2; exit 1 ;; esac
 while "$cli" info persistence | grep -q rdb_bgsave_in_progress:1; do sleep 0.2; done
 "$cli" info persistence | grep -q rdb_last_bgsave_status:ok
 """
+_REQUIREPASS = re.compile(r"""--requirepass[ =]+(?:"([^"]*)"|'([^']*)'|([^\s;]+))""")
+_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?", re.ASCII)
+# pg_restore empties the search path, so it cannot run a function that names a table without its schema. $1: a database
+# to connect to first
+_LOAD_WITH_SEARCH_PATH = """\
+{ pg_restore --clean --if-exists --create -f - || kill $$; } |
+LC_ALL=C sed "1,/^COPY /s/^SELECT pg_catalog.set_config('search_path', '', false);\\$/RESET search_path;/" |
+psql --no-psqlrc -q -v ON_ERROR_STOP=1 -d "$1" >/dev/null
+"""
+# The roles of a backup have the passwords of that time, which would lock the next commands out
+_KEEP_LOGIN = (
+    *("-c", "create temp table login as select rolpassword from pg_authid where rolname = current_user"),
+    *("-f", "-"),
+    *("-c", "update pg_authid set rolpassword = (select rolpassword from login) where rolname = current_user"),
+)
+# The dump replaces all accounts. MariaDB's image has generated one for its health check, with a new password.
+_BEFORE_MYSQL = """\
+/*M!100400 create temporary table mysql.kept select * from mysql.global_priv where user = 'healthcheck' */;"""
+_AFTER_MYSQL = f"""
+/*M!100400 replace into mysql.global_priv select * from mysql.kept */;
+flush privileges;
+drop user if exists {CHECKER}@localhost;
+create user {CHECKER}@localhost identified by '{{password}}';
+grant all on *.* to {CHECKER}@localhost;"""  # noqa: S608 - zlayer generates the password
+_AROUND_INPUT = 'before=$1 after=$2; shift 2; { echo "$before"; cat; echo "$after"; } | "$@"'
+_MONGORESTORE = ("mongorestore", "--archive", "--drop")
 _LIST_DATABASES = "select datname from pg_database where datallowconn and datname !~ '^template[01]$' order by datname"
 
 
@@ -96,7 +128,8 @@ select count(*), coalesce(sum(table_rows), 0) from information_schema.tables whe
 and table_schema not in ('mysql', 'information_schema', 'performance_schema', 'sys')"""
 # The database of the official image's variables, in which the application's tables are
 _QUERY = """\
-export PGDATABASE="${PGDATABASE:-${POSTGRES_DB:-$PGUSER}}"
+PGDATABASE=${PGDATABASE:-$(setting POSTGRES_DB)}
+export PGDATABASE="${PGDATABASE:-$PGUSER}"
 """
 
 
@@ -108,17 +141,25 @@ class Dump(msgspec.Struct, frozen=True):
 
 
 class Load(msgspec.Struct, frozen=True):
-    """A command that reads one part of a backup."""
+    """A command of a restore."""
 
-    part: DataPart
+    part: DataPart | None  # the command's input
     argv: tuple[str, ...]
     may_fail: bool = False  # its exit code is no sign of success
+    fallback: tuple[str, ...] = ()  # a slower command that is tried when `argv` fails
 
 
 def find_method(files: Collection[str], image: str) -> BackupMethod:
     """Return how to back up a service. `files`: names of files in its volumes."""
     name = image.partition("@")[0].rpartition("/")[2].partition(":")[0]
     return next((MARKERS[file] for file in MARKERS if file in files), IMAGES.get(name, "files"))
+
+
+def find_dump_obstacle(method: BackupMethod, command: Sequence[str]) -> str:
+    """Return why a dump would not bring the server back as it is; empty: it would. `command`: that of the service."""
+    if method == "mongodb" and any("--replSet" in word for word in command):
+        return "a dump does not contain the configuration of a replica set"
+    return ""
 
 
 def has_database(names: Iterable[str]) -> bool:
@@ -131,9 +172,17 @@ def list_databases() -> tuple[str, ...]:
     return _postgres("psql", "--no-psqlrc", "-qAt0", "-d", "postgres", "-c", _LIST_DATABASES)
 
 
-def save_command(method: BackupMethod) -> tuple[str, ...]:
-    """Return the command that makes a server write its data to its volume; empty: none is needed."""
-    return ("sh", "-c", _REDIS) if method == "redis" else ()
+def save_command(method: BackupMethod, command: Sequence[str] = ()) -> tuple[str, ...]:
+    """Return the command that makes a server write its data to its volume; empty: none is needed. `command`: that of
+    the service, which may contain the password."""
+    if method != "redis":
+        return ()
+    if "--requirepass" in command[:-1]:
+        return ("sh", "-c", _REDIS, "sh", command[command.index("--requirepass") + 1], "")
+    found = _REQUIREPASS.search("\n".join(command))  # in a script
+    password = "".join(found.groups("")) if found else ""
+    variable = _VARIABLE.fullmatch(password)
+    return ("sh", "-c", _REDIS, "sh", *(("", variable[1]) if variable else (password, "")))
 
 
 def dump_commands(method: BackupMethod, databases: Iterable[str] = ()) -> tuple[Dump, ...]:
@@ -144,25 +193,44 @@ def dump_commands(method: BackupMethod, databases: Iterable[str] = ()) -> tuple[
             return _postgres_dumps(databases)
         case "mysql":
             words = ("--all-databases", "--single-transaction", "--quick", "--routines", "--events", "--triggers")
-            argv = _mysql("-dump", *words, "--hex-blob", "--flush-privileges")
+            argv = _mysql("-dump", *words, "--hex-blob", "--flush-privileges", f"--max-allowed-packet={MAX_PACKET}")
             return (Dump(DataPart(name="all databases", file="all.sql"), argv),)
         case "mongodb":
-            argv = ("sh", "-c", _MONGODB, "sh", "mongodump", "--quiet", "--archive")
+            argv = _mongodb("mongodump", "--archive")
             return (Dump(DataPart(name="all databases", file="all.archive"), argv),)
         case _:
             return ()
 
 
-def load_commands(method: BackupMethod, parts: Iterable[DataPart]) -> tuple[Load, ...]:
-    """Return the commands that load the parts into a new server. Existing databases of the same name are replaced."""
+def load_commands(method: BackupMethod, parts: Iterable[DataPart], password: str = "") -> tuple[Load, ...]:
+    """Return the commands that load the parts into a new server. Existing databases of the same name are replaced.
+
+    The checks can log in after them, whatever passwords the backup has: for MySQL with `password`, which must have only
+    letters, digits and hyphens. `last_commands` end that.
+    """
     match method:
         case "postgres":
             return tuple(map(_postgres_load, parts))
         case "mysql":
-            return tuple(Load(part, _mysql("")) for part in parts)
+            client = _mysql("", f"--max-allowed-packet={MAX_PACKET}")
+            argv = ("sh", "-c", _AROUND_INPUT, "sh", _BEFORE_MYSQL, _AFTER_MYSQL.format(password=password), *client)
+            allow_packets = Load(None, _mysql("", "--execute", f"set global max_allowed_packet = {MAX_PACKET}"))
+            return (allow_packets, *(Load(part, argv) for part in parts))
+        case "mongodb":  # without the users: mongorestore loads them before the indexes, which ends its own login
+            return tuple(Load(part, _mongodb(*_MONGORESTORE, "--nsExclude=admin.*")) for part in parts)
+        case _:
+            return ()
+
+
+def last_commands(method: BackupMethod, parts: Iterable[DataPart], password: str = "") -> tuple[Load, ...]:
+    """Return the commands that leave a checked server with the accounts of the backup."""
+    match method:
+        case "postgres":
+            return tuple(Load(part, _psql("-f", "-"), may_fail=True) for part in parts if part.file == GLOBALS)
+        case "mysql":
+            return (Load(None, _mysql("", "--execute", f"drop user {CHECKER}@localhost", password=password)),)
         case "mongodb":
-            argv = ("sh", "-c", _MONGODB, "sh", "mongorestore", "--quiet", "--archive", "--drop")
-            return tuple(Load(part, argv) for part in parts)
+            return tuple(Load(part, _mongodb(*_MONGORESTORE, "--nsInclude=admin.*")) for part in parts)
         case _:
             return ()
 
@@ -196,7 +264,7 @@ def ready_command(method: BackupMethod) -> tuple[str, ...]:
         case "mysql":
             return _mysql("-admin", "ping", "--silent", "--host=127.0.0.1")
         case _:
-            return ("bash", "-c", 'exec 3<>"/dev/tcp/$(hostname -i | cut -d" " -f1)/27017"')
+            return ("bash", "-c", _MONGODB_READY)
 
 
 def count_tables(database: str) -> tuple[str, ...]:
@@ -204,12 +272,12 @@ def count_tables(database: str) -> tuple[str, ...]:
     return _postgres("psql", "--no-psqlrc", "-qAt", "-d", _connection(database), "-c", _COUNT_TABLES)
 
 
-def count_rows(method: BackupMethod, part: DataPart) -> tuple[str, ...]:
+def count_rows(method: BackupMethod, part: DataPart, password: str = "") -> tuple[str, ...]:
     """Return the command that prints the numbers of tables and rows that were loaded from a part; empty: there is
     none."""
     if method == "postgres" and part.file != GLOBALS:
         return _postgres("psql", "--no-psqlrc", "-qAt", "-d", _connection(part.name), "-c", _COUNT_ROWS)
-    return _mysql("", "--skip-column-names", "--batch", "--execute", _COUNT_MYSQL) if method == "mysql" else ()
+    return _mysql_query(_COUNT_MYSQL, password) if method == "mysql" else ()
 
 
 def check_files(method: BackupMethod) -> tuple[str, ...]:
@@ -217,11 +285,13 @@ def check_files(method: BackupMethod) -> tuple[str, ...]:
     return _postgres("pg_amcheck", "--all", "--install-missing") if method == "postgres" else ()
 
 
-def user_query(method: BackupMethod, query: str) -> tuple[str, ...]:
+def user_query(method: BackupMethod, query: str, password: str = "") -> tuple[str, ...]:
     """Return the command that runs the user's query in the application's database."""
     if method == "mysql":
-        argv = _mysql("", "--skip-column-names", "--batch", "--execute", query)
+        argv = _mysql_query(query, password)
         return (*argv[:2], argv[2].replace('"$@"', '"$@" "${MARIADB_DATABASE:-$MYSQL_DATABASE}"'), *argv[3:])
+    if method == "mongodb":
+        return ("sh", "-c", _MONGODB_QUERY, "sh", query)
     argv = _postgres("psql", "--no-psqlrc", "-qAt", "-v", "ON_ERROR_STOP=1", "-c", query)
     return (*argv[:2], argv[2].replace('exec "$@"', f'{_QUERY}exec "$@"'), *argv[3:])
 
@@ -238,9 +308,10 @@ def _postgres_dumps(databases: Iterable[str]) -> tuple[Dump, ...]:
 
 def _postgres_load(part: DataPart) -> Load:
     if part.file == GLOBALS:  # creating the role that the new server already has fails
-        return Load(part, _postgres("psql", "--no-psqlrc", "-q", "-d", "postgres", "-f", "-"), may_fail=True)
+        return Load(part, _psql(*_KEEP_LOGIN), may_fail=True)
     other = "template1" if part.name == "postgres" else "postgres"  # no server drops a database that is connected
-    return Load(part, _postgres("pg_restore", "--clean", "--if-exists", "--create", "-d", other))
+    argv = _postgres("pg_restore", "--clean", "--if-exists", "--create", "-d", other)
+    return Load(part, argv, fallback=_postgres("sh", "-c", _LOAD_WITH_SEARCH_PATH, "sh", other))
 
 
 def _identifier(name: str) -> str:
@@ -258,6 +329,18 @@ def _postgres(*argv: str) -> tuple[str, ...]:
     return ("sh", "-c", _POSTGRES, "sh", *argv)
 
 
-def _mysql(tool: str, *argv: str) -> tuple[str, ...]:
-    """`tool`: the end of a program's name, such as `-dump`."""
-    return ("sh", "-c", _MYSQL, "sh", tool, *argv)
+def _psql(*argv: str) -> tuple[str, ...]:
+    return _postgres("psql", "--no-psqlrc", "-q", "-d", "postgres", *argv)
+
+
+def _mysql(tool: str, *argv: str, password: str = "") -> tuple[str, ...]:
+    """`tool`: the end of a program's name, such as `-dump`. With a `password`, CHECKER logs in, else root."""
+    return ("sh", "-c", _MYSQL, "sh", tool, password, *argv)
+
+
+def _mysql_query(query: str, password: str) -> tuple[str, ...]:
+    return _mysql("", "--skip-column-names", "--batch", "--execute", query, password=password)
+
+
+def _mongodb(*argv: str) -> tuple[str, ...]:
+    return ("sh", "-c", _MONGODB, "sh", *argv)

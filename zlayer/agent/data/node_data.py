@@ -3,41 +3,35 @@
 import asyncio
 import contextlib
 import os
-import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from types import TracebackType
-from typing import Self
 
 import msgspec
 
-from zlayer.agent.data.dumps_core import (
-    TOOL_MISSING,
-    Dump,
-    check_files,
-    count_rows,
-    count_tables,
-    dump_commands,
-    find_method,
-    has_database,
-    list_databases,
-    load_commands,
-    load_table,
-    ready_command,
-    save_command,
-    user_query,
+from zlayer.agent.data.dump_load import DumpLoad
+from zlayer.agent.data.dumps_core import has_database
+from zlayer.agent.data.replica_save import NOT_SAVED, ReplicaSave
+from zlayer.agent.data.restic import NO_REPOSITORY, Restic
+from zlayer.agent.data.snapshots_core import CONTENT_TAG, Snapshot, backup_tags, incomplete_snapshots
+from zlayer.agent.data.storage_core import path_patterns, select_storage
+from zlayer.agent.data.volume_files import (
+    VolumeLayout,
+    copy_settings,
+    create_staging_folder,
+    lift_content,
+    list_names,
+    merge_staged,
+    read_layout,
 )
-from zlayer.agent.data.restic import NO_REPOSITORY, PIECE_BYTES, Restic
-from zlayer.agent.data.snapshots_core import CONTENT_TAG, LIVE_TAG, Snapshot, backup_tags, incomplete_snapshots
-from zlayer.agent.data.volume_files import copy_settings, lift_content, list_names
-from zlayer.agent.volumes.initial_content import TEMPORARY
-from zlayer.agent.volumes.node_volumes import PauseReplicas
+from zlayer.agent.volumes.node_volumes import PauseReplicas, disk_errors
+from zlayer.agent.volumes.volume_archive import pack, unpack
 from zlayer.agent.volumes.volume_content import VolumeReplacement, exchange_volumes, open_volume
 from zlayer.agent.volumes.volume_mounts import disk_image_path, run_in_volume_thread
-from zlayer.aio import cancel_and_wait, in_thread, read_pipe, write_pipe
-from zlayer.errors import ConflictError, DataBackupError, HostError, InvalidError, NotFoundError
+from zlayer.agent.volumes.volume_passes import sync_content
+from zlayer.aio import in_thread
+from zlayer.errors import ConflictError, DataBackupError, HostError
 from zlayer.files import make_folder
 from zlayer.model.data import (
     FILE_METHODS,
@@ -50,9 +44,9 @@ from zlayer.model.data import (
     SaveRequest,
 )
 from zlayer.model.deployment import BackupMethod
-from zlayer.model.volumes import VolumeKey, has_replica, volume_keys
+from zlayer.model.volumes import VolumeKey
 from zlayer.paths import Paths
-from zlayer.runtime import Command, CommandSpec, Runtime
+from zlayer.runtime import Runtime
 
 CONTENT_FILE = "backup.json"
 DATABASE_FACTOR = 1.5  # a database with its indexes and log is larger than its dump
@@ -60,11 +54,6 @@ ABANDONED_S = 86400.0  # a backup without its last part for so long was interrup
 STATE_FILE = "state.zlbackup"
 STATE_KEPT = ("--keep-daily", "7", "--keep-weekly", "4", "--keep-monthly", "6")
 TEST_FILE = "zlayer-test"
-READY_S = 300.0  # a new database server creates its first files in this time
-READY_EVERY_S = 0.5
-LIST_S = 60.0
-ERROR_BYTES = 2000
-NOT_SAVED = (TEMPORARY, "lost+found")
 
 
 class NodeData:
@@ -90,22 +79,14 @@ class NodeData:
         backup, restic = request.backup, self._restic(request.repository)
         started_at = time.monotonic()
         with self._reserved(backup.deployment, backup.service):
-            method, note = backup.method, ""
-            if method == "auto":
-                method = find_method(await in_thread(self._find_files, request), request.spec.image.name)
             if _access(request.repository) not in self._opened:  # a start of restic costs up to 0.5 s of CPU
                 await restic.prepare()
                 self._opened.add(_access(request.repository))
-            try:
-                parts = await self._save_parts(container, request, restic, method)
-            except CommandMissingError as exc:
-                if backup.method != "auto":
-                    raise
-                method, note = "files", f"{exc.what}: {exc.why}"
-                parts = await self._save_parts(container, request, restic, method)
-            took_s = time.monotonic() - started_at
-            parts = (*request.earlier, *parts)
-            complete = msgspec.structs.replace(backup, method=method, note=note, parts=parts, took_s=took_s)
+            saved = await ReplicaSave(self._paths, self._runtime, self._held, restic, container, request).run()
+            complete = msgspec.structs.replace(
+                saved, parts=(*request.earlier, *saved.parts), took_s=time.monotonic() - started_at
+            )
+            method = complete.method
             if request.has_more and method in FILE_METHODS:
                 return complete
             content = msgspec.json.encode(BackupContent(backup=complete, spec=request.spec))
@@ -113,61 +94,6 @@ class NodeData:
                 await saving.write(content)
                 stored = await saving.finish_saving()
             return msgspec.structs.replace(complete, content=stored.snapshot)
-
-    async def _save_parts(
-        self, container: str, request: SaveRequest, restic: Restic, method: BackupMethod
-    ) -> Sequence[DataPart]:
-        """Store all parts of a backup except the last one. Raises CommandMissingError when the image lacks the server's
-        dump tool."""
-        tags = backup_tags(request.backup, method)
-        if method in FILE_METHODS:
-            if command := save_command(method):
-                async with ContainerCommand(self._runtime, container, command) as saving:
-                    await saving.finish("the server did not write its data to its volume")
-            return await self._save_volumes(request, restic, tags)
-        databases: Sequence[str] = ()
-        if method == "postgres":
-            listed = await self._run(container, list_databases(), "the databases cannot be listed")
-            databases = [name for name in listed.split("\0") if name]
-        parts = []
-        for dump in dump_commands(method, databases):
-            tables = None
-            if dump.part.name in databases:
-                tables = int(await self._run(container, count_tables(dump.part.name), "the tables cannot be counted"))
-            part = await self._save_part(container, dump, restic, tags)
-            parts.append(msgspec.structs.replace(part, tables=tables))
-        return parts
-
-    async def _save_volumes(self, request: SaveRequest, restic: Restic, tags: tuple[str, ...]) -> Sequence[DataPart]:
-        """Store the named volumes of a replica: once while it runs, and then what has changed, while it is paused."""
-        keys = volume_keys(request.spec, request.backup.deployment, request.replica)
-        if request.earlier:  # shared volumes are among them
-            keys = tuple(key for key in keys if has_replica(key))
-        if not keys:
-            raise InvalidError(
-                f"{request.backup.service} has no named volume, so there is nothing to back up",
-                fix="give the volume a name in the deployment file",
-            )
-        folders = {key[1]: self._paths.volumes.joinpath(*key) for key in keys}
-        own = {key[1] for key in keys if has_replica(key)}
-        for name, folder in folders.items():
-            if not await run_in_volume_thread(open_volume, folder):
-                raise NotFoundError(f"volume {name} has no data yet", where=str(folder))
-            folders[name] = await run_in_volume_thread(folder.resolve)  # of a moved volume, restic would store the link
-        save = partial(restic.save_folder, leave_out=NOT_SAVED)
-        live = [await save(folder, (*tags, LIVE_TAG), is_live=True) for folder in folders.values()]
-        parts = []
-        async with self._held(request.held):
-            for (name, folder), first in zip(folders.items(), live, strict=True):
-                stored = await save(folder, tags, is_live=False)
-                sizes = (first.stored_bytes, stored.stored_bytes)
-                size = None if None in sizes else sum(filter(None, sizes))
-                replica = request.replica if name in own else None
-                part = DataPart(name=name, file=folder.name, snapshot=stored.snapshot, replica=replica)
-                parts.append(msgspec.structs.replace(part, read_bytes=stored.read_bytes, stored_bytes=size))
-        with contextlib.suppress(DataBackupError):  # while another backup runs; `clean` removes them later
-            await restic.run("forget", *(stored.snapshot for stored in live), locked_s=0.0)
-        return parts
 
     async def read_content(self, repository: Repository, snapshot: str) -> bytes:
         """Return the description of a backup, a BackupContent as JSON. Raises DataBackupError, MissingToolError."""
@@ -184,48 +110,9 @@ class NodeData:
         Raises DataBackupError, also when tables are missing, MissingToolError, ConflictError without space.
         """
         await in_thread(self._check_space, round(DATABASE_FACTOR * request.backup.read_bytes))
-        restic, backup = self._restic(request.repository), request.backup
+        restic = self._restic(request.repository)
         await restic.prepare()
-        await self._wait_until_ready(container, backup.method)
-        for load in load_commands(backup.method, backup.parts):
-            async with (
-                ContainerCommand(self._runtime, container, load.argv, has_input=True) as command,
-                restic.read(load.part.snapshot, load.part.file) as reading,
-            ):
-                async for piece in reading.read():
-                    await command.write(piece)
-                await reading.finish()  # before the end of the command's input: half a dump must not look complete
-                await command.finish(f"{load.part.name} was not restored", may_fail=load.may_fail)
-        return await self._check_restored(container, request)
-
-    async def _check_restored(self, container: str, request: RestoreRequest) -> str:
-        """Return what was restored. Raises DataBackupError for missing tables and failed checks."""
-        method, tables, rows = request.backup.method, 0, 0
-        for part in request.backup.parts:
-            if command := count_rows(method, part):
-                counts = re.findall(r"\d+", await self._run(container, command, f"{part.name} cannot be read"))
-                if part.tables is not None and int(counts[0]) < part.tables:
-                    why = f"the database had {part.tables} tables when it was dumped"
-                    raise DataBackupError(f"{part.name} has only {counts[0]} tables", why=why)
-                tables, rows = tables + int(counts[0]), rows + int(counts[1])
-        checks = [f"{_count(tables, 'table')}, {_count(rows, 'row')}"] if tables else []
-        if request.is_proof and (command := check_files(method)):
-            with contextlib.suppress(CommandMissingError):  # before PostgreSQL 14
-                await self._run(container, command, "tables or indexes are damaged")
-                checks.append("structure checked")
-        if request.query:
-            answer = (await self._run(container, user_query(method, request.query), "the query failed")).strip()
-            if answer not in ("t", "true", "1"):
-                raise DataBackupError("the query is not true", why=f"it returned {answer[:200] or 'nothing'}")
-            checks.append("query true")
-        return ", ".join(checks) or "loaded without errors"
-
-    async def _run(self, container: str, argv: tuple[str, ...], failure: str) -> str:
-        """Run a command in the container and return its output. Raises DataBackupError with the text `failure`."""
-        async with ContainerCommand(self._runtime, container, argv) as command:
-            printed = b"".join([piece async for piece in command.read()])
-            await command.finish(failure)
-        return printed.decode(errors="replace")
+        return await DumpLoad(self._runtime, restic, container).restore(request)
 
     def _check_space(self, needed: int) -> None:
         """Raise ConflictError when the disk lacks space for so many bytes of restored data."""
@@ -246,18 +133,7 @@ class NodeData:
         """
         restic = self._restic(repository)
         await restic.prepare()
-        create, load, count = load_table(part.name, table)
-        await self._run(container, create, f"the database {part.name}_restored cannot be created")
-        async with (
-            ContainerCommand(self._runtime, container, load.argv, has_input=True) as command,
-            restic.read(part.snapshot, part.file) as reading,
-        ):
-            async for piece in reading.read():
-                await command.write(piece)
-            await reading.finish()
-            await command.finish(f"table {table} was not restored")
-        # pg_restore reports no error for a table that the dump does not have
-        return int(await self._run(container, count, f"the backup has no table {table}"))
+        return await DumpLoad(self._runtime, restic, container).restore_table(part, table)
 
     async def read_file(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes, None]:
         """Yield a file of a backup, or a folder as a tar archive. Raises DataBackupError, MissingToolError."""
@@ -286,6 +162,45 @@ class NodeData:
             await asyncio.shield(run_in_volume_thread(replacement.drop))
             raise
         await asyncio.shield(run_in_volume_thread(replacement.keep))
+
+    async def restore_files(
+        self, repository: Repository, part: DataPart, volume: VolumeKey, method: BackupMethod
+    ) -> None:
+        """Add the files of a backup to a volume into which its dump was loaded, and which nothing uses now.
+
+        Raises DataBackupError, MissingToolError, ConflictError without space, HostError.
+        """
+        await in_thread(self._check_space, part.read_bytes)
+        restic = self._restic(repository)
+        async with self._merging(volume, part.file, method) as (staging, _):
+            await restic.run("restore", part.snapshot, "--target", str(staging))
+
+    async def copy_files(self, source: VolumeKey, volume: VolumeKey, method: BackupMethod) -> None:
+        """Add all files of `source` except its database to a volume into which a dump was loaded. Nothing may use
+        either. Raises ConflictError without space, HostError."""
+        folder = self._paths.volumes.joinpath(*source)
+        if not await run_in_volume_thread(open_volume, folder):  # the data was lost with the machine
+            return
+        async with self._merging(volume, ".", method) as (staging, layout):
+            paths = {storage.path for storage in layout.storage}
+            found = await run_in_volume_thread(read_layout, folder, method)
+            replaced = select_storage(found.storage, lambda storage: storage.path in paths)
+            async with contextlib.aclosing(pack(folder, leave_out=(*NOT_SAVED, *path_patterns(replaced)))) as pieces:
+                await unpack(staging, pieces)
+
+    @contextlib.asynccontextmanager
+    async def _merging(
+        self, volume: VolumeKey, name: str, method: BackupMethod
+    ) -> AsyncIterator[tuple[Path, VolumeLayout]]:
+        """Yield an empty folder and the volume's layout. At the end, move the content of the folder's subfolder `name`
+        into the volume, around the server's storage."""
+        folder = self._paths.volumes.joinpath(*volume)
+        with disk_errors(volume):
+            await run_in_volume_thread(open_volume, folder)
+            layout = await run_in_volume_thread(read_layout, folder, method)
+            yield await run_in_volume_thread(create_staging_folder, folder), layout
+            await run_in_volume_thread(merge_staged, folder, name, layout.storage)
+            await run_in_volume_thread(sync_content, folder)
 
     async def exchange(self, one: VolumeKey, other: VolumeKey, *, keeps_settings: bool) -> None:
         """Exchange the data of two volumes that nothing uses. `keeps_settings`: `other` first gets PostgreSQL's
@@ -385,38 +300,8 @@ class NodeData:
         await restic.run("forget", "--prune", stored.snapshot)
         return time.monotonic() - started_at
 
-    async def _save_part(self, container: str, dump: Dump, restic: Restic, tags: tuple[str, ...]) -> DataPart:
-        """Store the output of a command. If the command fails, restic is interrupted and stores nothing."""
-        size = 0
-        async with (
-            ContainerCommand(self._runtime, container, dump.argv) as command,
-            restic.save(dump.part.file, tags) as saving,
-        ):
-            async for piece in command.read():
-                await saving.write(piece)
-                size += len(piece)
-            await command.finish(f"{dump.part.name} was not dumped")
-            stored = await saving.finish_saving()
-        return msgspec.structs.replace(
-            dump.part, snapshot=stored.snapshot, read_bytes=size, stored_bytes=stored.stored_bytes
-        )
-
-    async def _wait_until_ready(self, container: str, method: BackupMethod) -> None:
-        deadline = time.monotonic() + READY_S
-        while (done := await self._runtime.exec(container, ready_command(method), timeout_s=LIST_S)).code != 0:
-            if time.monotonic() > deadline:
-                raise DataBackupError("the new database server did not start in time", why=_last_text(done.stderr))
-            await asyncio.sleep(READY_EVERY_S)
-
     def _restic(self, repository: Repository) -> Restic:
         return Restic(repository, self._paths.backup_cache)
-
-    def _find_files(self, request: SaveRequest) -> set[str]:
-        """Return the names in the upper folders of the replica's volumes."""
-        names: set[str] = set()
-        for key in volume_keys(request.spec, request.backup.deployment, request.replica):
-            names |= list_names(self._paths.volumes.joinpath(*key))
-        return names
 
     @contextlib.contextmanager
     def _reserved(self, deployment: str, service: str) -> Iterator[None]:
@@ -434,77 +319,20 @@ def _access(repository: Repository) -> tuple[str, str]:
     return (repository.address, repository.password)
 
 
-class CommandMissingError(DataBackupError):
-    """The service's image does not contain the tool for a dump."""
-
-
-class ContainerCommand:
-    """A command in a container whose output or input is a stream. Leaving the context kills it."""
-
-    def __init__(self, runtime: Runtime, container: str, argv: tuple[str, ...], *, has_input: bool = False) -> None:
-        self._runtime = runtime
-        self._container = container
-        self._spec = CommandSpec(argv, has_input=has_input)
-        self._errors = bytearray()
-        self._command: Command
-
-    async def __aenter__(self) -> Self:
-        self._command = await self._runtime.open_command(self._container, self._spec)
-        self._exit = asyncio.create_task(self._command.wait(), name="exit of a dump")
-        ignored = ("stderr", "stdout") if self._spec.has_input else ("stderr",)
-        self._readers = [asyncio.create_task(self._keep_end(self._command.outputs[stream])) for stream in ignored]
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await cancel_and_wait(self._exit, *self._readers)
-        await asyncio.shield(self._command.end())
-        for descriptor in (*self._command.outputs.values(), self._command.input):
-            if descriptor is not None:
-                os.close(descriptor)
-
-    async def read(self) -> AsyncIterator[bytes]:
-        """Yield the command's output. Call `finish` after the last piece: it may be incomplete."""
-        while piece := await read_pipe(self._command.outputs["stdout"], PIECE_BYTES):
-            yield piece
-
-    async def write(self, data: bytes) -> None:
-        """Write to the command's input. Data after the command's exit is ignored: `finish` reports the reason."""
-        assert self._command.input is not None  # noqa: S101 - the caller asked for an input
-        with contextlib.suppress(BrokenPipeError):
-            await write_pipe(self._command.input, data)
-
-    async def finish(self, failure: str, *, may_fail: bool = False) -> None:
-        """Close the input and wait for the exit. Raises DataBackupError for another exit code than 0."""
-        if self._spec.has_input:
-            await self._command.close_input()
-        code = await self._exit
-        await asyncio.gather(*self._readers)
-        if code != 0 and not may_fail:
-            why = self._command.refusal or _last_text(bytes(self._errors))
-            error = CommandMissingError if code == TOOL_MISSING else DataBackupError
-            raise error(failure, why=f"exit code {code}: {why}")
-
-    async def _keep_end(self, descriptor: int) -> None:
-        while piece := await read_pipe(descriptor, PIECE_BYTES):
-            self._errors += piece
-            del self._errors[:-ERROR_BYTES]
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
-
-
-def _last_text(output: bytes) -> str:
-    return " ".join(output[-ERROR_BYTES:].decode(errors="replace").split()) or "it printed nothing"
-
-
 async def fetch_state(repository: Repository, folder: Path) -> Path:
     """Write the newest backup of a cluster's state to the folder, and return its path. Needs no running node.
 
     Raises DataBackupError, also when the recovery key is wrong, MissingToolError.
     """
     restic = Restic(repository, folder / "cache")
-    await restic.run("restore", "latest", "--tag", STATE, "--target", str(folder))
+    try:
+        await restic.run("restore", "latest", "--tag", STATE, "--target", str(folder))
+    except DataBackupError as exc:
+        if "no snapshot found" not in exc.why:
+            raise
+        raise DataBackupError(
+            "the target has no backup of the cluster's state",
+            why="zlayer 0.1.0 copied the state only to the first target",
+            fix="use the address of that target, or a file: zlayer backup restore FILE",
+        ) from exc
     return folder / STATE_FILE

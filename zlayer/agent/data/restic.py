@@ -20,6 +20,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from zlayer.agent.data.storage_core import escape
 from zlayer.aio import cancel_and_wait, read_pipe, write_pipe
 from zlayer.errors import BackupTargetError, DataBackupError, MissingToolError, ProcessFailedError
 from zlayer.model.data import Repository
@@ -38,6 +39,7 @@ LOCKED_RETRY_MAX_S = 10.0
 PIECE_BYTES = 256 << 10
 PIPE_BYTES = 1 << 20  # the default of /proc/sys/fs/pipe-max-size
 OUTPUT_BYTES = 1 << 20  # only the end of longer output is read
+RESULT_BYTES = 256 << 20  # a list of snapshots has about 500 bytes for each
 INCOMPLETE = 3  # exit code of `restic backup` when some files could not be read
 HOST = "zlayer"  # one host name for all nodes, so that restic finds the previous backup
 # Low priority, and the end of zlayer interrupts restic: otherwise restic would store half a dump as a snapshot
@@ -48,6 +50,8 @@ WRONG_PASSWORD = "wrong password or no key found"  # noqa: S105 - a message of r
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _READ = re.compile(r"^processed \d+ files, ([\d.]+) ([KMGT]?i?B) in", re.MULTILINE)
 _REFUSED = re.compile(r"Access Denied|[Ss]ignature|Access Key Id|\b40[13]\b")
+_WRONG_KEY = re.compile(r"signature we calculated|Access Key Id")
+_NO_BUCKET = re.compile(r"specified bucket does not exist")
 _UNREACHABLE = re.compile(r"\bdial (tcp|udp)\b|no such host|x509|unable to start the sftp session|ssh command exited")
 # restic repeats a failed upload for 15 minutes, even when the target is full
 _RETRIED = re.compile(r"returned error, retrying after [^:]+: (.+)")
@@ -141,12 +145,15 @@ class Restic:
 
         Raises DataBackupError.
         """
-        words = [word for tag in tags for word in ("--tag", tag)]
-        words += [word for name in leave_out for word in ("--exclude", f"{folder}/{name}")]
-        argv = ("backup", "--host", HOST, *words, folder.name)
-        process = ResticProcess(argv, self._environment, self._stall_s, folder=folder.parent)
-        async with process:
+        async with self.folder_process(folder, tags, leave_out=leave_out) as process:
             return await process.finish_saving(is_incomplete_allowed=is_live)
+
+    def folder_process(self, folder: Path, tags: Sequence[str], *, leave_out: Sequence[str]) -> "ResticProcess":
+        """Return a process that stores a folder under its name. `leave_out`: patterns of paths in the folder."""
+        words = [word for tag in tags for word in ("--tag", tag)]
+        words += [word for name in leave_out for word in ("--exclude", f"{escape(str(folder))}/{name}")]
+        argv = ("backup", "--host", HOST, *words, folder.name)
+        return ResticProcess(argv, self._environment, self._stall_s, folder=folder.parent)
 
     def read(self, snapshot: str, file: str) -> "ResticProcess":
         """Return a process from which the file in a snapshot can be read."""
@@ -179,6 +186,7 @@ class ResticProcess:
         self._input = self._output = -1
         self._is_waiting = False  # for the caller, who has nothing to write yet or does not read
         self._is_stalled = self._is_full = False
+        self._refusal = ""  # an error of the target that restic would repeat for 15 minutes
         self._locked_until = time.monotonic() + locked_s
         self._retry_s = LOCKED_RETRY_S
         self._unread: bytearray | None = bytearray()  # input for another start; None: restic has begun to read
@@ -191,13 +199,14 @@ class ResticProcess:
                 fix="type there: zlayer setup, or apt-get install restic",
             )
         self._text = os.memfd_create("restic", os.MFD_CLOEXEC)
+        self._result = os.memfd_create("restic-result", os.MFD_CLOEXEC)  # apart from warnings, also of ssh and rclone
         self._start()
         self._watchdog = asyncio.create_task(self._watch(), name="restic watchdog")
         return self
 
     def _start(self) -> None:
         with contextlib.ExitStack() as stack:
-            stdin, stdout = subprocess.DEVNULL, self._text
+            stdin, stdout = subprocess.DEVNULL, self._result
             if self._has_input:
                 stdin, self._input = _create_pipe(stack)
             if self._has_output:
@@ -226,8 +235,9 @@ class ResticProcess:
                 async with ResticProcess(("unlock",), self._environment, self._stall_s) as unlocking:
                     await unlocking.finish()
             self._close_pipes()
-            os.ftruncate(self._text, 0)
-            os.lseek(self._text, 0, os.SEEK_SET)
+            for printed in (self._text, self._result):
+                os.ftruncate(printed, 0)
+                os.lseek(printed, 0, os.SEEK_SET)
             self._start()
             with contextlib.suppress(BrokenPipeError):
                 if self._unread:
@@ -245,11 +255,21 @@ class ResticProcess:
             # Not before restic has exited: the end of its input would complete the snapshot
             self._close_pipes()
             os.close(self._text)
+            os.close(self._result)
 
     @property
     def pid(self) -> int:
         """restic's PID."""
         return self._child.pid
+
+    @property
+    def local_work_s(self) -> float:
+        """How long restic has computed, or waited for a CPU, in all of its threads (proc(5)); 0 after its exit."""
+        total_ns = 0
+        for thread in Path(f"/proc/{self.pid}/task").glob("*/schedstat"):
+            with contextlib.suppress(OSError):  # the thread has exited
+                total_ns += sum(map(int, thread.read_text().split()[:2]))
+        return total_ns / 1e9
 
     async def write(self, data: bytes) -> None:
         """Write to restic's input. Raises DataBackupError when restic has exited."""
@@ -284,7 +304,7 @@ class ResticProcess:
         code = await self._child.wait()
         if code != 0 and not (is_incomplete_allowed and code == INCOMPLETE):
             raise self._error()
-        return self._printed()
+        return _read_end(self._result, RESULT_BYTES)
 
     async def finish_saving(self, *, is_incomplete_allowed: bool = False) -> Stored:
         """Finish, and return the new snapshot. Raises as `finish`."""
@@ -303,6 +323,10 @@ class ResticProcess:
         if self._is_full:
             why = f"no space left for a file of {PACK_BYTES >> 20} MiB"
             return BackupTargetError("the target is full", why=why, fix="free space there; the next backup tries again")
+        if _NO_BUCKET.search(self._refusal):
+            return DataBackupError(f"restic {self._argv[1]} failed", why=f"{self._refusal} {NO_REPOSITORY}")
+        if self._refusal:
+            return BackupTargetError(f"restic {self._argv[1]} failed", why=self._refusal, fix=_advice(self._refusal))
         if self._is_stalled:
             return BackupTargetError(
                 f"restic made no progress for {self._stall_s:g} s and was stopped",
@@ -315,16 +339,18 @@ class ResticProcess:
         return error(f"restic {self._argv[1]} failed", why=reason, fix=_advice(printed))
 
     def _printed(self) -> str:
-        size = os.fstat(self._text).st_size
-        return os.pread(self._text, OUTPUT_BYTES, max(0, size - OUTPUT_BYTES)).decode(errors="replace").strip()
+        """Return the end of restic's messages, among which some versions write retries to the standard output."""
+        return "\n".join(filter(None, (_read_end(printed, OUTPUT_BYTES) for printed in (self._result, self._text))))
 
     async def _watch(self) -> None:
         """Stop restic when the target is full, or when it transfers nothing for `stall_s`, although it could."""
         before, pid, progress_at = 0, 0, time.monotonic()
         while True:
             await asyncio.sleep(min(CHECK_EVERY_S, self._stall_s / 4))
-            if any(map(_FULL.search, _RETRIED.findall(self._printed()))):
-                self._is_full = True
+            retried = _RETRIED.findall(self._printed())
+            self._is_full = any(map(_FULL.search, retried))
+            self._refusal = next((line for line in retried if _WRONG_KEY.search(line) or _NO_BUCKET.search(line)), "")
+            if self._is_full or self._refusal:
                 await self._stop()
                 return
             transferred = _transferred_bytes(self._child.pid)
@@ -373,6 +399,11 @@ class ResticProcess:
         if self._output >= 0:
             os.close(self._output)
             self._output = -1
+
+
+def _read_end(descriptor: int, most_bytes: int) -> str:
+    size = os.fstat(descriptor).st_size
+    return os.pread(descriptor, min(size, most_bytes), max(0, size - most_bytes)).decode(errors="replace").strip()
 
 
 def _create_pipe(stack: contextlib.ExitStack, *, is_read: bool = False) -> tuple[int, int]:

@@ -8,14 +8,92 @@ import contextlib
 import os
 import shutil
 import stat
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
+import msgspec
+
+from zlayer.agent.data.storage_core import Storage, find_storage
 from zlayer.agent.volumes.initial_content import TEMPORARY, copy_attributes
 from zlayer.changed_blocks import FILE, FOLDER, open_folder
+from zlayer.model.deployment import BackupMethod
 
 SEARCH_DEPTH = 3  # PostgreSQL 18 keeps its files in VOLUME/18/docker
+STORAGE_DEPTH = 8  # storage below that counts as ordinary files
 SETTINGS_FILES = ("postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf")
+
+
+class VolumeLayout(msgspec.Struct):
+    """What a volume of a database server contains."""
+
+    storage: list[Storage] = []
+    has_other_files: bool = False  # outside of the server's folders; hidden files, such as a shell's history, aside
+
+
+def read_layout(volume: Path, method: BackupMethod) -> VolumeLayout:
+    """Return where the server has its files in a volume. Raises OSError."""
+    layout = VolumeLayout()
+    with open_folder(volume) as root:
+        _search(root, (), method, layout)
+    return layout
+
+
+def _search(folder: int, path: tuple[str, ...], method: BackupMethod, layout: VolumeLayout) -> None:
+    is_folder = _scan(folder)
+    folders = [name for name in is_folder if is_folder[name] and name not in (TEMPORARY, "lost+found")]
+    storage = find_storage(method, path, is_folder, folders, partial(_list_subfolder, folder))
+    if storage is not None:
+        layout.storage.append(storage)
+        if storage.is_data_folder:
+            return
+    others = [name for name in is_folder if storage is None or not storage.has(name)]
+    layout.has_other_files |= any(not is_folder[name] and not name.startswith(".") for name in others)
+    for name in set(folders).intersection(others):
+        if len(path) >= STORAGE_DEPTH:
+            layout.has_other_files = True
+            return
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError), _opened(name, FOLDER, folder) as inner:
+            _search(inner, (*path, name), method, layout)
+
+
+def create_staging_folder(volume: Path) -> Path:
+    """Return a new, empty folder in a volume that no container uses, for `merge_staged`. Raises OSError."""
+    with open_folder(volume) as root:
+        _remove(TEMPORARY, root)
+        os.mkdir(TEMPORARY, 0o700, dir_fd=root)
+    return volume / TEMPORARY
+
+
+def merge_staged(volume: Path, name: str, storage: Sequence[Storage]) -> None:
+    """Move the files from the subfolder `name` of the staging folder into the volume, and remove the staging folder.
+
+    They replace entries of the same path, except the server's `storage`. Raises OSError.
+    """
+    with open_folder(volume) as root:
+        with _opened(TEMPORARY, FOLDER, root) as staging, _opened(name, FOLDER, staging) as source:
+            _merge(source, root, (), {one.path: one for one in storage})
+        _remove(TEMPORARY, root)
+
+
+def _merge(source: int, target: int, path: tuple[str, ...], storage: Mapping[tuple[str, ...], Storage]) -> None:
+    status, present = os.fstat(source), _scan(target)
+    for name, is_folder in _scan(source).items():
+        if (path in storage and storage[path].has(name)) or (name == TEMPORARY and not path):
+            continue
+        if is_folder and present.get(name):
+            with _opened(name, FOLDER, source) as inner_source, _opened(name, FOLDER, target) as inner_target:
+                _merge(inner_source, inner_target, (*path, name), storage)
+        elif not _leads_to_storage((*path, name), storage):
+            _remove(name, target)
+            os.rename(name, name, src_dir_fd=source, dst_dir_fd=target)
+    if not _leads_to_storage(path, storage):  # otherwise the folder keeps the owner that the new server needs
+        os.fchown(target, status.st_uid, status.st_gid)
+        copy_attributes(source, target, status)
+
+
+def _leads_to_storage(path: tuple[str, ...], storage: Mapping[tuple[str, ...], Storage]) -> bool:
+    return any(other[: len(path)] == path for other in storage)
 
 
 def list_names(volume: Path) -> set[str]:
@@ -58,8 +136,7 @@ def _open_data_folder(volume: Path) -> Iterator[int | None]:
 def _walk(folder: int, depth: int) -> Generator[tuple[int, set[str]], None, None]:
     """Yield the descriptor and the entries of `folder`, and of its subfolders down to `depth` levels. A descriptor is
     valid until the next one is requested."""
-    with os.scandir(folder) as entries:
-        is_folder = {entry.name: entry.is_dir(follow_symlinks=False) for entry in entries}
+    is_folder = _scan(folder)
     yield folder, set(is_folder)
     for name in sorted(name for name in is_folder if is_folder[name] and depth > 0):
         try:
@@ -72,12 +149,33 @@ def _walk(folder: int, depth: int) -> Generator[tuple[int, set[str]], None, None
             os.close(inner)
 
 
+def _scan(folder: int) -> dict[str, bool]:
+    """Return for each entry of a folder whether it is a folder."""
+    with os.scandir(folder) as entries:
+        return {entry.name: entry.is_dir(follow_symlinks=False) for entry in entries}
+
+
+def _list_subfolder(folder: int, name: str) -> dict[str, bool]:
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError), _opened(name, FOLDER, folder) as inner:
+        return _scan(inner)
+    return {}
+
+
+def _remove(name: str, folder: int) -> None:
+    """Remove an entry of any kind, if it exists."""
+    try:
+        os.unlink(name, dir_fd=folder)
+    except FileNotFoundError:
+        return
+    except IsADirectoryError:
+        shutil.rmtree(name, dir_fd=folder)
+
+
 def _copy_entry(name: str, source: int, target: int) -> None:
     """Copy a file or link from one folder to another, where a rename replaces the entry with that name. Other kinds of
     entries are skipped."""
     status = os.stat(name, dir_fd=source, follow_symlinks=False)
-    with contextlib.suppress(FileNotFoundError):  # a killed process may have left it
-        os.unlink(TEMPORARY, dir_fd=target)
+    _remove(TEMPORARY, target)  # a killed process may have left it
     if stat.S_ISLNK(status.st_mode):
         os.symlink(os.readlink(name, dir_fd=source), TEMPORARY, dir_fd=target)
         os.chown(TEMPORARY, status.st_uid, status.st_gid, dir_fd=target, follow_symlinks=False)

@@ -31,8 +31,10 @@ from zlayer.model.data import (
     TableRequest,
     TableRestored,
 )
+from zlayer.model.volumes import NODE_REMOVED, VolumeView
 
 SERVICE = "DEPLOYMENT/SERVICE"
+FUTURE_S = 86400.0  # a backup that is dated so far ahead was made with a wrong clock, and is not the newest
 UNITS_S = {"m": 60, "h": 3600, "d": 86400, "w": 604800}
 _AGO = re.compile(r"(\d{1,6}) ?([mhdw])[a-z]*( ago)?")
 
@@ -207,9 +209,15 @@ def _restore_missing(client: ApiClient) -> None:
         for service in client.get(deployment_path(deployment.name, "/status"), DeploymentProgress).services
         if service.scale is not None and service.scale.reason == WITHOUT_DATA
     ]
-    if not waiting:
-        click.echo("no service waits for its data")
+    lost = [view for view in client.get("/api/v1/volumes", list[VolumeView]) if view.problem == NODE_REMOVED]
     failed = 0
+    for view in lost:
+        for name in set(view.services) - set(waiting):
+            failed += 1
+            fix = f"zlayer volume release {view.name}, and when the service runs: zlayer restore {name}"
+            click.echo(f"{name} is not restored: the node of its volume was removed. Type: {fix}", err=True)
+    if not waiting and not failed:
+        click.echo("no service waits for its data")
     for deployment in {name.partition("/")[0] for name in waiting}:
         client.raw("POST", f"/api/v1/data-backups/{quote(deployment)}/refresh", timeout_s=None)
     for name in waiting:
@@ -233,7 +241,7 @@ def _restore_missing(client: ApiClient) -> None:
 def select_backup(backups: Sequence[DataBackup], at: str, now: float, name: str) -> DataBackup:
     """Return the backup with the ID `at`, or the last one before that time; empty: the newest one. Times without a zone
     are local. Raises NotFoundError, UsageError."""
-    newest_first = sorted(backups, key=lambda backup: backup.made_at, reverse=True)
+    newest_first = sorted(backups, key=lambda backup: (backup.made_at < now + FUTURE_S, backup.made_at), reverse=True)
     if not newest_first:
         raise NotFoundError(f"{name} has no backup", fix=f"zlayer backup create {name}")
     if not at:

@@ -5,7 +5,7 @@ writes: so no running service loses access to its secrets.
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -51,8 +51,11 @@ class Secrets:
         self._sealer = sealer
         self._clock = clock
 
-    async def put(self, name: str, asked: SecretRequest) -> tuple[SecretView, bool]:
-        """Create, change or grant a secret; return whether it has a new version. An equal value creates none.
+    async def put(
+        self, name: str, asked: SecretRequest, check: Callable[[str, bytes], Awaitable[None]] | None = None
+    ) -> tuple[SecretView, bool]:
+        """Create, change or grant a secret; return whether it has a new version. An equal value creates none. `check`
+        gets the name and the new value of an existing secret, and may refuse the value.
 
         Raises InvalidError, TooLargeError, NotFoundError (a new secret needs a value), ConflictError (a service that
         uses the secret would lose access).
@@ -71,7 +74,9 @@ class Secrets:
             )
             after = msgspec.structs.replace(after, may_use=tuple(sorted((set(after.may_use) | grant) - revoke)))
             writes: tuple[Operation, ...] = ()
-            if value is not None and value != await self._open_newest(before):
+            if value is not None and value != (newest := await self._open_newest(before)):
+                if check is not None and newest is not None:
+                    await check(name, value)
                 version, is_text = after.version + 1, _is_text(value)
                 after = msgspec.structs.replace(after, version=version, is_text=is_text, changed_at=now)
                 writes = await self._new_version(after, value)

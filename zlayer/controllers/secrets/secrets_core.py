@@ -38,7 +38,7 @@ def check_secrets(spec: Deployment, secrets: Mapping[str, SecretRecord]) -> None
     for name, service in spec.services.items():
         for secret, place in service.secret_places.items():
             record = secrets.get(secret)
-            source = service.follows.partition("/")[0]  # a standby may use what its service may use
+            source = service.copy_of or service.follows.partition("/")[0]  # a copy may use what its original may use
             user = source if source and record is not None and record.lets(source.lower()) else spec.name
             problem = _find_problem(secret, record, user, in_text=secret in service.text_secrets)
             if problem is not None:

@@ -21,7 +21,7 @@ if [ ! -s "$PGDATA/PG_VERSION" ]; then
   eval 'initdb --username="$POSTGRES_USER" --pwfile=<(printf "%s\n" "$POSTGRES_PASSWORD")' "$POSTGRES_INITDB_ARGS"
   echo "host all all all ${POSTGRES_HOST_AUTH_METHOD:-scram-sha-256}" >>"$PGDATA/pg_hba.conf"
   export PGPASSWORD=${PGPASSWORD:-$POSTGRES_PASSWORD}
-  pg_ctl -w -t 600 -o "$(printf '%q ' "${@:2}" -c listen_addresses=)" start
+  pg_ctl -w -t 600 -o "$(printf '%q ' "${@:2}" -c listen_addresses= -p "${PGPORT:-5432}")" start
   sql=(env -u PGHOST psql -v ON_ERROR_STOP=1 --no-psqlrc --username "$POSTGRES_USER")
   [ "$POSTGRES_DB" = postgres ] || "${sql[@]}" -d postgres -v name="$POSTGRES_DB" <<<'create database :"name"'
   run_init_files sql "${sql[@]}" -d "$POSTGRES_DB"

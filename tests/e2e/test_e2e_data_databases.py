@@ -1,0 +1,215 @@
+"""Real database servers, configured as their users do it, come back from their backups."""
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from apps.images.publish import write_layout
+from rig.instance import Instance
+from rig.specs import deployment
+
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1200)]
+
+PASSWORD = "it's $1: #x"
+Start = Callable[..., None]
+
+
+@pytest.fixture(scope="module")
+def server(module_node: Instance) -> Instance:
+    """A node with a target, and the secrets `password` and `user`."""
+    module_node.zlayer("backup", "target", "add", "nas", str(module_node.base / "nas"))
+    for name, value in (("password", PASSWORD), ("user", "owner")):
+        module_node.zlayer("secret", "set", name, "--grant", "*", piped=value)
+    return module_node
+
+
+@pytest.fixture
+def start(server: Instance, tmp_path: Path) -> Iterator[Start]:
+    """A function that deploys the service NAME/db, with the volume `data`."""
+
+    def deploy(name: str, image: str, folder: str, port: int, **fields: object) -> None:
+        layout = tmp_path / image.partition(":")[0]
+        write_layout(layout, [image])
+        service = {
+            "image": {"name": f"oci:{layout}"},
+            "volumes": [{"name": "data", "target": folder}],
+            "endpoints": [{"name": "db", "protocol": "tcp", "port": port}],
+            "update": {"min_healthy_time": "0s"},
+            "backup": {"schedule": "never"},
+        }
+        if image.startswith("postgres"):  # the server listens before it accepts logins
+            check = {"type": "command", "command": ["pg_isready", "-h", "127.0.0.1", "-p", str(port)]}
+            service["health"] = {"interval": "1s", "check": check}
+        server.zlayer("deploy", str(server.spec_file(deployment(name, db=service | fields))), timeout_s=400)
+
+    yield deploy
+    for name in server.zlayer("get", "deployments", "-o", "name").stdout.split():
+        server.zlayer("down", name)
+
+
+def shell(node: Instance, service: str, script: str, *words: str) -> str:
+    return node.zlayer("exec", service, "--", "sh", "-c", script, "sh", *words).stdout.strip()
+
+
+def slow(node: Instance, *argv: str) -> str:
+    done = node.zlayer(*argv, timeout_s=900)
+    return done.stdout + done.stderr
+
+
+def change_password(node: Instance, change_in_database: Callable[[str], object], advice: str) -> None:
+    """Check that the secret `own` gets a new value only after the database has that password."""
+    refused = node.zlayer("secret", "set", "own", piped="new-leaf", check=False)
+    assert (refused.returncode, advice in " ".join(refused.stderr.split())) == (1, True), refused.stderr
+    change_in_database("new-leaf")
+    node.zlayer("secret", "set", "own", piped="new-leaf")
+
+
+@pytest.mark.parametrize("kind", ["postgres", "mariadb", "mongo"])
+def test_a_password_changes_in_the_database_first(server: Instance, start: Start, kind: str) -> None:
+    image, folder, port, env, advice, script = {
+        "postgres": (
+            *("postgres:17", "/var/lib/postgresql/data", 5432, {"POSTGRES_PASSWORD": "$S:own"}),
+            *("psql -U postgres postgres", "psql -U postgres -c \"alter role postgres password '$1'\""),
+        ),
+        "mariadb": (
+            *("mariadb:10.11", "/var/lib/mysql", 3306),
+            {"MARIADB_ROOT_PASSWORD": "root", "MARIADB_USER": "blog", "MARIADB_PASSWORD": "$S:own"},
+            *("SET PASSWORD = PASSWORD('NEW');", "mariadb -ublog -pold-leaf -e \"SET PASSWORD = PASSWORD('$1')\""),
+        ),
+        "mongo": (
+            *("mongo:8", "/data/db", 27017),
+            {"MONGO_INITDB_ROOT_USERNAME": "root", "MONGO_INITDB_ROOT_PASSWORD": "$S:own"},
+            "db.changeUserPassword('root',",
+            "mongosh -u root -p old-leaf admin --eval \"db.changeUserPassword('root', '$1')\"",
+        ),
+    }[kind]
+    server.zlayer("secret", "set", "own", "--grant", "*", piped="old-leaf")
+    start(f"{kind}-login", image, folder, port, env=env)
+    change_password(server, lambda password: shell(server, f"{kind}-login/db", script, password), advice)
+
+
+def test_postgres_with_its_login_in_secrets_on_another_port(server: Instance, start: Start) -> None:
+    env = {
+        "POSTGRES_USER": "$S:user",
+        "POSTGRES_PASSWORD": "$S:password",
+        "POSTGRES_INITDB_ARGS": "--auth=scram-sha-256",
+    }
+    start(
+        "shop",
+        "postgres:16",
+        "/var/lib/postgresql/data",
+        5433,
+        env=env,
+        command={"args": ["postgres", "-p", "5433"]},
+        resources={"reserve": {"cpu": 1.2}},
+        placement={"mode": "dedicated"},
+    )
+
+    def sql(text: str, password: str = PASSWORD, service: str = "shop/db") -> str:
+        return shell(server, service, 'PGPASSWORD=$2 psql -p 5433 -U owner -qAtc "$1"', text, password)
+
+    sql("create table orders as select 7 as n; create role reader in role pg_read_all_data")
+    sql("create function total() returns bigint language sql as 'select sum(n) from orders'")
+    sql("create materialized view report as select total()")
+    shell(server, "shop/db", "echo mine >$PGDATA/server.crt")
+    assert "shop/db: postgres" in slow(server, "backup", "create", "shop/db")
+    assert "structure checked" in slow(server, "backup", "verify", "shop/db")
+    sql("delete from orders")
+    shell(server, "shop/db", "rm $PGDATA/server.crt")
+    slow(server, "restore", "shop/db", "--yes")
+    slow(server, "restore", "shop/db", "--beside")
+    for service in ("shop/db", "shop-restored/db"):
+        assert sql("select n, total from orders, report", service=service) == "7|7"
+        assert sql("select pg_has_role('reader', 'pg_read_all_data', 'member')", service=service) == "t"
+        assert sql("select count(*) from pg_roles where rolsuper", service=service) == "1"
+    assert shell(server, "shop/db", "cat $PGDATA/server.crt") == "mine"
+    assert shell(server, "shop-restored/db", 'printf %s "$POSTGRES_PASSWORD"') != PASSWORD
+
+
+@pytest.mark.parametrize(("image", "client"), [("mariadb:10.11", "mariadb"), ("mysql:8.4", "mysql")])
+def test_mysql_with_a_secret_and_a_large_value(server: Instance, start: Start, image: str, client: str) -> None:
+    check = {"type": "command", "command": ["healthcheck.sh", "--connect", "--innodb_initialized"]}
+    health = {"health": {"interval": "2s", "check": check}} if client == "mariadb" else {}
+    env = {"MYSQL_ROOT_PASSWORD": "$S:password", "MYSQL_DATABASE": "shop"}
+    start(client, image, "/var/lib/mysql", 3306, env=env, **health)
+
+    def sql(text: str) -> str:
+        return shell(server, f"{client}/db", f'MYSQL_PWD=$2 {client} -uroot -N shop -e "$1"', text, PASSWORD)
+
+    sql("create table files (content longblob); insert into files values (repeat('x', 10000000))")
+    assert ": mysql" in slow(server, "backup", "create", f"{client}/db")
+    sql("drop table files")
+    slow(server, "restore", f"{client}/db", "--yes")
+    assert sql("select length(content) from files") == "10000000"
+    assert sql("select count(*) from mysql.user where user like 'zlayer%'") == "0"
+    assert server.replicas(f"{client}/db")[0]["health"] == "healthy"
+
+
+def test_a_database_without_a_known_login_is_backed_up_as_files(server: Instance, start: Start) -> None:
+    env = {"MYSQL_RANDOM_ROOT_PASSWORD": "1", "MYSQL_DATABASE": "blog", "MYSQL_USER": "blog"}
+    start("blog", "mariadb:10.11", "/var/lib/mysql", 3306, env=env | {"MYSQL_PASSWORD": "$S:password"})
+
+    def sql(text: str) -> str:
+        return shell(server, "blog/db", 'MYSQL_PWD=$2 mariadb -ublog -N blog -e "$1"', text, PASSWORD)
+
+    sql("create table posts as select 7 as n")
+    assert "files were copied instead of a dump: all databases was not" in slow(server, "backup", "create", "blog/db")
+    assert "instead of a dump" in server.zlayer("events", "blog").stdout
+    sql("drop table posts")
+    slow(server, "restore", "blog/db", "--yes")
+    assert sql("select n from posts") == "7"
+
+
+def test_mongodb_with_a_user_and_an_index(server: Instance, start: Start) -> None:
+    env = {"MONGO_INITDB_ROOT_USERNAME": "root", "MONGO_INITDB_ROOT_PASSWORD": "$S:password"}
+    backup = {"schedule": "never", "proof": {"query": "db.orders.countDocuments() == 1"}}
+    start("docs", "mongo:8", "/data/db", 27017, env=env, backup=backup)
+
+    def run(code: str) -> str:
+        login = 'mongosh --quiet -u root -p "$2" --authenticationDatabase admin'
+        return shell(server, "docs/db", f'{login} --eval "$1" test', code, PASSWORD)
+
+    run("db.orders.insertOne({n: 7}); db.orders.createIndex({n: 1})")
+    assert "docs/db: mongodb" in slow(server, "backup", "create", "docs/db")
+    assert "query true" in slow(server, "backup", "verify", "docs/db")
+    run("db.orders.drop()")
+    slow(server, "restore", "docs/db", "--yes")
+    assert run("print(db.orders.findOne().n, db.orders.getIndexes().length)") == "7 2"
+
+
+def test_redis_with_the_password_in_its_command(server: Instance, start: Start) -> None:
+    script = 'exec redis-server --save "" --requirepass "$KEY"'
+    start("cache", "redis:7", "/data", 6379, env={"KEY": "$S:password"}, command={"args": ["sh", "-c", script]})
+
+    def redis(*words: str) -> str:
+        return shell(server, "cache/db", 'REDISCLI_AUTH=$KEY redis-cli "$@"', *words)
+
+    redis("set", "colour", "green")
+    assert "cache/db: redis" in slow(server, "backup", "create", "cache/db")
+    redis("set", "colour", "red")
+    slow(server, "restore", "cache/db", "--yes")
+    assert redis("get", "colour") == "green"
+
+
+def test_a_dump_that_cannot_be_restored_is_followed_by_a_backup_of_the_files(server: Instance, start: Start) -> None:
+    fields = {"env": {"POSTGRES_PASSWORD": "$S:password"}}
+    start("odd", "postgres:18", "/var/lib/postgresql", 5432, **fields)
+
+    def sql(text: str) -> str:
+        return shell(server, "odd/db", 'psql -U postgres -qAtc "$1"', text)
+
+    # The row no longer passes the check, so no dump of the table can be loaded
+    function = "create or replace function is_good(int) returns bool immutable language sql as"
+    sql(f"{function} 'select true'")
+    sql("create table orders (n int check (is_good(n))); insert into orders values (7)")
+    sql(f"{function} 'select false'")
+    start("odd", "postgres:18", "/var/lib/postgresql", 5432, **fields, backup={})
+
+    def newest() -> list[tuple[str, bool]]:
+        backups = server.json("backup", "ls", "odd/db")
+        return [(one["method"], not one["proof"]["problem"]) for one in backups if one["proof"]]
+
+    server.wait(lambda: newest() == [("files", True), ("postgres", False)], "the second backup", 120)
+    sql("drop table orders")
+    slow(server, "restore", "odd/db", "--yes")
+    assert sql("select n from orders") == "7"

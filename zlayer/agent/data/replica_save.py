@@ -1,0 +1,239 @@
+"""Stores the data of one replica: the dump of its database, and all files that the dump does not replace.
+
+With `method: auto`, a service whose dump cannot be made is stored as files. A copy that was taken while the replicas
+were paused is to a database what a power cut is.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+
+from zlayer.agent.data.container_command import CommandFailedError, CommandMissingError, ContainerCommand, run_command
+from zlayer.agent.data.dump_load import wait_for_server
+from zlayer.agent.data.dumps_core import (
+    Dump,
+    count_tables,
+    dump_commands,
+    find_dump_obstacle,
+    find_method,
+    list_databases,
+    save_command,
+)
+from zlayer.agent.data.restic import Restic, Stored
+from zlayer.agent.data.snapshots_core import LIVE_TAG, backup_tags
+from zlayer.agent.data.storage_core import path_patterns, select_storage
+from zlayer.agent.data.volume_files import list_names, read_layout
+from zlayer.agent.volumes.initial_content import TEMPORARY
+from zlayer.agent.volumes.node_volumes import PauseReplicas, disk_errors
+from zlayer.agent.volumes.volume_content import open_volume
+from zlayer.agent.volumes.volume_mounts import run_in_volume_thread
+from zlayer.aio import cancel_and_wait
+from zlayer.errors import BackupTargetError, DataBackupError, InvalidError, NotFoundError
+from zlayer.model.data import FILE_METHODS, DataBackup, DataPart, SaveRequest
+from zlayer.model.deployment import BackupMethod
+from zlayer.model.volumes import VolumeKey, has_replica, volume_keys
+from zlayer.paths import Paths
+from zlayer.runtime import Runtime
+
+NOT_SAVED = (TEMPORARY, "lost+found")
+STARTING_S = 60.0  # the first backup of a service may find a server that still creates its files
+PAUSE_S = 20.0  # how long paused replicas wait for the target
+PAUSE_CHECK_S = 0.5
+LIVE_PASSES = 3  # at most; each has only the changes that were made during the previous one
+QUICK_PASS_S = 5.0  # after so short a pass, little has changed
+
+
+class _Folder(msgspec.Struct, frozen=True):
+    """A volume to store."""
+
+    key: VolumeKey
+    path: Path
+    leave_out: tuple[str, ...] = ()
+    is_settings: bool = False  # see DataPart
+
+
+class ReplicaSave:
+    """One backup of one replica."""
+
+    def __init__(
+        self, paths: Paths, runtime: Runtime, held: PauseReplicas, restic: Restic, container: str, request: SaveRequest
+    ) -> None:
+        self._paths = paths
+        self._runtime = runtime
+        self._held = held
+        self._restic = restic
+        self._container = container
+        self._request = request
+        command = request.spec.command
+        self._command = (*(command.entrypoint or ()), *(command.args or ()))
+
+    async def run(self) -> DataBackup:
+        """Store all parts except the description, and return the backup with them and its method.
+
+        Raises DataBackupError, InvalidError, NotFoundError, HostError.
+        """
+        backup, folders = self._request.backup, await self._open_volumes()
+        if backup.method != "auto":
+            return await self._save(backup.method, folders)
+        names = {name for folder in folders for name in await run_in_volume_thread(list_names, folder.path)}
+        method = find_method(names, self._request.spec.image.name)
+        note = find_dump_obstacle(method, self._command)
+        if not note:
+            try:
+                return await self._save(method, folders)
+            except CommandFailedError as exc:
+                is_elsewhere = method not in FILE_METHODS and find_method(names, "") != method
+                if not folders or (is_elsewhere and not isinstance(exc, CommandMissingError)):
+                    raise  # the files of the volumes would be no backup of the database
+                note = f"{exc.what}: {exc.why}"
+        return msgspec.structs.replace(await self._save("files", folders), note=note)
+
+    async def _save(self, method: BackupMethod, folders: Sequence[_Folder]) -> DataBackup:
+        backup = msgspec.structs.replace(self._request.backup, method=method)
+        tags = backup_tags(backup, method)
+        if method in FILE_METHODS:
+            if not folders:
+                raise InvalidError(
+                    f"{backup.service} has no named volume, so there is nothing to back up",
+                    fix="give the volume a name in the deployment file",
+                )
+            if command := save_command(method, self._command):
+                await self._run(command, "the server did not write its data to its volume")
+            return msgspec.structs.replace(backup, parts=await self._save_folders(folders, tags))
+        try:
+            parts = await self._save_dumps(method, tags)
+        except CommandMissingError:
+            raise
+        except CommandFailedError:
+            await wait_for_server(self._runtime, self._container, method, STARTING_S)
+            parts = await self._save_dumps(method, tags)
+        written = {volume.name for volume in self._request.spec.volumes if not volume.read_only}
+        rest = await self._without_storage(method, [folder for folder in folders if folder.key[1] in written])
+        return msgspec.structs.replace(backup, parts=parts, files=await self._save_folders(rest, tags))
+
+    # -- dumps ---------------------------------------------------------------------------------------------------------
+
+    async def _save_dumps(self, method: BackupMethod, tags: tuple[str, ...]) -> tuple[DataPart, ...]:
+        databases: Sequence[str] = ()
+        if method == "postgres":
+            listed = await self._run(list_databases(), "the databases cannot be listed")
+            databases = [name for name in listed.split("\0") if name]
+        parts = []
+        for dump in dump_commands(method, databases):
+            tables = None
+            if dump.part.name in databases:
+                tables = int(await self._run(count_tables(dump.part.name), "the tables cannot be counted"))
+            parts.append(msgspec.structs.replace(await self._save_dump(dump, tags), tables=tables))
+        return tuple(parts)
+
+    async def _save_dump(self, dump: Dump, tags: tuple[str, ...]) -> DataPart:
+        """Store the output of a command. If the command fails, restic is interrupted and stores nothing."""
+        size = 0
+        async with (
+            ContainerCommand(self._runtime, self._container, dump.argv) as command,
+            self._restic.save(dump.part.file, tags) as saving,
+        ):
+            async for piece in command.read():
+                await saving.write(piece)
+                size += len(piece)
+            await command.finish(f"{dump.part.name} was not dumped")
+            stored = await saving.finish_saving()
+        return msgspec.structs.replace(
+            dump.part, snapshot=stored.snapshot, read_bytes=size, stored_bytes=stored.stored_bytes
+        )
+
+    async def _run(self, argv: tuple[str, ...], failure: str) -> str:
+        return await run_command(self._runtime, self._container, argv, failure)
+
+    # -- files ---------------------------------------------------------------------------------------------------------
+
+    async def _open_volumes(self) -> Sequence[_Folder]:
+        request = self._request
+        folders = []
+        for key in volume_keys(request.spec, request.backup.deployment, request.replica):
+            if request.earlier and not has_replica(key):  # the first replica has stored the shared volumes
+                continue
+            path = self._paths.volumes.joinpath(*key)
+            if not await run_in_volume_thread(open_volume, path):
+                raise NotFoundError(f"volume {key[1]} has no data yet", where=str(path))
+            folders.append(_Folder(key, await run_in_volume_thread(path.resolve)))  # restic would store only a link
+        return folders
+
+    async def _without_storage(self, method: BackupMethod, folders: Sequence[_Folder]) -> Sequence[_Folder]:
+        """Return the volumes without the files that the dump replaces."""
+        rest = []
+        for folder in folders:
+            with disk_errors(folder.key):
+                layout = await run_in_volume_thread(read_layout, folder.path, method)
+            dumped = select_storage(layout.storage, lambda storage: storage.is_running)
+            is_settings = not layout.has_other_files and len(dumped) == len(layout.storage)
+            rest.append(_Folder(folder.key, folder.path, path_patterns(dumped), is_settings))
+        return rest
+
+    async def _save_folders(self, folders: Sequence[_Folder], tags: tuple[str, ...]) -> tuple[DataPart, ...]:
+        """Store volumes: while the replica runs, and then what has changed, while it is paused. A database's settings
+        need no pause."""
+        changing = [folder for folder in folders if not folder.is_settings]
+        passes = {folder: await self._save_live(folder, (*tags, LIVE_TAG)) for folder in changing}
+        live = [stored.snapshot for folder in changing for stored in passes[folder]]
+        for folder, stored in zip(changing, await self._save_paused(changing, tags), strict=True):
+            passes[folder].append(stored)
+        for folder in set(folders) - set(changing):
+            leave_out = (*NOT_SAVED, *folder.leave_out)
+            passes[folder] = [await self._restic.save_folder(folder.path, tags, leave_out=leave_out, is_live=True)]
+        if live:
+            with contextlib.suppress(DataBackupError):  # while another backup runs; `clean` removes them later
+                await self._restic.run("forget", *live, locked_s=0.0)
+        return tuple(self._describe_part(folder, passes[folder]) for folder in folders)
+
+    async def _save_live(self, folder: _Folder, tags: tuple[str, ...]) -> list[Stored]:
+        passes: list[Stored] = []
+        while len(passes) < LIVE_PASSES:
+            started_at, leave_out = time.monotonic(), (*NOT_SAVED, *folder.leave_out)
+            passes.append(await self._restic.save_folder(folder.path, tags, leave_out=leave_out, is_live=True))
+            if time.monotonic() - started_at < QUICK_PASS_S:
+                break
+        return passes
+
+    async def _save_paused(self, folders: Sequence[_Folder], tags: tuple[str, ...]) -> Sequence[Stored]:
+        """Store the volumes at one moment. The time in which restic reads and compresses does not count for PAUSE_S.
+
+        Raises BackupTargetError when the target is too slow.
+        """
+        results: list[Stored] = []
+        deadline = time.monotonic() + PAUSE_S
+        # The replicas continue first: a restic that hangs takes seconds to stop
+        async with contextlib.AsyncExitStack() as processes, self._held(self._request.held if folders else ()):
+            for folder in folders:
+                process = self._restic.folder_process(folder.path, tags, leave_out=(*NOT_SAVED, *folder.leave_out))
+                await processes.enter_async_context(process)
+                saving = asyncio.create_task(process.finish_saving(), name="backup of a paused volume")
+                processes.push_async_callback(cancel_and_wait, saving)
+                worked_s = 0.0
+                while not (await asyncio.wait((saving,), timeout=PAUSE_CHECK_S))[0]:
+                    worked_s = max(worked_s, process.local_work_s)
+                    if time.monotonic() > deadline + worked_s:
+                        raise BackupTargetError(
+                            "the target is too slow for the end of the backup",
+                            why=f"the paused service had waited {PAUSE_S:g} s for the target, and continues now",
+                            fix="check the target and the way to it; the next backup tries again",
+                        )
+                deadline += worked_s
+                results.append(saving.result())
+        return results
+
+    def _describe_part(self, folder: _Folder, passes: Sequence[Stored]) -> DataPart:
+        sizes = [stored.stored_bytes for stored in passes]
+        return DataPart(
+            name=folder.key[1],
+            file=folder.path.name,
+            snapshot=passes[-1].snapshot,
+            replica=self._request.replica if has_replica(folder.key) else None,
+            read_bytes=passes[-1].read_bytes,
+            stored_bytes=None if None in sizes else sum(filter(None, sizes)),
+            is_settings=folder.is_settings,
+        )

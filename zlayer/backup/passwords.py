@@ -1,0 +1,71 @@
+"""Refuses a new value of a secret that would lock clients out of a database. See passwords_core.py."""
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import Protocol
+
+from zlayer.backup.passwords_core import NEW_VALUE, Account, find_accounts
+from zlayer.errors import ConflictError, HostError
+from zlayer.model.allocation import AllocationStatus
+from zlayer.model.deployment import Service
+from zlayer.model.ids import NodeId
+from zlayer.model.volumes import VolumeKey, bound_volumes, is_image_volume
+from zlayer.store import Tables, WatchCache, replica_views, service_key
+
+LOGIN_S = 30.0
+
+
+class PasswordNodes(Protocol):
+    """The nodes of the cluster."""
+
+    async def find_databases(self, node: NodeId, volumes: Sequence[VolumeKey]) -> Sequence[VolumeKey]:
+        """Return the volumes that have files of a database server."""
+
+    async def run(
+        self, replica: AllocationStatus, argv: Sequence[str], env: Mapping[str, str], timeout_s: float
+    ) -> str:
+        """Run a command in a container and return its output. Raises HostError when it fails."""
+
+
+async def check_password(tables: Tables, cache: WatchCache, nodes: PasswordNodes, secret: str, value: bytes) -> None:
+    """Raise ConflictError if the secret is a password inside a database that does not accept the value. Raises
+    UnreachableError when the database's node does not answer."""
+    for record in cache.snapshot(tables.deployments).values():
+        deployment = record.value.spec
+        for spec in deployment.services.values():
+            is_copy = bool(spec.follows or spec.copy_of)
+            accounts = [] if is_copy or record.value.deleting else list(find_accounts(spec, secret))
+            if not accounts or not await _has_database(tables, cache, nodes, deployment.name, spec):
+                continue
+            views = replica_views(cache, tables).get(service_key(deployment.name, spec.name), ())
+            running = [view.status for view in views if view.status is not None and view.status.phase == "running"]
+            name = f"{deployment.name}/{spec.name}"
+            for account in accounts:
+                if not (running and await _can_log_in(nodes, running[0], account, value)):
+                    start = "" if running else f"zlayer start {name}; "
+                    raise ConflictError(
+                        f"{secret} was not changed: it is a password inside the database {name}",
+                        why="the database keeps the password that it was created with, so its clients would be refused",
+                        fix=f"change it there first: {start}`zlayer exec -it {name} -- {account.client}`, and type "
+                        f"`{account.statement}`. Then store the same value: zlayer secret set {secret}",
+                    )
+
+
+async def _has_database(
+    tables: Tables, cache: WatchCache, nodes: PasswordNodes, deployment: str, spec: Service
+) -> bool:
+    """Return whether the service keeps a database: its clients have the same variables."""
+    volumes = cache.snapshot(tables.volumes)
+    for key in bound_volumes(spec, deployment, 1, volumes):
+        node = volumes[key].value.node if key in volumes and not is_image_volume(key) else None
+        if node is not None and await nodes.find_databases(node, [key]):
+            return True
+    return False
+
+
+async def _can_log_in(nodes: PasswordNodes, replica: AllocationStatus, account: Account, value: bytes) -> bool:
+    with contextlib.suppress(HostError):
+        argv = ("sh", "-c", account.login, "sh", replica.address4 or "127.0.0.1")
+        await nodes.run(replica, argv, {NEW_VALUE: value.decode(errors="replace").replace("\0", "")}, LOGIN_S)
+        return True
+    return False

@@ -1,0 +1,70 @@
+"""Which secrets are passwords inside a database, and how a new value is tested. Pure.
+
+The official images read their password variables only when they create the data. A new value in such a variable leaves
+the database with the old password, and its clients with the new one.
+"""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from zlayer.model.database_logins import POSTGRES_LOGIN, SETTING
+from zlayer.model.deployment import Service, env_source
+
+NEW_VALUE = "ZLAYER_NEW_PASSWORD"  # the variable with the value to test
+
+# $1: the container's address, since PostgreSQL's image trusts clients on the loopback address
+_POSTGRES = f'{POSTGRES_LOGIN}PGPASSWORD=${NEW_VALUE} exec psql --no-psqlrc -w -h "$1" -d postgres -c "select 1"'
+_MYSQL = f'MYSQL_PWD=${NEW_VALUE} exec "$(command -v mariadb || echo mysql)" -h 127.0.0.1 -u "$user" -e "select 1"'
+_MYSQL_USER = f"{SETTING}user=$(setting MARIADB_USER); user=${{user:-$(setting MYSQL_USER)}}; {_MYSQL}"
+_MONGODB = f"""\
+{SETTING}exec mongodump --db admin --collection none --archive=/dev/null --authenticationDatabase admin \\
+  --username "$(setting MONGO_INITDB_ROOT_USERNAME)" --config /dev/fd/3 3<<end
+password: '$(printf %s "${NEW_VALUE}" | sed "s/'/''/g")'
+end
+"""
+
+
+class Account(msgspec.Struct, frozen=True):
+    """An account whose password a variable sets."""
+
+    login: str  # a shell script that exits with 0 if NEW_VALUE is the password
+    client: str  # the command that opens the server's prompt; USER stands for the account
+    statement: str  # changes the password
+    user_variables: tuple[str, ...] = ()
+    default_user: str = "USER"
+
+
+_ROOT = Account(
+    f"user=root; {_MYSQL}",
+    "mysql -u root -p",
+    "ALTER USER root@localhost IDENTIFIED BY 'NEW', root@'%' IDENTIFIED BY 'NEW';",
+)
+_USER = Account(_MYSQL_USER, "mysql -u USER -p", "SET PASSWORD = 'NEW';", ("MYSQL_USER",))
+_ACCOUNTS = {
+    "POSTGRES_PASSWORD": Account(_POSTGRES, "psql -U USER postgres", "\\password", ("POSTGRES_USER",), "postgres"),
+    "MYSQL_ROOT_PASSWORD": _ROOT,
+    "MYSQL_PASSWORD": _USER,
+    "MONGO_INITDB_ROOT_PASSWORD": Account(
+        _MONGODB,
+        "mongosh -u USER admin",
+        "db.changeUserPassword('USER', passwordPrompt())",
+        ("MONGO_INITDB_ROOT_USERNAME",),
+    ),
+}
+
+
+def find_accounts(spec: Service, secret: str) -> Iterator[Account]:
+    """Yield the accounts whose password is the secret, with commands for this service."""
+    files = {file.target for file in spec.files if file.secret == secret}
+    env = {name.replace("MARIADB_", "MYSQL_"): value for name, value in spec.env.items()}
+    for variable, account in _ACCOUNTS.items():
+        value = env.get(variable, "")
+        if value not in (f"$S:{secret}", f"${{S:{secret}}}") and env.get(f"{variable}_FILE") not in files:
+            continue
+        sources = [env_source(env[name]) for name in account.user_variables if name in env]
+        user = next((text if kind == "text" else "USER" for kind, text in sources), account.default_user)
+        client, statement = account.client.replace("USER", user), account.statement.replace("'USER'", f"'{user}'")
+        if "mariadb" in spec.image.name:
+            client, statement = client.replace("mysql", "mariadb", 1), statement.replace("= 'NEW'", "= PASSWORD('NEW')")
+        yield msgspec.structs.replace(account, client=client, statement=statement)
