@@ -11,7 +11,7 @@ from zlayer.backup.recovery_key import read_key, read_key_file, write_key
 from zlayer.backup.repositories import DataTargets, repository_password
 from zlayer.backup.restore import Restored, restore
 from zlayer.backup.sandbox import OpenedBackup, open_backup
-from zlayer.backup.standby_steps import StandbyParts
+from zlayer.backup.standby_parts import StandbyParts
 from zlayer.backup.standbys import Standbys
 from zlayer.backup.state_uploads import StateUploads
 from zlayer.backup.storage import is_opened_by, read_view

@@ -10,6 +10,7 @@ import hmac
 
 import msgspec
 
+from zlayer.model.database_logins import POSTGRES_LOGIN, POSTGRES_TOOLS
 from zlayer.model.deployment import (
     BackupPolicy,
     Deployment,
@@ -27,25 +28,17 @@ from zlayer.model.deployment import (
 
 PASSWORD = "PGPASSWORD"  # noqa: S105 - the variable
 MAX_NAME = 63
-OLDEST_VERSION = 120000  # has pg_promote
+OLDEST_VERSION = 130000  # has wal_status and max_slot_wal_keep_size
 SCRAM_ROUNDS = 4096
 COPY_S = 7 * 86400.0  # time for copying the database
 
-# The variables are those of the official image. Those that psql reads itself take precedence.
-_TOOLS = """\
-for folder in /usr/lib/postgresql/*/bin; do newest=$folder:$newest; done  # Debian's tools are not in PATH
-PATH=$PATH:$newest
-"""
-_ADMIN = """\
-if ! command -v psql >/dev/null; then
-    echo 'its image has no psql: `standby: {}` is for PostgreSQL; for other data, write `standby: {every: 15m}`' >&2
+_ADMIN = f"""\
+{POSTGRES_LOGIN}if ! command -v psql >/dev/null; then
+    echo 'its image has no psql: `standby: {{}}` is for PostgreSQL; for other data, write `standby: {{every: 15m}}`' >&2
     exit 1
 fi
-export PGUSER="${PGUSER:-${POSTGRES_USER:-postgres}}"
-PGPASSWORD=${PGPASSWORD:-$POSTGRES_PASSWORD}
-[ -z "$PGPASSWORD" ] && [ -r "$POSTGRES_PASSWORD_FILE" ] && PGPASSWORD=$(cat "$POSTGRES_PASSWORD_FILE")
-export PGPASSWORD PGCONNECT_TIMEOUT=10
-ask() { psql --no-psqlrc -qAt -v ON_ERROR_STOP=1 -d postgres "$@"; }
+export PGCONNECT_TIMEOUT=10
+ask() {{ psql --no-psqlrc -qAt -v ON_ERROR_STOP=1 -d postgres "$@"; }}
 set -e
 """
 _PREPARE = """\
@@ -71,8 +64,10 @@ _COPY = """\
 folder=$1 address=$2 port=$3 build=$4
 [ "$(cat "$folder/zlayer-standby" 2>/dev/null)" = "$build" ] && exit 0  # an earlier attempt has copied everything
 set -e
+umask 022
+mkdir -p "$folder"  # PostgreSQL 18 has it two levels below the volume, and its user must pass the upper one
 umask 077
-mkdir -p "$folder"
+chmod 700 "$folder"
 rm -rf "$folder"/* "$folder"/.[!.]*
 unset PGOPTIONS PGSERVICE PGSSLMODE PGHOSTADDR PGTARGETSESSIONATTRS
 primary="host=$address port=$port user=zlayer_standby application_name=zlayer_standby"
@@ -89,7 +84,8 @@ sync
 _WATCH = """\
 ask -F ' ' <<'end'
 select coalesce(max(state), '-'), coalesce(extract(epoch from max(replay_lag)), 0),
-    coalesce((select wal_status from pg_replication_slots where slot_name = 'zlayer_standby'), 'lost')
+    coalesce((select wal_status from pg_replication_slots where slot_name = 'zlayer_standby'), 'lost'),
+    (select system_identifier from pg_control_system())
 from pg_stat_replication where application_name = 'zlayer_standby'
 end
 """
@@ -120,6 +116,8 @@ class Replication(msgspec.Struct, frozen=True, kw_only=True):
     is_streaming: bool
     delay_s: float = 0.0
     is_lost: bool = False  # the primary no longer has the changes that the standby needs
+    is_catching_up: bool = False
+    system_id: str = ""  # of the primary; another one means that its database was created again
 
 
 def standby_name(deployment: str, service: str) -> str:
@@ -143,7 +141,7 @@ def hash_password(password: str, salt: bytes) -> str:
 def prepare_command() -> tuple[str, ...]:
     """Return the command that lets a standby log in to the primary. It needs the variable STANDBY_HASH; its output is
     for `read_settings`."""
-    return ("sh", "-c", _TOOLS + _ADMIN + _PREPARE)
+    return ("sh", "-c", _ADMIN + _PREPARE)
 
 
 def read_settings(output: str) -> PrimarySettings:
@@ -151,7 +149,7 @@ def read_settings(output: str) -> PrimarySettings:
     version, port, wal_level, tablespaces, folder = output.strip().splitlines()[-1].split(" ", 4)
     problem = ""
     if int(version) < OLDEST_VERSION:
-        problem = "PostgreSQL 12 or newer is needed"
+        problem = "PostgreSQL 13 or newer is needed"
     elif wal_level == "minimal":
         problem = "its wal_level is minimal; a standby needs replica"
     elif int(tablespaces) > 0:
@@ -161,24 +159,30 @@ def read_settings(output: str) -> PrimarySettings:
 
 def watch_command() -> tuple[str, ...]:
     """Return the command that asks the primary about the standby, for `read_replication`."""
-    return ("sh", "-c", _TOOLS + _ADMIN + _WATCH)
+    return ("sh", "-c", _ADMIN + _WATCH)
 
 
 def read_replication(output: str) -> Replication:
     """Return the state of the standby. Raises ValueError."""
-    state, delay, slot = output.split()
-    return Replication(is_streaming=state == "streaming", delay_s=max(0.0, float(delay)), is_lost=slot == "lost")
+    state, delay, slot, *system_id = output.split()
+    return Replication(
+        is_streaming=state == "streaming",
+        delay_s=max(0.0, float(delay)),
+        is_lost=slot == "lost",
+        is_catching_up=state not in ("streaming", "-"),
+        system_id="".join(system_id),
+    )
 
 
 def forget_command() -> tuple[str, ...]:
     """Return the command that undoes `prepare_command`, once no standby is connected."""
-    return ("sh", "-c", _TOOLS + _ADMIN + _FORGET)
+    return ("sh", "-c", _ADMIN + _FORGET)
 
 
 def promote_command() -> tuple[str, ...]:
     """Return the command that makes the standby a primary, and prints the time of its last transaction. It can be
     repeated."""
-    return ("sh", "-c", _TOOLS + _ADMIN + _PROMOTE)
+    return ("sh", "-c", _ADMIN + _PROMOTE)
 
 
 def standby_deployment(
@@ -189,7 +193,7 @@ def standby_deployment(
     It has its own volume and no endpoints, and starts on one of `nodes`. `copy_args`: the database's folder, the
     address and port of the primary, and what identifies this copy.
     """
-    script = ("sh", "-c", f"# copies the running database\n{_TOOLS}{_COPY}", "sh", *copy_args)
+    script = ("sh", "-c", f"# copies the running database\n{POSTGRES_TOOLS}{_COPY}", "sh", *copy_args)
     copy = InitStep(id="copy", action=RunCommand(argv=script), timeout_s=COPY_S)
     service = msgspec.structs.replace(
         spec,

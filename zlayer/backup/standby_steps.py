@@ -13,15 +13,13 @@ So at most one database accepts clients. The former data is put aside by `zlayer
 """
 
 import secrets
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime
-from typing import Protocol
 
 import msgspec
 
 from zlayer.backup.data_core import id_at
 from zlayer.backup.standby_core import (
+    Replication,
     hash_password,
     prepare_command,
     promote_command,
@@ -31,11 +29,10 @@ from zlayer.backup.standby_core import (
     standby_name,
     watch_command,
 )
-from zlayer.clock import Clock
-from zlayer.config import NodeLimits
+from zlayer.backup.standby_parts import StandbyParts, remove_copy
 from zlayer.errors import ConflictError
 from zlayer.model.allocation import AllocationStatus, AllocationView
-from zlayer.model.deployment import Deployment, Service
+from zlayer.model.deployment import Service
 from zlayer.model.ids import NodeId
 from zlayer.model.node import OutageRecord, describe_mismatch
 from zlayer.model.records import Decision, Level
@@ -43,74 +40,13 @@ from zlayer.model.secrets import SecretRequest
 from zlayer.model.standbys import TAKING_OVER, StandbyRecord
 from zlayer.model.volume_moves import MoveRecord
 from zlayer.model.volumes import TAKEN_OVER, VolumeKey, VolumeRecord
-from zlayer.store import Compare, Found, Operation, Record, Tables, WatchCache, absent, replica_views, service_key
+from zlayer.store import Compare, Found, Operation, Record, absent, replica_views, service_key
 
 COMMAND_S = 90.0  # limit for a command in a container
 WATCH_S = 10.0  # the same for the regular check
 MAX_BEHIND_S = 60.0  # a standby that received nothing for so long before the node was lost takes over only by command
+RECONNECT_S = 180.0  # a standby that does not connect for so long, although both servers run, is built again
 LOCKED_S = 30 * 86400.0  # the volume stays locked until the standby has taken over, also without a leader
-
-
-class LockedVolume(Protocol):
-    """A volume that no replica may use meanwhile."""
-
-    is_removed: bool
-
-
-class VolumeLocks(Protocol):
-    """Locks volumes, as zlayer.scheduler does."""
-
-    def lock(self, key: VolumeKey, activity: str) -> AbstractAsyncContextManager[LockedVolume]:
-        """Let no replica use the volume."""
-
-
-class Services(Protocol):
-    """Changes deployments, as zlayer.controllers does."""
-
-    async def admit(self, asked: Deployment) -> object:
-        """Deploy."""
-
-    async def delete(self, deployment: str) -> object:
-        """Delete a deployment; its volumes stay."""
-
-
-class SecretValues(Protocol):
-    """Changes secrets, as zlayer.controllers does."""
-
-    async def put(self, name: str, asked: SecretRequest) -> object:
-        """Create or change a secret."""
-
-    async def remove(self, name: str) -> None:
-        """Delete a secret. Raises NotFoundError, and ConflictError while services use it."""
-
-
-class StandbyNodes(Protocol):
-    """The nodes of the cluster."""
-
-    async def run(
-        self, replica: AllocationStatus, argv: Sequence[str], env: Mapping[str, str], timeout_s: float
-    ) -> str:
-        """Run a command in a container and return its output. Raises HostError when it fails."""
-
-    async def take_over(self, node: NodeId, volume: VolumeKey, standby: VolumeKey) -> None:
-        """Make the volume `standby` of a node the volume `volume`. Can be repeated."""
-
-    async def remove_volume(self, node: NodeId, volume: VolumeKey) -> None:
-        """Delete a volume's data."""
-
-
-class StandbyParts(msgspec.Struct, frozen=True, kw_only=True):
-    """What standbys need of the rest of the server. On the leader, `tables`, `services` and `volumes` have the store
-    with the leader's guarded writes."""
-
-    tables: Tables
-    cache: WatchCache
-    clock: Clock
-    services: Services
-    secrets: SecretValues
-    volumes: VolumeLocks
-    nodes: StandbyNodes
-    limits: NodeLimits
 
 
 class StandbyStep:
@@ -155,8 +91,12 @@ class StandbyStep:
         elif self._record.state == "switching":
             await self._switch(home, node)
         elif self._record.copy and not self._record.build:
-            if await remove_copy(self._parts, self._record):
+            if await remove_copy(self._parts, self._record, self._deployment):
                 await self._change(state="waiting", copy="", node=None)
+        elif self._record.copy and self._restored_at() > self._record.restored_at:
+            await self._build_again("the database was restored")
+        elif self._record.copy and self._record.node is not None and not self._is_known(self._record.node):
+            await self._build_again("its node was removed")
         elif self._record.has_data and await self._is_lost(home, node):
             return
         elif self._record.copy:
@@ -204,6 +144,9 @@ class StandbyStep:
             address=address.value.address4,
             revision=self._revision,
             node=None,
+            system_id="",
+            is_only_copy=False,
+            restored_at=self._restored_at(),
             problem="",
             fix="",
         )
@@ -242,21 +185,51 @@ class StandbyStep:
             await self._change(node=copy.allocation.node, problem=problem, fix=fix)
             return
         replication = read_replication(await self._nodes.run(replica, watch_command(), {}, WATCH_S))
-        if replication.is_streaming:
+        if self._record.system_id not in ("", replication.system_id):
+            problem = "the service has another database now, so the standby keeps the earlier one"
+            fix = (
+                f"to use that, switch {self._name_of(home)} off: zlayer node lost {self._name_of(home)}; to give it "
+                "up, deploy once without `standby`"
+            )
+            await self._change(state="interrupted", is_only_copy=True, problem=problem, fix=fix)
+        elif replication.is_streaming:
             await self._change(
                 state="streaming",
                 node=copy.allocation.node,
                 current_at=self._now(),
                 delay_s=replication.delay_s,
+                system_id=replication.system_id,
+                is_only_copy=False,
                 problem="",
                 fix="",
             )
         elif replication.is_lost:
-            await self._change(state="interrupted", build="", problem="it is built again", fix="")
-            await self._note_event("the standby is built again: it was away for too long", "warning")
+            await self._build_again("it was away for too long")
+        elif self._is_stuck(copy, replica, replication):
+            await self._build_again("it cannot continue from its data")
         elif self._record.state != "building":
             fix = f"zlayer logs {self._record.copy}/{self._spec.name}"
             await self._change(state="interrupted", node=copy.allocation.node, problem="it is not connected", fix=fix)
+
+    def _is_stuck(self, copy: AllocationView, primary: AllocationStatus, replication: Replication) -> bool:
+        """Return whether the standby does not connect, although both servers have run for a while."""
+        status = copy.status
+        if status is None or status.phase != "running" or copy.silent_since is not None or replication.is_catching_up:
+            return False
+        since = max(self._record.since, status.started_at or 0.0, primary.started_at or 0.0)
+        return self._record.state == "interrupted" and self._now() > since + RECONNECT_S
+
+    async def _build_again(self, reason: str) -> None:
+        """Give up the standby's data, which then never takes over."""
+        state = "interrupted" if self._record.has_data else self._record.state
+        if await self._change(state=state, build="", problem="it is built again", fix=""):
+            await self._note_event(f"the standby is built again: {reason}", "warning")
+
+    def _restored_at(self) -> float:
+        """Return when a restore, or its undo, last replaced the service's data; 0: not in the last days."""
+        restores = self._cache.snapshot(self._tables.data_restores).items()
+        times = [record.value.at for key, record in restores if key[:2] == self._key and not record.value.is_loading]
+        return max(times, default=0.0)
 
     # -- take over -----------------------------------------------------------------------------------------------------
 
@@ -480,22 +453,3 @@ class StandbyStep:
     def _name_of(self, node: NodeId | None) -> str:
         record = self._cache.snapshot(self._tables.nodes).get((node or "",))
         return record.value.name if record is not None else node or "?"
-
-
-async def remove_copy(parts: StandbyParts, record: StandbyRecord) -> bool:
-    """Remove the deployment of a standby with its volumes. Return False while it still stops."""
-    if not record.copy:
-        return True
-    deployed = parts.cache.snapshot(parts.tables.deployments).get((record.copy.lower(),))
-    if deployed is not None:
-        if not deployed.value.deleting:
-            await parts.services.delete(record.copy)
-        return False
-    volumes = parts.cache.snapshot(parts.tables.volumes)
-    for volume in [volume for volume in volumes if volume[0] == record.copy.lower()]:
-        node = volumes[volume].value.node
-        async with parts.volumes.lock(volume, "is being removed") as lock:
-            if node is not None and (node,) in parts.cache.snapshot(parts.tables.nodes):
-                await parts.nodes.remove_volume(node, volume)
-            lock.is_removed = True
-    return True

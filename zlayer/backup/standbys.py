@@ -6,12 +6,15 @@ import contextlib
 import logging
 from collections.abc import Mapping, Sequence
 
+import msgspec
+
 from zlayer.backup.standby_core import (
     forget_command,
     standby_name,
 )
-from zlayer.backup.standby_steps import WATCH_S, StandbyParts, StandbyStep, remove_copy
-from zlayer.errors import NotFoundError, ZlayerError
+from zlayer.backup.standby_parts import StandbyParts, remove_copy
+from zlayer.backup.standby_steps import WATCH_S, StandbyStep
+from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.standbys import TAKING_OVER, StandbyRecord, StandbyView
 from zlayer.store import Record, absent, replica_views, service_key
@@ -109,7 +112,12 @@ class Standbys:
         try:
             if stored.value.state in TAKING_OVER:
                 return  # it continues when the deployment is deployed again
-            if await remove_copy(self._parts, stored.value):
+            deployed = self._cache.find(self._tables.deployments, key[0]).value
+            if stored.value.is_only_copy and (deployed is None or deployed.deleting):
+                return  # data survives `zlayer down`
+            async with asyncio.timeout(TURN_S):
+                is_removed = await remove_copy(self._parts, stored.value, key[0])
+            if is_removed:
                 for view in replica_views(self._cache, self._tables).get((key[0], key[1]), ()):
                     if stored.value.folder and view.status is not None and view.status.is_ready:
                         await self._parts.nodes.run(view.status, forget_command(), {}, WATCH_S)
@@ -117,6 +125,13 @@ class Standbys:
                     await self._parts.secrets.remove(stored.value.copy or standby_name(key[0], key[1]))
                 guards = (self._tables.standbys.compare(stored),)
                 await self._cache.write(self._tables, guards, (self._tables.standbys.op_delete(key),))
+        except ConflictError as exc:
+            state = "interrupted" if stored.value.has_data else stored.value.state
+            problem = f"{exc.what}: {exc.why}" if exc.why else exc.what
+            kept = msgspec.structs.replace(stored.value, state=state, problem=problem, fix=exc.fix)
+            if kept != stored.value:
+                standbys = self._tables.standbys
+                await self._cache.write(self._tables, (standbys.compare(stored),), (standbys.op_put(key, kept),))
         except (ZlayerError, TimeoutError) as exc:
             log.warning("standby not removed", extra={"service": "/".join(key), "why": str(exc)})
 

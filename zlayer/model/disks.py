@@ -9,4 +9,5 @@ class DiskRecord(msgspec.Struct, frozen=True, kw_only=True):
     folder: str
     place: str  # mount point of the disk
     is_written: bool = False  # a service was able to write there
+    is_volume: bool = False  # the folder of a named volume, which zlayer has created
     version: int = 1

@@ -31,6 +31,9 @@ class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
     fix: str = ""  # what to type next
     lost_node: NodeId | None = None  # whose database the standby replaces
     transaction_at: float = 0.0  # time of the last transaction that the standby had when it was promoted
+    system_id: str = ""  # PostgreSQL's identifier of the database that the standby has
+    is_only_copy: bool = False  # the service has another database now, and no restore explains that
+    restored_at: float = 0.0  # of the service's last restore before the standby was built
 
     @property
     def has_data(self) -> bool:

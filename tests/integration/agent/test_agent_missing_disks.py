@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from zlayer.agent.volumes.volume_content import remove_volume
 from zlayer.agent.volumes.volume_mounts import check_volumes, make_volumes
 from zlayer.cli.doctor.disks import find_disks
 from zlayer.errors import DiskMissingError
@@ -121,3 +122,15 @@ def silent_server(place: Path) -> Iterator[None]:
             assert libc.umount2(os.fsencode(place), 2) == 0
     finally:
         os.close(server)
+
+
+def test_a_volume_whose_folder_has_disappeared_does_not_start_empty(tmp_path: Path) -> None:
+    disk = Disk(tmp_path)
+    volume = disk.paths.volumes / "shop/data"
+    disk.start_service(volume)
+    volume.rmdir()
+    with pytest.raises(DiskMissingError, match="its folder is missing"):
+        disk.start_service(volume)
+    remove_volume(volume, disk.paths)
+    disk.start_service(volume)
+    assert volume.is_dir()

@@ -1,8 +1,9 @@
 """PostgreSQL standbys with the real controllers and scheduler. The nodes are simulated: a database is a set of rows."""
 
 import asyncio
+import contextlib
 import random
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -14,13 +15,14 @@ from zlayer.backup.standby_core import forget_command, prepare_command, promote_
 from zlayer.certificates import Certificates
 from zlayer.config import Config, NodeLimits, SpecLimits
 from zlayer.controllers import Secrets
-from zlayer.errors import HostError, NotFoundError, UnreachableError
+from zlayer.errors import ConflictError, HostError, NotFoundError, UnreachableError
 from zlayer.identity import KeyringFile
 from zlayer.model.allocation import AllocationStatus
+from zlayer.model.data import RestoreRecord
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.model.ids import NodeId
 from zlayer.model.standbys import StandbyView
-from zlayer.model.volumes import TAKEN_OVER, VolumeKey
+from zlayer.model.volumes import TAKEN_OVER, VolumeKey, VolumeUse
 from zlayer.spec import parse
 from zlayer.store import CLUSTER
 
@@ -50,6 +52,7 @@ class Databases:
         self.rows: dict[tuple[NodeId, VolumeKey], set[int]] = {}
         self.promoted: set[NodeId] = set()
         self.has_postgres = True
+        self.system_id = "7001"
         self._chance = chance
 
     async def run(
@@ -66,6 +69,10 @@ class Databases:
                 raise NotFoundError("the standby's data is missing")
 
         await self._do(node, rename)
+
+    async def measure_volume(self, node: NodeId, volume: VolumeKey) -> VolumeUse:
+        await self._do(node, lambda: None)
+        return VolumeUse(folder="", is_empty=(node, volume) not in self.rows)
 
     async def remove_volume(self, node: NodeId, volume: VolumeKey) -> None:
         await self._do(node, lambda: self.rows.pop((node, volume), None))
@@ -88,10 +95,12 @@ class Databases:
         if argv == prepare_command():
             return "170002 5432 replica 0 /data/db"
         if argv == watch_command():
+            if self.system_id != "7001":
+                return f"- 0 lost {self.system_id}"
             copies = [node for node in self.cluster.nodes if self.runs("shop-db-standby", node)]
             for copy in copies:
                 self.rows[copy, COPY] = set(self.rows.setdefault((replica.node, DATA), set()))
-            return "streaming 0.01 reserved" if copies else "- 0 reserved"
+            return "streaming 0.01 reserved 7001" if copies else "- 0 reserved 7001"
         assert argv in (promote_command(), forget_command())
         return "1700000000.5\n"
 
@@ -203,6 +212,64 @@ async def test_the_database_continues_on_its_node_if_the_standby_is_lost_while_i
         await until(standbys, lambda _: databases.runs("shop", home))
         cluster.wake(other)
         await until(standbys, lambda view: (view.state, view.node) == ("streaming", other))
+
+
+@contextlib.asynccontextmanager
+async def streaming(folder: Path) -> AsyncIterator[tuple[Cluster, Databases, Standbys, NodeId, NodeId]]:
+    """Yield a database with one row and its standby, with the nodes of both."""
+    async with running(folder, QUICK) as cluster:
+        for name in ("n2", "n3"):
+            await cluster.join(name)
+        databases = Databases(cluster)
+        standbys = await create_standbys(cluster, databases, folder)
+        await deploy(cluster)
+        home = NodeId(str(cluster.places("shop")["shop.db.1"]))
+        databases.rows[home, DATA] = {1}
+        await until(standbys, lambda view: view.state == "streaming")
+        yield cluster, databases, standbys, home, NodeId({"n2": "n3", "n3": "n2"}[home])
+
+
+@pytest.mark.parametrize("change", ["down", "no standby"])
+async def test_the_last_copy_of_a_database_is_kept_and_can_take_over(tmp_path: Path, change: str) -> None:
+    async with streaming(tmp_path) as (cluster, databases, standbys, home, other):
+        with_standby = cluster.cache.snapshot(cluster.tables.deployments)["shop",].value.spec
+        await power_off(cluster, home)
+        await until(standbys, lambda _: (home,) not in cluster.cache.snapshot(cluster.tables.stats))
+        with pytest.raises(ConflictError, match=f"has a standby on {other}"):
+            await cluster.volumes.release("shop/data")
+        if change == "down":
+            await cluster.admission.delete("shop")
+        else:
+            text = TEXT.replace("NODES", "n2, n3").replace("    standby: {}\n", "")
+            await cluster.admission.admit(parse(text, source="shop.yaml", limits=SpecLimits()).require())
+        await until(standbys, lambda view: "may have the last copy" in view.problem)
+        assert databases.rows[other, COPY] == {1}
+        if change == "down":
+            await until(standbys, lambda _: ("shop",) not in cluster.cache.snapshot(cluster.tables.deployments))
+        await cluster.admission.admit(with_standby)
+        await until(standbys, lambda _: databases.runs("shop", other))
+        assert databases.rows[other, DATA] == {1}
+
+
+async def test_a_database_that_was_created_again_does_not_replace_its_standby(tmp_path: Path) -> None:
+    async with streaming(tmp_path) as (cluster, databases, standbys, home, other):
+        databases.rows[home, DATA], databases.system_id = set(), "7002"
+        await until(standbys, lambda view: "another database" in view.problem)
+        await cluster.admission.delete("shop")
+        await until(standbys, lambda _: ("shop",) not in cluster.cache.snapshot(cluster.tables.deployments))
+        await standbys.run_once()
+        assert databases.runs("shop-db-standby", other)
+        assert databases.rows[other, COPY] == {1}
+
+
+async def test_a_restore_builds_the_standby_again(tmp_path: Path) -> None:
+    async with streaming(tmp_path) as (cluster, databases, standbys, home, other):
+        restore = RestoreRecord(volume=DATA, kept=("kept", "data"), node=home, backup="a", at=cluster.clock.now())
+        await cluster.cache.write(
+            cluster.tables, (), (cluster.tables.data_restores.op_put(("shop", "db", "kept"), restore),)
+        )
+        await until(standbys, lambda _: (other, COPY) not in databases.rows)
+        await until(standbys, lambda view: view.state == "streaming")
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -63,7 +63,7 @@ def test_a_password_is_hashed_as_postgresql_does() -> None:
         ("170002 5432 replica 0 /data/my db\n", PrimarySettings(port=5432, folder="/data/my db")),
         (
             "110002 5432 replica 0 /d",
-            PrimarySettings(port=5432, folder="/d", problem="PostgreSQL 12 or newer is needed"),
+            PrimarySettings(port=5432, folder="/d", problem="PostgreSQL 13 or newer is needed"),
         ),
     ],
 )

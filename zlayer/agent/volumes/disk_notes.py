@@ -22,9 +22,9 @@ from zlayer.mounts import (
 )
 
 
-def check_disk(folder: Path, notes: Path, *, read_only: bool) -> DiskRecord:
+def check_disk(folder: Path, notes: Path, *, read_only: bool, is_volume: bool = False) -> DiskRecord:
     """Return which disk holds `folder` now. Raises DiskMissingError when the disk with its data is not mounted or
-    became read-only, RecordUnreadableError."""
+    became read-only, or when the folder of a volume has disappeared; RecordUnreadableError."""
     check_file_server(folder, read_mounts())
     mounts = read_mounts()  # read again: the access above may have triggered an automount
     real = folder.resolve()
@@ -36,11 +36,15 @@ def check_disk(folder: Path, notes: Path, *, read_only: bool) -> DiskRecord:
         fix = f"mount the disk, and the service starts; to use {current.place} from now on, remove {note_path}"
         raise disk_missing_error(folder, why, fix)
     check_fstab_disk(real, mounts)
+    if previous.is_volume and not real.exists():
+        why = "the volume had data on this node, and its folder is missing"
+        fix = f"put the folder back, or restore a backup: zlayer restore; to start without data: mkdir -p {real}"
+        raise disk_missing_error(folder, why, fix)
     if previous.is_written and current.is_read_only and not read_only:
         why, fix = f"{current.place} is mounted read-only now", f"see dmesg, and: mount -o remount,rw {current.place}"
         raise disk_missing_error(folder, why, fix)
     is_written = previous.is_written or not (read_only or current.is_read_only)
-    return DiskRecord(folder=str(folder), place=str(current.place), is_written=is_written)
+    return DiskRecord(folder=str(folder), place=str(current.place), is_written=is_written, is_volume=is_volume)
 
 
 def note_disk(note: DiskRecord, notes: Path) -> None:

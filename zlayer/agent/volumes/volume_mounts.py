@@ -83,9 +83,6 @@ def make_volumes(spec: ContainerSpec, paths: Paths) -> tuple[str, ...]:
     not fit; HostError when the disk reports an error.
     """
     notes = _find_disks(spec.mounts, paths)
-    with volume_lock:
-        for note in notes:
-            note_disk(note, paths.disks)
     new_targets = []
     for mount in spec.mounts:
         if mount.source is None:
@@ -107,6 +104,9 @@ def make_volumes(spec: ContainerSpec, paths: Paths) -> tuple[str, ...]:
                 new_targets.append(mount.target)
         except OSError as exc:
             raise HostError("cannot create a volume", where=str(mount.source), why=exc.strerror or str(exc)) from exc
+    with volume_lock:
+        for note in notes:  # now that the folders exist: a folder that is missing later was lost
+            note_disk(note, paths.disks)
     return tuple(new_targets)
 
 
@@ -128,15 +128,16 @@ def _fill_from_image(mount: Mount, spec: ContainerSpec) -> None:
 def _find_disks(mounts: Iterable[Mount], paths: Paths) -> list[DiskRecord]:
     """Return which disk holds each mounted folder; folders of the agent are skipped. Raises DiskMissingError,
     HostError."""
-    sources = [(mount.source, mount.read_only) for mount in mounts if mount.source is not None]
+    notes = []
     try:
-        return [
-            check_disk(_folder_on_disk(source, paths), paths.disks, read_only=read_only)
-            for source, read_only in sources
-            if not source.is_relative_to(paths.agent)
-        ]
+        for mount in mounts:
+            if mount.source is not None and not mount.source.is_relative_to(paths.agent):
+                folder = _folder_on_disk(mount.source, paths)
+                is_volume = folder == mount.source and folder.is_relative_to(paths.volumes)
+                notes.append(check_disk(folder, paths.disks, read_only=mount.read_only, is_volume=is_volume))
     except OSError as exc:
         raise HostError("cannot check a disk", where=str(exc.filename or ""), why=exc.strerror or str(exc)) from exc
+    return notes
 
 
 def _folder_on_disk(folder: Path, paths: Paths) -> Path:
