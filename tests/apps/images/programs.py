@@ -53,7 +53,9 @@ MOSQUITTO = Layer(
     before="groupadd -g 1883 mosquitto; useradd -u 1883 -g mosquitto mosquitto",
 )
 PYTHON = Layer("python", conda=("python=3.13", "pip"))
-DJANGO = Layer("django", (PYTHON,), pypi=("django==5.2.*", "gunicorn", "celery", "redis", "psycopg[binary]"))
+DJANGO = Layer(
+    "django", (PYTHON,), pypi=("django==5.2.*", "gunicorn", "celery", "redis", "psycopg[binary]", "packaging")
+)
 NODE = Layer("node", conda=("nodejs=22",))
 NODE_RED = Layer("node-red", (NODE,), npm=("node-red@4",), prefix="/usr/src/node-red")
 NEXT = Layer("next", (NODE,), npm=("next@16", "react@19", "react-dom@19"), prefix="/usr/src/site")
