@@ -76,6 +76,11 @@ test-arm64: need-root ## C tests and a node on an emulated arm64 server; PARTS="
 	@packaging/bootstrap.sh build arm64
 	@PYTHONPATH=tests $(PYTHON) -m machines.arm64 $(PARTS)
 
+.PHONY: test-apps
+test-apps: need-root ## real applications from their compose files, judged by their own clients; APPS="gitea django": only these
+	@packaging/bootstrap.sh node build example test apps
+	@PYTHONPATH=tests $(PYTHON) -m apps $(APPS)
+
 .PHONY: test-cluster
 test-cluster: need-root setup-test ## three servers with random faults; SECONDS=60 SEED=7 FAILOVERS=5 change the run
 	CLUSTER_SECONDS=$(SECONDS) CLUSTER_SEED=$(SEED) CLUSTER_FAILOVERS=$(FAILOVERS) \

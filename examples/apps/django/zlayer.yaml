@@ -1,0 +1,62 @@
+version: v1
+deployment: django
+services:
+  migrate:
+    rtype: job
+    image: {name: example/shop:1}
+    command:
+      args: [python, manage.py, migrate]
+    env:
+      DJANGO_SECRET_KEY: "$S:django-django-secret-key"
+      DATABASE_URL: "postgres://shop:${S:django-postgres-password}@db:5432/shop"
+      REDIS_URL: redis://redis:6379/0
+    depends:
+      - {service: db, condition: ready}
+  web:
+    image: {name: example/shop:1}
+    command:
+      args: [gunicorn, shop.wsgi, "--bind", "0.0.0.0:8000", "--workers", "2"]
+    env:
+      DJANGO_SECRET_KEY: "$S:django-django-secret-key"
+      DATABASE_URL: "postgres://shop:${S:django-postgres-password}@db:5432/shop"
+      REDIS_URL: redis://redis:6379/0
+    endpoints:
+      - {name: https, protocol: https, port: 8000, expose: public, host: django.example.com}
+    depends:
+      - {service: migrate, condition: completed}
+      - {service: redis, condition: started}
+    volumes:
+      - {name: media, target: /app/media}
+    health:
+      check: {type: http, url: "http://localhost:8000/"}
+    backup: {}
+  worker:
+    image: {name: example/shop:1}
+    command:
+      args: [celery, "-A", shop, worker, "--concurrency", "1", "-l", INFO]
+    env:
+      DJANGO_SECRET_KEY: "$S:django-django-secret-key"
+      DATABASE_URL: "postgres://shop:${S:django-postgres-password}@db:5432/shop"
+      REDIS_URL: redis://redis:6379/0
+    depends:
+      - {service: db, condition: started}
+      - {service: redis, condition: started}
+  db:
+    image: {name: postgres:17}
+    env: {POSTGRES_USER: shop, POSTGRES_PASSWORD: "$S:django-postgres-password"}
+    endpoints:
+      - {name: tcp-5432, protocol: tcp, port: 5432, timeouts: {idle: 24h}}  # long migrations
+    health:
+      interval: 10s
+      timeout: 5s
+      start_grace: 30s
+      retries: 5
+      check: {type: command, command: "pg_isready -U shop"}
+    volumes:
+      - {name: db, target: /var/lib/postgresql/data}
+    backup:
+      proof: {query: "select count(*) > 0 from shop_order"}
+  redis:
+    image: {name: redis:7}
+    endpoints:
+      - {name: tcp-6379, protocol: tcp, port: 6379, timeouts: {idle: 24h}}  # subscribers

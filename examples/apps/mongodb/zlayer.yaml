@@ -1,0 +1,20 @@
+version: v1
+deployment: mongodb
+services:
+  mongo:
+    image: {name: mongo:8}
+    env:
+      MONGO_INITDB_ROOT_USERNAME: root
+      MONGO_INITDB_ROOT_PASSWORD: "$S:mongodb-mongo-initdb-root-password"
+    endpoints:
+      - {name: tcp-27017, protocol: tcp, port: 27017, timeouts: {idle: 24h}}  # long queries
+    volumes:
+      - {name: data, target: /data/db}
+    backup: {method: files}  # a dump of this image cannot be restored
+  client:
+    image: {name: mongo:8}
+    command:
+      args: [sleep, infinity]
+    env:
+      MONGODB_URL: "mongodb://root:${S:mongodb-mongo-initdb-root-password}@mongo:27017/shop?authSource=admin"
+    init_process: true

@@ -1,0 +1,15 @@
+services:
+  node-red:
+    image: nodered/node-red:4
+    environment:
+      - TZ=Europe/Amsterdam
+    ports:
+      - "1880:1880"
+    networks:
+      - node-red-net
+    volumes:
+      - node-red-data:/data
+volumes:
+  node-red-data:
+networks:
+  node-red-net:

@@ -1,0 +1,18 @@
+version: v1
+deployment: postfix
+services:
+  postfix:
+    image: {name: boky/postfix:latest}
+    env: {ALLOWED_SENDER_DOMAINS: example.com, RELAYHOST: "[smtp.example.net]:587"}
+    endpoints:
+      # Not public: Postfix would see a private address for every client, and relay its mail.
+      - {name: tcp-587, protocol: tcp, port: 587}
+    volumes:
+      - {name: queue, target: /var/spool/postfix}
+    backup: {}
+  client:
+    image: {name: debian:bookworm}
+    command:
+      args: [sleep, infinity]
+    env: {SMTP_URL: smtp://postfix:587}
+    init_process: true

@@ -1,0 +1,20 @@
+services:
+  db:
+    image: postgres:17
+    restart: always
+    shm_size: 128mb
+    environment:
+      POSTGRES_PASSWORD: ${DB_PASSWORD}
+    volumes:
+      - data:/var/lib/postgresql/data
+  client: # stands for your application
+    image: postgres:17
+    command: sleep infinity
+    init: true
+    stop_signal: SIGTERM
+    environment:
+      PGHOST: db
+      PGUSER: postgres
+      PGPASSWORD: ${DB_PASSWORD}
+volumes:
+  data:

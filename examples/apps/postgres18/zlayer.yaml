@@ -1,0 +1,20 @@
+version: v1
+deployment: postgres18
+services:
+  db:
+    image: {name: postgres:18}
+    env: {POSTGRES_PASSWORD: "$S:postgres18-postgres-password"}
+    endpoints:
+      - {name: tcp-5432, protocol: tcp, port: 5432, timeouts: {idle: 24h}}  # long statements
+    shm_size: 128Mi
+    volumes:
+      - {name: data, target: /var/lib/postgresql}
+    backup:
+      proof: {query: "select count(*) > 0 from orders"}
+  client:
+    image: {name: postgres:18}
+    command:
+      args: [sleep, infinity]
+    env: {PGHOST: db, PGUSER: postgres, PGPASSWORD: "$S:postgres18-postgres-password"}
+    stop: {signal: SIGTERM}
+    init_process: true

@@ -1,0 +1,19 @@
+version: v1
+deployment: redis
+services:
+  redis:
+    image: {name: redis:7}
+    command:
+      args: [sh, "-c", 'exec docker-entrypoint.sh --save 60 1 --requirepass "$REDIS_PASSWORD"']
+    env: {REDIS_PASSWORD: "$S:redis-redis-url-password"}  # backups log in with this variable, too
+    endpoints:
+      - {name: tcp-6379, protocol: tcp, port: 6379, timeouts: {idle: 24h}}  # subscribers
+    volumes:
+      - {name: data, target: /data}
+    backup: {}
+  client:
+    image: {name: redis:7}
+    command:
+      args: [sleep, infinity]
+    env: {REDIS_URL: "redis://default:${S:redis-redis-url-password}@redis:6379"}
+    init_process: true

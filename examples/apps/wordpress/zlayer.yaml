@@ -1,0 +1,39 @@
+version: v1
+deployment: wordpress
+services:
+  wordpress:
+    image: {name: wordpress:6}
+    env:
+      WORDPRESS_DB_HOST: db
+      WORDPRESS_DB_USER: wordpress
+      WORDPRESS_DB_PASSWORD: "$S:wordpress-wordpress-db-password"
+      WORDPRESS_DB_NAME: wordpress
+    endpoints:
+      - {name: https, protocol: https, port: 80, expose: public, host: wordpress.example.com}
+    depends:
+      - {service: db, condition: ready}
+    volumes:
+      - {name: wordpress, target: /var/www/html}
+    health:  # the port is open also while WordPress answers 500; this page needs the database
+      check: {type: http, url: "http://localhost/wp-admin/install.php"}
+    backup: {}
+  db:
+    image: {name: mariadb:10.11}
+    env:
+      MARIADB_DATABASE: wordpress
+      MARIADB_USER: wordpress
+      MARIADB_PASSWORD: "$S:wordpress-wordpress-db-password"
+      MARIADB_ROOT_PASSWORD: "$S:wordpress-mariadb-root-password"
+    endpoints:
+      - {name: tcp-3306, protocol: tcp, port: 3306, timeouts: {idle: 24h}}  # long statements
+    health:
+      interval: 10s
+      timeout: 5s
+      start_grace: 1m
+      retries: 3
+      check:
+        type: command
+        command: [healthcheck.sh, "--connect", "--innodb_initialized"]
+    volumes:
+      - {name: db, target: /var/lib/mysql}
+    backup: {method: files}  # a dump cannot be restored while root's password is a secret

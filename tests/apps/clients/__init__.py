@@ -1,0 +1,14 @@
+"""The apps of the suite, each with its client."""
+
+from apps.clients.databases import MongoDb, MongoDbReplicaSet, MySql, Postgres16, Postgres17, Postgres18, Redis
+from apps.clients.django import Django
+from apps.clients.gitea import Gitea
+from apps.clients.messages import Mosquitto, Postfix
+from apps.clients.minio import Minio, MinioCluster
+from apps.clients.node import NextJs, NodeRed
+from apps.clients.wordpress import WordPress
+
+# The order of their turns: those that take longest come first.
+_CLASSES = (MongoDb, Gitea, WordPress, MinioCluster, NodeRed, Django, MySql, MongoDbReplicaSet, NextJs, Minio)
+_CLASSES += (Postgres16, Postgres17, Postgres18, Redis, Postfix, Mosquitto)
+APPS = {app.name: app for app in _CLASSES}

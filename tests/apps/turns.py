@@ -1,0 +1,47 @@
+"""Lets only a few apps work at the same time: the checks and timeouts of compose files assume a usable machine."""
+
+import fcntl
+import os
+import time
+from pathlib import Path
+from typing import IO
+
+
+class Turns:
+    """One process's access to the turns, which are locked files in a folder that all processes of the run share."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._count = 2 * len(os.sched_getaffinity(0))  # steps wait about as long as they compute
+        self._turn: IO[str] | None = None
+
+    def take(self, rank: int) -> None:
+        """Wait until a turn is free and no process of a lower rank waits, unless this process has a turn."""
+        with (self._folder / f"waiting-{rank}").open("w") as waiting:
+            fcntl.flock(waiting, fcntl.LOCK_EX)
+            while self._turn is None:
+                time.sleep(0.2)
+                if not any(map(self._is_waiting, range(rank))):
+                    turns = (self._try_lock(f"turn-{number}", fcntl.LOCK_EX) for number in range(self._count))
+                    self._turn = next(filter(None, turns), None)
+
+    def release(self) -> None:
+        """Let another app work."""
+        if self._turn is not None:
+            self._turn.close()
+            self._turn = None
+
+    def _is_waiting(self, rank: int) -> bool:
+        file = self._try_lock(f"waiting-{rank}", fcntl.LOCK_SH)
+        if file is not None:
+            file.close()
+        return file is None
+
+    def _try_lock(self, name: str, kind: int) -> IO[str] | None:
+        file = (self._folder / name).open("w")
+        try:
+            fcntl.flock(file, kind | fcntl.LOCK_NB)
+        except BlockingIOError:
+            file.close()
+            return None
+        return file
