@@ -28,6 +28,8 @@ _USUAL_DEVICES = ("/dev/urandom", "/dev/random", "/dev/null", "/dev/zero")  # in
 _ZONE = re.compile(r"[A-Za-z]+(?:/[A-Za-z0-9_+-]+)*")
 _OWN_FOLDERS = (Config().data_dir, Config().run_dir, Config().config_dir)
 _LIVE = re.compile(r"/(?:var/log|var/run|run|proc|sys|dev)/")  # programs of the machine change the files there
+_DATA_FOLDERS = {"uploads", "upload", "media", "data", "storage", "attachments", "backups", "instance"}
+_GENERATED = {"node_modules", "vendor", ".venv", "venv", "dist", "build"}  # ignored, but the image has its own
 _CONFIGURATION = ("/docker-entrypoint", "/etc/nginx", "/etc/prometheus", "/etc/grafana", "/etc/loki")  # only read
 
 
@@ -176,10 +178,12 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk, folders
     if names is None and (raw := disk.read(path)) is not None:
         _add_file(draft, item, mount.target, raw, path)
         return
-    if draft.context and f"{path}/".startswith(f"{draft.context}/") and not mount.read_only and names:
-        draft.add_remark(
-            item, "volumes", f"{mount.source} was left out: the image already contains the files of its build context"
+    if names and not mount.read_only and _is_source(path, draft.context, disk):
+        text = (
+            f"{mount.source} was left out: the image already contains the files of its build context. If the app keeps "
+            f"data in {mount.target}, add a volume there"
         )
+        draft.add_remark(item, "volumes", text)
         return
     if (
         names
@@ -196,6 +200,18 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk, folders
         _add_volume(draft, item, msgspec.structs.replace(mount, source=name, kind="volume"))
         return
     _mount_from_node(draft, item, mount, path)
+
+
+def _is_source(path: str, context: str, disk: Disk) -> bool:
+    """Return whether a folder is source code in the build context, which developers mount to edit it. A folder with a
+    usual name for data, or one that Docker or git ignores, has what the app writes."""
+    if not context or not f"{path}/".startswith(f"{context}/"):
+        return False
+    inner = path[len(context) + 1 :]
+    texts = [disk.read(f"{context}/{name}") or b"" for name in (".dockerignore", ".gitignore")]
+    lines = [line.strip() for text in texts for line in text.decode("utf-8-sig", errors="replace").splitlines()]
+    ignored = {line.removeprefix("**/").removeprefix("./").rstrip("*").strip("/") for line in lines} - _GENERATED
+    return not inner or not ({inner, *inner.split("/")} & ignored or posixpath.basename(inner).lower() in _DATA_FOLDERS)
 
 
 def _mount_from_node(draft: ServiceDraft, item: Item, mount: Mount, path: str) -> None:

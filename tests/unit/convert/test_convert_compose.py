@@ -715,3 +715,14 @@ def test_an_invalid_project_is_rejected_with_the_reason(text: str, told: str) ->
 def test_a_servers_image_that_only_waits_has_no_port(command: str, ports: list[int]) -> None:
     found = of_text(f"services:\n  tools:\n    image: postgres:17\n    command: {command}")
     assert [one.port for one in deployment(found).services["tools"].endpoints] == ports
+
+
+@pytest.mark.parametrize(("folder", "is_kept"), [("", False), ("src", False), ("uploads", True), ("var/pdf", True)])
+def test_data_in_the_build_context_stays_mounted_and_source_does_not(folder: str, is_kept: bool) -> None:
+    there = {
+        "/srv/shop/compose.yaml": f"services: {{web: {{build: ., volumes: ['./{folder}:/app/{folder}']}}}}",
+        "/srv/shop/.gitignore": "*.pyc\r\n/var/\r\n\r\n",
+    }
+    disk = Disk(lambda path: there[path].encode() if path in there else None, lambda _: ["a"])
+    volumes = deployment(convert(("/srv/shop/compose.yaml",), disk, {})).services["web"].volumes
+    assert [volume.host for volume in volumes] == [f"/srv/shop/{folder}"] * is_kept
