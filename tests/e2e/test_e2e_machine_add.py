@@ -1,10 +1,13 @@
 """`zlayer machine add`: servers with systemd and sshd become nodes, by commands on a laptop."""
 
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from rig.instance import ROOT
 from rig.next_release import NEXT, next_release
 from rig.release import OF_THIS_CHECKOUT, write_release
 from rig.ssh_machines import NET, Laptop
@@ -127,3 +130,39 @@ def test_machines_are_upgraded_in_the_right_order(tmp_path: Path, laptop: Laptop
         assert laptop.zlayer("node", "ls").text.count(f" {NEXT} ") == 2
         laptop.release = older
         assert f"the machine has zlayer {NEXT}, which is newer than {__version__}" in laptop.add(places[1]).text
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2400)
+def test_the_source_replaces_another_build_only_when_it_compiles(tmp_path: Path, laptop: Laptop) -> None:
+    """The server has the compiler of this machine, and a folder in the place of the package index."""
+    subprocess.run([sys.executable, ROOT / "packaging/release/source.py", tmp_path / "source"], check=True, timeout=60)
+    locks = [f"--requirement={ROOT}/packaging/{name}.lock" for name in ("pip", "release/release", "release/build")]
+    download = [sys.executable, "-m", "pip", "download", "-qq", "--no-deps", "-d", tmp_path / "wheels", *locks]
+    subprocess.run(download, check=True, timeout=900)
+    laptop.within_s = 1500
+    place = f"root@{NET}.1"
+    with Systemd(tmp_path, is_installed=False) as server:
+        laptop.connect(server, 1, "web-1")
+        assert laptop.add(place).code == 0
+        link, main_pid = server.path("/usr/local/bin/zlayer"), ("systemctl", "show", "-p", "MainPID", "zlayer")
+        before = (link.readlink(), server.run(*main_pid).stdout)
+        settings = "[global]\\nno-index = true\\nfind-links = /srv/wheels\\n"
+        run(server, f"mkdir -p /root/.config/pip; printf '{settings}' >/root/.config/pip/pip.conf")
+
+        laptop.release = tmp_path / "source"
+        done = laptop.add(place)
+        assert (done.code, "zlayer: Python's libraries cannot be installed" in done.text) == (1, True), done.text
+        assert re.search(r"why: ERROR: .*pip==.*\n  try: .*/opt/zlayer/build.log", done.text), done.text
+        assert (link.readlink(), server.run(*main_pid).stdout) == before
+        assert not [*server.path("/opt/zlayer").glob(".new-*")]
+
+        run(server, f"ln -s {tmp_path}/wheels /srv/wheels")
+        done = laptop.add(place)
+        assert (done.code, f"compiling and installing {__version__}" in done.text) == (0, True), done.text
+        assert link.readlink().parts[-3].startswith(f"{__version__}-")
+        assert server.path("/opt/zlayer/previous").readlink() == before[0].parents[1]
+        assert server.run(*main_pid).stdout != before[1]
+        assert re.search(r"web-1 +ready", laptop.zlayer("node", "ls").text)
+        again = laptop.add(place)
+        assert (again.code, "installing" in again.text) == (0, False), again.text

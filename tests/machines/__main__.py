@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from machines.disks import OLDEST_ON, installed
-from machines.image import RELEASES
+from machines.image import RELEASES, image
 from machines.machine import BootError
 from machines.parts import PARTS
 from machines.releases import ROOT, current_release
@@ -22,6 +22,10 @@ from machines.server_pair import ServerPair
 from machines.steps import step
 
 CACHE = ROOT / "build" / "server"
+ONLY_ON = {
+    "upgrade": (OLDEST_ON,),
+    "readme": ("bookworm", "trixie"),
+}  # the others lack the Python that these parts need
 
 
 def prepare(release: str) -> Path:
@@ -60,7 +64,7 @@ def main() -> int:
     release = os.environ.get("RELEASE", "bookworm")
     if release not in RELEASES:
         parser.error(f"RELEASE={release}: choose of {', '.join(RELEASES)}")
-    able = [name for name in PARTS if name != "upgrade" or release == OLDEST_ON]
+    able = [name for name in PARTS if release in ONLY_ON.get(name, RELEASES)]
     selected = parser.parse_args().parts or able
     if unknown := set(selected) - set(able):
         parser.error(f"{release} has no part {', '.join(sorted(unknown))}; choose of {', '.join(able)}")
@@ -71,7 +75,8 @@ def main() -> int:
     fcntl.flock(lock, fcntl.LOCK_EX)  # only one run at a time
     began = time.monotonic()
     try:
-        disk = prepare(release)
+        # The README's commands need no archive, whose first build takes half an hour.
+        disk = image(CACHE, release) if selected == ["readme"] else prepare(release)
     except Exception as exc:  # reports any failure of the preparation
         print(f"{type(exc).__name__}: {exc}", file=sys.stderr)
         return 1

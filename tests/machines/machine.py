@@ -113,6 +113,11 @@ class Server:
             self._pacer = threading.Thread(target=self._keep_pace, args=[self._other], name="pacer", daemon=True)
             self._pacer.start()
 
+    def start_in_own_network(self, ports: Iterable[int]) -> None:
+        """Start the server as the owner of these TCP ports of the caller's network namespace, whose loopback interface
+        it reaches at 10.0.2.2. The caller is in a namespace that leads nowhere else."""
+        self._launch(public_ports=tuple(ports))
+
     def _keep_pace(self, other: "Server") -> None:
         """Pause the server that is ahead until the other one has the same time. Otherwise a busy server would miss the
         deadlines of an idle one."""
@@ -171,8 +176,8 @@ class Server:
             self._launch("-incoming", f"fd:{state.fileno()}", files=[state.fileno()])
         self.run("true")
 
-    def _launch(self, *words: str, files: Iterable[int] = ()) -> None:
-        """`files`: open files that QEMU inherits."""
+    def _launch(self, *words: str, files: Iterable[int] = (), public_ports: tuple[int, ...] = ()) -> None:
+        """`files`: open files that QEMU inherits. `public_ports`: see `start_in_own_network`."""
         self._orders, self._http, self._cable = free_ports(3)
         has_kvm = os.access("/dev/kvm", os.W_OK) and re.search(r"\b(vmx|svm)\b", Path("/proc/cpuinfo").read_text())
         is_native = has_kvm and self.PROGRAM.endswith(platform.machine())
@@ -180,7 +185,9 @@ class Server:
         self._paused_at, self._paused_s = None, 0.0
         speed = "-accel kvm -cpu host -smp 2" if is_native else f"{self.EMULATOR} -cpu {self.PROCESSOR}"
         forward = f"hostfwd=tcp:127.0.0.1:{self._orders}-:2222,hostfwd=tcp:127.0.0.1:{self._http}-:80"
-        network = f"user,id=net,restrict=on,{forward},guestfwd=tcp:{OUTSIDE}:80-cmd:sh answer"
+        forward += "".join(f",hostfwd=tcp::{port}-:{port}" for port in public_ports)
+        restrict = "off" if public_ports else "on"
+        network = f"user,id=net,restrict={restrict},{forward},guestfwd=tcp:{OUTSIDE}:80-cmd:sh answer"
         (self.folder / "answer").write_text(ANSWER)
         cable = ""
         if self.number:

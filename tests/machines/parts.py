@@ -6,6 +6,7 @@ from machines.by_ssh import add_by_ssh
 from machines.disks import OLDEST
 from machines.machine import Server, identity
 from machines.other_software import change_to_containerd, run_with_docker, run_with_ufw, use_small_mtu
+from machines.readme import follow_readme
 from machines.releases import ROOT
 from machines.server_pair import ServerPair
 from machines.shop import DEPLOY, WAIT, ask, enable, is_ready, replicas, requesting
@@ -136,4 +137,5 @@ PARTS: dict[str, Callable[[ServerPair], None]] = {
     "containerd": change_to_containerd,
     "join": join,
     "ssh": add_by_ssh,
+    "readme": follow_readme,
 }

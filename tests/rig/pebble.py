@@ -52,7 +52,9 @@ class Pebble:
         external: dict[str, str] | None = None,
         ocsp_url: str = "",
         name_server: str = "",
+        more_names: Sequence[str] = (),
     ) -> None:
+        self._names = ["localhost", "127.0.0.1", *more_names]  # of pebble's own TLS certificate
         self._name_server = name_server  # ADDRESS:PORT; empty: the test DNS server
         self._pebble = need("pebble", "pebble")
         self._dns = need("pebble-challtestsrv", "pebble")
@@ -109,7 +111,7 @@ class Pebble:
         self._dns_address = f"127.0.0.1:{dns}"
         now = time.time()
         certificate, key = create_authority("test web CA", now)
-        leaf = Authority(certificate, key).issue(["localhost", "127.0.0.1"], now=now, life_s=86400)
+        leaf = Authority(certificate, key).issue(self._names, now=now, life_s=86400)
         self.ca_bundle = self._write("web-ca.pem", certificate)
         config = {
             "listenAddress": f"127.0.0.1:{port}",

@@ -54,6 +54,7 @@ class Laptop:
     def __init__(self, folder: Path, release: Path) -> None:
         self.folder = folder
         self.release = release
+        self.within_s = WITHIN_S  # for one command
         self.space = Namespaces()
         for name in ("host", "user"):
             keygen = need("ssh-keygen", "openssh-client")
@@ -106,7 +107,7 @@ install -m 644 {self.folder}/user.pub /etc/ssh/authorized_keys
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 text=True,
-                timeout=WITHIN_S,
+                timeout=self.within_s,
                 start_new_session=True,  # without a terminal, at which ssh could ask
                 check=False,
             )
