@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from http import HTTPStatus
 from typing import TypeAlias
 from urllib.parse import urlsplit
 
@@ -18,6 +19,7 @@ Exec = Callable[[Sequence[str], float], Awaitable[tuple[int, str]]]
 """Runs a command in the container with a timeout in seconds; returns the exit code and the end of its output."""
 
 HEAD_CAP_BYTES = 64 * 1024  # an answer whose head is longer is not from an HTTP server
+_WITHOUT_BODY = (HTTPStatus.SWITCHING_PROTOCOLS, HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
 _OUTPUT_CAP = 300  # characters of a command's output in the message
 
 
@@ -76,51 +78,78 @@ async def probe_http(
     request = f"GET {target} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: zlayer-health\r\nConnection: close\r\n\r\n"
     try:
         async with asyncio.timeout(timeout_s):
-            status = await request_status(await connect(address, port), request.encode())
+            response = await request_response(await connect(address, port), request.encode())
     except TimeoutError:
         return Outcome(False, f"GET {target} on port {port}: no answer in {timeout_s:g} s")
     except (OSError, httptools.HttpParserError) as exc:
         return Outcome(False, f"GET {target} on port {port}: {getattr(exc, 'strerror', None) or exc}")
-    if status is None:
+    if response is None:
         return Outcome(False, f"GET {target} on port {port}: closed without an answer")
+    status = response.status
     is_expected = 200 <= status <= 299 if expect_status is None else status == expect_status
     expected = "2xx" if expect_status is None else str(expect_status)
     text = f"GET {target} on port {port} answered {status}"
     return Outcome(is_expected, text if is_expected else f"{text}, expected {expected}")
 
 
-class _HeadReader:
-    """Receives httptools' callbacks; the status is valid once the response head is complete."""
+class Response(msgspec.Struct, frozen=True):
+    """The head of a final response."""
+
+    status: int
+    headers: dict[str, str]  # names in lower case
+
+
+class _ResponseReader:
+    """Receives httptools' callbacks."""
 
     def __init__(self) -> None:
-        self.is_complete = False
+        self.parser = httptools.HttpResponseParser(self)
+        self.response: Response | None = None
+        self.has_body = False
+        self._headers: dict[str, str] = {}
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._headers[name.decode("latin-1").lower()] = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
-        self.is_complete = True
+        status, headers, self._headers = self.parser.get_status_code(), self._headers, {}
+        is_interim = status < HTTPStatus.OK and status != HTTPStatus.SWITCHING_PROTOCOLS  # such as 103 Early Hints
+        if self.response is None and not is_interim:
+            self.response = Response(status, headers)
+
+    def on_body(self, _: bytes) -> None:
+        self.has_body = True
+
+    def is_complete(self, *, needs_body: bool) -> bool:
+        if self.response is None or not needs_body or self.response.status in _WITHOUT_BODY:
+            return self.response is not None
+        return self.has_body or not self.response.headers.get("content-length", "").strip("0 ")
 
 
-async def request_status(streams: tuple[asyncio.StreamReader, asyncio.StreamWriter], request: bytes) -> int | None:
-    """Send the request and return the response's status; None if the connection closes or the head is too long.
+async def request_response(
+    streams: tuple[asyncio.StreamReader, asyncio.StreamWriter], request: bytes, *, needs_body: bool = False
+) -> Response | None:
+    """Send the request and return the response's head; None if the connection closes or the head is too long.
 
-    Closes the connection. Raises OSError, httptools.HttpParserError.
+    `needs_body`: if the head announces a body of a known length, wait for its first byte. Closes the connection. Raises
+    OSError, httptools.HttpParserError.
     """
     reader, writer = streams
     try:
         writer.write(request)
         await writer.drain()
-        head = _HeadReader()
-        parser = httptools.HttpResponseParser(head)
-        received = 0
-        while not head.is_complete and received <= HEAD_CAP_BYTES:
+        answer, received = _ResponseReader(), 0
+        while not answer.is_complete(needs_body=needs_body):
             chunk = await reader.read(4096)
-            if not chunk:
-                return None
             received += len(chunk)
+            if not chunk or received > HEAD_CAP_BYTES:
+                return None
             try:
-                parser.feed_data(chunk)
+                answer.parser.feed_data(chunk)
             except (httptools.HttpParserError, httptools.HttpParserUpgrade):
-                if not head.is_complete:  # what follows the head does not matter
+                if answer.response is None:
                     raise
-        return int(parser.get_status_code()) if head.is_complete else None
+                break  # what follows the head does not matter
+        return answer.response
     finally:
         writer.close()

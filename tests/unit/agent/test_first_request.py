@@ -103,6 +103,41 @@ async def test_a_5xx_counts_only_if_the_serving_replica_has_one(old_status: int,
     assert events == [f"GET / on port {port} answered 500. Try: zlayer logs shop/web"] * counts
 
 
+@contextlib.asynccontextmanager
+async def site(pages: dict[str, str]) -> AsyncIterator[int]:
+    """Answer each path with its status and further header lines, and close. Yields the port."""
+
+    async def reply(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(OSError, asyncio.IncompleteReadError), contextlib.closing(writer):
+            path = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
+            for response in pages[path].split("|"):
+                writer.write(f"HTTP/1.1 {response}\r\n\r\n".encode())
+                await asyncio.sleep(0.01)  # so that each response is read alone
+
+    async with await asyncio.start_server(reply, "127.0.0.1", 0) as listener:
+        yield listener.sockets[0].getsockname()[1]
+
+
+@pytest.mark.parametrize(
+    ("pages", "counts", "words"),
+    [
+        ({"/": "302 A\r\nLocation: /login?to=/", "/login?to=/": "500 A"}, False, "to /login, answered 500"),
+        ({"/": "302 A\r\nLocation: http://web/login", "/login": "200 A"}, True, "to /login, answered 200"),
+        ({"/": "302 A\r\nLocation: https://sso.example/"}, True, "answered 302"),
+        ({"/": "301 A\r\nLocation: /"}, False, "redirected in a circle"),
+        ({"/": "302 A\r\nLocation: /\r\nSet-Cookie: a=b"}, True, "answered 302"),
+        ({"/": "103 A|500 A"}, False, "answered 500"),
+        ({"/": "200 A\r\nContent-Length: 100"}, False, "closed without an answer"),
+        ({"/": "400 A"}, False, "answered 400, unlike"),
+        ({"/": "401 A"}, True, "answered 401"),
+    ],
+)
+async def test_an_update_is_judged_by_what_a_visitor_gets(pages: dict[str, str], counts: bool, words: str) -> None:
+    async with site(pages) as port, old_replica(200) as old:
+        outcome, _ = await judge(port, other=old)
+    assert (outcome.ok, words in outcome.message) == (counts, True), outcome.message
+
+
 @pytest.mark.parametrize("fields", [{"asleep": True}, {"dialect": BackendProtocol(upstream="h2c")}])
 async def test_a_replica_that_cannot_be_asked_is_assumed_to_work(fields: dict) -> None:
     async with server(answer(500)) as port, old_replica(500, **fields) as old:

@@ -6,14 +6,22 @@ from http import HTTPStatus
 import httptools
 import msgspec
 
-from zlayer.agent.health.first_request_core import Request, in_dialect, is_server_error, make_request, may_be_starting
+from zlayer.agent.health.first_request_core import (
+    MAX_REDIRECTS,
+    Request,
+    follow_redirect,
+    in_dialect,
+    is_server_error,
+    make_request,
+    may_be_starting,
+)
 from zlayer.agent.health.health_tls import any_certificate
 from zlayer.agent.replica.state import ReplicaState
 from zlayer.agent.services import NodeServices
 from zlayer.aio import cancel_and_wait
 from zlayer.model.deployment import Endpoint
 from zlayer.model.records import decided
-from zlayer.probes import Outcome, request_status
+from zlayer.probes import Outcome, Response, request_response
 
 ANSWER_S = 60.0  # an app may load for long after it has opened its port; then the request is sent again
 
@@ -41,14 +49,16 @@ class FirstRequestProbe:
 async def _judge(state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request) -> Outcome:
     """Send the request, and return whether its answer counts."""
     allocation, health = state.assignment.allocation, state.assignment.service.health
-    status = await _ask(request, endpoint, health.timeout_s)
-    if isinstance(status, str):
-        return Outcome(False, f"{request.text}: {status}")
-    text = f"{request.text} answered {status}"
+    status, text = await _browse(request, endpoint, health.timeout_s)
+    if status is None:
+        return Outcome(False, text)
+    # Apps answer 400 to a host that is missing in their settings
+    if (is_server_error(status) or status == HTTPStatus.BAD_REQUEST) and await _has_better_replica(
+        state, services, endpoint, request, status
+    ):
+        return Outcome(False, f"{text}, unlike the replicas that serve")
     if not is_server_error(status):
         return Outcome(True, text)
-    if await _has_better_replica(state, services, endpoint, request):
-        return Outcome(False, f"{text}, unlike the replicas that serve")
     now = services.clock.now()
     if may_be_starting(status, now - (state.started_at or now), health):
         return Outcome(False, text)
@@ -58,24 +68,41 @@ async def _judge(state: ReplicaState, services: NodeServices, endpoint: Endpoint
 
 
 async def _has_better_replica(
-    state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request
+    state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request, status: int
 ) -> bool:
-    """Return whether a replica that serves the endpoint answers the same request below 500. A replica that cannot be
-    asked, because it sleeps on another node or speaks only HTTP/2, is assumed to."""
+    """Return whether a replica that serves the endpoint answers the same request with a lower class of status. After a
+    5xx, a replica that cannot be asked, because it sleeps on another node or speaks only HTTP/2, is assumed to."""
     backend = services.routing.wake_other_backend(state.assignment.allocation, endpoint.name)
     if backend is None:
         return False
     if backend.asleep or (backend.dialect is not None and backend.dialect.upstream == "h2c"):
-        return True
+        return is_server_error(status)
     request = msgspec.structs.replace(request, address=backend.address4, port=backend.port)
     if backend.dialect is not None:
         request = in_dialect(request, endpoint, backend.dialect)
-    status = await _ask(request, endpoint, state.assignment.service.health.timeout_s)
-    return isinstance(status, int) and not is_server_error(status)
+    other, _ = await _browse(request, endpoint, state.assignment.service.health.timeout_s)
+    return other is not None and other // 100 < status // 100
 
 
-async def _ask(request: Request, endpoint: Endpoint, patience_s: float) -> int | str:
-    """Return the status of the answer, or why there is none.
+async def _browse(first: Request, endpoint: Endpoint, patience_s: float) -> tuple[int | None, str]:
+    """Send the request and follow its redirects. Return the last status, None without an answer, and a text for users.
+    Redirects that return to an earlier request count as 508."""
+    sent = [first]
+    while True:
+        response = await _ask(sent[-1], endpoint, patience_s)
+        text = first.text if len(sent) == 1 else f"{first.text}, redirected to {sent[-1].target.partition('?')[0]},"
+        if isinstance(response, str):
+            return None, f"{text.removesuffix(',')}: {response}"
+        following = follow_redirect(sent[-1], endpoint, response.status, response.headers)
+        if following in sent and "set-cookie" not in response.headers:  # else a further cookie may end the loop
+            return HTTPStatus.LOOP_DETECTED, f"{first.text} is redirected in a circle"
+        if following is None or len(sent) > MAX_REDIRECTS:
+            return response.status, f"{text} answered {response.status}"
+        sent.append(following)
+
+
+async def _ask(request: Request, endpoint: Endpoint, patience_s: float) -> Response | str:
+    """Return the answer, or why there is none.
 
     Some servers answer only WebSocket handshakes, others close them without an answer. So the other kind of request
     follows when the endpoint's own kind fails, or takes longer than `patience_s`.
@@ -85,23 +112,23 @@ async def _ask(request: Request, endpoint: Endpoint, patience_s: float) -> int |
     tasks = [own]
     try:
         await asyncio.wait(tasks, timeout=patience_s)
-        if own.done() and isinstance(own.result(), int):
+        if own.done() and isinstance(own.result(), Response):
             return own.result()
         tasks.append(asyncio.create_task(_send(request, timeout_s, is_upgrade=not is_websocket), name="request"))
         for next_answer in asyncio.as_completed(tasks):
-            status = await next_answer
-            if own.done() and isinstance(own.result(), int):
+            answer = await next_answer
+            if own.done() and isinstance(own.result(), Response):
                 break
             # A web server may refuse a handshake without asking its app
-            if status == HTTPStatus.SWITCHING_PROTOCOLS or (is_websocket and isinstance(status, int)):
-                return status
+            if isinstance(answer, Response) and (is_websocket or answer.status == HTTPStatus.SWITCHING_PROTOCOLS):
+                return answer
         return own.result()
     finally:
         await cancel_and_wait(*tasks)
 
 
-async def _send(request: Request, timeout_s: float, *, is_upgrade: bool) -> int | str:
-    """Send the request on a new connection. Return the status of the answer, or why there is none."""
+async def _send(request: Request, timeout_s: float, *, is_upgrade: bool) -> Response | str:
+    """Send the request on a new connection. Return the answer, or why there is none."""
     try:
         async with asyncio.timeout(timeout_s):
             reader, writer = await asyncio.open_connection(request.address, request.port)
@@ -110,11 +137,12 @@ async def _send(request: Request, timeout_s: float, *, is_upgrade: bool) -> int 
                 writer.write(request.proxy_header)
                 if request.is_tls:
                     await writer.start_tls(any_certificate(), server_hostname=request.server_name or request.address)
-                status = await request_status((reader, writer), request.encode(is_upgrade=is_upgrade))
+                head = request.encode(is_upgrade=is_upgrade)
+                response = await request_response((reader, writer), head, needs_body=True)
             finally:
                 connection.abort()
     except TimeoutError:
         return f"no answer in {timeout_s:g} s"
     except (OSError, httptools.HttpParserError) as exc:
         return str(getattr(exc, "strerror", None) or exc) or "closed without an answer"
-    return "closed without an answer" if status is None else status
+    return "closed without an answer" if response is None else response

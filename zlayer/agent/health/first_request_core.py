@@ -5,8 +5,9 @@ that the proxy would send for the endpoint's path. Nearly any status counts, bec
 exist.
 """
 
+from collections.abc import Mapping
 from http import HTTPStatus
-from urllib.parse import quote
+from urllib.parse import quote, urljoin
 
 import msgspec
 
@@ -15,6 +16,8 @@ from zlayer.model.routing import BackendProtocol
 
 # A program in front of the app, such as nginx, or the app itself answers with these while the app starts
 STARTING_STATUSES = (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
+MAX_REDIRECTS = 8
+_REDIRECTS = (301, 302, 303, 307, 308)
 # By version: a PROXY header without addresses, as for health checks (haproxy's proxy-protocol.txt, 2.1 and 2.2)
 _PROXY_HEADERS = (b"", b"PROXY UNKNOWN\r\n", b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0")
 _UPGRADE_HEADERS = {  # RFC 6455 section 4.1; the key is any 16 bytes in base64
@@ -92,6 +95,26 @@ def in_dialect(request: Request, endpoint: Endpoint, dialect: BackendProtocol) -
         is_tls=dialect.upstream == "tls",
         server_name=dialect.upstream_tls.server_name,
     )
+
+
+def follow_redirect(request: Request, endpoint: Endpoint, status: int, headers: Mapping[str, str]) -> Request | None:
+    """Return the request that a browser would send next to the same endpoint; None: there is none, or it is not known.
+
+    An app with a login redirects its start page without asking its database.
+    """
+    is_rewritten = endpoint.strip_prefix or bool(endpoint.add_prefix)
+    if status not in _REDIRECTS or "location" not in headers or is_rewritten:
+        return None
+    origin = f"{request.headers.get('X-Forwarded-Proto')}://{request.headers.get('Host')}"
+    try:
+        url = urljoin(origin + request.target, headers["location"]).partition("#")[0]
+    except ValueError:
+        return None
+    if not url.startswith(origin + endpoint.path):
+        return None
+    cookie = {"Cookie": headers["set-cookie"].partition(";")[0]} if "set-cookie" in headers else {}
+    target = quote(url.removeprefix(origin), safe="/%!$&'()*+,;=:@?", encoding="latin-1")
+    return msgspec.structs.replace(request, target=target, headers=request.headers | cookie)
 
 
 def is_server_error(status: int) -> bool:
