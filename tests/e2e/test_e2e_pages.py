@@ -152,7 +152,7 @@ def test_the_guides_commands_work_on_one_node(server: Systemd, laptop: Laptop, t
 @pytest.mark.long
 def test_a_node_is_upgraded_backed_up_removed_and_restored(server: Systemd, laptop: Laptop, tmp_path: Path) -> None:
     back_up, look = pasted("operate.md")
-    verify, _, restore, _, _, back_up_data, restore_data = pasted("backup.md")
+    *_, verify, _, restore, _, _, back_up_data, restore_data = pasted("backup.md")
     laptop.paste(INSTALL, "/root")
     laptop.has_built("shop:v1", 8080, tmp_path)
     laptop.paste("docker save shop:v1 | zlayer push -", "/root")
