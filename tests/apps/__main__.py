@@ -1,21 +1,18 @@
 """Builds the images, runs the suite, and prints its results as a table. Arguments: apps, then options of pytest."""
 
 import itertools
+import os
 import sys
 from pathlib import Path
 
-import pytest
-
-pytest.register_assert_rewrite("apps.app", "apps.clients")  # before their import
-
-from apps.clients import APPS  # noqa: E402
-from apps.images.layers import BuildError, build  # noqa: E402
-from apps.images.programs import RESTIC  # noqa: E402
-from apps.images.publish import build_image  # noqa: E402
+from apps.clients import APPS
+from apps.images.layers import BuildError, build
+from apps.images.programs import RESTIC
+from apps.images.publish import build_image
 
 
-def main(words: list[str]) -> int:
-    """Return the exit code of pytest."""
+def main(words: list[str]) -> None:
+    """Replace this process by pytest, once the images exist."""
     names = list(dict.fromkeys(itertools.takewhile(lambda word: not word.startswith("-"), words)))
     options = list(itertools.dropwhile(lambda word: not word.startswith("-"), words))
     if unknown := [name for name in names if name not in APPS]:
@@ -30,10 +27,9 @@ def main(words: list[str]) -> int:
         sys.exit(str(error))
     parallel = ["-n", str(len(names))]
     report = ["-v", "-rfE", "--durations=1", "--tb=short", "-p", "apps.plugin"]
-    return pytest.main(
-        [*parallel, *report, f"--apps={' '.join(names)}", *options, str(Path(__file__).parent / "suite.py")]
-    )
+    suite = [f"--apps={' '.join(names)}", str(Path(__file__).parent / "suite.py")]
+    os.execv(sys.executable, [sys.executable, "-m", "pytest", *parallel, *report, *suite, *options])  # noqa: S606
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    main(sys.argv[1:])

@@ -26,22 +26,6 @@ def free_port_22(app: App) -> None:
     app.deploy_file()
 
 
-def back_up_files(app: App) -> None:
-    """Back up the database's files instead of a dump."""
-    with app.edited() as services:
-        services[app.with_data[-1]]["backup"] = {"method": "files", "schedule": "never"}
-    app.deploy_file()
-    app.backup()
-
-
-def restore_files(app: App) -> None:
-    """Start again with the damaged data: back up files instead of a dump, and restore those."""
-    app.records = app.read()
-    app.check_records()
-    back_up_files(app)
-    app.restore()
-
-
 IDLE_LIMIT = "the proxy closes a connection that has been quiet for 75 s"
 OWN_NAME = "in a container, its own service's name leads to the proxy, so the server does not recognize itself"
 NO_WAITING = Fault(
@@ -80,20 +64,4 @@ KNOWN_FAULTS: dict[tuple[str, str], Fault] = {
     ("gitea", "update"): NO_WAITING,
     ("minio", "update"): NO_WAITING,
     ("node-red", "update"): NO_WAITING,
-    # Backups
-    ("mysql", "backup"): Fault(
-        "a dump needs root's password, which is random", "was not dumped.*Access denied for user 'root'", back_up_files
-    ),
-    ("redis", "backup"): Fault("the backup does not know the password of --requirepass", "NOAUTH", back_up_files),
-    ("wordpress", "restore"): Fault(
-        "MariaDB's dump brings root's former password, and the restore continues with a temporary one",
-        "restore wordpress/db.*Access denied for user 'root'",
-        restore_files,
-    ),
-    ("mongodb", "restore"): Fault(
-        "the restore waits for MongoDB at the container's IPv6 address, where the server does not listen",
-        "the new database server did not start in time",
-        restore_files,
-        is_slow=True,
-    ),
 }

@@ -6,7 +6,9 @@ import time
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
-from apps.app import STEPS
+pytest.register_assert_rewrite("apps.app", "apps.clients")  # before their import
+
+from apps.app import STEPS  # noqa: E402
 
 SERVERS_LOCK = "servers.lock"  # in the temporary folder of the run; held while a process has a server
 CLEAN_UP_LIMIT_S = 300

@@ -71,7 +71,6 @@ def test_step(app, step, turns, request):
         print(error)
         app.deploy_limit = DEPLOY_LIMIT
         if fault.way_around is not None:
-            turns.take(RANKS[app.name])
             fault.way_around(app)
         pytest.xfail(fault.reason)
     finally:

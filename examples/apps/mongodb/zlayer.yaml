@@ -10,7 +10,7 @@ services:
       - {name: tcp-27017, protocol: tcp, port: 27017, timeouts: {idle: 24h}}  # long queries
     volumes:
       - {name: data, target: /data/db}
-    backup: {method: files}  # a dump of this image cannot be restored
+    backup: {}
   client:
     image: {name: mongo:8}
     command:

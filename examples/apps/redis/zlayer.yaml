@@ -5,7 +5,7 @@ services:
     image: {name: redis:7}
     command:
       args: [sh, "-c", 'exec docker-entrypoint.sh --save 60 1 --requirepass "$REDIS_PASSWORD"']
-    env: {REDIS_PASSWORD: "$S:redis-redis-url-password"}  # backups log in with this variable, too
+    env: {REDIS_PASSWORD: "$S:redis-redis-url-password"}  # keeps the password out of this file
     endpoints:
       - {name: tcp-6379, protocol: tcp, port: 6379, timeouts: {idle: 24h}}  # subscribers
     volumes:

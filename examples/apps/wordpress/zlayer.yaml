@@ -36,4 +36,5 @@ services:
         command: [healthcheck.sh, "--connect", "--innodb_initialized"]
     volumes:
       - {name: db, target: /var/lib/mysql}
-    backup: {method: files}  # a dump cannot be restored while root's password is a secret
+    backup:
+      proof: {query: "select count(*) > 0 from wp_posts"}
