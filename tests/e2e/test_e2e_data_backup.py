@@ -86,6 +86,8 @@ def test_a_restore_in_place_keeps_the_former_data(shop: Instance) -> None:
     (shop.data / "volumes/shop/data/invoices/1.pdf").unlink()
     sql(shop, "shop/db", "create table later (n int)", DATABASE)
     (shop.data / "volumes/shop/archive/later").touch()
+    shop.zlayer("restore", "shop/db", "--file", "/data/invoices/1.pdf", "--to", str(shop.base))
+    assert (shop.base / "1.pdf").read_text() == "paid"
     count = "select count(*) from pg_tables where tablename in ('orders', 'later')"
     restored = shop.zlayer("restore", "shop/db", "--at", created, "--yes").stdout
     assert "zlayer restore shop/db --undo" in restored

@@ -175,7 +175,7 @@ class DataRestores:
                 why=f"it is a dump by {backup.method}",
                 fix=f"zlayer restore {deployment}/{service} --beside",
             )
-        inner = path.strip("/")
+        inner = self._in_volume(deployment, service, path).strip("/")
         part = next((part for part in parts if f"{inner}/".startswith(_folder(part))), None)
         inner = inner[len(_folder(part)) :] if part is not None else inner
         part = part or parts[0]
@@ -185,6 +185,15 @@ class DataRestores:
         ) as pieces:
             async for piece in pieces:
                 yield piece
+
+    def _in_volume(self, deployment: str, service: str, path: str) -> str:
+        """Return a path in the container as VOLUME/PATH; any other path as it is."""
+        with contextlib.suppress(NotFoundError):
+            volumes = self._find_service(deployment, service).volumes
+            for volume in sorted(volumes, key=lambda volume: len(volume.target), reverse=True):
+                if volume.name and not volume.per_replica and f"{path}/".startswith(f"{volume.target}/"):
+                    return volume.name + path.removeprefix(volume.target)
+        return path
 
     async def watch(self) -> None:
         """One turn of the leader's loop: end interrupted restores and proofs, and remove former data."""
