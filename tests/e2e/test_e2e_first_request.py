@@ -64,6 +64,16 @@ def test_a_server_error_is_a_warning_unless_it_replaces_a_version_that_works(sha
 
 
 @pytest.mark.long
+def test_a_new_server_error_fails_the_deploy_although_the_old_version_had_to_stop_first(shared: Instance) -> None:
+    volumes = [{"name": "media", "target": "/media"}]
+    shared.deploy(app(200, volumes=volumes))
+    failed = shared.deploy(app(500, volumes=volumes), check=False)
+    assert (failed.returncode, "answered 500, unlike revision 1" in failed.stderr) == (1, True), failed
+    shared.zlayer("rollout", "undo", "shop")
+    shared.wait(lambda: shared.try_get("/") == 200, "the earlier version", 20)
+
+
+@pytest.mark.long
 def test_a_sleeping_version_is_woken_to_compare_the_answers(shared: Instance) -> None:
     scale = {"mode": "adaptive", "min": 0, "max": 1, "idle": "1s"}
     for status in (500, 501):

@@ -79,3 +79,5 @@ class NodeServices(msgspec.Struct, frozen=True, kw_only=True):
     dns: NodeDns
     routing: ReplicaRouting
     replicas: NodeReplicas
+    # By deployment and service: the revision whose first request was last answered here below 500
+    answered_revisions: dict[tuple[str, str], int] = {}

@@ -59,6 +59,7 @@ async def judge(port: int, fields: str = "protocol: http", *, other: Backend | N
     events = []
     services = SimpleNamespace(
         routing=SimpleNamespace(wake_other_backend=lambda *_: other),
+        answered_revisions={},
         clock=SimpleNamespace(now=lambda: 100.0 + running_s),
         events=SimpleNamespace(note=events.append),
     )

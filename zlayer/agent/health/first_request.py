@@ -57,13 +57,20 @@ async def _judge(state: ReplicaState, services: NodeServices, endpoint: Endpoint
         state, services, endpoint, request, status
     ):
         return Outcome(False, f"{text}, unlike the replicas that serve")
+    key = (allocation.deployment.lower(), allocation.service)
     if not is_server_error(status):
+        services.answered_revisions[key] = allocation.revision
         return Outcome(True, text)
     now = services.clock.now()
     if may_be_starting(status, now - (state.started_at or now), health):
         return Outcome(False, text)
-    advice = f"{text}. Try: zlayer logs {allocation.deployment}/{allocation.service}"
-    services.events.note(decided(allocation, "server-error", advice, at=now, level="warning"))
+    # The earlier revision had stopped first, for its volume or in its sleep. Other pages may work, so this one serves.
+    good_revision = services.answered_revisions.pop(key, allocation.revision)
+    if good_revision < allocation.revision and services.routing.wake_other_backend(allocation, endpoint.name) is None:
+        kind, message = "new-server-error", f"{text}, unlike revision {good_revision}"
+    else:
+        kind, message = "server-error", f"{text}. Try: zlayer logs {allocation.deployment}/{allocation.service}"
+    services.events.note(decided(allocation, kind, message, at=now, level="warning"))
     return Outcome(True, text)
 
 

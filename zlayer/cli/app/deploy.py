@@ -125,7 +125,7 @@ def _service_line(service: ServiceDetails) -> tuple[str, str, str]:
 
 def print_late_warnings(client: ApiClient, accepted: DeploymentDetails) -> None:
     """Print the warnings that the node could only give after it had pulled the image, read the DNS records or asked
-    the app."""
+    the app. Raises DeployFailedError if the app answers with a server error, and its earlier revision did not."""
     events = client.get("/api/v1/events", list[Decision], deployment=accepted.name, limit=MAX_EVENTS)
     warnings = {
         (event.service, event.message): None
@@ -134,6 +134,13 @@ def print_late_warnings(client: ApiClient, accepted: DeploymentDetails) -> None:
     }
     for service, message in warnings:
         click.echo(f"warning: services.{service}: {message}", err=True)
+    for event in events:  # a deleted deployment with the same name may have left some
+        if (event.kind, event.revision) == ("new-server-error", accepted.revision) and event.at > accepted.created_at:
+            raise DeployFailedError(
+                f"{accepted.name} revision {accepted.revision} runs, but {event.service} answers with an error",
+                why=event.message,
+                fix=f"zlayer logs {accepted.name}/{event.service}; to go back: zlayer rollout undo {accepted.name}",
+            )
 
 
 def wait_for_revision(
