@@ -203,7 +203,10 @@ def _of_secrets(drafts: list[ServiceDraft]) -> Iterable[Remark]:
         item = first.get("environment") or first.get("env_file") or first.compose
         yield Remark(item.source, item.line, "", text)
     values = {
-        value: name for draft in drafts for name, value in draft.secrets.items() if len(value) >= _MIN_SECRET_CHARS
+        value: name
+        for draft in shown_in_env
+        for name, value in draft.secrets.items()
+        if len(value) >= _MIN_SECRET_CHARS
     }
     for draft in drafts:
         for key in ("command", "entrypoint", "healthcheck"):

@@ -1,5 +1,7 @@
 """Converts `environment` and `env_file` of a service to `env`."""
 
+import re
+
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.dotenv import read_env_file, read_raw_env_file
 from zlayer.convert.mounts import Disk
@@ -8,6 +10,7 @@ from zlayer.model.text_references import escape_references
 from zlayer.redact import is_secret_name
 
 _HARMLESS_VALUES = frozenset({"", "0", "1", "true", "false", "yes", "no", "on", "off", "trust"})
+_VARIABLE = re.compile(r"\$(?:E:\w+|[A-Z_][A-Z0-9_]*|\{.*\})")
 
 
 def add_environment(draft: ServiceDraft, disk: Disk) -> None:
@@ -46,7 +49,7 @@ def add_environment(draft: ServiceDraft, disk: Disk) -> None:
         draft.add_remark(missing[0][1], "environment", text)
     if env:
         draft.set_field("env", env, environment or files or draft.compose)
-        draft.secrets = {key: value for key, value in env.items() if is_secret_name(key) and _is_secret(value)}
+        draft.secrets = {key: value for key, value in env.items() if is_secret_name(key) and is_secret_value(value)}
 
 
 def _value(draft: ServiceDraft, key: str, item: Item) -> str:
@@ -66,5 +69,6 @@ def _literal(value: str) -> str:
     return f"${value}" if value.startswith(("$E:", "$S:")) else escape_references(value)
 
 
-def _is_secret(value: str) -> bool:
-    return value.lower() not in _HARMLESS_VALUES and not value.startswith("$")
+def is_secret_value(value: str) -> bool:
+    """Return whether a value may be a password: no switch, and no reference to a variable."""
+    return value.lower() not in _HARMLESS_VALUES and _VARIABLE.fullmatch(value) is None

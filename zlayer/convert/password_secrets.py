@@ -1,51 +1,83 @@
-"""Moves passwords out of `env` of the converted services, so that the deployment file only refers to them."""
+"""Moves passwords out of the converted services, so that the deployment file only refers to them."""
 
+import functools
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from urllib.parse import unquote
 
+from zlayer.convert.command_passwords import find_in_commands, move_from_commands
+from zlayer.convert.environment import is_secret_value
+from zlayer.convert.script_passwords import find_known, is_distinctive
 from zlayer.convert.service_draft import ServiceDraft
 from zlayer.model.deployment import env_source
+from zlayer.model.text_references import fill_in, has_references, remove_references
+from zlayer.redact import is_secret_name
 
 _URL_PASSWORD = re.compile(r"(://[^/?#\s:@]*:)([^/?#\s@]+)(?=@)")
 _NAMED_PASSWORD = re.compile(r"(?i)((?:password|passwd|pwd|secret|token|key)=)([^\s;&]+)")  # `host=db password=…`
+_QUERY_PASSWORD = re.compile(r"(?i)([?&;,\s][\w.-]*(?:password|passwd|pwd|secret|token|api[_-]?key)=)([^\s;&#]+)")
+_BARE_REFERENCE = re.compile(r"\$[ES]:[A-Za-z_]")  # inside a text, deployment files refuse it and have no escape
+_REFERENCE = re.compile(r"(\$\{[ES]:[^}]*\})")
+_VARIABLE = "ARG_PASSWORD"  # no image gives this name a meaning, unlike MYSQL_PASSWORD
+_COMPOSE_KEYS = {"image": "build", "health": "healthcheck", "env": "environment", "files": "volumes"}
 
 
 def move_passwords(drafts: Iterable[ServiceDraft], deployment: str) -> Mapping[str, str]:
-    """Replace each password in `env` by a reference. Return the values by the secret's name.
+    """Replace each password by a reference, or add a remark that names its field. Return the values by the secret's
+    name.
 
     Variables with the same value share a secret. The names contain the deployment's, because all deployments share the
     names of secrets.
     """
-    drafts, names = tuple(drafts), SecretNames(deployment)
+    drafts = tuple(drafts)
+    of_files = [file["secret"] for draft in drafts for file in draft.fields.get("files", ()) if "secret" in file]
+    names = SecretNames(deployment, of_files)
     for draft in drafts:
         for variable, value in draft.secrets.items():
-            names.find(env_source(value)[1], variable)
+            names.find(_unescape(value), variable)
     for draft in drafts:
-        env = draft.fields.get("env", {})
-        for variable, value in env.items():
-            if variable in draft.secrets:
-                env[variable] = f"$S:{names.find(env_source(value)[1], variable)}"
-            elif env_source(value)[0] == "text":
-                env[variable] = _move_inside(value, variable, names)
+        _move_from_env(draft, names)
+    known = _find_known(drafts, names)
+    for draft in drafts:
+        _move_from_texts(draft, known, names)
+        move_from_commands(draft, known, functools.partial(_add_variable, draft, known, names))
+        _move_from_build(draft, known)
+        _report_remaining(draft, known)
     return {name: value for value, name in names.by_value.items()}
 
 
 class SecretNames:
-    """The secrets of one deployment."""
+    """The secrets of one deployment. `reserved`: names that other secrets of it have."""
 
-    def __init__(self, deployment: str) -> None:
+    def __init__(self, deployment: str, reserved: Iterable[str] = ()) -> None:
         self._deployment = deployment
+        self._reserved = frozenset(reserved)
         self.by_value: dict[str, str] = {}
 
     def find(self, value: str, variable: str) -> str:
         """Return the name of the secret with this value. A new one is named like the variable."""
         if value not in self.by_value:
             usual = re.sub(r"[^a-z0-9]+", "-", f"{self._deployment}-{variable}".lower()).strip("-")
-            used = {*self.by_value.values()}
+            used = {*self.by_value.values(), *self._reserved}
             numbered = (f"{usual}-{number}" for number in range(2, len(used) + 3))
             self.by_value[value] = usual if usual not in used else next(name for name in numbered if name not in used)
         return self.by_value[value]
+
+
+def _unescape(value: str) -> str:
+    """Return what the container gets for a text in `env` that has no references."""
+    return fill_in(env_source(value)[1], lambda *_: "")
+
+
+def _move_from_env(draft: ServiceDraft, names: SecretNames) -> None:
+    env = draft.fields.get("env", {})
+    for variable, value in env.items():
+        if env_source(value)[0] != "text":
+            continue
+        if variable in draft.secrets or _BARE_REFERENCE.search(env_source(value)[1], 1):
+            env[variable] = f"$S:{names.find(_unescape(value), variable)}"
+        else:
+            env[variable] = _move_inside(value, variable, names)
 
 
 def _move_inside(text: str, variable: str, names: SecretNames) -> str:
@@ -55,4 +87,106 @@ def _move_inside(text: str, variable: str, names: SecretNames) -> str:
         return match[0] if "${" in password else f"{match[1]}${{S:{names.find(password, f'{variable}-password')}}}"
 
     text = _URL_PASSWORD.sub(lambda match: refer(match, unquote(match[2])), text)
-    return text if "://" in text else _NAMED_PASSWORD.sub(lambda match: refer(match, match[2]), text)
+    pattern = _QUERY_PASSWORD if "://" in text else _NAMED_PASSWORD
+    if re.search(r"://[^/?#\s]*;[^/?#\s]*@", remove_references(text)) and pattern.search(text):
+        # In `sqlserver://db;user=a@b;password=…`, a reference may be taken for the URL's user, and be encoded
+        return text if has_references(text) else f"$S:{names.find(text, variable)}"
+    return pattern.sub(lambda match: refer(match, match[2]), text)
+
+
+def _find_known(drafts: Iterable[ServiceDraft], names: SecretNames) -> dict[str, str]:
+    """Return the values that are passwords wherever they occur, each with a name for its secret."""
+    known: dict[str, str] = {}
+    for draft in drafts:
+        variables = draft.project.variables.used
+        known |= {value: name for name, value in variables.items() if is_secret_name(name) and is_secret_value(value)}
+    for draft in drafts:
+        for _, value in find_in_commands(draft):
+            known.setdefault(value, f"{draft.name}-password")
+    return {value: name for value, name in (known | names.by_value).items() if is_distinctive(value)}
+
+
+def _move_from_texts(draft: ServiceDraft, known: Mapping[str, str], names: SecretNames) -> None:
+    """Replace known passwords in variables with harmless names, and in the content of files."""
+    env = draft.fields.get("env", {})
+    for variable, value in env.items():
+        if value in known:
+            env[variable] = f"$S:{names.find(value, known[value])}"
+        elif not value.startswith(("$E:", "$S:")):
+            env[variable] = _replace_known(value, known, names)
+    for file in draft.fields.get("files", ()):
+        if "content" in file:
+            file["content"] = _replace_known(file["content"], known, names)
+
+
+def _replace_known(text: str, known: Mapping[str, str], names: SecretNames) -> str:
+    """Return the text with references; unchanged if they would not result in the same text, as after a `$`."""
+    parts = _REFERENCE.split(text)  # the references of the text are at the odd indexes
+    values = {name: value for value, name in names.by_value.items()}
+    for index in range(0, len(parts), 2):
+        for start, end in reversed(find_known(parts[index], known)):
+            value = parts[index][start:end]
+            name = names.find(value, known[value])
+            values[name] = value
+            parts[index] = f"{parts[index][:start]}${{S:{name}}}{parts[index][end:]}"
+    replaced = "".join(parts)
+    before, after = (fill_in(one, lambda _, name: values.get(name, name)) for one in (text, replaced))
+    return replaced if before == after else text
+
+
+def _add_variable(draft: ServiceDraft, known: Mapping[str, str], names: SecretNames, value: str) -> str:
+    """Return a variable of the service that has the password, and add one if there is none."""
+    reference = f"$S:{names.find(value, known.get(value, f'{draft.name}-password'))}"
+    env: dict[str, str] = draft.fields.setdefault("env", {})
+    usable = (name for name in env if env[name] == reference and name.isascii() and name.isidentifier())
+    candidates = (_VARIABLE, *(f"{_VARIABLE}_{number}" for number in range(2, len(env) + 2)))
+    variable = next(usable, None) or next(name for name in candidates if name not in env)
+    env[variable] = reference
+    return variable
+
+
+def _move_from_build(draft: ServiceDraft, known: Mapping[str, str]) -> None:
+    """Refer to the project's variables in build arguments, because a build cannot read secrets of the cluster."""
+    build, variables = draft.fields["image"].get("build"), draft.project.variables
+    args: dict[str, str] = build.get("args", {}) if isinstance(build, dict) else {}
+    for name, value in args.items():
+        if value in known or (is_secret_name(name) and is_secret_value(value)):
+            sources = [one for one in (name, *variables.used) if variables.get(one) == value]
+            if sources:
+                args[name] = f"$E:{sources[0]}"
+                text = f"{name} is not in the file: `zlayer ship` reads {sources[0]} from its environment, or from .env"
+                draft.add_remark(draft.get("build") or draft.compose, "build.args", text)
+            elif value not in known:
+                _add_warning(draft, f"image.build.args.{name}")
+
+
+def _report_remaining(draft: ServiceDraft, known: Mapping[str, str]) -> None:
+    fields = [field for field, _ in find_in_commands(draft)]
+    for field, text in _list_texts(draft.fields):
+        is_reference = text.startswith(("$E:", "$S:"))
+        if not is_reference and find_known(remove_references(text), known):
+            fields.append("command" if field.startswith("command.") else field)
+        elif field.startswith("image.build.args.") and _URL_PASSWORD.search(text):
+            fields.append(field)
+    for field in dict.fromkeys(fields):
+        _add_warning(draft, field)
+
+
+def _add_warning(draft: ServiceDraft, field: str) -> None:
+    top = field.partition(".")[0]
+    key = _COMPOSE_KEYS.get(top, top)
+    how = "write $E:NAME there" if top == "image" else "docs/secrets.md shows how to use a secret"
+    text = f"a password stays in services.{draft.name}.{field}: keep the file out of git, or remove it; {how}"
+    draft.add_remark(draft.get(key) or draft.compose, key, text)
+
+
+def _list_texts(value: object, field: str = "") -> Iterator[tuple[str, str]]:
+    """Yield each text below a value, with its field."""
+    if isinstance(value, str):
+        yield field, value
+    elif isinstance(value, dict):
+        for key, inner in value.items():
+            yield from _list_texts(inner, f"{field}.{key}".removeprefix("."))
+    elif isinstance(value, list):
+        for inner in value:
+            yield from _list_texts(inner, field)

@@ -72,8 +72,11 @@ def read_project(
     SpecInvalidError and SpecError."""
     folder = posixpath.dirname(files[0])
     raw = read(posixpath.join(folder, ".env"))
-    dotenv = read_env_file(_text(raw or b"", ".env"), Variables(environment), ".env")
-    variables = Variables({**{name: value for name, value in dotenv.items() if value is not None}, **environment})
+    of_caller = Variables(environment)
+    dotenv = read_env_file(_text(raw or b"", ".env"), of_caller, ".env")
+    defined = {name: value for name, value in dotenv.items() if value is not None}
+    variables = of_caller.overriding(defined)
+    variables.used.update(defined)
     loader = _Loader(read)
     whole = Item({}, files[0])
     for file in files:

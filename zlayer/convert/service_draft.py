@@ -97,7 +97,8 @@ class ServiceDraft:
             del value[below]
         else:
             del self.fields[field]
-        self.add_remark(self._origins.get(field, self.compose), "", f"part of {field} was left out: {why}")
+        part = f"the variable {below}" if field == "env" and below else f"part of {field}"
+        self.add_remark(self._origins.get(field, self.compose), "", f"{part} was left out: {why}")
         return True
 
 

@@ -31,10 +31,12 @@ class _Reference(msgspec.Struct, frozen=True):
 
 
 class Variables:
-    """The values of variables in a compose file."""
+    """The values of variables in a compose file. `used`: those that the project defines or inserts, which all derived
+    sets of variables share."""
 
-    def __init__(self, values: Mapping[str, str]) -> None:
+    def __init__(self, values: Mapping[str, str], used: dict[str, str] | None = None) -> None:
         self._values = values
+        self.used = {} if used is None else used
 
     def get(self, name: str) -> str | None:
         """Return the value of a variable, or None."""
@@ -42,11 +44,11 @@ class Variables:
 
     def overriding(self, others: Mapping[str, str]) -> "Variables":
         """Return both sets of variables. These take precedence over `others`."""
-        return Variables({**others, **self._values})
+        return Variables({**others, **self._values}, self.used)
 
     def overridden_by(self, others: dict[str, str]) -> "Variables":
         """Return both sets of variables. `others` take precedence, also those that are added to the map later."""
-        return Variables(ChainMap(others, dict(self._values)))
+        return Variables(ChainMap(others, dict(self._values)), self.used)
 
     def fill(self, text: str, depth: int = 0) -> Filled:
         """Return the text with its variables replaced as compose does."""
@@ -71,6 +73,7 @@ class Variables:
         if found.sign.endswith("+"):
             return self.fill(found.word, depth + 1) if has_value else Filled("")
         if has_value:
+            self.used[found.name] = value or ""
             return Filled(value or "")
         if found.sign.endswith("-"):
             return self.fill(found.word, depth + 1)

@@ -4,8 +4,8 @@ services:
   redis:
     image: {name: redis:7}
     command:
-      args: [sh, "-c", 'exec docker-entrypoint.sh --save 60 1 --requirepass "$REDIS_PASSWORD"']
-    env: {REDIS_PASSWORD: "$S:redis-redis-url-password"}  # keeps the password out of this file
+      args: [sh, "-c", 'exec docker-entrypoint.sh redis-server --save 60 1 --requirepass "$ARG_PASSWORD"']
+    env: {ARG_PASSWORD: "$S:redis-redis-url-password"}  # keeps the password out of this file
     endpoints:
       - {name: tcp-6379, protocol: tcp, port: 6379, timeouts: {idle: 24h}}  # subscribers
     volumes:

@@ -408,6 +408,12 @@ def test_a_setting_of_a_later_docker_is_named() -> None:
     assert sorted(places) == [f"services.router-a.{key}" for key in ("future_limit", "ipc", "runtime")]
 
 
+def test_the_password_in_the_command_of_redis_becomes_a_secret() -> None:
+    config = {"Image": "redis:7", "Cmd": ["redis-server", "--requirepass", "swordfish"]}
+    converted = planned(container("cache", compose("cache"), config=config)).converted
+    assert (converted.secrets, "swordfish" in converted.text) == ({"shop-cache-password": "swordfish"}, False)
+
+
 def inventory_of(plan: Planned) -> Inventory:
     return take_inventory(plan, read_deployment(plan.converted.text), ())
 

@@ -8,6 +8,7 @@ import pytest
 
 from zlayer.cli.ship.context_size import LARGE_BYTES, context_warning
 from zlayer.cli.ship.git_note import git_note
+from zlayer.cli.ship.orders import make_order
 from zlayer.cli.ship.source import Source, find_file, read_source
 from zlayer.errors import InvalidError, NotFoundError
 
@@ -105,3 +106,13 @@ def test_folders_of_the_project_become_volumes_of_a_remote_node(tmp_path: Path, 
     else:
         assert names == ["uploads"]
     assert (str(tmp_path) in source.text) is not is_remote
+
+
+def test_a_password_in_a_build_argument_comes_from_dotenv(tmp_path: Path) -> None:
+    (tmp_path / "compose.yaml").write_text("services:\n  web: {build: {args: {NPM_TOKEN: '${SHOP_TOKEN}'}}}\n")
+    (tmp_path / ".env").write_text("SHOP_TOKEN=hunter2\n")
+    (tmp_path / "Dockerfile").touch()
+    source = read(tmp_path / "compose.yaml")
+    assert "hunter2" not in source.text
+    order = make_order("web", source.parse().services["web"].image.build, tmp_path, (), tmp_path)
+    assert order.args == {"NPM_TOKEN": "hunter2"}

@@ -16,7 +16,6 @@ EXAMPLES = Path(__file__).parents[3] / "examples" / "apps"
 CHANGED = {
     "gitea": {"server.env.TZ", "server.endpoints.1.port"},
     "postfix": {"postfix.endpoints.0.expose", "postfix.endpoints.0.listen"},
-    "redis": {"redis.command.args"},
 }
 
 

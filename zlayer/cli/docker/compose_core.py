@@ -157,6 +157,7 @@ def _service(member: Member, project: Project, facts: Facts, volumes: Mapping[st
     image = facts.host.images.get(container.image, Image(id=container.image))
     own, given = container.config, image.config
     found: dict[str, Any] = {"image": image_name(container, project, facts), "environment": _environment(own, given)}
+    found["x-public-image"] = public_image_name(container, project, facts)  # the converter knows some entrypoints
     if own.entrypoint != given.entrypoint:
         found["entrypoint"] = own.entrypoint
     if own.cmd != given.cmd or "entrypoint" in found:  # in a compose file, an entrypoint removes the image's command

@@ -5,7 +5,11 @@ import shutil
 from pathlib import Path
 
 from zlayer.cli.ship.build_core import BuildOrder
+from zlayer.cli.spec.files import read_if_exists
+from zlayer.convert import read_env_file
+from zlayer.convert.variables import Variables
 from zlayer.errors import InvalidError
+from zlayer.files import decode_text
 from zlayer.model.deployment import BuildSpec, Deployment, env_source
 from zlayer.spec.reference import BUILT_REGISTRY
 
@@ -44,7 +48,7 @@ def make_order(name: str, build: BuildSpec, folder: Path, platforms: tuple[str, 
         file=_dockerfile(context, build.file, where),
         platforms=platforms,
         target=build.target or "",
-        args={key: _value(value, f"{where}: args.{key}") for key, value in build.args.items()},
+        args={key: _value(value, folder, f"{where}: args.{key}") for key, value in build.args.items()},
         secrets={
             key: _write_secret(secrets / key, source, folder, f"{where}: secrets.{key}")
             for key, source in build.secrets.items()
@@ -67,23 +71,29 @@ def _dockerfile(context: Path, name: str | None, where: str) -> Path:
     raise InvalidError(f"there is no {names[0]} in {context}", where=where, fix=fix)
 
 
-def _value(text: str, where: str) -> str:
-    """Return a text, or the value of the variable that it refers to."""
+def _value(text: str, folder: Path, where: str) -> str:
+    """Return a text, or the value of the variable that it refers to: the caller's, else that in the folder's `.env`."""
     source, value = env_source(text)
     if source == "secret":
         raise InvalidError(
             "a build cannot read secrets of the cluster", where=where, fix="write a file of this machine in secrets"
         )
-    if source == "node" and value not in os.environ:
+    if source == "text":
+        return value
+    found = os.environ.get(value)
+    if found is None:
+        dotenv = decode_text(read_if_exists(str(folder / ".env")) or b"", errors="replace")
+        found = read_env_file(dotenv, Variables(os.environ), ".env").get(value)
+    if found is None:
         raise InvalidError(f"the variable {value} is not set", where=where, fix=f"export {value}=…")
-    return os.environ[value] if source == "node" else value
+    return found
 
 
 def _write_secret(target: Path, source: str, folder: Path, where: str) -> Path:
     """Write a secret to `target`, whose path has no comma, and return that path."""
     target.touch(0o600)
     if env_source(source)[0] != "text":
-        target.write_text(_value(source, where))
+        target.write_text(_value(source, folder, where))
         return target
     file = folder / Path(source).expanduser()
     if not file.is_file():
