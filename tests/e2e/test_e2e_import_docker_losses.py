@@ -130,7 +130,9 @@ def test_single_files_arrive_or_are_refused(docker: DockerHost) -> None:
     docker.write("notes-web-1", "/etc/settings.json", "changed")
     assert_refused(docker, "notes", "would start without /data/notes.db")
     docker.edit("notes", "    files:", f"    volumes: [{{host: {folder}, target: /data}}]\n    files:")
-    assert "settings.json has changed since the container started" in switch(docker, "notes")
+    assert_refused(docker, "notes", "settings.json has changed since the container started")
+    docker.run("restart", "--time", "0", "notes-web-1")
+    switch(docker, "notes")
     assert docker.read("notes/web", "/data/notes.db", "/etc/settings.json") == "SQLite format 3\0changed\n"
 
 

@@ -2,6 +2,7 @@
 
 import hashlib
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -15,8 +16,9 @@ from zlayer.cli.docker.import_docker import import_docker
 from zlayer.cli.docker.inspected import Container, Host, Image, Info, Volume, read_container
 from zlayer.cli.docker.inventory import Inventory, take_inventory
 from zlayer.cli.docker.mounts_core import locate_mounts
+from zlayer.cli.docker.project_files import check_kept_file, write_files
 from zlayer.cli.docker.projects_core import group, routers_to_stop, service_name
-from zlayer.cli.docker.switching import EMPTY
+from zlayer.cli.docker.switching import EMPTY, describe_way_back, plan_move
 from zlayer.errors import ConflictError, HostError
 from zlayer.model.deployment import Command, Service
 
@@ -463,3 +465,46 @@ def test_a_switch_without_a_terminal_asks_for_yes_before_it_reads_docker(tmp_pat
     words = ["--switch", "shop", "--host", f"unix://{tmp_path}/none.sock"]
     result = CliRunner().invoke(import_docker, words, env={"ZLAYER_AUTO_CONFIRM": None})
     assert (result.exit_code, "add --yes" in result.output) == (2, True)
+
+
+def test_a_kept_file_prevents_the_switch_if_docker_has_changed_but_not_if_it_was_edited(tmp_path: Path) -> None:
+    def plan(*env: str) -> Planned:
+        mounts = [{"Type": "bind", "Source": str(page), "Destination": "/index.html", "RW": False}]
+        return planned(container("web", compose("web"), config={"Env": ["TOKEN=first", *env]}, Mounts=mounts))
+
+    def check(*env: str) -> Inventory:
+        inventory = Inventory()
+        check_kept_file(plan(*env), file, inventory)
+        return inventory
+
+    page = tmp_path / "index.html"
+    page.write_text("old")
+    file, _ = write_files(plan("MODE=one"), tmp_path)
+    file.write_text(file.read_text().replace("MODE: one", "MODE: mine"))
+    assert check("MODE=one") == Inventory()
+    assert "shop-token" in check("MODE=one", "TOKEN=second").remarks[0]
+    page.write_text("new")
+    assert check("MODE=two").obstacles[0].why.endswith("other web.env, web.files")
+    file.write_text(file.read_text().partition("\n")[2])
+    assert (check("MODE=two").obstacles, "web.env, web.files" in check("MODE=two").remarks[0]) == ([], True)
+
+
+def test_a_text_file_that_the_app_has_written_prevents_the_switch(tmp_path: Path) -> None:
+    (tmp_path / "state.json").write_text("{}")
+    mounts = [{"Type": "bind", "Source": str(tmp_path / "state.json"), "Destination": "/state.json", "RW": True}]
+    state = {"Running": True, "Status": "running", "StartedAt": "2001-01-01T00:00:00Z"}
+    (obstacle,) = inventory_of(planned(container("web", compose("web"), Mounts=mounts, State=state))).obstacles
+    assert "could not write /state.json" in obstacle.why
+
+
+def test_the_way_back_restores_restart_policies() -> None:
+    both = container("a", {}, host={"RestartPolicy": {"Name": "always"}}), container("b", {})
+    assert describe_way_back(["s"], both) == "zlayer down s && docker update --restart always a && docker start a b"
+
+
+def test_a_deployment_with_the_same_name_may_be_another_app(tmp_path: Path) -> None:
+    plan = planned(container("web", compose("web")))
+    file, _ = write_files(plan, tmp_path)
+    client = SimpleNamespace(is_remote=False, has_deployment=bool)
+    with pytest.raises(ConflictError, match="another app, change `deployment:`"):
+        plan_move(client, plan, file, read_deployment(plan.converted.text), Inventory())

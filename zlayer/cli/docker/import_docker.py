@@ -19,7 +19,7 @@ from zlayer.cli.docker.guard import lock_host
 from zlayer.cli.docker.inspected import Container
 from zlayer.cli.docker.inventory import Inventory, Obstacle, check_way_back, take_inventory
 from zlayer.cli.docker.mounts_core import is_inside
-from zlayer.cli.docker.project_files import rename_public_images, secrets_file, write_files
+from zlayer.cli.docker.project_files import check_kept_file, rename_public_images, secrets_file, write_files
 from zlayer.cli.docker.projects_core import Grouped, Project, group, list_outsiders, routers_to_stop
 from zlayer.cli.output import format_table, printable
 from zlayer.cli.parameters import DURATION
@@ -120,6 +120,8 @@ def import_docker(
         renamed = rename_public_images(planned, file) if is_switched and not is_new else []
         deployment = read_deployment(file.read_bytes(), str(file))
         inventory = take_inventory(planned, deployment, list_outsiders(project, grouped, found.containers))
+        if not is_new:
+            check_kept_file(planned, file, inventory)
         rows.append(_row(project, deployment, file, is_new=is_new))
         own = [*planned.remarks, *renamed, *inventory.remarks, *_files_left_behind(engine, project)]
         own += [f"cannot be switched: {obstacle.why}. To fix it, {obstacle.fix}" for obstacle in inventory.obstacles]

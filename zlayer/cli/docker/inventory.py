@@ -97,10 +97,15 @@ def _check_unmounted(
     if "tmpfs" in (mount.type, mount.storage) or is_device or mount.destination in _NO_DATA:
         return
     if _has_target(service, mount):
-        if mount.rw and _is_changed_since_start(mount.source, member.container):
-            inventory.remarks.append(
-                f"{member.name}: {mount.source} has changed since the container started; as a part of `files`, "
-                f"{mount.destination} has the content that the deployment file has, at each start"
+        is_copy = service is not None and any(is_inside(file.target, mount.destination) for file in service.files)
+        if is_copy and mount.rw and _is_changed_since_start(mount.source, member.container):
+            inventory.obstacles.append(
+                Obstacle(
+                    f"{mount.source} has changed since the container started, but as a part of `files`, "
+                    f"{member.name} could not write {mount.destination}",
+                    "mount a folder that contains it, in Docker or with `host` in the file; "
+                    "if the app only reads it, mount it with :ro or restart the container",
+                )
             )
     elif service is None or _find_volume(original, mount) is not None or _has_target(original, mount):
         inventory.remarks.append(f"{member.name}: the file lacks {mount.destination}, so {_show(mount)} is not copied")

@@ -5,8 +5,10 @@ from pathlib import Path
 
 from zlayer.cli.docker.compose_core import image_name, public_image_name
 from zlayer.cli.docker.conversion import Planned, read_deployment
-from zlayer.convert import service_name, write_env_line
-from zlayer.files import write_atomically
+from zlayer.cli.docker.inventory import Inventory, Obstacle
+from zlayer.cli.docker.kept_files_core import COMMENT, describe_import, find_outdated, has_record
+from zlayer.convert import read_env_file, service_name, write_env_line
+from zlayer.files import decode_text, write_atomically
 
 
 def write_files(planned: Planned, out: Path) -> tuple[Path, bool]:
@@ -17,13 +19,29 @@ def write_files(planned: Planned, out: Path) -> tuple[Path, bool]:
         return file, False
     if converted.secrets:
         _write_private(secrets_file(file), "".join(write_env_line(*one) for one in converted.secrets.items()))
-    _write_private(file, converted.text)
+    _write_private(file, describe_import(read_deployment(converted.text)) + converted.text)
     return file, True
 
 
 def secrets_file(file: Path) -> Path:
     """Return the path of the passwords to which a deployment file refers."""
     return file.with_suffix(".secrets")
+
+
+def check_kept_file(planned: Planned, file: Path, inventory: Inventory) -> None:
+    """Add an obstacle or a remark if Docker has changed since the file was written. Raises SpecError."""
+    raw, passwords = file.read_bytes(), secrets_file(file)
+    text = decode_text(raw, errors="replace")
+    parts = ", ".join(find_outdated(text, read_deployment(raw, str(file)), read_deployment(planned.converted.text)))
+    if parts and has_record(text):
+        fix = f"delete the file, so that it is written again; or edit it, and remove its line `{COMMENT} …`"
+        inventory.obstacles.append(Obstacle(f"since {file} was written, Docker has got other {parts}", fix))
+    elif parts:
+        inventory.remarks.append(f"{file} differs from the containers in {parts}; the file counts")
+    if passwords.exists():
+        kept = read_env_file(decode_text(passwords.read_bytes(), errors="replace"), source=str(passwords))
+        if names := [name for name, value in planned.converted.secrets.items() if kept.get(name, value) != value]:
+            inventory.remarks.append(f"{passwords} differs from the containers in {', '.join(names)}; the file counts")
 
 
 def rename_public_images(planned: Planned, file: Path) -> list[str]:

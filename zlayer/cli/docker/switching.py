@@ -80,8 +80,9 @@ def plan_move(client: ApiClient, planned: Planned, file: Path, deployment: Deplo
         raise ConflictError(
             f"zlayer has a deployment {deployment.name} already",
             why="the containers in Docker run, too" if runs_twice else "the containers in Docker are stopped",
-            fix=f"`zlayer status {deployment.name}`; to return to Docker: zlayer down {deployment.name}"
-            + (f" && docker start {old}" if not runs_twice else ""),
+            fix=f"`zlayer status {deployment.name}` shows it. If it is another app, change `deployment:` in {file}. "
+            f"If it is this project, to return to Docker: zlayer down {deployment.name}"
+            + (f" && docker start {old}, and set their policy with `docker update --restart`" * (not runs_twice)),
         )
     volumes = {
         name: FolderPasses(Path(folder), is_compressed=client.is_remote) for name, folder in inventory.folders.items()
@@ -89,7 +90,8 @@ def plan_move(client: ApiClient, planned: Planned, file: Path, deployment: Deplo
     for known in client.get("/api/v1/volumes", list[VolumeView], usage=True) if volumes else ():
         name = known.name.removeprefix(f"{deployment.name}/")
         if name in volumes and known.use is not None and (known.use.used_bytes or 0) > EMPTY_FOLDER_BYTES:
-            raise ConflictError(f"volume {known.name} has data in zlayer", fix=f"zlayer volume rm {known.name}")
+            fix = f"to replace it by Docker's data, and lose what was written on zlayer: zlayer volume rm {known.name}"
+            raise ConflictError(f"volume {known.name} has data in zlayer", fix=fix)
     return Move(planned, file, deployment, request, volumes, inventory.images)
 
 
@@ -165,6 +167,18 @@ def switch(
     click.echo(f"{names} runs on zlayer. It stood still for {time.monotonic() - stopped_at:.0f} s")
     if old := ", ".join(one.short_name for one in running):
         click.echo(f"the old containers and their volumes stay in Docker until you remove them: {old}", err=True)
+        click.echo(f"to return to them: {describe_way_back([move.name for move in moves], running)}", err=True)
+
+
+def describe_way_back(deployments: Sequence[str], containers: Sequence[Container]) -> str:
+    """Return the commands that undo a switch. Only they have the restart policies that `_keep_stopped` removes."""
+    commands = [f"zlayer down {name}" for name in deployments]
+    plain = [one for one in containers if SWARM_SERVICE not in one.labels]
+    for policy in RESTARTING:
+        if names := [one.short_name for one in plain if one.host_config.restart_policy.name == policy]:
+            commands.append(f"docker update --restart {policy} {' '.join(names)}")
+    commands += [f"docker start {' '.join(one.short_name for one in plain)}"] if plain else []
+    return " && ".join(commands) + ("; then scale the services of Swarm up again" if plain != [*containers] else "")
 
 
 def _check_still_running(engine: Engine, containers: Sequence[Container]) -> None:
