@@ -63,7 +63,7 @@ def test_metrics_count_the_runs(shared: Instance) -> None:
 def test_a_failing_job_fails_the_deploy_and_gives_its_exit_code(shared: Instance) -> None:
     done = shared.deploy(deployment("shop", migrate=job("echo broken; exit 7")), check=False)
     assert done.returncode == 1
-    assert "run 1 failed: exited with code 7" in done.stderr
+    assert "why: migrate: run 1 failed: exited with code 7" in done.stderr
     assert shared.zlayer("job", "run", "shop/migrate", "--wait", check=False).returncode == 7
     assert shared.zlayer("job", "logs", "shop/migrate/1").stdout == "broken\n"
 

@@ -202,6 +202,13 @@ def _awaits_earlier_decision(service: ServiceDetails, revision: int) -> bool:
     return service.awaits_decision and all(replica.revision != revision for replica in service.instances)
 
 
+def _name_job(message: str, state: DeploymentProgress) -> str:
+    """Return the deployment's message with the name of the job that it is about: it only has the run's number."""
+    jobs = (service.name for service in state.services if service.rtype != "service" and service.message == message)
+    job = next(jobs, "") if message else ""
+    return f"{job}: {message}" if job else message
+
+
 def _failure(
     name: str, revision: int, state: DeploymentProgress | None, took_s: float, *, has_timeout: bool
 ) -> ZlayerError:
@@ -210,7 +217,7 @@ def _failure(
     if state is None:
         return TimedOutError(f"{name} is not ready after {took_s:.0f} s", why="the node reported no state", fix=fix)
     deployment = state.deployment
-    why = deployment.rolled_back_because or deployment.message
+    why = deployment.rolled_back_because or _name_job(deployment.message, state)
     if deployment.revision > revision:
         if deployment.rolled_back_from is not None:
             why = why or f"rolled back to what ran before revision {revision}"
