@@ -11,6 +11,7 @@ _VARIABLE = re.compile(r"\$(?:(\w+)|\{(\w+)(?::?-([^}]*))?\})")
 _JOINED = re.compile(r"[\\`][ \t]*\r?\n(?:[ \t]*#.*\n)*")  # a line that continues on the next line
 _SETTING = re.compile(r"""([A-Za-z_]\w*)(?:=|[ \t]+)("[^"]*"|'[^']*'|\S*)""")
 _PORT_MAX = 65535
+_MAX_VALUE_CHARS = 4096  # each `ENV A=$A$A` doubles a value
 
 
 class Stage(msgspec.Struct):
@@ -19,6 +20,7 @@ class Stage(msgspec.Struct):
     base: str  # an image or another stage
     copies: list[tuple[str, str]]  # (source in the build context, target in the image)
     ports: list[int]  # TCP ports
+    volumes: list[str] = []
 
 
 def read_stages(text: str, args: Mapping[str, str] | None = None, target: str = "") -> list[Stage]:
@@ -32,7 +34,7 @@ def read_stages(text: str, args: Mapping[str, str] | None = None, target: str = 
         if word in ("ARG", "ENV"):
             for name, value in _SETTING.findall(rest):
                 if name not in given or word == "ENV":
-                    values[name] = value.strip("\"'")
+                    values[name] = _filled(value.strip("\"'"), values)[:_MAX_VALUE_CHARS]
         elif word == "FROM":
             words = [one for one in _filled(rest, values).split() if not one.startswith("--")]
             last = words[2].lower() if len(words) > 2 else str(len(stages))  # the syntax is: FROM image AS name
@@ -40,6 +42,8 @@ def read_stages(text: str, args: Mapping[str, str] | None = None, target: str = 
         elif word in ("COPY", "ADD") and stages and "--from" not in rest:
             words = [one for one in _words(rest) if not one.startswith("--")]
             stages[last].copies += [(source, words[-1]) for source in words[:-1]]
+        elif word == "VOLUME" and stages:
+            stages[last].volumes += _words(_filled(rest, values))
         elif word == "EXPOSE" and stages:
             stages[last].ports += _ports(_filled(rest, values))
     wanted = target.lower() or last
@@ -56,6 +60,14 @@ def exposed_ports(raw: bytes, args: Mapping[str, str] | None = None, target: str
     return [*dict.fromkeys(port for stage in reversed(stages) for port in stage.ports)]
 
 
+def copied_sources(text: str, args: Mapping[str, str]) -> list[str]:
+    """Return what any stage copies from the build context: a later stage may copy it from there. A variable that is
+    not in `args` becomes `*`."""
+    copies = (rest for word, rest in _instructions(text) if word in ("COPY", "ADD") and "--from" not in rest)
+    sources = [word for rest in copies for word in _words(rest)[:-1] if not word.startswith("--")]
+    return [_VARIABLE.sub(lambda match: args.get(match[1] or match[2]) or "*", source) for source in sources]
+
+
 def _instructions(text: str) -> Iterator[tuple[str, str]]:
     for line in _JOINED.sub(" ", text).splitlines():
         word, rest = [*line.split(maxsplit=1), "", ""][:2]
@@ -68,6 +80,7 @@ def _filled(text: str, args: Mapping[str, str]) -> str:
 
 def _words(text: str) -> list[str]:
     """Split the arguments of COPY, in shell or JSON form."""
+    text = re.sub(r"^(?:--\S+\s+)+", "", text)  # flags such as --chown
     try:
         return shlex.split(re.sub(r"[\[\],]", " ", text) if text.startswith("[") else text)
     except ValueError:

@@ -2,6 +2,7 @@
 
 import posixpath
 import re
+import shlex
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -29,6 +30,9 @@ _ZONE = re.compile(r"[A-Za-z]+(?:/[A-Za-z0-9_+-]+)*")
 _OWN_FOLDERS = (Config().data_dir, Config().run_dir, Config().config_dir)
 _LIVE = re.compile(r"/(?:var/log|var/run|run|proc|sys|dev)/")  # programs of the machine change the files there
 _DATA_FOLDERS = {"uploads", "upload", "media", "data", "storage", "attachments", "backups", "instance"}
+_SQLITE = b"SQLite format 3\0"
+_DATABASE = re.compile(r"\.(?:sqlite3?|db3?|duckdb|bolt|rdb)$")
+_DATA_FILE = re.compile(r"\.(?:db|csv|log)$|(?:data|state|users|db|store)\.\w+$")
 _GENERATED = {"node_modules", "vendor", ".venv", "venv", "dist", "build"}  # ignored, but the image has its own
 _CONFIGURATION = ("/docker-entrypoint", "/etc/nginx", "/etc/prometheus", "/etc/grafana", "/etc/loki")  # only read
 
@@ -175,8 +179,15 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk, folders
         _mount_from_node(draft, item, mount, path)
         return
     names = disk.list(path)
-    if names is None and (raw := disk.read(path)) is not None:
+    raw = disk.read(path) if names is None else None
+    if names is None and not mount.read_only and _is_database(path, raw):
+        _report_database(draft, item, mount)
+        return
+    if raw is not None:
         _add_file(draft, item, mount.target, raw, path)
+        if not mount.read_only and (not raw or _DATA_FILE.search(path)) and _text_of(raw) is not None:
+            text = f"{mount.target} is read-only here. If the app writes it, move it into a folder with a volume"
+            draft.add_remark(item, "volumes", text)
         return
     if names and not mount.read_only and _is_source(path, draft.context, disk):
         text = (
@@ -200,6 +211,23 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk, folders
         _add_volume(draft, item, msgspec.structs.replace(mount, source=name, kind="volume"))
         return
     _mount_from_node(draft, item, mount, path)
+
+
+def _is_database(path: str, raw: bytes | None) -> bool:
+    """Return whether a file is a database. `raw`: None if it does not exist; then `./mysql.db` may mean a folder."""
+    if raw is None:
+        return path.endswith((".sqlite", ".sqlite3"))
+    return raw.startswith(_SQLITE) or (_DATABASE.search(path) is not None and not _text_of(raw))
+
+
+def _report_database(draft: ServiceDraft, item: Item, mount: Mount) -> None:
+    """Report a database file as a step before the first deploy: the app would start, and lose its data at each one."""
+    text = f"{mount.source} was left out: only folders can be volumes, so each deploy would lose {mount.target}"
+    draft.add_remark(item, "volumes", text)
+    draft.commands.append(
+        f"# let {draft.name} keep {posixpath.basename(mount.target)} in a folder such as /data, and add to the service "
+        "`volumes: [{name: data, target: /data}]`; `zlayer volume restore` copies the existing file"
+    )
 
 
 def _is_source(path: str, context: str, disk: Disk) -> bool:
@@ -231,7 +259,8 @@ def _add_file(draft: ServiceDraft, item: Item, target: str, raw: bytes, path: st
         return
     if text is None:
         why = "it is not text, or larger than 64 KiB"
-        draft.add_remark(item, "volumes", f"{target} was left out: copy it into the image, because {why}")
+        advice = "If the app writes it, move it into a folder with a volume instead"
+        draft.add_remark(item, "volumes", f"{target} was left out: copy it into the image, because {why}. {advice}")
         return
     if _RESOLVER.search(text) is not None and _VARIABLE_HOST.search(text) is None:
         # Without it, nginx looks names up once. The addresses of services stay the same
@@ -307,7 +336,8 @@ def _add_secret(draft: ServiceDraft, item: Item, target: str, name: str, path: s
     deployment = deployment_name(draft.project.name)
     secret = re.sub(r"[^A-Za-z0-9_.-]+", "-", name if is_shared else f"{deployment}-{name}")
     draft.add_item("files", {"target": target, "secret": secret, "mode": "0444"}, item)
-    origin = f" --from-file {path}" if path else ""
+    origin = f" --from-file {shlex.quote(path)}" if path else ""
+    draft.secret_files |= {secret: path} if path else {}
     draft.commands.append(f"zlayer secret set {secret}{origin} --grant {deployment}")
 
 

@@ -15,6 +15,7 @@ class Needs(msgspec.Struct, frozen=True):
     images: tuple[tuple[str, str], ...] = ()  # (service, image) of each image that the project builds
     commands: tuple[str, ...] = ()
     gaps: tuple[str, ...] = ()  # fields of the new file that lack values of variables, with the variables' names
+    secret_files: dict[str, str] = {}  # the files that some of `commands` store, by the secret's name
 
 
 def needs_of(drafts: Sequence[ServiceDraft]) -> Needs:
@@ -34,4 +35,5 @@ def needs_of(drafts: Sequence[ServiceDraft]) -> Needs:
         images=tuple((service, image) for image, service in images.items()),
         commands=tuple(commands),
         gaps=tuple(gap for draft in drafts for gap in draft.gaps),
+        secret_files={name: path for draft in drafts for name, path in draft.secret_files.items()},
     )

@@ -30,6 +30,7 @@ class ServiceDraft:
         # Settings that the node needs, with their values; a flag has no values
         self.settings: dict[str, list[str]] = {}
         self.commands: list[str] = []  # commands to run before the first deploy
+        self.secret_files: dict[str, str] = {}  # the files that some of `commands` store, by the secret's name
         self.auth_port = 0  # where the proxy asks this service about requests to others
         self._origins: dict[str, Item] = {}
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from zlayer.cli.ship.context_secrets import list_secret_files, secrets_warning
 from zlayer.cli.ship.context_size import LARGE_BYTES, context_warning
 from zlayer.cli.ship.git_note import git_note
 from zlayer.cli.ship.orders import make_order
@@ -116,3 +117,58 @@ def test_a_password_in_a_build_argument_comes_from_dotenv(tmp_path: Path) -> Non
     assert "hunter2" not in source.text
     order = make_order("web", source.parse().services["web"].image.build, tmp_path, (), tmp_path)
     assert order.args == {"NPM_TOKEN": "hunter2"}
+
+
+def write_project(folder: Path) -> None:
+    """Write a compose project with passwords in four files."""
+    web = "{build: ., env_file: settings, secrets: [db-password], environment: {DB_PASSWORD: other}}"
+    secrets = "{db-password: {file: db/password.txt}}"
+    (folder / "compose.yaml").write_text(f"name: shop\nservices:\n  web: {web}\nsecrets: {secrets}\n")
+    (folder / "db").mkdir()
+    for name in (".env", ".env.example", "db/.env.prod", "settings", "db/password.txt"):
+        (folder / name).write_text("A=b\n")
+
+
+@pytest.mark.parametrize(
+    ("copy", "ignored", "exposed"),
+    [
+        ("COPY . .", "", [".env", "db/.env.prod", "db/password.txt", "settings"]),
+        ("COPY ./ /a\nFROM b\nCOPY --from=0 /a /a", ".env*\r\nsettings", ["db/.env.prod", "db/password.txt"]),
+        ('COPY --chown=1 ["db/", "set*", "/a/"]', "**/.env*", ["db/password.txt", "settings"]),
+        ("COPY src package.json ./", "", []),
+        ("COPY . .", "*\n!src", []),
+    ],
+)
+def test_files_with_passwords_that_a_build_copies_are_reported(tmp_path: Path, copy, ignored, exposed) -> None:
+    write_project(tmp_path)
+    (tmp_path / "Dockerfile").write_text(f"FROM a\n{copy}\n")
+    (tmp_path / ".dockerignore").write_text(ignored)
+    source = read(tmp_path / "compose.yaml")
+    order = make_order("web", source.parse().services["web"].image.build, tmp_path, (), tmp_path)
+    warning = secrets_warning(order, list_secret_files(source.path, source.parse()))
+    assert [line.strip() for line in warning.splitlines()[1:]] == exposed
+
+
+def test_the_file_of_a_compose_secret_is_stored_without_a_command(tmp_path: Path) -> None:
+    write_project(tmp_path)
+    source = read(tmp_path / "compose.yaml")
+    assert source.secrets == {"shop-db-password": "A=b\n", "shop-db-password-2": "other"}
+    assert (source.needs.commands, len(source.with_passwords.needs.commands)) == ((), 1)
+
+
+@pytest.mark.parametrize("content", [b"SQLite format 3\0", b"", None])
+def test_a_writable_database_file_stops_the_first_deploy(tmp_path: Path, content) -> None:
+    (tmp_path / "compose.yaml").write_text("services:\n  web: {build: ., volumes: ['./data.sqlite:/data.sqlite']}\n")
+    if content is not None:
+        (tmp_path / "data.sqlite").write_bytes(content)
+    source = read(tmp_path / "compose.yaml")
+    assert "each deploy would lose /data.sqlite" in source.remarks[0]
+    assert "keep data.sqlite in a folder" in source.needs.commands[0]
+
+
+def test_a_dockerfile_gives_its_volumes_but_not_the_variables_of_dotenv(tmp_path: Path) -> None:
+    (tmp_path / "Dockerfile").write_text('FROM a\nEXPOSE 80\nVOLUME ["/app/storage/"]\n')
+    (tmp_path / ".env").write_text("A=b\n")
+    source = read(tmp_path / "Dockerfile")
+    assert [(one.name, one.target) for one in source.parse().services["web"].volumes] == [("storage", "/app/storage")]
+    assert ".env does not set variables" in source.remarks[0]

@@ -33,3 +33,7 @@ def test_a_target_and_its_arguments_select_the_ports() -> None:
     assert exposed_ports(BUILD.encode(), target="build") == [9229]
     assert exposed_ports(b"FROM a\nARG PORT=1\nEXPOSE $PORT", {"PORT": "2"}) == [2]
     assert exposed_ports(b"\xff\xfe garbage \x00\nFROM a\nEXPOSE 80") == [80]
+
+
+def test_a_port_passes_from_an_argument_through_a_variable() -> None:
+    assert exposed_ports(b"FROM a\nARG PORT=3000\nENV PORT=$PORT\nEXPOSE $PORT\n") == [3000]

@@ -54,7 +54,7 @@ def check_deployment(request: Request[Any, Any, Any], name: str | None) -> None:
         raise ForbiddenError(
             f"{principal.name} may not do this",
             why=f"this {principal.kind} is limited to {', '.join(principal.deployments)}",
-            fix=f"{_TOKEN}, without --deployment or with another one",
+            fix=f"{_TOKEN}, without --deployment" + ("" if name is None else " or with another one"),
         )
 
 

@@ -11,6 +11,7 @@ import click
 from zlayer.cli.images.push import SentImage, node_platforms
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.ship.builders import Builder, BuiltImage
+from zlayer.cli.ship.context_secrets import secrets_warning
 from zlayer.cli.ship.context_size import context_warning
 from zlayer.cli.ship.node_builder import choose_builder
 from zlayer.cli.ship.orders import image_name, make_order, shared_builds
@@ -29,12 +30,16 @@ class ImageBuilds:
         self._client = client
         self._wanted = builder
         self._builder: Builder | None = None
+        self._secret_files: Sequence[Path] = ()
+        self._warnings: set[str] = set()  # several images may have the same context
 
-    def build_and_send(self, deployment: Deployment, folder: Path) -> dict[str, str]:
+    def build_and_send(self, deployment: Deployment, folder: Path, secret_files: Sequence[Path] = ()) -> dict[str, str]:
         """Build all images, then send them, and return their names by service. `folder`: that of the deployment file.
 
-        Raises MissingToolError, InvalidError, BuildFailedError, ApiError.
+        `secret_files`: files that no image should contain. Raises MissingToolError, InvalidError, BuildFailedError,
+        ApiError.
         """
+        self._secret_files = secret_files
         names: dict[str, str] = {}
         sent: list[SentImage] = []
         with StatusLine() as line, ExitStack() as opened:
@@ -71,8 +76,11 @@ class ImageBuilds:
         started_at, earlier_export_s = time.monotonic(), self._builder.export_s
         with tempfile.TemporaryDirectory(prefix="zlayer-secrets-") as secrets:
             order = make_order(name, build, folder, platforms, Path(secrets))
-            if warning := context_warning(order.context, str(order.file)):
-                click.echo(f"warning: {warning}", err=True)
+            warnings = context_warning(order.context, str(order.file)), secrets_warning(order, self._secret_files)
+            for warning in warnings:
+                if warning and warning not in self._warnings:
+                    self._warnings.add(warning)
+                    click.echo(f"warning: {warning}", err=True)
             image = self._builder.build(order, line, opened)
         line.clear()
         took_s = time.monotonic() - started_at

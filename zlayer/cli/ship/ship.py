@@ -16,6 +16,7 @@ from zlayer.cli.app.plan import print_plan, request_plan
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.ship.compose_secrets import ComposeSecrets
+from zlayer.cli.ship.context_secrets import list_secret_files
 from zlayer.cli.ship.follow import follow
 from zlayer.cli.ship.git_note import git_note
 from zlayer.cli.ship.image_builds import ImageBuilds
@@ -30,6 +31,10 @@ from zlayer.model.api import DeployRequest
 from zlayer.spec.translate import WEB_PORTS
 
 HOST_QUESTION = "Host name of the app (empty: plain HTTP at the node's address)"
+NO_SECRETS = (
+    "you may not store secrets, so {file} has passwords: keep it out of git. To avoid that, remove {file} and ship "
+    "once with a key that has the role operator and is not limited by --deployment; later, this key is enough"
+)
 
 
 @click.command()
@@ -80,9 +85,8 @@ def ship(
     with secrets.removed_on_failure():
         if not secrets.create_missing() and source.with_passwords is not None:
             source, secrets = source.with_passwords, ComposeSecrets(client, deployment.name, {})
-            click.echo(
-                f"warning: you may not store secrets, so {source.path.name} has passwords: keep it out of git", err=True
-            )
+            steps = _first_steps(source)
+            click.echo(f"warning: {NO_SECRETS.format(file=source.path.name)}", err=True)
         with _written_file(source):
             if steps:
                 secrets.update_existing(is_used_kept=True)
@@ -91,7 +95,11 @@ def ship(
             request = _make_request(client, source)
             revision = _check(client, request, yes=yes)
             with _reported_interrupt():
-                request = msgspec.structs.replace(request, built=builds.build_and_send(deployment, source.folder))
+                private = list_secret_files(
+                    source.path, source.parse(), source.made_from if source.has_secrets else None
+                )
+                built = builds.build_and_send(deployment, source.folder, private)
+                request = msgspec.structs.replace(request, built=built)
             if secrets.update_existing():
                 revision = None  # a changed secret makes a revision
             started_at = time.monotonic()
@@ -219,6 +227,8 @@ def _print_dry_run(client: ApiClient, source: Source, secrets: ComposeSecrets) -
     elif secrets.are_stored():
         click.echo()
         print_plan(client, _make_request(client, source))
+    elif source.needs.secret_files:  # no form of the file works without these secrets
+        click.echo("the node checks the file when the secrets are stored")
     else:  # the node refuses references to missing secrets, and a plan could show the passwords
         request_plan(client, _make_request(client, source.with_passwords or source))
         click.echo("the node accepts the file")

@@ -1,6 +1,8 @@
 """Finds what to ship: a deployment file, or a compose file or Dockerfile from which one is written."""
 
+import contextlib
 import os
+import posixpath
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -12,6 +14,8 @@ from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
 from zlayer.convert import Converted, Disk, Needs, check_host, convert, deployment_name, exposed_ports, usual_files
+from zlayer.convert.dockerfile import read_stages
+from zlayer.convert.mounts import FolderNames
 from zlayer.errors import InvalidError, NotFoundError
 from zlayer.files import decode_text
 from zlayer.model.deployment import Deployment
@@ -19,6 +23,10 @@ from zlayer.spec import SpecInvalidError, parse, read_located, write_plain
 
 FILE = "zlayer.yaml"  # the deployment file that `zlayer ship` reads, and writes if there is none
 SERVICE = "web"
+_UNUSED_DOTENV = (
+    f".env does not set variables of the container: write them below `env` in {FILE}, and store passwords with "
+    "`zlayer secret import`"
+)
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -123,9 +131,14 @@ def _from_dockerfile(file: Path, host: str, find_port: Callable[[list[int]], int
     endpoint: dict[str, object] = {"name": SERVICE, "protocol": "https" if host else "http"}
     endpoint |= {"host": check_host(host)} if host else {}
     endpoint |= {"port": find_port(exposed_ports(file.read_bytes())), "expose": "public"}
-    service = {"image": {"build": build}, "endpoints": [endpoint]}
+    service: dict[str, object] = {"image": {"build": build}, "endpoints": [endpoint]}
+    stages, names = read_stages(decode_text(file.read_bytes(), errors="replace")), FolderNames(())
+    paths = (posixpath.normpath(path) for stage in stages for path in stage.volumes if path.startswith("/"))
+    if volumes := [{"name": names.of(path), "target": path} for path in dict.fromkeys(paths) if path != "/"]:
+        service["volumes"] = volumes
+    remarks = (_UNUSED_DOTENV,) if (folder / ".env").is_file() else ()
     whole = {"version": "v1", "deployment": deployment_name(folder.name), "services": {SERVICE: service}}
-    return Source(folder / FILE, write_plain(whole, is_short=True), file)
+    return Source(folder / FILE, write_plain(whole, is_short=True), file, remarks)
 
 
 def _is_compose(text: str) -> bool:
@@ -155,4 +168,19 @@ def _from_compose(file: Path, host: str, *, is_remote: bool) -> Source:
         return Source(folder / FILE, converted.text, file, remarks, converted.needs, converted.secrets, with_passwords)
 
     with_passwords = make_source(convert(files, disk, os.environ, hosts=hosts))
-    return make_source(convert(files, disk, os.environ, hosts=hosts, moves_passwords=True), with_passwords)
+    converted = convert(files, disk, os.environ, hosts=hosts, moves_passwords=True)
+    return make_source(_with_secret_files(converted), with_passwords)
+
+
+def _with_secret_files(converted: Converted) -> Converted:
+    """Return the project with the content of its secrets' files, in place of the commands that store them. The
+    command stays for a file that is missing, empty or binary."""
+    values = {}
+    for name, path in converted.needs.secret_files.items():
+        with contextlib.suppress(OSError, UnicodeDecodeError):
+            if raw := read_if_exists(path):
+                values[name] = raw.decode()
+    done = tuple(f"zlayer secret set {name} " for name in values)
+    commands = tuple(command for command in converted.needs.commands if not command.startswith(done))
+    needs = msgspec.structs.replace(converted.needs, commands=commands)
+    return msgspec.structs.replace(converted, needs=needs, secrets={**converted.secrets, **values})
