@@ -172,3 +172,12 @@ def test_a_dockerfile_gives_its_volumes_but_not_the_variables_of_dotenv(tmp_path
     source = read(tmp_path / "Dockerfile")
     assert [(one.name, one.target) for one in source.parse().services["web"].volumes] == [("storage", "/app/storage")]
     assert ".env does not set variables" in source.remarks[0]
+
+
+def test_an_override_file_and_public_ports_are_named(tmp_path: Path) -> None:
+    (tmp_path / "compose.yaml").write_text("services:\n  web: {image: a}\n  css: {image: b, profiles: [assets]}\n")
+    (tmp_path / "compose.override.yaml").write_text("services:\n  web: {ports: ['5678:5678', '127.0.0.1:81:81']}\n")
+    remarks = "\n".join(read(tmp_path / "compose.yaml").remarks)
+    assert "compose.override.yaml is merged" in remarks
+    assert "COMPOSE_PROFILES=assets" in remarks
+    assert remarks.endswith("become public: 5678 (web)")

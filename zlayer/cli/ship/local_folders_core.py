@@ -43,17 +43,18 @@ def with_volumes(converted: Converted, roots: Sequence[str]) -> Converted:
         settings=settings | ({_SETTING: host_paths} if host_paths else {}),
         commands=(*converted.needs.commands, *(commands[folder] for folder in commands if folder not in written)),
     )
-    remarks = tuple(_reword(remark, commands, converted.deployment) for remark in converted.remarks)
+    remarks = tuple(_reword(remark, commands, written, converted.deployment) for remark in converted.remarks)
     return msgspec.structs.replace(converted, text=write_plain(whole, is_short=True), needs=needs, remarks=remarks)
 
 
-def _reword(remark: Remark, commands: dict[str, str], deployment: str) -> Remark:
+def _reword(remark: Remark, commands: dict[str, str], written: set[str], deployment: str) -> Remark:
     """Return the remark about a folder's volume in place of the one about its mount."""
     folder = remark.text.partition(" is mounted from the node")[0]
     if folder not in commands:
         return remark
     copy = f"zlayer stop {deployment}; {commands[folder]} --replace; zlayer start {deployment}"
-    text = f"{folder} is not on the node, so it became an empty volume. To copy its files later: {copy}"
+    text = f"{folder} is not on the node, so it became an empty volume"
+    text += f". To copy its files later: {copy}" if folder in written else ""  # else that is a step before the deploy
     return msgspec.structs.replace(remark, text=text)
 
 

@@ -23,6 +23,10 @@ from zlayer.spec import SpecInvalidError, parse, read_located, write_plain
 
 FILE = "zlayer.yaml"  # the deployment file that `zlayer ship` reads, and writes if there is none
 SERVICE = "web"
+_OVERRIDE = (
+    "warning: {} is merged with {}, as by docker compose. If it has settings for development, remove them from "
+    f"{FILE}"
+)
 _UNUSED_DOTENV = (
     f".env does not set variables of the container: write them below `env` in {FILE}, and store passwords with "
     "`zlayer secret import`"
@@ -164,12 +168,27 @@ def _from_compose(file: Path, host: str, *, is_remote: bool) -> Source:
 
     def make_source(converted: Converted, with_passwords: Source | None = None) -> Source:
         converted = with_volumes(converted, own_folders)
-        remarks = tuple(str(remark).removeprefix(f"{folder}/") for remark in converted.remarks)
+        texts = (str(remark).removeprefix(f"{folder}/") for remark in converted.remarks)
+        remarks = tuple(text.replace("add --profile ", "set COMPOSE_PROFILES=") for text in texts)
+        remarks += tuple(_OVERRIDE.format(name, file.name) for name in names[1:])
+        remarks += _describe_public_ports(converted.text)
         return Source(folder / FILE, converted.text, file, remarks, converted.needs, converted.secrets, with_passwords)
 
     with_passwords = make_source(convert(files, disk, os.environ, hosts=hosts))
     converted = convert(files, disk, os.environ, hosts=hosts, moves_passwords=True)
     return make_source(_with_secret_files(converted), with_passwords)
+
+
+def _describe_public_ports(text: str) -> tuple[str, ...]:
+    """Return a remark about the ports without a host name: on a laptop, they are often meant for the developer."""
+    services = parse(text, source=FILE, limits=SpecLimits(), folder="/").require().services
+    ports = [
+        f"{endpoint.listen} ({name})"
+        for name, service in services.items()
+        for endpoint in service.endpoints
+        if endpoint.expose == "public" and endpoint.listen and not endpoint.hosts and not endpoint.listen_address
+    ]
+    return (f"these ports of the server become public: {', '.join(ports)}",) if ports else ()
 
 
 def _with_secret_files(converted: Converted) -> Converted:
