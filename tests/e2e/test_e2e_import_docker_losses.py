@@ -308,3 +308,14 @@ def test_a_container_that_is_started_while_the_question_waits_ends_the_switch(do
     assert "nightly was started during the copy, and uses the volume data" in errors
     assert "stopping" not in errors
     assert docker.running() == {"nightly", "shop-web-1"}
+
+
+def test_an_app_that_answers_with_an_error_only_on_zlayer_returns_to_docker(docker: DockerHost) -> None:
+    status = "$$([ -e /tmp/state ] && echo 200 || echo 500)"
+    answer = rf"printf 'HTTP/1.1 %s X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n' {status}; sleep 0.2"
+    server = ["nc", "-ll", "-p", "8080", "-e", "sh", "-c", answer]
+    docker.compose_up("site", {"web": {"command": server, "ports": ["8080:8080"], "init": True}})
+    docker.write("site-web-1", "/tmp/state", "outside of volumes")
+    moved = docker.switch("site")
+    assert (moved.returncode, "unlike its container in Docker" in moved.stderr) == (1, True), moved.stderr
+    assert "site-web-1" in docker.running()

@@ -508,3 +508,10 @@ def test_a_deployment_with_the_same_name_may_be_another_app(tmp_path: Path) -> N
     client = SimpleNamespace(is_remote=False, has_deployment=bool)
     with pytest.raises(ConflictError, match="another app, change `deployment:`"):
         plan_move(client, plan, file, read_deployment(plan.converted.text), Inventory())
+
+
+def test_a_network_that_is_shared_with_another_project_is_named() -> None:
+    both = [container(name, compose(name, f"{name}s"), networks=["shared"]) for name in ("front", "api")]
+    grouped = group(both)
+    remarks = plan_project(grouped.projects["fronts"], grouped, Host(tuple(both), IMAGES, {})).remarks
+    assert any("shares a network with api" in remark for remark in remarks)

@@ -6,6 +6,7 @@ from zlayer.cli.docker.inspected import Container, NetworkDetails
 from zlayer.cli.docker.projects_core import NO_NETWORKS, PROJECT, Project, list_mentioned_hosts, network_names
 
 _OWN_ADDRESS = ("macvlan", "ipvlan")  # drivers that put a container into the machine's network
+_MOST_NAMES = 5
 
 
 def describe_networks(project: Project, networks: Mapping[str, NetworkDetails]) -> Iterator[str]:
@@ -34,6 +35,8 @@ def describe_outside_calls(project: Project, outsiders: Sequence[Container]) -> 
     for other in running:
         names_by_project.setdefault(other.labels.get(PROJECT, other.id), set()).update(network_names(other))
     called = {member.name: list_mentioned_hosts(member.container) - own_names for member in project.members}
+    networks = {name for container in project.containers for name in container.networks} - {*NO_NETWORKS}
+    unexplained = {other.short_name: None for other in running if networks & other.networks.keys()}
     for other in running:
         mentioned = list_mentioned_hosts(other) - names_by_project[other.labels.get(PROJECT, other.id)]
         for member in project.members:
@@ -43,7 +46,12 @@ def describe_outside_calls(project: Project, outsiders: Sequence[Container]) -> 
             if (container.networks.keys() & other.networks.keys()) - NO_NETWORKS:
                 linked += sorted(called[member.name] & network_names(other))
                 callers += sorted(mentioned & network_names(container))
+            if linked or callers:
+                unexplained.pop(other.short_name, None)
             if linked:
                 yield f"{member.name} will not reach {other.short_name} as {linked[0]} any more; {fix}"
             if callers:
                 yield f"{other.short_name} will not reach {member.name} as {callers[0]} any more; {fix}"
+    if names := [*unexplained]:  # their names may be in files, such as an nginx.conf
+        shown = ", ".join(names[:_MOST_NAMES]) + f" and {len(names) - _MOST_NAMES} more" * (len(names) > _MOST_NAMES)
+        yield f"it shares a network with {shown} in Docker; on zlayer they do not reach each other by name"

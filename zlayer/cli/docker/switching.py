@@ -18,10 +18,11 @@ import click
 import msgspec
 
 from zlayer.changed_blocks import CopyListing
-from zlayer.cli.app.deploy import wait_for_revision
+from zlayer.cli.app.deploy import print_late_warnings, wait_for_revision
 from zlayer.cli.app.deploy_request import print_mistakes, read_request
 from zlayer.cli.app.plan import request_plan
 from zlayer.cli.app.wait import wait_until_removed
+from zlayer.cli.docker.answers import check_answers, find_working
 from zlayer.cli.docker.conversion import Planned
 from zlayer.cli.docker.engine import GRACE_S, SWARM_SERVICE, Engine
 from zlayer.cli.docker.folder_passes import FolderPasses
@@ -121,6 +122,7 @@ def switch(
         _copy_while_running(client, moves, names)
         # Before the containers stop, since the node reads the copies of large files for that
         listings = {path: client.raw("GET", path, timeout_s=None) for path in paths}
+        working = {move.name: find_working(move.planned.project, move.deployment) for move in moves}
         _check_still_running(engine, running)
         _check_other_users(engine, moves, {one.id for one in running})
     except BaseException:
@@ -154,6 +156,7 @@ def switch(
                     accepted.append(submit(client, move.request))
             for one in accepted:
                 wait_for_revision(client, one.name, one.revision, timeout_s=wait_s, is_erased=True)
+                check_answers(client, one, working[one.name])
         except BaseException as exc:
             guard.arm()
             _return(client, engine, moves, deployed, targets)
@@ -165,6 +168,8 @@ def switch(
         guard.disarm()
     _keep_stopped(engine, [*(one for move in moves for one in move.planned.project.containers), *routers])
     click.echo(f"{names} runs on zlayer. It stood still for {time.monotonic() - stopped_at:.0f} s")
+    for one in accepted:
+        print_late_warnings(client, one)
     if old := ", ".join(one.short_name for one in running):
         click.echo(f"the old containers and their volumes stay in Docker until you remove them: {old}", err=True)
         click.echo(f"to return to them: {describe_way_back([move.name for move in moves], running)}", err=True)
