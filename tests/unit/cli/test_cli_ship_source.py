@@ -180,4 +180,5 @@ def test_an_override_file_and_public_ports_are_named(tmp_path: Path) -> None:
     remarks = "\n".join(read(tmp_path / "compose.yaml").remarks)
     assert "compose.override.yaml is merged" in remarks
     assert "COMPOSE_PROFILES=assets" in remarks
-    assert remarks.endswith("become public: 5678 (web)")
+    assert remarks.endswith("become public: 5678 (web, as plain TCP; if it is a web app, write protocol: http)")
+    assert "env files" in read(tmp_path / "compose.yaml").advice

@@ -23,6 +23,7 @@ from zlayer.spec import SpecInvalidError, parse, read_located, write_plain
 
 FILE = "zlayer.yaml"  # the deployment file that `zlayer ship` reads, and writes if there is none
 SERVICE = "web"
+_PLAIN_TCP = ", as plain TCP; if it is a web app, write protocol: http"
 _OVERRIDE = (
     "warning: {} is merged with {}, as by docker compose. If it has settings for development, remove them from "
     f"{FILE}"
@@ -64,7 +65,7 @@ class Source(msgspec.Struct, frozen=True):
     @property
     def advice(self) -> str:
         """The advice for users whose deployment file `ship` has just written."""
-        return f"it replaces {self.made_from}, which is not read again" if self.has_secrets else "keep it in git"
+        return f"it replaces {self.made_from} and its env files" if self.has_secrets else "keep it in git"
 
     @property
     def folder(self) -> Path:
@@ -183,7 +184,7 @@ def _describe_public_ports(text: str) -> tuple[str, ...]:
     """Return a remark about the ports without a host name: on a laptop, they are often meant for the developer."""
     services = parse(text, source=FILE, limits=SpecLimits(), folder="/").require().services
     ports = [
-        f"{endpoint.listen} ({name})"
+        f"{endpoint.listen} ({name}{_PLAIN_TCP if endpoint.protocol == 'tcp' else ''})"
         for name, service in services.items()
         for endpoint in service.endpoints
         if endpoint.expose == "public" and endpoint.listen and not endpoint.hosts and not endpoint.listen_address
