@@ -203,4 +203,4 @@ def test_a_restore_after_which_the_service_is_not_healthy_is_undone(node: Instan
     failed = node.zlayer("restore", "lab/echo", "--yes", check=False)
     assert (failed.returncode, "has its former data again" in failed.stderr) == (1, True)
     assert not broken.exists()
-    node.wait(lambda: node.try_get("/") == 200, "the server, whose check does not wait for its port", 10)
+    node.wait(lambda: node.try_get("/") == 200, "the proxy", 10)

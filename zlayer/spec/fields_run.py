@@ -233,7 +233,7 @@ HEALTH = Table(
             Flag(),
             "Before a replica is healthy for the first time, it must also answer a GET request for the path of its "
             "HTTP endpoint. The status may be any below 500, and a 5xx if no other replica does better.",
-            default_text="`true` without `check`, else `false`",
+            default_text="`true` without `check`, or with a command and a public endpoint; else `false`",
         ),
         Field(
             "on_unhealthy",

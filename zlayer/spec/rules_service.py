@@ -10,6 +10,7 @@ from zlayer.model.deployment import (
     HTTP_PROTOCOLS,
     TCP_PROTOCOLS,
     AdaptiveScale,
+    CommandCheck,
     FixedScale,
     HttpCheck,
     PerNodeScale,
@@ -316,6 +317,10 @@ def _check_health(service: Draft, report: Report) -> None:
             service.fill_child("health", "check", TcpCheck(port=tcp_port))
             if any(endpoint.get("protocol") in HTTP_PROTOCOLS for endpoint in service.drafts("endpoints")):
                 service.fill_child("health", "first_request", value=True)
+    elif check.table.record is CommandCheck:  # it passes also if the server listens only on the loopback address
+        endpoints = service.drafts("endpoints")
+        if any(one.get("protocol") in HTTP_PROTOCOLS and one.get("expose") == "public" for one in endpoints):
+            service.fill_child("health", "first_request", value=True)
     elif check.table.record is TcpCheck and not check.is_written("port"):
         if tcp_port is not None:
             check.filled["port"] = tcp_port

@@ -210,6 +210,9 @@ def test_a_wildcard_host_becomes_a_name() -> None:
         ("{name: rpc, protocol: http, port: 9, upstream: h2c}", "", None),
         (WEB, "health: {check: {type: tcp}}", None),
         (WEB, "health: {first_request: false}", None),
+        (WEB, "health: {check: {type: command, command: [ok]}}", "web"),
+        (WEB, "health: {check: {type: command, command: [ok]}, first_request: false}", None),
+        ("{name: api, protocol: http, port: 9}", "health: {check: {type: command, command: [ok]}}", None),
         (WEB, "health: {check: {type: tcp}, first_request: true}", "web"),
     ],
 )
