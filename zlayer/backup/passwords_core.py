@@ -11,7 +11,7 @@ import msgspec
 from zlayer.model.database_logins import POSTGRES_LOGIN, SETTING
 from zlayer.model.deployment import Service, env_source
 
-NEW_VALUE = "ZLAYER_NEW_PASSWORD"  # the variable with the value to test
+NEW_VALUE = "TESTED_PASSWORD"  # the variable with the value to test
 
 # $1: the container's address, since PostgreSQL's image trusts clients on the loopback address
 _POSTGRES = f'{POSTGRES_LOGIN}PGPASSWORD=${NEW_VALUE} exec psql --no-psqlrc -w -h "$1" -d postgres -c "select 1"'
