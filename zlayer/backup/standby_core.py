@@ -65,9 +65,9 @@ folder=$1 address=$2 port=$3 build=$4
 [ "$(cat "$folder/zlayer-standby" 2>/dev/null)" = "$build" ] && exit 0  # an earlier attempt has copied everything
 set -e
 umask 022
-mkdir -p "$folder"  # PostgreSQL 18 has it two levels below the volume, and its user must pass the upper one
+mkdir -p "${folder%/*}/"  # PostgreSQL 18 has its data two levels below the volume, and its user must pass the upper one
 umask 077
-chmod 700 "$folder"
+mkdir -p "$folder"
 rm -rf "$folder"/* "$folder"/.[!.]*
 unset PGOPTIONS PGSERVICE PGSSLMODE PGHOSTADDR PGTARGETSESSIONATTRS
 primary="host=$address port=$port user=zlayer_standby application_name=zlayer_standby"
