@@ -72,7 +72,7 @@ def test_step(app, step, turns, request):
         app.deploy_limit = DEPLOY_LIMIT
         if fault.way_around is not None:
             fault.way_around(app)
-        pytest.xfail(fault.reason)
+        pytest.xfail(fault.reason)  # the error matches this step's row in known_faults.py
     finally:
         app.deploy_limit = DEPLOY_LIMIT
         request.node.user_properties.append(("step", (app.name, step, time.monotonic() - started)))

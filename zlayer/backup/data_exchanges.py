@@ -158,7 +158,7 @@ class DataExchanges:
         """
         started_at = self._clock.now()
         used = await self._exchange(deployment, service, record)
-        await self._wait_until_healthy(deployment, service, used, HEALTHY_S)  # it may have been unhealthy before
+        await self._wait_until_healthy(deployment, service, used, HEALTHY_S)  # an undo stands, healthy or not
         return self._clock.now() - started_at
 
     def _check_unchanged(self, deployment: str, service: str, record: RestoreRecord) -> Service:

@@ -33,7 +33,7 @@ _DATA_FOLDERS = {"uploads", "upload", "media", "data", "storage", "attachments",
 _SQLITE = b"SQLite format 3\0"
 _DATABASE = re.compile(r"\.(?:sqlite3?|db3?|duckdb|bolt|rdb)$")
 _DATA_FILE = re.compile(r"\.(?:db|csv|log)$|(?:data|state|users|db|store)\.\w+$")
-_GENERATED = {"node_modules", "vendor", ".venv", "venv", "dist", "build"}  # ignored, but the image has its own
+_GENERATED = {"node_modules", "vendor", ".venv", "venv", "dist", "build"}  # git ignores build results, too
 _CONFIGURATION = ("/docker-entrypoint", "/etc/nginx", "/etc/prometheus", "/etc/grafana", "/etc/loki")  # only read
 
 

@@ -135,7 +135,7 @@ def _replace_known(text: str, known: Mapping[str, str], names: SecretNames) -> s
 
 
 def _add_variable(draft: ServiceDraft, known: Mapping[str, str], names: SecretNames, value: str) -> str:
-    """Return a variable of the service that has the password, and add one if there is none."""
+    """Return the name of the environment variable with the password `value`. Add the variable if it is missing."""
     reference = f"$S:{names.find(value, known.get(value, f'{draft.name}-password'))}"
     env: dict[str, str] = draft.fields.setdefault("env", {})
     usable = (name for name in env if env[name] == reference and name.isascii() and name.isidentifier())

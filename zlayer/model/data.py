@@ -203,7 +203,7 @@ class RestoreRequest(msgspec.Struct, frozen=True, kw_only=True):
 class BackupRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Back up a service now."""
 
-    target: str = ""  # empty: the first one in the service's `to`, or of all
+    target: str = ""  # empty: the first target in `backup.to`, else the default target
 
 
 class ProofRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -139,7 +139,7 @@ async def _send(request: Request, timeout_s: float, *, is_upgrade: bool) -> Resp
     try:
         async with asyncio.timeout(timeout_s):
             reader, writer = await asyncio.open_connection(request.address, request.port)
-            connection = writer.transport  # after `start_tls`, the writer has another one
+            connection = writer.transport  # `start_tls` replaces the writer's transport
             try:
                 writer.write(request.proxy_header)
                 if request.is_tls:

@@ -25,7 +25,7 @@ PROCESSORS: Mapping[str, tuple[str, str]] = {  # uname -m → the archive's proc
     "aarch64": ("arm64", "arm64"),
 }
 MIN_FREE_MB = 600  # the archive, the unpacked program twice, and the distribution's packages
-MIN_FREE_TO_COMPILE_MB = 1200  # also the compiler, and the libraries with all their files
+MIN_FREE_TO_COMPILE_MB = 1200  # adds gcc and the unpruned Python packages
 UPGRADE_CLIENT = "pipx upgrade zlayer-client; if it comes from a clone, `git pull` there first"
 
 # Prints `zl:NAME=VALUE` lines, since login scripts may print other lines. Changes nothing.

@@ -91,7 +91,7 @@ class MachineSetup:
 
     @property
     def version(self) -> str:
-        """The release that is to be installed."""
+        """The zlayer version to install on the server."""
         return self._source.release.version
 
     @property

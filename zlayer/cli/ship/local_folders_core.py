@@ -54,7 +54,8 @@ def _reword(remark: Remark, commands: dict[str, str], written: set[str], deploym
         return remark
     copy = f"zlayer stop {deployment}; {commands[folder]} --replace; zlayer start {deployment}"
     text = f"{folder} is not on the node, so it became an empty volume"
-    text += f". To copy its files later: {copy}" if folder in written else ""  # else that is a step before the deploy
+    # A read-only folder has its copy command among the steps before the deploy
+    text += f". To copy its files later: {copy}" if folder in written else ""
     return msgspec.structs.replace(remark, text=text)
 
 
