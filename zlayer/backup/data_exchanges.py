@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -22,7 +22,7 @@ from zlayer.model.data import ExchangedVolume, RestoreRecord
 from zlayer.model.deployment import BackupMethod, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.volumes import VolumeKey
-from zlayer.store import Tables, WatchCache, replica_views, service_key
+from zlayer.store import Tables, VolumeClaims, WatchCache, replica_views, service_key
 
 log = logging.getLogger(__name__)
 
@@ -61,20 +61,29 @@ class DataExchanges:
         self._volumes = volumes
         self._copies = copies
         self._server = server
+        self._claims = VolumeClaims(tables, cache, clock, server)
         self._started_at = time.monotonic()
         self._active: set[tuple[str, ...]] = set()  # services whose data this process replaces
         self._loading: set[str] = set()  # copies into which this process restores backups
         self._changed = cache.changed(tables.data_restores)
 
-    @contextlib.contextmanager
-    def reserved(self, deployment: str, service: str) -> Iterator[None]:
-        """Allow one restore of a service at a time. Raises ConflictError."""
+    @contextlib.asynccontextmanager
+    async def reserved(
+        self, deployment: str, service: str, volumes: Sequence[VolumeKey], activity: str = RESTORING
+    ) -> AsyncIterator[None]:
+        """Refuse all other operations on these volumes of a service until the context ends.
+
+        Raises ConflictError while another one runs, or if a volume is on a node that was removed.
+        """
         key = service_key(deployment, service)
         if key in self._active:
             raise ConflictError(f"{deployment}/{service} is being restored", fix="wait until this has finished")
         self._active.add(key)
         try:
-            yield
+            await self._claims.drop_abandoned()
+            async with self._claims.hold(volumes, activity):
+                self._check_nodes(volumes)
+                yield
         finally:
             self._active.discard(key)
 
@@ -111,14 +120,9 @@ class DataExchanges:
                 await asyncio.shield(self._remove_copy(deployment, service, record, ""))
             self._loading.discard(copy)
 
-    def check_available(self, volumes: Iterable[VolumeKey]) -> None:
-        """Raise ConflictError if one of the volumes is being moved, or is on a node that was removed."""
-        moves = [move.value for move in self._cache.snapshot(self._tables.volume_moves).values()]
+    def _check_nodes(self, volumes: Iterable[VolumeKey]) -> None:
         for key in volumes:
             name = "/".join(key)
-            if any(key in move.volumes and not move.has_ended for move in moves):
-                fix = f"wait, or cancel it: zlayer volume move --cancel {name}"
-                raise ConflictError(f"volume {name} is being moved", fix=fix)
             if (self._volumes.node_of(key),) not in self._cache.snapshot(self._tables.nodes):
                 fix = f"zlayer volume release {name}, and repeat this when the service runs"
                 raise ConflictError(f"the node of volume {name} was removed", fix=fix)
@@ -200,7 +204,6 @@ class DataExchanges:
         a dump by this method does not replace.
         """
         self._check_unchanged(deployment, service, record)
-        self.check_available(one.volume for one in record.exchanges)
         started_at = self._clock.now()
         switching = msgspec.structs.replace(record, is_switching=True, at=started_at, server=self._server)
         await self._put(deployment, service, switching)
@@ -257,7 +260,7 @@ class DataExchanges:
                 )
         is_former = record.is_switching or not record.is_former  # an interrupted switch is undone, too
         wanted = msgspec.structs.replace(record, is_switching=False, is_mixed=False, is_former=is_former)
-        with self.reserved(deployment, service):
+        async with self.reserved(deployment, service, [one.volume for one in record.exchanges]):
             await asyncio.shield(self.exchange(deployment, service, wanted))
         return wanted
 
@@ -270,6 +273,7 @@ class DataExchanges:
 
     async def turn(self) -> None:
         """End interrupted restores, and remove former data after some days."""
+        await self._claims.drop_abandoned()
         for (deployment, service, _), record in self._records().items():
             try:
                 await self._tidy_up(deployment, service, record)

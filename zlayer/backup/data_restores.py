@@ -242,17 +242,18 @@ class DataRestores:
         )
 
     async def _replace(self, deployment: str, service: str, backup_id: str, replica: int) -> DataRestored:
-        with self._exchanges.reserved(deployment, service):
-            return await self._replace_reserved(deployment, service, backup_id, replica)
-
-    async def _replace_reserved(self, deployment: str, service: str, backup_id: str, replica: int) -> DataRestored:
-        started_at = self._clock.now()
         backup = self._find_backup(deployment, service, backup_id)
         # The present definition, not that of the backup: the running image has to read the new files
         spec = self._find_service(deployment, service)
-        copy = self._exchanges.name_copy(deployment, started_at)
         present = present_volumes(deployment, spec, self._cache.snapshot(self._tables.volumes), replica)
-        self._exchanges.check_available(present)
+        async with self._exchanges.reserved(deployment, service, present):
+            return await self._replace_reserved(deployment, spec, backup, present)
+
+    async def _replace_reserved(
+        self, deployment: str, spec: Service, backup: DataBackup, present: Sequence[VolumeKey]
+    ) -> DataRestored:
+        started_at, service = self._clock.now(), spec.name
+        copy = self._exchanges.name_copy(deployment, started_at)
         exchanges: Sequence[ExchangedVolume] = [
             ExchangedVolume(volume=key, kept=(copy.lower(), *end), node=self._volumes.node_of(key))
             for key, end in restored_volumes(backup, present).items()

@@ -40,7 +40,7 @@ from zlayer.model.secrets import SecretRequest
 from zlayer.model.standbys import TAKING_OVER, StandbyRecord
 from zlayer.model.volume_moves import MoveRecord
 from zlayer.model.volumes import TAKEN_OVER, VolumeKey, VolumeRecord
-from zlayer.store import Compare, Found, Operation, Record, absent, replica_views, service_key
+from zlayer.store import Compare, Found, Operation, Record, absent, check_unclaimed, replica_views, service_key
 
 COMMAND_S = 90.0  # limit for a command in a container
 WATCH_S = 10.0  # the same for the regular check
@@ -254,11 +254,8 @@ class StandbyStep:
         if scale is not None and scale.value.wanted == 0:
             return True
         move = self._cache.find(self._tables.volume_moves, *self._volume)
-        if move.value is not None and not move.value.has_ended:
-            await self.note_problem("the standby takes over when the move of the volume has ended", "zlayer volume ls")
-            return True
-        if home.value.busy_until > self._now():
-            await self.note_problem(f"the standby takes over later: the volume {home.value.busy}", "")
+        if problem := self._find_operation(home.value, move.value):
+            await self.note_problem(f"the standby takes over later: {problem}", "zlayer volume ls")
             return True
         copy = self._find_copy()
         if copy is None or copy.status is None or copy.status.phase != "running" or copy.silent_since is not None:
@@ -276,6 +273,7 @@ class StandbyStep:
             absent(tables.stats.store_key(node)),
             tables.volumes.compare(home),
             tables.volume_moves.compare(move),
+            tables.volume_claims.compare(self._cache.find(tables.volume_claims, *self._volume)),
             tables.standbys.compare(self._stored),
         ]
         locked = msgspec.structs.replace(home.value, busy=TAKEN_OVER, busy_until=now + LOCKED_S)
@@ -296,6 +294,16 @@ class StandbyStep:
         text = f"the standby on {self._name_of(copy.allocation.node)} takes over: {self._name_of(node)} is lost"
         await self._cache.write(tables, guards, [*writes, self._event(text, "warning")])
         return True
+
+    def _find_operation(self, home: VolumeRecord, move: MoveRecord | None) -> str:
+        """Return what another operation does with the volume; empty: there is none."""
+        try:
+            check_unclaimed(self._cache, self._tables, [self._volume], self._now())
+        except ConflictError as exc:
+            return exc.what
+        if move is not None and not move.has_ended:
+            return "the volume is being moved"
+        return f"the volume {home.busy}" if home.is_busy(self._now()) else ""
 
     async def _promote(self, lost: NodeId) -> None:
         """Make the standby a primary, which no client knows yet."""

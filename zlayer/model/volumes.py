@@ -29,6 +29,8 @@ CopyStep = Literal[
 
 
 TAKEN_OVER = "is taken over by the standby"  # `VolumeRecord.busy` until the volume has the standby's data
+RETURNING = "gets former data back"  # the same until a former copy has become the volume
+LASTING = (TAKEN_OVER, RETURNING)  # these last without a leader, too
 NODE_REMOVED = "its node was removed"  # a `VolumeView.problem`
 IMAGE_VOLUMES = "@"  # prefix in keys of `image_volume_key`; deployment files cannot use it in a volume's name
 
@@ -45,6 +47,19 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     busy: str = ""  # an operation on the volume that prevents the placement of replicas
     # Unix seconds; extended while the operation runs, so that a killed server blocks nothing for long
     busy_until: float = 0.0
+
+    def is_busy(self, now: float) -> bool:
+        """Return whether no replica may be placed. A lock that ends days ahead was written with a wrong clock."""
+        return self.busy in LASTING or now < self.busy_until < now + 86400.0
+
+
+class ClaimRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """`data/claims/D/NAME[/REPLICA]`: an operation works on the volume, so that others are refused."""
+
+    id: str
+    activity: str  # completes "volume shop/data …"
+    server: NodeId = NodeId("")
+    until: float  # Unix seconds; extended while the operation runs
 
 
 class VolumeUse(msgspec.Struct, frozen=True, kw_only=True):

@@ -74,7 +74,7 @@ class MovePlans:
         known = [key for key in volumes if key in self._cache.snapshot(self._tables.volumes)]
         for key in known:
             record = self._cache.snapshot(self._tables.volumes)[key].value
-            if record.busy_until > self._clock.now() and not record.busy.startswith("is being moved"):
+            if record.is_busy(self._clock.now()) and not record.busy.startswith("is being moved"):
                 raise ConflictError(f"volume {'/'.join(key)} {record.busy}", fix="wait until this has finished")
         self._check_placement(volume[0], replicas, known, target)
         name = deployed.value.spec.name if deployed is not None else volume[0]

@@ -99,7 +99,7 @@ class Scheduler:
         pending.sort(key=lambda replica: bool(replica.service.placement.near or replica.service.network.share))
         records, now = self._cache.snapshot(self._tables.volumes), self._clock.now()
         volumes = {key: record.value.node for key, record in records.items() if record.value.node is not None}
-        busy = {key: record.value.busy for key, record in records.items() if record.value.busy_until > now}
+        busy = {key: record.value.busy for key, record in records.items() if record.value.is_busy(now)}
         for restore in self._cache.snapshot(self._tables.data_restores).values():
             if restore.value.is_mixed:  # a replica must not start with data of different times
                 busy |= {one.volume: "is being restored" for one in restore.value.exchanges}

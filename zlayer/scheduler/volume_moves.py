@@ -89,6 +89,10 @@ class VolumeMoves:
         Raises NotFoundError, InvalidError, ConflictError, UnreachableError.
         """
         plan = self._plans.find(volume, node)
+        async with self._volumes.claims.hold(plan.volumes, f"is being moved to {self._name_of(node)}"):
+            return await self._start(volume, node, self._plans.find(volume, node))
+
+    async def _start(self, volume: VolumeKey, node: NodeId, plan: MovePlan) -> MoveView:
         for key in plan.volumes:
             other = next((record.value for record in self._records().values() if key in record.value.volumes), None)
             if other is not None and not other.has_ended:
@@ -97,8 +101,7 @@ class VolumeMoves:
                     fix=f"wait, or cancel it: zlayer volume move --cancel {'/'.join(other.volumes[0])}",
                 )
         for (deployment, service, _), restore in self._cache.snapshot(self._tables.data_restores).items():
-            is_running = restore.value.is_loading or restore.value.is_switching
-            if is_running and any(one.volume in plan.volumes for one in restore.value.exchanges):
+            if restore.value.is_switching and any(one.volume in plan.volumes for one in restore.value.exchanges):
                 raise ConflictError(f"{deployment}/{service} is being restored", fix="wait until this has finished")
         stored = self._cache.find(self._tables.volume_moves, *volume)
         if stored.value is not None and stored.value.has_original:
@@ -129,7 +132,9 @@ class VolumeMoves:
 
     async def start_from_standby(self, volume: VolumeKey, node: NodeId) -> MoveView:
         """Start the services of a lost node from the regular copy of their volumes. Raises as `start`."""
-        await self._takeovers.start(volume, node)
+        volumes = next((copy.volumes for copy in self._volumes.copies() if volume in copy.volumes), ())
+        async with self._volumes.claims.hold(volumes, "is being taken over by its copy"):
+            await self._takeovers.start(volume, node)
         return self.get(volume)
 
     async def cancel(self, volume: VolumeKey) -> MoveView:

@@ -25,7 +25,17 @@ from zlayer.model.volumes import (
     bound_volumes,
     image_volume_key,
 )
-from zlayer.store import Operation, Record, Revision, Tables, WatchCache, allocation_spec, unchanged, views_of
+from zlayer.store import (
+    Operation,
+    Record,
+    Revision,
+    Tables,
+    VolumeClaims,
+    WatchCache,
+    allocation_spec,
+    unchanged,
+    views_of,
+)
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +66,7 @@ class Volumes:
         self._cache = cache
         self._clock = clock
         self._config = config
+        self.claims = VolumeClaims(tables, cache, clock)
 
     def list(self) -> Sequence[VolumeView]:
         """Return every volume that ever had a replica, by name. Raises StoreUnavailableError."""
@@ -125,6 +136,12 @@ class Volumes:
                 why=f"while it {activity}, the store did not answer for {LOCK_S:g} s, so that replicas could start",
                 fix="check the data in it, then repeat the command if needed",
             )
+
+    @contextlib.asynccontextmanager
+    async def claim(self, key: VolumeKey, activity: str, node: NodeId | None = None) -> AsyncIterator[VolumeLock]:
+        """Like `lock`, for an operation that consists of nothing else: it is refused while another one runs."""
+        async with self.claims.hold([key], activity), self.lock(key, activity, node) as lock:
+            yield lock
 
     async def rebind(self, locks: Sequence[VolumeLock], node: NodeId, *writes: Operation) -> None:
         """Bind locked volumes to another node and release them, in one transaction with `writes`. Raises ConflictError
@@ -230,7 +247,7 @@ class Volumes:
             raise ConflictError(f"all replicas share the volume {shared}", fix=f"name it: {shared}")
 
     def _check_free(self, key: VolumeKey, record: VolumeRecord | None, *, may_be_used: bool) -> None:
-        if record is not None and record.busy_until > self._clock.now():
+        if record is not None and record.is_busy(self._clock.now()):
             raise ConflictError(f"volume {_volume_name(key)} {record.busy}", fix="wait until this has finished")
         if not may_be_used and (users := self.users(key)):
             names = ", ".join(user.name for user in users)
@@ -302,10 +319,15 @@ class Volumes:
         """
         parts = name.strip("/").split("/")
         key: VolumeKey = (parts[0].lower(), *parts[1:])
+        self._find_record(key)
+        async with self.claims.hold([key], "is being released"):
+            return await self._release(key, name, parts[0])
+
+    async def _release(self, key: VolumeKey, name: str, deployment: str) -> VolumeView:
         for _ in range(_MAX_TRIES):
             record = self._find_record(key)
             view = self._describe_volume(record, self.users(key))
-            if record.value.busy_until > self._clock.now():
+            if record.value.is_busy(self._clock.now()):
                 raise ConflictError(f"volume {name} {record.value.busy}", fix="wait until this has finished")
             if record.value.node is None:
                 return view
@@ -334,7 +356,7 @@ class Volumes:
             event = Decision(
                 at=now,
                 kind="volume-released",
-                deployment=parts[0],
+                deployment=deployment,
                 message=f"volume {name} was released from {view.node}; its data is still there",
                 level="warning",
             )
@@ -384,7 +406,7 @@ class Volumes:
                 problem = NODE_REMOVED
             elif (node,) not in self._cache.snapshot(self._tables.stats):
                 problem = "its node does not report"
-            elif record.value.busy_until > self._clock.now():
+            elif record.value.is_busy(self._clock.now()):
                 problem = record.value.busy
         return VolumeView(
             name=_volume_name(record.key),

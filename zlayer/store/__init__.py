@@ -51,6 +51,7 @@ from zlayer.store.tables import (
     service_key,
     version_key,
 )
+from zlayer.store.volume_claims import VolumeClaims, check_unclaimed
 
 __all__ = [
     "ADMISSION",
@@ -87,11 +88,13 @@ __all__ = [
     "Store",
     "Tables",
     "TxnResult",
+    "VolumeClaims",
     "Watch",
     "WatchBatch",
     "WatchCache",
     "absent",
     "allocation_spec",
+    "check_unclaimed",
     "create_store_file",
     "decision_key",
     "exists",

@@ -58,7 +58,7 @@ from zlayer.model.standbys import StandbyRecord
 from zlayer.model.trace import TraceCursor
 from zlayer.model.volume_copies import CopyRecord
 from zlayer.model.volume_moves import MoveRecord
-from zlayer.model.volumes import VolumeRecord
+from zlayer.model.volumes import ClaimRecord, VolumeRecord
 from zlayer.store.protocol import Put, Store
 from zlayer.store.records import Records
 
@@ -137,6 +137,7 @@ class Tables:
         self.volume_moves = Records(store, "data/moves", MoveRecord)
         self.standbys = Records(store, "data/standbys", StandbyRecord)
         self.volume_copies = Records(store, "data/copies", CopyRecord)
+        self.volume_claims = Records(store, "data/claims", ClaimRecord)
         self.notice_targets = Records(store, "notices/targets", NoticeTarget)
         self.notice_problems = Records(store, "notices/open", OpenProblem)
         self.notice_deliveries = Records(store, "notices/deliveries", DeliveryRecord)
@@ -200,6 +201,7 @@ class Tables:
             self.volume_moves,
             self.standbys,
             self.volume_copies,
+            self.volume_claims,
             self.notice_targets,
             self.notice_problems,
             self.notice_deliveries,

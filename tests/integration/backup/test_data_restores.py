@@ -81,7 +81,9 @@ class Disk:
         self.volumes.pop(volume, None)
 
 
-async def restores_of(plane: ControlPlane, disk: Disk, spec: str = SPEC, backup: DataBackup = BACKUP) -> DataRestores:
+async def restores_of(
+    plane: ControlPlane, disk: Disk, spec: str = SPEC, backup: DataBackup = BACKUP, server: NodeId = NODE
+) -> DataRestores:
     """Deploy the service, and return its restores with one backup."""
 
     async def check(repository: Repository) -> float:
@@ -96,7 +98,7 @@ async def restores_of(plane: ControlPlane, disk: Disk, spec: str = SPEC, backup:
     await plane.cache.write(plane.tables, (), (stored,))
     backups = DataBackups(*state, targets, clock, disk)  # type: ignore[arg-type]  # only restores are tested
     volumes = Volumes(*state, plane.clock, plane.config)
-    return DataRestores(*state, backups, clock, disk, plane.admission, volumes, NODE)  # type: ignore[arg-type]
+    return DataRestores(*state, backups, clock, disk, plane.admission, volumes, server)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(("fails", "data"), [("before", "former"), ("after", "backup")])
@@ -211,18 +213,26 @@ async def test_the_volumes_of_all_replicas_or_of_one_are_replaced(tmp_path: Path
             await restores.restore("shop", "web", is_beside=False, replica=4)
 
 
-async def test_a_restore_whose_deployment_is_removed_meanwhile_replaces_nothing(tmp_path: Path) -> None:
+async def test_other_operations_are_refused_during_a_restore(tmp_path: Path) -> None:
     async with serving(tmp_path) as plane:
         disk = Disk()
         restores = await restores_of(plane, disk)
         restore_volume = disk.restore_volume
+        volumes = Volumes(plane.tables, plane.cache, plane.clock, plane.config)
+        of_other_server = await restores_of(plane, disk, "", server=NodeId("n0000000other"))
 
-        async def down_meanwhile(*given: object) -> None:
-            await plane.admission.delete("shop")
+        async def try_others(*given: object) -> None:
+            for operation in (
+                lambda: plane.admission.delete("shop"),
+                lambda: volumes.release("shop/data"),
+                lambda: volumes.claim(DATA, "is being removed").__aenter__(),
+                lambda: of_other_server.restore("shop", "web", is_beside=False),
+            ):
+                with pytest.raises(ConflictError, match="volume shop/data is being restored"):
+                    await operation()
             await restore_volume(*given)
 
-        disk.restore_volume = down_meanwhile
-        with pytest.raises(ConflictError, match="not deployed any more"):
-            await restores.restore("shop", "web", is_beside=False)
-        await restores.turn()
-        assert disk.volumes == {DATA: "former"}
+        disk.restore_volume = try_others
+        await restores.restore("shop", "web", is_beside=False)
+        assert disk.volumes[DATA] == "backup"
+        await plane.admission.delete("shop")

@@ -41,7 +41,7 @@ async def copy_volume(
     """
     key = volume_key(deployment, volume, replica)
     log_write(request, "copy-volume", key[0], volume="/".join(key))
-    async with deps.volumes.lock(key, "is being copied", find_node(node, deps)) as lock:
+    async with deps.volumes.claim(key, "is being copied", find_node(node, deps)) as lock:
         if part == "first":
             await read_all(deps.work_at(lock.node, FinishCopy(volume=key, step="drop copy")))
             size = size_bytes or deps.volumes.declared_bytes(key)
@@ -65,7 +65,7 @@ async def drop_copy(
     """Delete an unfinished copy. The volume itself stays."""
     key = volume_key(deployment, volume, replica)
     log_write(request, "drop-copy", key[0], volume="/".join(key))
-    async with deps.volumes.lock(key, "is being copied") as lock:
+    async with deps.volumes.claim(key, "is being copied") as lock:
         await read_all(deps.work_at(lock.node, FinishCopy(volume=key, step="drop copy")))
 
 

@@ -77,7 +77,7 @@ async def remove_volume(
             fix=f"zlayer volume rm --force {volume_view.name}",
         )
     # A released volume has no data here; what is left is on its former node.
-    async with volumes.lock(key, "is being removed", None if volume_view.node else find_node("", deps)) as lock:
+    async with volumes.claim(key, "is being removed", None if volume_view.node else find_node("", deps)) as lock:
         if volume_view.node:
             await read_all(deps.work_at(lock.node, RemoveVolume(volume=key)))
         lock.is_removed, lock.event = True, f"volume {volume_view.name} was removed with its data"
@@ -140,7 +140,7 @@ async def restore_volume(
     volumes, key = deps.volumes, volume_key(deployment, volume, replica)
     log_write(request, "restore-volume", key[0], volume="/".join(key))
     target = find_node(node, deps)
-    async with volumes.lock(key, "is being restored", target) as lock:
+    async with volumes.claim(key, "is being restored", target) as lock:
         if node and lock.node != target:
             raise ConflictError(
                 f"volume {'/'.join(key)} is on another node",

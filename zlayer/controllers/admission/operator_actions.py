@@ -15,7 +15,7 @@ from zlayer.model.http_rules import Maintenance
 from zlayer.model.ids import NodeId
 from zlayer.model.node import OutageRecord
 from zlayer.model.records import Decision, DeploymentRecord, PauseRecord, RolloutRecord, ScaleRecord, decided
-from zlayer.store import absent, service_key, unchanged, views_of
+from zlayer.store import absent, check_unclaimed, service_key, unchanged, views_of
 
 START = "zlayer start"  # the reason that a started service records
 
@@ -319,10 +319,13 @@ def give_up_node(stored: StoredState, node: NodeId) -> Change[None]:
 
 
 def delete_deployment(stored: StoredState, deployment: str, if_revision: int | None) -> Change[DeploymentRecord]:
-    """Mark a deployment for deletion. Raises NotFoundError, PreconditionFailedError."""
+    """Mark a deployment for deletion. Raises NotFoundError, PreconditionFailedError, and ConflictError while an
+    operation works on one of its volumes."""
     record = stored.deployment(deployment, if_revision)
     if record.value.deleting:
         return Change(answer=record.value)
+    volumes = [key for key in stored.cache.snapshot(stored.tables.volumes) if key[0] == record.key[0]]
+    check_unclaimed(stored.cache, stored.tables, volumes, stored.now)
     deleted = msgspec.structs.replace(record.value, deleting=True, updated_at=stored.now)
     return Change(
         answer=deleted,
