@@ -755,6 +755,12 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
         return self.network.host or (isinstance(self.scale, PerNodeScale) and self.writes_to_host)
 
     @property
+    def is_offline(self) -> bool:
+        """Whether the containers reach nothing: they are a restored copy of a service, in no network."""
+        overlays = self.network.overlays
+        return bool(self.copy_of) and not (overlays.service.enabled or overlays.global_.enabled)
+
+    @property
     def writes_to_host(self) -> bool:
         """Whether the service writes to a host folder, whose data exists on one node only."""
         return any(volume.host is not None and not volume.read_only for volume in self.volumes)

@@ -25,6 +25,7 @@ class PolicyContainer(msgspec.Struct, frozen=True, kw_only=True):
     address4: str
     address6: str
     networks: tuple[str, ...]
+    is_offline: bool = False  # reaches nothing, not even DNS; only the node reaches the container
 
 
 class PolicyEndpoint(msgspec.Struct, frozen=True):

@@ -121,6 +121,10 @@ class NodeNetwork:
             await self._isolation.take(policy())
             await self._isolation.apply()
 
+    async def count_offline_packets(self) -> int:
+        """Return how many packets of offline containers were refused since the rules were loaded."""
+        return await self._isolation.count_offline_packets()
+
     async def reconcile(self) -> list[Operation]:
         """Repair everything of this instance in the kernel; return what was done, nothing if all was correct.
 

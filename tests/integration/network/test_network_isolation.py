@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from ipaddress import ip_address
 from typing import Any
 
+import msgspec
 import pytest
 
 InWorld = Callable[[Callable[[Any], Awaitable[None]]], None]
@@ -85,6 +86,28 @@ def test_containers_reach_the_outside_with_the_nodes_address(in_world: InWorld) 
         web, _, _ = await world.two_deployments()
         assert await world.connect(web.netns, world.outside, world.outside4) == world.node4
         assert await world.connect(web.netns, world.outside, world.outside6) == world.node6
+
+    in_world(body)
+
+
+def test_an_offline_container_reaches_nothing_and_answers_the_node(in_world: InWorld) -> None:
+    async def body(world: Any) -> None:
+        web, api, _ = await world.two_deployments()
+        first, *others = world.policy.containers
+        policy = msgspec.structs.replace(
+            world.policy, containers=(msgspec.structs.replace(first, is_offline=True), *others)
+        )
+        await world.network.apply_policy(lambda: policy)
+        for target, address in (
+            *((world.outside, address) for address in (world.outside4, world.outside6)),
+            *((world.node, address) for address in (world.vip4, world.vip6, world.node4)),
+            (api.netns, api.address4),
+        ):
+            before = await world.network.count_offline_packets()
+            assert await world.refused(web.netns, target, address)
+            assert await world.network.count_offline_packets() > before
+        assert await world.connect(world.node, web.netns, web.address4)
+        assert await world.network.reconcile() == []
 
     in_world(body)
 

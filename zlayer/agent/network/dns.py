@@ -104,7 +104,9 @@ class NodeDns:
         resolvers, search = machine_resolvers(), (machine_search_domains(), machine_ndots())
         self._resolvers = tuple(address for address in resolvers if address not in self._listen) or self._resolvers
         now = self._clock.now()
-        container = next((attachment for _, attachment in containers), None)
+        container = next(
+            (attachment for assignment, attachment in containers if not assignment.service.is_offline), None
+        )
         served_at = self._proxy.names_at()
         if container is not None and served_at and now >= self._probed_at + PROBE_EVERY_S:
             self._probed_at = now

@@ -263,6 +263,7 @@ class NodeRouting:
                 address4=attachment.address4,
                 address6=attachment.address6,
                 networks=assignment.networks,
+                is_offline=assignment.service.is_offline,
             )
             for assignment, attachment in self._attached()
         ]

@@ -61,6 +61,10 @@ class Isolation:
         """Read the table from the kernel, repair it if it differs, and return what was done."""
         return await self._table.ensure(self._elements())
 
+    async def count_offline_packets(self) -> int:
+        """Return how many packets of offline containers were refused. Raises ProcessFailedError."""
+        return await self._table.read_counter("offline_refused")
+
     async def remove(self) -> None:
         """Remove the nftables table, if it exists."""
         await self._table.delete()

@@ -59,6 +59,8 @@ _SETS = {
     "front4": "set front4 { type ipv4_addr; }",  # addresses of routers in front of the node
     "front6": "set front6 { type ipv6_addr; }",
     "machine4": "map machine4 { type ipv4_addr . inet_service : inet_service; }",  # → port of the data plane
+    "offline4": "set offline4 { type ipv4_addr; }",  # containers that may only answer the node
+    "offline6": "set offline6 { type ipv6_addr; }",
     "unlisted4": "set unlisted4 { type ipv4_addr; }",  # services whose endpoints are missing in the policy
     "unlisted6": "set unlisted6 { type ipv6_addr; }",
 }
@@ -69,6 +71,7 @@ _COUNTERS = (
     "to_overlay_refused",
     "from_outside_refused",
     "no_endpoint_refused",
+    "offline_refused",
 )
 _DIGEST_CHAIN = "rules_"
 _CACHE_SIZE = 16384  # consecutive policies mostly contain the same services
@@ -117,6 +120,9 @@ def compute_elements(layout: Layout, attachments: Iterable[Attachment], policy: 
         is_held = holders.get(container.address4) == container.id
         if not is_held and IPv4Address(container.address4) in layout.container4:
             continue
+        if container.is_offline:
+            elements_by_set["offline4"].add(((container.address4,), None))
+            elements_by_set["offline6"].add(((container.address6,), None))
         for place, network in zip(("first", "second"), sorted(set(container.networks)), strict=False):
             elements_by_set[f"{place}4"].add(((container.address4,), numbers[network]))
             elements_by_set[f"{place}6"].add(((container.address6,), numbers[network]))
@@ -233,6 +239,7 @@ def _chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple[str,
     elsewhere = f'iifname != "lo" iifname != {ours}'
     established = "ct state established,related accept"
     mesh = _mesh_rules(layout)
+    offline = ("ip saddr @offline4 goto offline", "ip6 saddr @offline6 goto offline")
     # Without IPv6 on the machine, the kernel sends an ICMP error while connect(2) still holds the socket. TCP ignores
     # it and retries after a second (tcp_v6_err in net/ipv6/tcp_ipv6.c). A reset ends the connection attempt at once.
     unreachable = f"ip6 daddr != {layout.overlay6} tcp flags & (syn | ack) == syn fib daddr type unreachable"
@@ -283,6 +290,7 @@ def _chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple[str,
         "to_node": (
             "type filter hook input priority -160; policy accept;",
             (
+                *offline,
                 f'{elsewhere} ip daddr {layout.service4} counter name "from_outside_refused" drop',
                 f'{elsewhere} ip6 daddr {layout.service6} counter name "from_outside_refused" drop',
                 *(f"{source} ct original {to_front} accept" for source, to_front, _, _ in fronts),
@@ -316,6 +324,7 @@ def _chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple[str,
                 *(("socket wildcard 1 goto no_endpoint",) if "nft_socket" in modules else ()),
             ),
         ),
+        "offline": ("", ("ct direction reply accept", 'counter name "offline_refused" goto refuse')),
         "no_endpoint": ("", ('counter name "no_endpoint_refused" goto refuse',)),
         "refuse": ("", ("meta mark set 0x0", f"meta l4proto {IPPROTO_TCP} reject with tcp reset", "reject")),
         "container_to_node": (
@@ -332,6 +341,7 @@ def _chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple[str,
         "through": (
             "type filter hook forward priority 0; policy accept;",
             (
+                *offline,
                 *mesh.get("sizes", ()),
                 f"iifname {ours} jump container_to_any",
                 *mesh.get("through", ()),

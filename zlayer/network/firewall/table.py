@@ -5,6 +5,8 @@ content.
 import asyncio
 import logging
 
+import msgspec
+
 from zlayer import process
 from zlayer.errors import ProcessFailedError
 from zlayer.network.firewall import nft, ruleset_core
@@ -77,6 +79,12 @@ class Table:
         now = nft.read_generation()
         is_alone = before is not None and before == self._intact_at and now == before + 1
         self._intact_at = now if is_alone else None
+
+    async def read_counter(self, name: str) -> int:
+        """Return the packets that a named counter has counted. May overlap with other calls. Raises like `apply`."""
+        argv = ["nft", "-j", "list", "counter", "inet", self._layout.table, name]
+        entries = msgspec.json.decode((await process.run(argv, timeout_s=self._timeout_s, fix=nft.FIX)).stdout)
+        return sum(int(entry["counter"]["packets"]) for entry in entries["nftables"] if "counter" in entry)
 
     async def delete(self) -> None:
         """Remove the table, if there is one. Raises like `apply`."""
