@@ -154,6 +154,11 @@ class Paths(msgspec.Struct, frozen=True):
         return self.data / "backup-cache"
 
     @property
+    def backup_staging(self) -> Path:
+        """Copies of volumes while a backup uploads them."""
+        return self.data / "backup-staging"
+
+    @property
     def restored(self) -> Path:
         """Marks a state that was restored from a backup, until this node has applied its orders."""
         return self.agent / "restored.json"

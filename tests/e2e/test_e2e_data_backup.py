@@ -118,7 +118,7 @@ def test_a_schedule_in_the_file_makes_backups_and_restarts_nothing(shop: Instanc
     assert "data backups: 0 of 1 good; not backed up: shop/db" in shop.zlayer("status").stdout
     (before,) = shop.replicas("shop/db")
     assert "backup" not in shop.deploy(spec(image, backup={})).stderr
-    shop.wait(lambda: "data backups: 1 of 1 good\n" in shop.zlayer("status").stdout, "the first backup", 30)
+    shop.wait(lambda: "data backups: 1 of 1 good" in shop.zlayer("status").stdout, "the first backup", 30)
     assert shop.replicas("shop/db")[0]["pid"] == before["pid"]
     assert shop.metric("zlayer_data_backup_problem") == 0
     assert 0 < shop.metric("zlayer_data_backup_age_seconds") < 100

@@ -1,5 +1,6 @@
 """Targets for backups: S3 with problems that the operator is told about, and SFTP."""
 
+import os
 import random
 import signal
 import time
@@ -80,8 +81,8 @@ def test_each_problem_of_a_target_is_one_message_and_one_when_it_is_solved(
     instance.inside("mkdir", str(disk / "files"))
     with S3Server(disk / "files", instance.space) as server:
         added = instance.zlayer("backup", "target", "add", "s3", server.address, "--all", piped=f"{KEY}\n{SECRET}\n")
-        assert "All services with named volumes" in added.stdout
-        instance.wait(lambda: "data backups: 1 of 1 good\n" in instance.zlayer("status").stdout, "a backup", 30)
+        assert "All services with data" in added.stdout
+        instance.wait(lambda: "data backups: 1 of 1 good" in instance.zlayer("status").stdout, "a backup", 30)
 
         def restart(secret: str) -> None:
             server.stop()
@@ -170,24 +171,35 @@ def test_a_broken_target_stops_no_other_and_each_has_the_state(node: Instance) -
     assert "0 of 1 good" in node.zlayer("status", check=False).stdout
 
 
-def test_a_target_that_stops_answering_does_not_keep_a_service_paused(instance: Instance) -> None:
+@pytest.mark.parametrize("has_space", [True, False])
+def test_a_target_that_stops_answering_does_not_keep_a_service_paused(instance: Instance, has_space: bool) -> None:
     # The target stops at the moment of the pause
     instance.preparation = f"""
-import os, signal, zlayer.agent.data.replica_save as save
-save.PAUSE_S, paused = 2.0, save.ReplicaSave._save_paused
+import os, signal, zlayer.agent.agent as agent, zlayer.agent.data.folder_save as save
+save.PAUSE_S, save.FREE_FACTOR, held = 2.0, {2 if has_space else 1 << 60}, agent.Agent.held
 def stop_target(*given):
     os.kill(int(open("{instance.base}/target.pid").read()), signal.SIGSTOP)
-    return paused(*given)
-save.ReplicaSave._save_paused = stop_target
+    return held(*given)
+agent.Agent.held = stop_target
 """
     instance.start()
     instance.deploy(files())
     note_pid = ["sh", "-c", f'echo $$ >{instance.base}/target.pid; exec "$@"', "sh"]
     with rest_server(instance.base / "nas", instance.space.enter(note_pid)) as address:
         instance.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
-        failed = instance.zlayer("backup", "create", "lab/echo", check=False)
-        assert "the target is too slow" in failed.stderr
-        assert instance.get("/")[0] == 200
+        (instance.data / "volumes/lab/files/note").write_text("kept")
+        if not has_space:
+            assert "the target is too slow" in instance.zlayer("backup", "create", "lab/echo", check=False).stderr
+            assert instance.get("/")[0] == 200
+            return
+        client, pid = instance.spawn("backup", "create", "lab/echo"), int((instance.base / "target.pid").read_text())
+        instance.wait(lambda: ") T " in Path(f"/proc/{pid}/stat").read_text(), "the pause", 60)
+        assert (instance.get("/")[0], client.poll()) == (200, None)
+        os.kill(pid, signal.SIGCONT)
+        assert client.wait(60) == 0
+        assert not any((instance.data / "backup-staging").iterdir())
+        instance.zlayer("restore", "lab/echo", "--file", "note", "--to", str(instance.base))
+        assert (instance.base / "note").read_text() == "kept"
 
 
 def test_a_restore_after_which_the_service_is_not_healthy_is_undone(node: Instance) -> None:

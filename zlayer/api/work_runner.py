@@ -48,6 +48,7 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     data: NodeData | None = None  # None: not supported
     builds: NodeBuilds | None = None  # None: not supported
     api: ASGIApp | None = None  # this node's API, for requests that a server forwards; None: not supported
+    count_offline: Callable[[], Awaitable[int]] | None = None  # see `CountOffline`; None: not supported
 
     async def do(self, work: w.Work, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
         """Yield the answer in chunks. Raises the runtime's errors."""
@@ -125,6 +126,12 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._data.exchange(one, other, keeps_settings=keeps_settings)
             case w.IdentifyVolume(volume=volume):
                 yield msgspec.json.encode(await self._data.identify(volume))
+            case w.CheckFolder(volume=volume):
+                await self._data.check_folder(volume)
+            case w.CountOffline():
+                if self.count_offline is None:
+                    raise NotServedError("this process has no network")
+                yield msgspec.json.encode(await self.count_offline())
             case w.FindDatabases(volumes=volumes):
                 yield msgspec.json.encode(await self._data.find_databases(volumes))
             case w.RestoreTable(place=ref, repository=repository, part=part, table=table):

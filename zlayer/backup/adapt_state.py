@@ -15,6 +15,8 @@ from zlayer.config import Config
 from zlayer.model.allocation import Allocation, AllocationStatus, ExitRecord
 from zlayer.model.backups import BackupRecord
 from zlayer.model.data import WITHOUT_DATA
+from zlayer.model.deployment import Service
+from zlayer.model.host_folders import data_folders
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
 from zlayer.model.records import ScaleRecord
@@ -101,18 +103,29 @@ async def _delete_server_keys(tables: Tables, nodes: Sequence[NodeRecord]) -> li
 
 
 async def _services_without_volumes(tables: Tables, node: NodeId, volumes: Path) -> set[tuple[str, str]]:
-    """Return services that have a named volume on the node whose data is missing on this machine."""
+    """Return services whose named volume or backed-up host folder was on the node, and is missing on this machine."""
     missing = {
         record.key[:2]
         for record in await tables.volumes.all()
         if record.value.node == node and not is_image_volume(record.key) and not volumes.joinpath(*record.key).exists()
     }
+    backed_up = {record.key[:2] for record in await tables.data_backups.all() if record.value.node == node}
     return {
         (record.key[0], name)
         for record in await tables.deployments.all()
         for name, service in record.value.spec.services.items()
-        if service.rtype == "service" and any((record.key[0], volume.name) in missing for volume in service.volumes)
+        if service.rtype == "service"
+        and (
+            any((record.key[0], volume.name) in missing for volume in service.volumes)
+            or ((record.key[0], name) in backed_up and _lacks_folders(service))
+        )
     }
+
+
+def _lacks_folders(service: Service) -> bool:
+    """Return whether one of the service's host folders is missing on this machine, or all of them are empty."""
+    folders = [Path(volume.host or "") for volume in data_folders(service)]
+    return not all(map(Path.is_dir, folders)) or (bool(folders) and not any(any(one.iterdir()) for one in folders))
 
 
 async def _write(store: Store, writes: Sequence[Operation], size: int) -> None:

@@ -11,6 +11,7 @@ from zlayer.model.deployment import (
     Command,
     Deployment,
     ErrorPolicy,
+    ExtraHost,
     FixedScale,
     Health,
     Init,
@@ -20,10 +21,13 @@ from zlayer.model.deployment import (
     Placement,
     Reserve,
     Resources,
+    RunCommand,
     Service,
     Update,
+    Volume,
     env_source,
 )
+from zlayer.model.host_folders import is_system_folder, with_named_folders
 from zlayer.model.text_references import fill_in
 
 PROOF_RESOURCES = Resources(cpu_millicores=1000, memory_bytes=1 << 30)
@@ -47,10 +51,10 @@ def restored_deployment(
 
     It has its own volumes and no endpoints. Of the `usable` secrets, it gets the names of users and databases; a
     temporary copy also gets the database's passwords, and files. `password` replaces all others, so that an application
-    in the same image cannot act as the original. A temporary copy is in no network. A proof is temporary, has limited
+    in the same image cannot act as the original. A temporary copy reaches nothing. A proof is temporary, has limited
     resources, and has a label with the server `proven_by`, which removes it.
     """
-    is_temporary = is_temporary or bool(proven_by)
+    is_temporary, spec = is_temporary or bool(proven_by), with_named_folders(spec)
 
     def is_kept(place: str, secret: str) -> bool:
         is_needed = place.startswith("files ") or _DATABASE_VARIABLE.fullmatch(place)
@@ -81,7 +85,7 @@ def restored_deployment(
         command=_without_replica_set(spec.command),
         env={name: replace_secrets(f"env.{name}", value) for name, value in spec.env.items()},
         files=tuple(files),
-        volumes=tuple(volume for volume in spec.volumes if volume.host is None or volume.read_only),
+        volumes=tuple(volume for volume in spec.volumes if _is_harmless(volume)),
         # What the original reserves or demands of its node would keep the copy from running beside it
         resources=msgspec.structs.replace(spec.resources, reserve=Reserve(cpu_millicores=0, memory_bytes=0), gpus=0),
         placement=Placement(node_selector=spec.placement.node_selector, nodes=spec.placement.nodes),
@@ -107,6 +111,30 @@ def restored_deployment(
         )
         service = msgspec.structs.replace(service, resources=resources, labels={PROOF_LABEL: proven_by})
     return Deployment(name=name, services={spec.name: service})
+
+
+def started_deployment(name: str, spec: Service, *, proven_by: str, source: str) -> Deployment:
+    """Return the deployment `name`, which runs the service on restored data as a test: with its own command, secrets
+    and health check, and without network. The service's name leads to the container itself."""
+    copy = restored_deployment(name, spec, "", proven_by=proven_by, source=source).services[spec.name]
+    own = () if spec.hostname == spec.name else (ExtraHost(name=spec.name, ip="127.0.0.1"),)
+    service = msgspec.structs.replace(
+        copy,
+        command=spec.command,
+        env=spec.env,
+        files=spec.files,
+        init=Init(steps=tuple(step for step in spec.init.steps if isinstance(step.action, RunCommand))),
+        health=msgspec.structs.replace(spec.health, on_unhealthy="eject"),
+        update=Update(healthy_deadline_s=2 * spec.update.healthy_deadline_s),  # the proof decides, not the rollout
+        stop=msgspec.structs.replace(spec.stop, grace_s=0.0, drain_s=0.0),
+        extra_hosts=own,
+    )
+    return Deployment(name=name, services={spec.name: service})
+
+
+def _is_harmless(volume: Volume) -> bool:
+    """Return whether a copy may have the mount. A socket can be used in a read-only folder, too."""
+    return volume.host is None or (volume.read_only and not is_system_folder(volume))
 
 
 def _variable_of(spec: Service, path: str) -> str:

@@ -17,13 +17,16 @@ from zlayer.backup.data_core import (
     note_proof,
     note_result,
     sort_backups,
+    why_files,
 )
+from zlayer.backup.data_places import DataPlaces, Place
 from zlayer.backup.passwords import PasswordNodes, check_password
 from zlayer.backup.repositories import DataTargets
 from zlayer.clock import Clock
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
-from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView
+from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.data import (
+    WITHOUT_DATA,
     BackupContent,
     DataBackup,
     DataPart,
@@ -34,11 +37,11 @@ from zlayer.model.data import (
     RestoreRequest,
     SaveRequest,
 )
-from zlayer.model.deployment import BackupMethod, Service
-from zlayer.model.ids import AllocationId, NodeId
+from zlayer.model.deployment import BackupMethod
+from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision
-from zlayer.model.volumes import VolumeKey, VolumeUse, volume_keys
-from zlayer.store import Tables, WatchCache, allocation_spec, replica_views, service_key, views_of
+from zlayer.model.volumes import VolumeKey, VolumeUse
+from zlayer.store import Tables, WatchCache, replica_views, service_key
 
 log = logging.getLogger(__name__)
 
@@ -65,8 +68,17 @@ class DataNodes(PasswordNodes, Protocol):
     async def list_backups(self, repository: Repository, known: Sequence[str]) -> Sequence[DataBackup]:
         """Return the complete backups in a repository whose IDs are not `known`."""
 
-    async def clean(self, replica: AllocationStatus, repository: Repository, snapshots: Sequence[str]) -> None:
-        """Remove these snapshots, and those of interrupted backups, on the replica's node."""
+    async def save_stopped(self, node: NodeId, request: SaveRequest) -> DataBackup:
+        """Back up the files of a replica that does not run."""
+
+    async def check_folder(self, node: NodeId, volume: VolumeKey) -> None:
+        """Raise InvalidError or ForbiddenError unless a restore can replace this host folder."""
+
+    async def count_offline_packets(self, node: NodeId) -> int:
+        """Return how many packets of offline containers the node has refused."""
+
+    async def clean(self, node: NodeId, repository: Repository, snapshots: Sequence[str]) -> None:
+        """Remove these snapshots, and those of interrupted backups, on a node."""
 
     async def restore_table(self, replica: AllocationStatus, repository: Repository, part: DataPart, table: str) -> int:
         """Load one table into a separate database of the replica, and return its number of rows."""
@@ -126,6 +138,7 @@ class DataBackups:
         self.targets = targets
         self._clock = clock
         self._nodes = nodes
+        self.places = DataPlaces(tables, cache)
         self._turns: WeakValueDictionary[tuple[str, ...], asyncio.Lock] = WeakValueDictionary()  # by service
         self._running: set[asyncio.Task[DataBackup]] = set()
 
@@ -240,53 +253,31 @@ class DataBackups:
         for key, restore in self._cache.snapshot(self._tables.data_restores).items():
             if key[:2] == service_key(deployment, service) and restore.value.is_switching:
                 raise ConflictError(f"{deployment}/{service} is being restored", fix="wait until this has finished")
-        replica, allocation = self.find_replica(deployment, service)
-        spec = allocation_spec(self._cache, self._tables, allocation)
-        if spec is None:
-            raise NotFoundError(f"the definition of {deployment}/{service} is no longer stored")
+        scale = self._cache.find(self._tables.scale, *service_key(deployment, service)).value
+        if scale is not None and scale.reason == WITHOUT_DATA:
+            raise ConflictError(f"{deployment}/{service} waits for its data", fix="zlayer restore --all")
+        places = self.places.find(deployment, service)
+        spec, is_running = places[0].spec, places[0].status is not None
         target_name, repository = await self.targets.open(target, deployment)
         await self._create_repository(target_name, deployment, repository)
-        others = self._find_others(spec, allocation)
-        backup = DataBackup(
+        method = spec.backup.method if spec.backup is not None else "auto"
+        note = why_files(self._stored(deployment, service), definition_of(spec)) if method == "auto" else ""
+        done = DataBackup(
             id=id_at(now),
-            deployment=allocation.deployment,
+            deployment=places[0].deployment,
             service=service,
-            method=spec.backup.method if spec.backup is not None else "auto",
+            method=method if is_running and not note else "files",
             made_at=now,
             target=target_name,
             image=spec.image.name,
+            note=note,
             definition=definition_of(spec),
+            node=places[0].node,
         )
-        if backup.method == "auto" and (failed := self.find_failed_dump(backup)) and failed.proof:
-            note = f"the dump {failed.id} could not be restored: {failed.proof.problem}"
-            backup = msgspec.structs.replace(backup, method="files", note=note)
-        request = SaveRequest(
-            repository=repository,
-            backup=backup,
-            spec=spec,
-            replica=allocation.replica,
-            held=self._users_of_volumes(spec, allocation),
-            has_more=bool(others),
-        )
-        done = await self._nodes.save(replica, request)
-        while not done.content:  # the files of one replica; a dump has the data of all
-            view, *others = others
-            allocation = view.allocation
-            if view.status is None or view.status.phase != "running":
-                raise ConflictError(
-                    f"{allocation.name} does not run",
-                    why="each replica has its own volume, and a backup needs all",
-                    fix=f"zlayer why {deployment}/{service}",
-                )
-            request = msgspec.structs.replace(
-                request,
-                backup=msgspec.structs.replace(done, parts=()),
-                replica=allocation.replica,
-                held=self._users_of_volumes(spec, allocation),
-                has_more=bool(others),
-                earlier=done.parts,
-            )
-            done = await self._nodes.save(view.status, request)
+        for place in places:
+            done = await self._save(place, repository, done, has_more=place is not places[-1])
+            if done.content:  # a dump has the data of all replicas
+                break
         record_key = (*service_key(deployment, service), done.id)
         writes = [self._tables.data_backups.op_put(record_key, done)]
         if done.note and not any(earlier.note for earlier in self._stored(deployment, service)[:1]):
@@ -296,7 +287,24 @@ class DataBackups:
             )
             writes.append(self._tables.op_put_decision(event))
         await self._cache.write(self._tables, (), writes)
+        await self._change_plan(record_key[:2], lambda plan: msgspec.structs.replace(plan, note=done.note))
         return done
+
+    async def _save(self, place: Place, repository: Repository, backup: DataBackup, *, has_more: bool) -> DataBackup:
+        """Add the data of one replica to a backup."""
+        request = SaveRequest(
+            repository=repository,
+            backup=msgspec.structs.replace(backup, parts=()),
+            spec=place.spec,
+            replica=place.replica,
+            held=self.places.find_writers(place),
+            has_more=has_more,
+            earlier=backup.parts,
+        )
+        if place.status is not None:
+            return await self._nodes.save(place.status, request)
+        stopped = msgspec.structs.replace(request, backup=msgspec.structs.replace(request.backup, method="files"))
+        return await self._nodes.save_stopped(place.node, stopped)
 
     async def _create_repository(self, target: str, deployment: str, repository: Repository) -> None:
         """Create the deployment's repository before its first backup. Waits while another server does. Raises
@@ -330,7 +338,7 @@ class DataBackups:
         key = service_key(backup.deployment, backup.service)
         proven = msgspec.structs.replace(backup, proof=proof)
         await self._cache.write(self._tables, (), (self._tables.data_backups.op_put((*key, backup.id), proven),))
-        await self._change_plan(key, lambda plan: note_proof(plan, proof, backup.definition))
+        await self._change_plan(key, lambda plan: note_proof(plan, proof))
         return proven
 
     async def _change_plan(self, key: tuple[str, ...], change: Callable[[DataPlan], DataPlan]) -> None:
@@ -346,7 +354,7 @@ class DataBackups:
     async def remove(self, backups: Sequence[DataBackup]) -> None:
         """Remove backups of one service from their target. They are no longer listed even if that fails.
 
-        Raises ConflictError when the service does not run, DataBackupError, UnreachableError.
+        Raises ConflictError when no node has the service's data, DataBackupError, UnreachableError.
         """
         records = self._tables.data_backups
         keys = {backup.id: (*service_key(backup.deployment, backup.service), backup.id) for backup in backups}
@@ -360,9 +368,9 @@ class DataBackups:
         for target in {backup.target for backup in backups}:
             there = [backup for backup in backups if backup.target == target]
             _, repository = await self.targets.open(target, there[0].deployment)
-            replica, _ = self.find_replica(there[0].deployment, there[0].service)
+            node = self.places.find(there[0].deployment, there[0].service)[0].node
             snapshots = [part.snapshot for backup in there for part in (*backup.parts, *backup.files)]
-            await self._nodes.clean(replica, repository, [*snapshots, *(backup.content for backup in there)])
+            await self._nodes.clean(node, repository, [*snapshots, *(backup.content for backup in there)])
             await self._cache.write(self._tables, (), [records.op_delete(keys[backup.id]) for backup in there])
 
     async def check_secret(self, name: str, value: bytes) -> None:
@@ -375,18 +383,6 @@ class DataBackups:
             return bool(self.find_replica(deployment, service))
         return False
 
-    def _find_others(self, spec: Service, first: Allocation) -> Sequence[AllocationView]:
-        """Return the other replicas of a service if each has its own volumes. Replicas that do not run come first."""
-        if not any(volume.per_replica for volume in spec.volumes):
-            return ()
-        views = replica_views(self._cache, self._tables).get(service_key(first.deployment, spec.name), ())
-        found: dict[int, AllocationView] = {}
-        for view in views:
-            is_running = view.status is not None and view.status.phase == "running"
-            if view.allocation.replica != first.replica and (is_running or view.allocation.desired == "running"):
-                found[view.allocation.replica] = view if is_running else found.get(view.allocation.replica, view)
-        return sorted(found.values(), key=lambda view: view.status is not None and view.status.phase == "running")
-
     def find_replica(self, deployment: str, service: str) -> tuple[AllocationStatus, Allocation]:
         """Return a running replica of the service. Raises ConflictError when there is none."""
         views = replica_views(self._cache, self._tables).get(service_key(deployment, service), ())
@@ -395,21 +391,10 @@ class DataBackups:
         if view is None or view.status is None:
             raise ConflictError(
                 f"{deployment}/{service} does not run",
-                why="a backup needs the running service",
+                why="this needs the running service",
                 fix=f"zlayer start {deployment}/{service}",
             )
         return view.status, view.allocation
-
-    def _users_of_volumes(self, spec: Service, allocation: Allocation) -> tuple[AllocationId, ...]:
-        """Return the replicas that may write to the volumes of this one."""
-        keys = set(volume_keys(spec, allocation.deployment, allocation.replica))
-        return tuple(
-            view.allocation.id
-            for view in views_of(self._cache, self._tables).values()
-            if view.allocation.node == allocation.node
-            and (service := allocation_spec(self._cache, self._tables, view.allocation)) is not None
-            and keys & set(volume_keys(service, view.allocation.deployment, view.allocation.replica))
-        )
 
     def _check_service(self, deployment: str, service: str) -> None:
         """Raise NotFoundError when no such service is deployed."""

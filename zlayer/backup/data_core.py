@@ -15,6 +15,7 @@ from zlayer.model.cron_times import next_time
 from zlayer.model.data import (
     CLUSTER_REPOSITORY,
     FILE_METHODS,
+    NOT_TESTED,
     PROOF_LABEL,
     QUERY_FAILED,
     QUERY_NOT_TRUE,
@@ -26,8 +27,10 @@ from zlayer.model.data import (
     RestoreRecord,
 )
 from zlayer.model.data_summary import DataProblem
-from zlayer.model.deployment import BackupKeep, BackupPolicy, Deployment, Service
+from zlayer.model.deployment import BackupKeep, BackupPolicy, Deployment, Service, Volume
+from zlayer.model.host_folders import data_folders, data_volume_names, folder_key, folder_name
 from zlayer.model.volumes import VolumeKey, has_replica
+from zlayer.model.workload import fingerprint
 
 BACKUP_CONTENT = FileFormat(BackupContent)
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
@@ -55,17 +58,32 @@ def id_at(at: float) -> str:
 
 def definition_of(spec: Service) -> str:
     """Return what identifies the parts of a service that decide whether its backup can be restored."""
-    parts = (spec.image.name, spec.image.digest, spec.command, spec.env, spec.files, spec.secrets)
-    return hashlib.sha256(msgspec.json.encode(parts, order="deterministic")).hexdigest()[:16]
+    return fingerprint(spec)
 
 
 def find_failed_dump(newest_first: Iterable[DataBackup], definition: str) -> DataBackup | None:
     """Return the last tested dump of the service as it is defined now, if that dump could not be restored."""
     for backup in newest_first:
-        if backup.method not in FILE_METHODS and backup.definition == definition and backup.proof is not None:
-            problem = backup.proof.problem
-            return backup if problem and not problem.startswith((QUERY_FAILED, QUERY_NOT_TRUE)) else None
+        proof = backup.proof
+        if backup.method not in FILE_METHODS and backup.definition == definition and proof is not None:
+            is_excused = proof.problem.startswith((QUERY_FAILED, QUERY_NOT_TRUE, NOT_TESTED))
+            return backup if proof.problem and not is_excused and proof.definition in ("", definition) else None
     return None
+
+
+def why_files(newest_first: Sequence[DataBackup], definition: str) -> str:
+    """Return why `method: auto` copies the files of a database; empty: it tries a dump. After a dump that could not be
+    made or restored, it copies the files until the service's definition changes."""
+    if (failed := find_failed_dump(newest_first, definition)) and failed.proof:
+        return f"the dump {failed.id} could not be restored: {failed.proof.problem}"
+    since = itertools.takewhile(lambda backup: backup.definition == definition, newest_first)
+    return next((backup.note for backup in since if backup.note), "")
+
+
+def find_missing_volumes(backup: DataBackup, spec: Service) -> Sequence[str]:
+    """Return the names of the service's volumes that the backup lacks. A dump of zlayer 0.1.0 names none."""
+    parts = backup.parts if backup.method in FILE_METHODS else backup.files
+    return sorted(data_volume_names(spec) - {part.name for part in parts}) if parts else ()
 
 
 def sort_backups(backups: Iterable[DataBackup], now: float) -> Sequence[DataBackup]:
@@ -103,6 +121,7 @@ def present_volumes(deployment: str, spec: Service, known: Iterable[VolumeKey], 
         for volume in spec.volumes
         if volume.name is not None and not volume.read_only
     }
+    lengths |= {folder_key(deployment, volume, 1)[1]: 3 if volume.per_replica else 2 for volume in data_folders(spec)}
     volumes = sorted(key for key in known if key[0] == deployment.lower() and lengths.get(key[1]) == len(key))
     if replica:
         volumes = [key for key in volumes if key[2:] == (str(replica),)]
@@ -112,21 +131,41 @@ def present_volumes(deployment: str, spec: Service, known: Iterable[VolumeKey], 
             f"the data of {name}{f'/{replica}' if replica else ''} cannot be replaced",
             why="it has no volume of its own (`per_replica`)"
             if replica
-            else "it has no named volume that it may write to",
+            else "it has no named volume or host folder that it may write to",
             fix=f"zlayer restore {name}{'' if replica else ' --beside'}",
         )
     return tuple(volumes)
 
 
-def restored_volumes(backup: DataBackup, present: Sequence[VolumeKey]) -> Mapping[VolumeKey, tuple[str, ...]]:
+def replaced_folders(backup: DataBackup, spec: Service) -> Sequence[VolumeKey]:
+    """Return the keys of the host folders that a restore in place replaces. Raises InvalidError if one contains
+    another."""
+    folders = data_folders(spec)
+    for outer, inner in itertools.permutations(folders, 2):
+        if f"{inner.host}/".startswith(f"{outer.host}/"):
+            raise InvalidError(
+                f"the host folders of {backup.deployment}/{spec.name} cannot be replaced",
+                why=f"{outer.host} contains {inner.host}",
+                fix=f"zlayer restore {backup.deployment}/{spec.name} --beside",
+            )
+    replicas = {part.replica or 1 for part in (*backup.parts, *backup.files)}
+    return sorted({folder_key(backup.deployment, volume, replica) for volume in folders for replica in replicas})
+
+
+def restored_volumes(
+    backup: DataBackup, present: Sequence[VolumeKey], folders: Iterable[Volume] = ()
+) -> Mapping[VolumeKey, tuple[str, ...]]:
     """Return the `present` volumes that a backup can replace, each with the end of the key that its copy gets.
+    `folders`: the service's host folders.
 
     Raises InvalidError when there is none, or when a dump could replace the data of several replicas.
     """
     name = f"{backup.deployment}/{backup.service}"
+    names = {folder_key(backup.deployment, volume, 1)[1]: folder_name(volume) for volume in folders}
+    named = {key: (names.get(key[1], key[1]), *key[2:]) for key in present}
     if backup.method in FILE_METHODS:
         ends = {part.volume for part in backup.parts}
-        found = {key: key[1:] for key in present if key[1:] in ends}
+        found = {key: end for key, end in named.items() if end in ends}
         if not found:
             raise InvalidError(
                 f"backup {backup.id} has no files of {', '.join(map('/'.join, present))}",
@@ -141,7 +180,7 @@ def restored_volumes(backup: DataBackup, present: Sequence[VolumeKey]) -> Mappin
             why=f"there are volumes of the replicas {', '.join(map(str, replicas))}",
             fix=f"name the replica that gets the data: zlayer restore {name}/{replicas[0]}",
         )
-    return {key: (key[1], "1") if has_replica(key) else key[1:] for key in present}
+    return {key: (end[0], "1") if has_replica(key) else end for key, end in named.items()}
 
 
 def restore_record(exchanges: Sequence[ExchangedVolume], backup: str, at: float) -> RestoreRecord:
@@ -215,7 +254,7 @@ def note_result(plan: DataPlan, started_at: float, problem: str, now: float) -> 
 
 
 def is_proof_due(plan: DataPlan, policy: BackupPolicy, now: float, definition: str = "") -> bool:
-    """Return whether to restore the newest backup as a test. `definition`: that of the backup."""
+    """Return whether to restore the newest backup as a test. `definition`: that of the service."""
     match policy.proof.every:
         case "backup":
             return True
@@ -226,11 +265,16 @@ def is_proof_due(plan: DataPlan, policy: BackupPolicy, now: float, definition: s
             return False
 
 
-def note_proof(plan: DataPlan, proof: Proof, definition: str = "") -> DataPlan:
-    """Return the plan after a proof. `definition`: that of the tested backup."""
+def note_proof(plan: DataPlan, proof: Proof) -> DataPlan:
+    """Return the plan after a proof."""
     proven_at = plan.proven_at if proof.problem else proof.at
     return msgspec.structs.replace(
-        plan, tested_at=proof.at, proven_at=proven_at, proof_problem=proof.problem, tested_definition=definition
+        plan,
+        tested_at=proof.at,
+        proven_at=proven_at,
+        proof_problem=proof.problem,
+        tested_definition=proof.definition,
+        is_healthy=proof.is_healthy,
     )
 
 
@@ -271,7 +315,8 @@ def expired_backups(backups: Sequence[DataBackup], keep: BackupKeep, now: float)
     hours are never removed."""
     newest_first = sort_backups(backups, now)
     proven = [backup for backup in newest_first if backup.proof is not None and not backup.proof.problem]
-    kept = {backup.id for backup in (*newest_first[:1], *proven[:1])} | {
+    healthy = [backup for backup in proven if backup.proof is not None and backup.proof.is_healthy]
+    kept = {backup.id for backup in (*newest_first[:1], *proven[:1], *healthy[:1])} | {
         backup.id for backup in newest_first if backup.made_at > now - DAY_S
     }
     for count, period in ((keep.daily, "%Y-%j"), (keep.weekly, "%G-%V"), (keep.monthly, "%Y-%m")):
@@ -297,11 +342,9 @@ def backup_policies(deployment: Deployment, default: BackupPolicy | None) -> Map
 
 
 def unprotected_services(deployment: Deployment) -> Sequence[str]:
-    """Return the services that keep data in a named volume, and whose file does not mention backups."""
+    """Return the services that keep data in a named volume or host folder, and whose file does not mention backups."""
     return [
         name
         for name, service in deployment.services.items()
-        if service.rtype == "service"
-        and service.backup is None
-        and any(volume.name is not None and not volume.read_only for volume in service.volumes)
+        if service.rtype == "service" and service.backup is None and data_volume_names(service)
     ]

@@ -8,22 +8,27 @@ import asyncio
 import contextlib
 import logging
 import secrets
-from collections.abc import AsyncGenerator, Collection, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Sequence
 from typing import Any, TypeVar
 
 import msgspec
 
-from zlayer.backup.copies_core import restored_deployment
+from zlayer.backup.copies_core import restored_deployment, started_deployment
 from zlayer.backup.data_backups import DataBackups, DataNodes
 from zlayer.backup.data_core import (
+    definition_of,
+    find_missing_volumes,
     id_at,
     is_abandoned,
     present_volumes,
+    replaced_folders,
     restore_record,
     restored_name,
     restored_volumes,
 )
 from zlayer.backup.data_exchanges import DataExchanges
+from zlayer.backup.proof_core import Verdict
+from zlayer.backup.proof_start import ProofStart
 from zlayer.backup.restored_copies import RestoredCopies, Services, VolumeLocks
 from zlayer.clock import Clock
 from zlayer.errors import (
@@ -33,10 +38,13 @@ from zlayer.errors import (
     InvalidError,
     NotFoundError,
     NotServedError,
+    StoreError,
+    UnreachableError,
     ZlayerError,
 )
 from zlayer.model.data import (
     FILE_METHODS,
+    NOT_TESTED,
     DataBackup,
     DataPart,
     DataRestored,
@@ -48,6 +56,7 @@ from zlayer.model.data import (
     is_proof,
 )
 from zlayer.model.deployment import Deployment, Service
+from zlayer.model.host_folders import data_folders, with_named_folders
 from zlayer.model.ids import NodeId
 from zlayer.model.volumes import VolumeKey
 from zlayer.store import Tables, WatchCache
@@ -81,6 +90,7 @@ class DataRestores:
         parts = (tables, cache, backups, clock, nodes, services, volumes)
         self._copies = RestoredCopies(*parts)
         self._exchanges = DataExchanges(*parts, self._copies, server)
+        self._start = ProofStart(tables, cache, nodes, volumes, self._copies)
         self._proofs: set[str] = set()  # deployments in which this process tests backups
         self._running: set[asyncio.Task[Any]] = set()
 
@@ -109,11 +119,12 @@ class DataRestores:
         return await asyncio.shield(task)
 
     async def prove(self, deployment: str, service: str, backup_id: str = "", query: str = "") -> DataBackup:
-        """Restore a backup as a test, check it, and remove the copy. Return the backup with the result.
+        """Restore a backup as a test, start the service on it, and remove the copy. Return the backup with the result.
 
         `query` must return true in the restored database. Raises NotFoundError, BackupTargetError, StoreError.
         """
         backup, now = self._find_backup(deployment, service, backup_id), self._clock.now()
+        present = self._backups.places.find_service(deployment, service)  # a restore would run this definition
         name = f"{deployment[:40]}-proof-{id_at(now)}"
         while name.lower() in self._proofs:  # of another service
             now += 1.0
@@ -121,28 +132,41 @@ class DataRestores:
         self._proofs.add(name.lower())
         try:
             _, repository = await self._backups.targets.open(backup.target, deployment)
-            spec = (await self._nodes.read(repository, backup.content)).spec
-            if backup.method in FILE_METHODS:
-                copies = [
-                    ExchangedVolume(volume=part.volume, kept=(name.lower(), *part.volume), node=self._server)
-                    for part in backup.parts
-                ]
-                async with self._exchanges.loading(deployment, service, copies, backup.id, is_temporary=True):
-                    volumes = await self._restore_volumes(backup, spec, name)
-                proof = Proof(at=now, found=f"all files of {', '.join(volume.partition('/')[2] for volume in volumes)}")
-            else:
-                copy = self._define_copy(backup, spec, name, proven_by=self._server)
-                proof = Proof(at=now, found=await self._restore_database(backup, copy, query, is_proof=True))
-                await self._add_files(backup, backup.files, copy)
+            spec = present or (await self._nodes.read(repository, backup.content)).spec
+            found, verdict = await self._test(backup, spec, name, query)
+            proof = Proof(at=now, found=f"{found}; {verdict.text}", is_healthy=verdict.is_healthy)
         except BackupTargetError:  # reveals nothing about the backup
             raise
         except ZlayerError as exc:
             log.error("backup not proven", extra={"service": f"{deployment}/{service}", "why": str(exc)})
-            proof = Proof(at=now, problem=f"{exc.what}: {exc.why}" if exc.why else exc.what)
+            problem = f"{exc.what}: {exc.why}" if exc.why else exc.what
+            is_of_node = isinstance(exc, ConflictError | UnreachableError | StoreError)
+            proof = Proof(at=now, problem=f"{NOT_TESTED}: {problem}" if is_of_node else problem)
         finally:
             await asyncio.shield(self._copies.remove(name))
             self._proofs.discard(name.lower())
-        return await self._backups.note_proof(backup, proof)
+        definition = definition_of(present) if present is not None else backup.definition
+        return await self._backups.note_proof(backup, msgspec.structs.replace(proof, definition=definition))
+
+    async def _test(self, backup: DataBackup, spec: Service, name: str, query: str) -> tuple[str, Verdict]:
+        """Restore a backup into the deployment `name`, and start the service on it. Return what was restored, and how
+        the start ended."""
+        if missing := find_missing_volumes(backup, spec):
+            raise DataBackupError(f"the backup has no files of {', '.join(missing)}")
+        started = started_deployment(name, spec, proven_by=self._server, source=backup.deployment)
+        if backup.method not in FILE_METHODS:
+            copy = self._define_copy(backup, spec, name, proven_by=self._server)
+            found = await self._restore_database(backup, copy, query, is_proof=True)
+            await self._add_files(backup, backup.files, copy)
+            return found, await self._start.run(started, spec, is_dump=True)
+        copies = [
+            ExchangedVolume(volume=part.volume, kept=(name.lower(), *part.volume), node=self._server)
+            for part in backup.parts
+        ]
+        async with self._exchanges.loading(backup.deployment, backup.service, copies, backup.id, is_temporary=True):
+            volumes = await self._restore_volumes(backup, spec, name)
+            verdict = await self._start.run(started, spec, is_dump=False)
+        return f"all files of {', '.join(volume.partition('/')[2] for volume in volumes)}", verdict
 
     async def restore_table(self, deployment: str, service: str, backup_id: str, table: str) -> TableRestored:
         """Restore one table of PostgreSQL into the database `NAME_restored` of the running server.
@@ -189,7 +213,7 @@ class DataRestores:
     def _in_volume(self, deployment: str, service: str, path: str) -> str:
         """Return a path in the container as VOLUME/PATH; any other path as it is."""
         with contextlib.suppress(NotFoundError):
-            volumes = self._find_service(deployment, service).volumes
+            volumes = with_named_folders(self._find_service(deployment, service)).volumes
             for volume in sorted(volumes, key=lambda volume: len(volume.target), reverse=True):
                 if volume.name and not volume.per_replica and f"{path}/".startswith(f"{volume.target}/"):
                     return volume.name + path.removeprefix(volume.target)
@@ -245,6 +269,7 @@ class DataRestores:
         backup = self._find_backup(deployment, service, backup_id)
         # The present definition, not that of the backup: the running image has to read the new files
         spec = self._find_service(deployment, service)
+        await self._bind_folders(backup, spec)
         present = present_volumes(deployment, spec, self._cache.snapshot(self._tables.volumes), replica)
         async with self._exchanges.reserved(deployment, service, present):
             return await self._replace_reserved(deployment, spec, backup, present)
@@ -256,7 +281,7 @@ class DataRestores:
         copy = self._exchanges.name_copy(deployment, started_at)
         exchanges: Sequence[ExchangedVolume] = [
             ExchangedVolume(volume=key, kept=(copy.lower(), *end), node=self._volumes.node_of(key))
-            for key, end in restored_volumes(backup, present).items()
+            for key, end in restored_volumes(backup, present, data_folders(spec)).items()
         ]
         spec = await self._with_sizes(spec, exchanges)
         found, is_dump = "", backup.method not in FILE_METHODS
@@ -264,7 +289,7 @@ class DataRestores:
             if is_dump:
                 found = await self._restore_files_of_database(backup, spec, copy, exchanges)
             else:
-                await self._restore_volumes(backup, spec, copy, present)
+                await self._restore_volumes(backup, spec, copy, exchanges)
             exchanges = await self._identify(exchanges, backup)
         if backup.method == "postgres":
             await self._write_checkpoint(exchanges[0].volume)
@@ -284,6 +309,15 @@ class DataRestores:
             stopped_s=stopped_s,
             unchanged_volumes=tuple("/".join(key) for key in present if key not in exchanged),
         )
+
+    async def _bind_folders(self, backup: DataBackup, spec: Service) -> None:
+        """Give the service's host folders records as volumes have. Raises InvalidError if one cannot be replaced."""
+        for key in replaced_folders(backup, spec):
+            node = self._find_node(key, backup)
+            await self._nodes.check_folder(node, key)
+            if key not in self._cache.snapshot(self._tables.volumes):
+                async with self._volumes.lock(key, "is being created", node, may_be_used=True):
+                    pass
 
     async def _with_sizes(self, spec: Service, exchanges: Sequence[ExchangedVolume]) -> Service:
         """Return the definition with the present sizes of the volumes. The file may omit that of a volume with a disk
@@ -352,17 +386,18 @@ class DataRestores:
                 await self._nodes.write_checkpoint(statuses[user.id,].value)
 
     async def _restore_volumes(
-        self, backup: DataBackup, spec: Service, name: str, only: Collection[VolumeKey] | None = None
+        self, backup: DataBackup, spec: Service, name: str, only: Sequence[ExchangedVolume] | None = None
     ) -> tuple[str, ...]:
         """Restore files into new volumes of the deployment `name`, each on the node of the original, and return the
-        volumes' names. `only`: the originals; None: all in the backup."""
+        volumes' names. `only`: the volumes to replace; None: all in the backup."""
         _, repository = await self._backups.targets.open(backup.target, backup.deployment)
         sizes = {volume.name: volume.size_bytes for volume in spec.volumes}
         restored: list[VolumeKey] = []
         for part in backup.parts:
-            original = (backup.deployment.lower(), *part.volume)
-            if only is None or original in only:
-                key, node = (name.lower(), *part.volume), self._find_node(original)
+            key = (name.lower(), *part.volume)
+            nodes = {one.kept: one.node for one in only or ()}
+            if only is None or key in nodes:
+                node = nodes.get(key) or self._find_node((backup.deployment.lower(), *part.volume), backup)
                 async with self._volumes.lock(key, "is being restored", node):
                     await self._nodes.restore_volume(node, repository, part, key, sizes.get(part.name))
                 restored.append(key)
@@ -409,10 +444,12 @@ class DataRestores:
             )
         return spec
 
-    def _find_node(self, volume: VolumeKey) -> NodeId:
-        """Return the node that has the volume's data, else this one."""
+    def _find_node(self, volume: VolumeKey, backup: DataBackup) -> NodeId:
+        """Return the node that has the volume, else the one with the service's data, else this one."""
         with contextlib.suppress(NotFoundError, ConflictError):
             return self._volumes.node_of(volume)
+        with contextlib.suppress(NotFoundError, ConflictError):
+            return self._backups.places.find(backup.deployment, backup.service)[0].node
         return self._server
 
 

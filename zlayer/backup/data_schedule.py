@@ -3,14 +3,17 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Mapping
+import time
+from collections.abc import Mapping, Set
 
 import msgspec
 
 from zlayer.backup.data_backups import DataBackups
 from zlayer.backup.data_core import (
+    QUICK_RETRY_S,
     backup_policies,
     cron_line,
+    definition_of,
     expired_backups,
     find_data_problems,
     is_proof_due,
@@ -22,7 +25,7 @@ from zlayer.backup.data_restores import DataRestores
 from zlayer.backup.state_uploads import KEY as STATE_KEY
 from zlayer.clock import Clock
 from zlayer.errors import ZlayerError
-from zlayer.model.data import FILE_METHODS, DataBackup, DataPlan
+from zlayer.model.data import FILE_METHODS, DataPlan
 from zlayer.model.data_summary import DataSummary
 from zlayer.model.deployment import BackupPolicy, Deployment
 from zlayer.store import Operation, Tables, WatchCache, service_key
@@ -32,7 +35,6 @@ log = logging.getLogger(__name__)
 MAX_WAIT_S = 3600.0  # longest wait before the wall clock is read again
 PARALLEL = 2  # deployments that are backed up at the same time
 START_S = 10.0
-STOPPED_S = 3600.0  # the plan of a service that was stopped for longer is deleted, so that it is not reported as late
 BATCH = 100  # writes in one transaction
 ServiceKey = tuple[str, ...]
 
@@ -48,7 +50,8 @@ class DataSchedule:
         self._backups = backups
         self._restores = restores
         self._clock = clock
-        self._changed = cache.changed(tables.deployments, tables.scale, tables.data_targets)
+        self._changed = cache.changed(tables.deployments, tables.scale, tables.data_targets, tables.data_plans)
+        self._next_test: dict[ServiceKey, float] = {}  # monotonic; after a test that ended without a result
 
     async def turn(self) -> None:
         """One turn of the leader's loop: wait until backups are due, then make them."""
@@ -57,18 +60,29 @@ class DataSchedule:
         plans = await self._update_plans(policies, now)
         changed_at = self._backups.targets.changed_at
         due_at = {key: next_attempt(plans[key], target_changed_at=changed_at, now=now) for key in policies}
-        due = [key for key, at in due_at.items() if at <= now and self._backups.is_running(*key)]
-        if not due:
-            # A service that is due but does not run may start at any time
-            await self._changed.wait(timeout_s=min([MAX_WAIT_S, *(max(at - now, START_S) for at in due_at.values())]))
+        due = {key for key, at in due_at.items() if at <= now and self._backups.places.is_settled(*key)}
+        changed = [key for key in policies if self._is_untested(key, plans[key], policies[key])]
+        untested = {key for key in changed if self._backups.places.is_settled(*key, must_be_ready=True)}
+        untested -= {key for key in untested if time.monotonic() < self._next_test.get(key, 0.0)}
+        if not due and not untested:
+            # A service that is due but still starts may be ready at any time
+            waits = [MAX_WAIT_S, *(max(at - now, START_S) for at in due_at.values()), *(START_S for _ in changed)]
+            await self._changed.wait(timeout_s=min(waits))
             return
         limit = asyncio.Semaphore(PARALLEL)
         async with asyncio.TaskGroup() as group:
-            for deployment in {
-                key[0] for key in due
-            }:  # backups of one deployment run in turn, since they share a repository
-                services = {key: policies[key] for key in due if key[0] == deployment}
-                group.create_task(self._run(services, limit), name=f"backups of {deployment}")
+            # Backups of one deployment run in turn, since they share a repository
+            for deployment in {key[0] for key in due | untested}:
+                services = {key: policies[key] for key in policies if key in due | untested and key[0] == deployment}
+                group.create_task(self._run(services, due, limit), name=f"backups of {deployment}")
+
+    def _is_untested(self, key: ServiceKey, plan: DataPlan, policy: BackupPolicy) -> bool:
+        """Return whether the service has a backup, and none was tested with the service as it is defined now."""
+        return policy.proof.every != "never" and plan.good_at > 0 and plan.tested_definition != self._definition(key)
+
+    def _definition(self, key: ServiceKey) -> str:
+        spec = self._backups.places.find_service(*key)
+        return definition_of(spec) if spec is not None else ""
 
     def summary(self) -> DataSummary:
         """Return the state of all scheduled backups. Raises StoreUnavailableError."""
@@ -83,9 +97,12 @@ class DataSchedule:
         ]
         bad = {(problem.deployment, problem.service) for problem in problems}
         services = {key: plan for key, plan in plans.items() if key != STATE_KEY}
-        good = sum(plan.good_at > 0 and key not in bad for key, plan in services.items())
+        good = {key: plan for key, plan in services.items() if plan.good_at > 0 and key not in bad}
         return DataSummary(
-            good=good,
+            good=len(good),
+            proven=sum(
+                plan.is_healthy and plan.tested_definition == self._definition(key) for key, plan in good.items()
+            ),
             total=len(services) + len(unprotected),
             problems=problems,
             message=next((plan.problem for plan in services.values() if plan.problem), ""),
@@ -111,28 +128,39 @@ class DataSchedule:
             for name in unprotected_services(asked)
         )
 
-    async def _run(self, services: Mapping[ServiceKey, BackupPolicy], limit: asyncio.Semaphore) -> None:
-        """Back up these services of one deployment. Then remove expired backups, and test the new ones."""
+    async def _run(
+        self, services: Mapping[ServiceKey, BackupPolicy], due: Set[ServiceKey], limit: asyncio.Semaphore
+    ) -> None:
+        """Back up the services of one deployment that are due. Then remove expired backups, and test the newest."""
         async with limit:
-            made = {key: await self._backups.make_due(*key) for key in services}
+            made = {key: await self._backups.make_due(*key) for key in services if key in due}
             for key, backups in made.items():
                 for backup in backups:
                     await self._remove_expired(key, backup.target, services[key])
-            for key, backups in made.items():
-                with contextlib.suppress(ZlayerError):  # the service was removed meanwhile, or the plan has the error
-                    for backup in backups[-1:]:
-                        await self._prove(backup, services[key])
+            for key, policy in services.items():
+                plan, now = self.plans().get(key), self._clock.now()
+                if plan is None or not (made.get(key) or key not in due):
+                    continue
+                if is_proof_due(plan, policy, now, self._definition(key)):
+                    self._next_test[key] = time.monotonic() + QUICK_RETRY_S
+                    with contextlib.suppress(ZlayerError):  # the service was removed, or the target does not answer
+                        await self._prove(key, policy)
+                        del self._next_test[key]
 
-    async def _prove(self, backup: DataBackup, policy: BackupPolicy) -> None:
-        """Test a new backup if that is due. If it is a dump that cannot be restored, back up the files at once."""
-        name = (backup.deployment, backup.service)
-        plan = self.plans().get(service_key(*name))
-        if plan is None or not is_proof_due(plan, policy, self._clock.now(), backup.definition):
-            return
-        await self._restores.prove(*name, backup.id, policy.proof.query)
-        if policy.method == "auto" and backup.method not in FILE_METHODS and self._backups.find_failed_dump(backup):
-            copies = [await self._backups.make(*name, target) for target in policy.to or ("",)]
-            await self._restores.prove(*name, copies[-1].id)
+    async def _prove(self, key: ServiceKey, policy: BackupPolicy) -> None:
+        """Test the newest backup. If it fails because it is older than the service's definition, or a dump that cannot
+        be restored, make a new one at once, and test that."""
+        deployment, service = key
+        for _ in range(3):  # the earlier backup, a new dump, the files
+            backup = await self._restores.prove(deployment, service, "", policy.proof.query)
+            if backup.proof is None or not backup.proof.problem:
+                return
+            is_outdated = backup.definition != backup.proof.definition
+            is_bad_dump = backup.method not in FILE_METHODS and self._backups.find_failed_dump(backup) is not None
+            if not (is_outdated or (is_bad_dump and policy.method == "auto")):
+                return
+            for target in policy.to or ("",):
+                await self._backups.make(deployment, service, target)
 
     async def _remove_expired(self, key: ServiceKey, target: str, policy: BackupPolicy) -> None:
         backups = [
@@ -150,20 +178,15 @@ class DataSchedule:
                 log.warning("expired backups not removed", extra={"service": "/".join(key), "why": str(exc)})
 
     def _policies(self) -> dict[ServiceKey, BackupPolicy]:
-        """Return the services with a schedule, except those that were stopped: their data does not change."""
+        """Return the services with a schedule, except those that are stopped and have no data."""
         default = self._backups.targets.default_policy
-        scale, since = self._cache.snapshot(self._tables.scale), self._clock.now() - STOPPED_S
         return {
             key: policy
             for record in self._cache.snapshot(self._tables.deployments).values()
             if not record.value.deleting
             for name, policy in backup_policies(record.value.spec, default).items()
             if policy.schedule != "never"
-            and (
-                (key := service_key(record.value.spec.name, name)) not in scale
-                or scale[key].value.wanted > 0
-                or scale[key].value.at > since
-            )
+            and not self._backups.places.is_unused(*(key := service_key(record.value.spec.name, name)))
         }
 
     async def _update_plans(

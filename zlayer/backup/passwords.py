@@ -4,10 +4,12 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from zlayer.backup.data_places import DataPlaces
 from zlayer.backup.passwords_core import NEW_VALUE, Account, find_accounts
-from zlayer.errors import ConflictError, HostError
+from zlayer.errors import ConflictError, ForbiddenError, HostError
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.deployment import Service
+from zlayer.model.host_folders import folder_keys
 from zlayer.model.ids import NodeId
 from zlayer.model.volumes import VolumeKey, bound_volumes, is_image_volume
 from zlayer.store import Tables, WatchCache, replica_views, service_key
@@ -60,6 +62,11 @@ async def _has_database(
         node = volumes[key].value.node if key in volumes and not is_image_volume(key) else None
         if node is not None and await nodes.find_databases(node, [key]):
             return True
+    if folders := folder_keys(spec, deployment, 1):
+        with contextlib.suppress(ConflictError, ForbiddenError):  # the service has never run
+            return bool(
+                await nodes.find_databases(DataPlaces(tables, cache).find(deployment, spec.name)[0].node, folders)
+            )
     return False
 
 

@@ -88,6 +88,11 @@ class RestoredCopies:
     async def start(self, copy: Deployment, service: str) -> AllocationStatus:
         """Deploy a copy, and return the status of its replica once it runs. Raises TimedOutError, and ConflictError
         when no node can run it."""
+        await self.place(copy, service)
+        return await self.wait_for_replica(copy.name, service)
+
+    async def place(self, copy: Deployment, service: str) -> None:
+        """Deploy a copy, and wait until its replica has a node. Raises as `start`."""
         await self._services.admit(copy)
         key = service_key(copy.name, service)
 
@@ -95,13 +100,16 @@ class RestoredCopies:
             views = replica_views(self._cache, self._tables).get(key, ())
             return next((view.allocation.unplaced for view in views if view.allocation.node is None), "")
 
-        await self.wait(lambda: bool(find_obstacle()) or self._backups.is_running(*key), "/".join(key))
+        def is_decided() -> bool:
+            views = replica_views(self._cache, self._tables).get(key, ())
+            return any(view.allocation.node is not None or view.allocation.unplaced for view in views)
+
+        await self.wait(is_decided, "/".join(key))
         try:
             async with asyncio.timeout(PLACE_S):
                 await self.wait(lambda: not find_obstacle(), "/".join(key))
         except TimeoutError:
-            raise ConflictError("no node can run the new database server", why=find_obstacle()) from None
-        return await self.wait_for_replica(copy.name, service)
+            raise ConflictError("no node can run the restored copy", why=find_obstacle()) from None
 
     async def stop(self, name: str) -> None:
         """Delete a deployment, and wait until its replicas have stopped. Its volumes stay. Raises TimedOutError."""

@@ -20,6 +20,7 @@ CLUSTER_REPOSITORY = "@cluster"  # no deployment can have this name
 STATE = "state"  # the cluster's state has a plan with the key (CLUSTER_REPOSITORY, STATE)
 FILE_METHODS = ("files", "redis")  # their backups have the files of volumes
 PROOF_LABEL = "zlayer.proof"  # of the services of deployments that test a backup
+NOT_TESTED = "the test could not run"  # how a proof ends whose failure reveals nothing about the backup
 # How a proof ends whose restore has worked
 QUERY_FAILED, QUERY_NOT_TRUE = "the query failed", "the query is not true"
 WITHOUT_DATA = "restored without the data of its volumes"  # why a service is stopped after a restore of the state
@@ -117,7 +118,9 @@ class Proof(msgspec.Struct, frozen=True, kw_only=True):
 
     at: float  # Unix seconds
     found: str = ""  # what the restored data consists of
-    problem: str = ""  # why the backup is not proven; empty: it is
+    problem: str = ""  # why the backup could not be restored; empty: it could
+    is_healthy: bool = False  # the service has started on the restored data, and was healthy
+    definition: str = ""  # `DataBackup.definition` of the service with which the backup was tested
 
 
 class DataBackup(msgspec.Struct, frozen=True, kw_only=True):
@@ -141,6 +144,7 @@ class DataBackup(msgspec.Struct, frozen=True, kw_only=True):
     content: str = ""  # snapshot with the BackupContent; empty in the BackupContent itself
     files: tuple[DataPart, ...] = ()  # beside a dump: the volumes without the server's storage; none before 0.2.0
     definition: str = ""  # identifies the image, command, variables and secrets that the service had
+    node: NodeId = NodeId("")  # which had the data; empty before 0.2.0
 
     @property
     def read_bytes(self) -> int:
@@ -168,7 +172,9 @@ class DataPlan(msgspec.Struct, frozen=True, kw_only=True):
     proven_at: float = 0.0  # last restore as a test that succeeded
     tested_at: float = 0.0
     proof_problem: str = ""  # why the last test failed
-    tested_definition: str = ""  # `DataBackup.definition` of the backup that was tested last
+    tested_definition: str = ""  # `Proof.definition` of the last test
+    is_healthy: bool = False  # `Proof.is_healthy` of the last test
+    note: str = ""  # why the files of a database are backed up instead of a dump
 
 
 class BackupContent(msgspec.Struct, frozen=True, kw_only=True):

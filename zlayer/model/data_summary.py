@@ -24,3 +24,4 @@ class DataSummary(msgspec.Struct, frozen=True, kw_only=True):
     problems: tuple[DataProblem, ...] = ()
     message: str = ""  # why the last backup of a service failed, even if it will be tried again soon
     unprotected: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE with a volume and without `backup`
+    proven: int | None = None  # good ones whose service was healthy on a restored backup; None: an older server

@@ -6,6 +6,7 @@ from typing import Literal, TypeAlias
 import msgspec
 
 from zlayer.model.deployment import Service
+from zlayer.model.host_folders import folder_keys
 from zlayer.model.ids import NodeId
 
 # deployment in lower case, volume, and the replica's number if each replica has its own
@@ -133,7 +134,8 @@ def bound_volumes(
     """Return the keys of all volumes that bind a replica to a node.
 
     Only a running container shows whether its image keeps data, so its key counts only when it is in `known`, the keys
-    of existing records.
+    of existing records. The same holds for host folders.
     """
     own = image_volume_key(deployment, service.name, replica)
-    return (*volume_keys(service, deployment, replica), *((own,) if own in known else ()))
+    optional = (own, *folder_keys(service, deployment, replica))
+    return (*volume_keys(service, deployment, replica), *(key for key in optional if key in known))

@@ -302,6 +302,16 @@ class FindDatabases(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     volumes: tuple[VolumeKey, ...]
 
 
+class CheckFolder(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Check that a restore can replace a host folder."""
+
+    volume: VolumeKey
+
+
+class CountOffline(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Count the refused packets of offline containers. Answered by their number."""
+
+
 class ReadBackup(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Read the description of a backup. Answered by a BackupContent."""
 
@@ -375,6 +385,8 @@ Work: TypeAlias = (
     | ExchangeVolumes
     | IdentifyVolume
     | FindDatabases
+    | CheckFolder
+    | CountOffline
     | ReadBackup
     | CreateRepository
     | SaveState

@@ -218,6 +218,7 @@ class NoticeLoop:
             backup=sources.backup_problem(),
             data_plans=frozenset("/".join(key) for key in plans),
             data_problems=find_data_problems(plans, self._clock.now()),
+            data_notes={"/".join(key): plan.note for key, plan in plans.items() if plan.note},
             copies={"/".join(key): record.value for key, record in cache.snapshot(tables.volume_copies).items()},
             standbys=sources.standbys(),
         )

@@ -64,6 +64,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     backup: str = ""  # why the cluster's state is not backed up
     data_plans: Set[str] = frozenset()  # DEPLOYMENT/SERVICE of services whose data is backed up on a schedule
     data_problems: Sequence[DataProblem] = ()
+    data_notes: Mapping[str, str] = {}  # by DEPLOYMENT/SERVICE: why a database's files are backed up instead of a dump
     copies: Mapping[str, CopyRecord] = {}  # of volumes on other nodes, by DEPLOYMENT/NAME[/REPLICA]
     standbys: Sequence[StandbyView] = ()
 
@@ -113,6 +114,7 @@ def find_problems(status: ClusterStatus, now: float) -> Observation:
     good |= {problem_id("certificate", certificate.name) for certificate in status.certificates}
     problems += _find_missing_backups(status)
     good |= {problem_id("backup", subject) for subject in (STATE, *status.data_plans)}
+    good |= {problem_id("backup", f"the database {name}") for name in status.data_plans}
     good |= {problem_id("backup", _copy_name(volume)) for volume in status.copies}
     problems += _find_standbys(status.standbys, good, undecided)
     return Observation({problem.id: problem for problem in problems}, good, undecided)
@@ -126,6 +128,15 @@ def _find_missing_backups(status: ClusterStatus) -> Iterator[Problem]:
             summary="the cluster's state is not backed up",
             cause=without_output(status.backup),
             command="zlayer backup create",
+        )
+    for name, note in status.data_notes.items():
+        yield Problem(
+            kind="backup",
+            subject=f"the database {name}",
+            summary=f"{name} is backed up as files, not as a dump; `backup: {{method: files}}` ends this message",
+            cause=without_output(note.partition(": exit code")[0]),  # the tools' output may contain rows
+            command=f"zlayer backup ls {name}",
+            is_due=True,
         )
     for problem in status.data_problems:
         subject = f"{problem.deployment}/{problem.service}"

@@ -22,6 +22,7 @@ import msgspec
 from zlayer.config import SchedulerLimits
 from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import Service
+from zlayer.model.host_folders import folder_keys
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
 from zlayer.model.volumes import VolumeKey, image_volume_key, is_image_volume, volume_keys
@@ -142,7 +143,8 @@ def place_on(
     results = []
     try:
         for replica in pending:
-            keys = replica.volumes
+            folders = folder_keys(replica.service, replica.deployment, replica.replica)  # known after a restore
+            keys = (*replica.volumes, *(key for key in folders if key in volumes or key in busy))
             busy_volume = next((f"{'/'.join(key[1:])} {busy[key]}" for key in keys if key in busy), "")
             if busy_volume:
                 results.append(PlacementResult(id=replica.id, node=None, why=f"waits: volume {busy_volume}"))

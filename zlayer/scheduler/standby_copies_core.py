@@ -5,6 +5,7 @@ from collections.abc import Collection, Container, Mapping
 import msgspec
 
 from zlayer.model.deployment import Deployment
+from zlayer.model.host_folders import is_host_folder
 from zlayer.model.volume_copies import CopyRecord
 from zlayer.model.volumes import VolumeKey, bound_volumes
 from zlayer.scheduler.volume_moves_core import find_group
@@ -33,9 +34,9 @@ def find_copy_groups(
             continue
         for number in replicas.get(name, ()):
             for volume in bound_volumes(service, deployment.name, number, known):
-                if volume in known:
+                if volume in known and not is_host_folder(volume):
                     found, _ = find_group(volume, deployment, replicas, known)
-                    volumes = tuple(key for key in found if key in known)
+                    volumes = tuple(key for key in found if key in known and not is_host_folder(key))
                     groups[volumes] = min(service.standby.every_s, groups.get(volumes, service.standby.every_s))
     return tuple(CopyGroup(volumes, every_s) for volumes, every_s in sorted(groups.items()))
 

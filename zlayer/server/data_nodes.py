@@ -11,15 +11,17 @@ from zlayer.errors import HostError
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.data import BackupContent, DataBackup, DataPart, Repository, RestoreRequest, SaveRequest
 from zlayer.model.deployment import BackupMethod
-from zlayer.model.ids import NodeId
+from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.volumes import VolumeKey, VolumeUse
 from zlayer.nodelink import Relay
 from zlayer.nodelink.work import (
     AddFiles,
+    CheckFolder,
     CheckTarget,
     CleanRepository,
     ContainerRef,
     CopyFiles,
+    CountOffline,
     CreateRepository,
     DoWork,
     ExchangeVolumes,
@@ -80,9 +82,22 @@ class ClusterData:
         encoded = await self._answer(replica.node, SaveData(place=_container_ref(replica), request=request))
         return msgspec.json.decode(encoded, type=DataBackup)
 
-    async def clean(self, replica: AllocationStatus, repository: Repository, snapshots: Sequence[str]) -> None:
-        """Remove these snapshots, and those of interrupted backups, on the replica's node."""
-        await self._answer(replica.node, CleanRepository(repository=repository, snapshots=tuple(snapshots)))
+    async def save_stopped(self, node: NodeId, request: SaveRequest) -> DataBackup:
+        """Back up the files of a replica that does not run."""
+        place = ContainerRef(container="", allocation=AllocationId(""))
+        return msgspec.json.decode(await self._answer(node, SaveData(place=place, request=request)), type=DataBackup)
+
+    async def check_folder(self, node: NodeId, volume: VolumeKey) -> None:
+        """Raise InvalidError or ForbiddenError unless a restore can replace this host folder."""
+        await self._answer(node, CheckFolder(volume=volume))
+
+    async def count_offline_packets(self, node: NodeId) -> int:
+        """Return how many packets of offline containers the node has refused."""
+        return msgspec.json.decode(await self._answer(node, CountOffline()), type=int)
+
+    async def clean(self, node: NodeId, repository: Repository, snapshots: Sequence[str]) -> None:
+        """Remove these snapshots, and those of interrupted backups, on a node."""
+        await self._answer(node, CleanRepository(repository=repository, snapshots=tuple(snapshots)))
 
     async def restore_table(self, replica: AllocationStatus, repository: Repository, part: DataPart, table: str) -> int:
         """Load one table into a separate database of the replica, and return its number of rows."""

@@ -143,7 +143,7 @@ def build_node(
         builds=NodeBuilds(
             paths.builds, config.instance, record.cpu_millicores, record.memory_bytes, lambda: agent.containers > 0
         ),
-        data=NodeData(paths, runtime, agent.held),
+        data=NodeData(paths, runtime, agent.held, lambda: config.policy),
         traces=traces,
         reloading=reloading,
     )

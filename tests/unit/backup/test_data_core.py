@@ -65,7 +65,8 @@ def test_a_restored_copy_cannot_touch_anything_of_the_original() -> None:
     assert service.env == {"POSTGRES_PASSWORD": "random", "POSTGRES_USER": "shop", "URL": "db://random@db"}
     assert [(file.secret, file.content) for file in service.files] == [(None, "random")]
     assert (service.secret_places, service.endpoints, service.depends, service.standby) == ({}, (), (), None)
-    assert [volume.name for volume in service.volumes] == ["data"]
+    assert [volume.name for volume in service.volumes] == ["data", "host-out"]
+    assert not any(volume.host for volume in service.volumes)
 
 
 def test_a_temporary_copy_gets_the_secrets_of_its_database_and_no_others() -> None:

@@ -34,7 +34,7 @@ def check_policy(service: Service, policy: NodePolicy, paths: Paths, *, where: s
             raise _forbidden(f"port {port} of the machine", where, f"allow_host_port: [{port}]")
     for volume in service.volumes:
         if volume.host is not None:
-            _check_host_path(Path(volume.host), policy, paths, where, read_only=volume.read_only)
+            check_host_path(Path(volume.host), policy, paths, where, read_only=volume.read_only)
 
 
 def build_devices(service: Service) -> tuple[DeviceNode, ...]:
@@ -84,7 +84,8 @@ def volume_folder(volume: Volume, paths: Paths, deployment: str, replica: int) -
     return None
 
 
-def _check_host_path(path: Path, policy: NodePolicy, paths: Paths, where: str, *, read_only: bool) -> None:
+def check_host_path(path: Path, policy: NodePolicy, paths: Paths, where: str, *, read_only: bool) -> None:
+    """Raise ForbiddenError unless containers may mount the folder."""
     real = path.resolve()
     for own_folder in (paths.data, paths.run, paths.config):
         is_inside = real.is_relative_to(own_folder.resolve())

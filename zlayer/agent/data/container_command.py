@@ -23,7 +23,7 @@ class CommandFailedError(DataBackupError):
 
 
 class CommandMissingError(CommandFailedError):
-    """The service's image does not contain the tool for a dump."""
+    """The service's image does not contain the tools for a dump that can be restored."""
 
 
 class ContainerCommand:

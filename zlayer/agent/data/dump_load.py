@@ -21,6 +21,7 @@ from zlayer.agent.data.dumps_core import (
     load_commands,
     load_table,
     ready_command,
+    update_statistics,
     user_query,
 )
 from zlayer.agent.data.restic import Restic
@@ -52,6 +53,9 @@ class DumpLoad:
         for load in load_commands(backup.method, backup.parts, self._password):
             await self._load(load)
         found = await self._check(request)
+        if not request.is_proof and (command := update_statistics(backup.method)):
+            with contextlib.suppress(CommandFailedError):  # autovacuum does it later
+                await self._run(command, "the tables were not analyzed")
         for load in last_commands(backup.method, backup.parts, self._password):
             await self._load(load)
         return found

@@ -39,6 +39,9 @@ _DATABASE_FILE = re.compile(
     r"|ibdata1|ib_logfile0|#innodb_redo|undo_?001|.*bin(log)?\.index"
     r"|WiredTiger(Log\..+)?"
 )
+# TimescaleDB loads a dump only between two calls of its own, into exactly the same version. Citus keeps its shards in
+# catalog tables.
+_NOT_DUMPED = ("timescaledb", "citus")
 GLOBALS = "globals.sql"
 LOCK_WAIT = "--lock-wait-timeout=5min"  # a migration may lock a table for long
 TOOL_MISSING = 127  # exit code of a shell that does not find a command
@@ -162,6 +165,19 @@ def find_dump_obstacle(method: BackupMethod, command: Sequence[str]) -> str:
     return ""
 
 
+def find_extension_obstacle(extensions: Iterable[str]) -> str:
+    """Return why the dump of a PostgreSQL database with these extensions would not bring it back; empty: it would."""
+    name = next((name for name in extensions if name in _NOT_DUMPED), "")
+    return name and f"a dump does not contain all that the extension {name} needs"
+
+
+def list_extensions(database: str) -> tuple[str, ...]:
+    """Return the command that prints the extensions of a PostgreSQL database."""
+    return _postgres(
+        "psql", "--no-psqlrc", "-qAt", "-d", _connection(database), "-c", "select extname from pg_extension"
+    )
+
+
 def has_database(names: Iterable[str]) -> bool:
     """Return whether a volume belongs to a database server. `names`: of the files and folders in it."""
     return any(map(_DATABASE_FILE.fullmatch, names))
@@ -283,6 +299,11 @@ def count_rows(method: BackupMethod, part: DataPart, password: str = "") -> tupl
 def check_files(method: BackupMethod) -> tuple[str, ...]:
     """Return the command that checks the structure of all tables and indexes; empty: there is none."""
     return _postgres("pg_amcheck", "--all", "--install-missing") if method == "postgres" else ()
+
+
+def update_statistics(method: BackupMethod) -> tuple[str, ...]:
+    """Return the command that computes the query planner's statistics, which no dump contains; empty: there is none."""
+    return _postgres("vacuumdb", "--all", "--analyze-only", "--quiet") if method == "postgres" else ()
 
 
 def user_query(method: BackupMethod, query: str, password: str = "") -> tuple[str, ...]:

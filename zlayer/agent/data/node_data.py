@@ -4,12 +4,13 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
 import msgspec
 
+from zlayer.agent.data.data_folders import DataFolders
 from zlayer.agent.data.dump_load import DumpLoad
 from zlayer.agent.data.dumps_core import has_database
 from zlayer.agent.data.replica_save import NOT_SAVED, ReplicaSave
@@ -31,8 +32,9 @@ from zlayer.agent.volumes.volume_content import VolumeReplacement, exchange_volu
 from zlayer.agent.volumes.volume_mounts import disk_image_path, run_in_volume_thread
 from zlayer.agent.volumes.volume_passes import sync_content
 from zlayer.aio import in_thread
+from zlayer.config import NodePolicy
 from zlayer.errors import ConflictError, DataBackupError, HostError
-from zlayer.files import make_folder
+from zlayer.files import exchange_paths, make_folder, remove_tree, sync_folder
 from zlayer.model.data import (
     FILE_METHODS,
     STATE,
@@ -44,6 +46,7 @@ from zlayer.model.data import (
     SaveRequest,
 )
 from zlayer.model.deployment import BackupMethod
+from zlayer.model.host_folders import is_host_folder
 from zlayer.model.volumes import VolumeKey
 from zlayer.paths import Paths
 from zlayer.runtime import Runtime
@@ -59,9 +62,12 @@ TEST_FILE = "zlayer-test"
 class NodeData:
     """Runs dumps in containers, and restic beside them."""
 
-    def __init__(self, paths: Paths, runtime: Runtime, held: PauseReplicas) -> None:
-        """`held` pauses replicas."""
+    def __init__(
+        self, paths: Paths, runtime: Runtime, held: PauseReplicas, policy: Callable[[], NodePolicy] = NodePolicy
+    ) -> None:
+        """`held` pauses replicas. `policy` returns which host folders the node allows."""
         self._paths = paths
+        self._folders = DataFolders(paths, policy)
         self._held = held
         self._runtime = runtime
         self._busy: set[tuple[str, str]] = set()
@@ -79,10 +85,15 @@ class NodeData:
         backup, restic = request.backup, self._restic(request.repository)
         started_at = time.monotonic()
         with self._reserved(backup.deployment, backup.service):
+            if len(self._busy) == 1:
+                with contextlib.suppress(OSError):  # a killed process may have left local copies
+                    await run_in_volume_thread(remove_tree, self._paths.backup_staging)
             if _access(request.repository) not in self._opened:  # a start of restic costs up to 0.5 s of CPU
                 await restic.prepare()
                 self._opened.add(_access(request.repository))
-            saved = await ReplicaSave(self._paths, self._runtime, self._held, restic, container, request).run()
+            saved = await ReplicaSave(
+                self._paths, self._folders, self._runtime, self._held, restic, container, request
+            ).run()
             complete = msgspec.structs.replace(
                 saved, parts=(*request.earlier, *saved.parts), took_s=time.monotonic() - started_at
             )
@@ -178,8 +189,8 @@ class NodeData:
     async def copy_files(self, source: VolumeKey, volume: VolumeKey, method: BackupMethod) -> None:
         """Add all files of `source` except its database to a volume into which a dump was loaded. Nothing may use
         either. Raises ConflictError without space, HostError."""
-        folder = self._paths.volumes.joinpath(*source)
-        if not await run_in_volume_thread(open_volume, folder):  # the data was lost with the machine
+        folder = await run_in_volume_thread(self._folders.open, source)
+        if folder is None:  # the data was lost with the machine
             return
         async with self._merging(volume, ".", method) as (staging, layout):
             paths = {storage.path for storage in layout.storage}
@@ -205,20 +216,29 @@ class NodeData:
     async def exchange(self, one: VolumeKey, other: VolumeKey, *, keeps_settings: bool) -> None:
         """Exchange the data of two volumes that nothing uses. `keeps_settings`: `other` first gets PostgreSQL's
         configuration files of `one`, which no dump contains. Raises ConflictError, HostError."""
-        folders = [self._paths.volumes.joinpath(*key) for key in (one, other)]
 
         def exchange() -> None:
-            for folder in folders:
-                if not open_volume(folder):  # the data was lost with the machine
-                    make_folder(folder, mode=0o755)
+            # A missing folder was lost with the machine
+            folders = [
+                self._folders.open(key) or make_folder(self._folders.find(key), mode=0o755) for key in (one, other)
+            ]
             if keeps_settings:
                 copy_settings(*folders)
-            exchange_volumes(*folders)
+            if not is_host_folder(one):
+                exchange_volumes(*folders)
+                return
+            exchange_paths(*folders)
+            for folder in folders:
+                sync_folder(folder.parent)
 
         try:
             await run_in_volume_thread(exchange)
         except OSError as exc:
             raise HostError("the data was not exchanged", where=str(exc.filename or ""), why=str(exc)) from exc
+
+    async def check_folder(self, volume: VolumeKey) -> None:
+        """Raise InvalidError or ForbiddenError unless a restore can replace this host folder."""
+        await run_in_volume_thread(self._folders.check_replaceable, volume)
 
     async def identify(self, volume: VolumeKey) -> str:
         """Return device and inode of the volume's folder or disk image, which an exchange moves. Raises HostError."""
@@ -234,8 +254,7 @@ class NodeData:
         """Return the volumes that have files of a database server. Raises HostError."""
 
         def find() -> Sequence[VolumeKey]:
-            folders = {key: self._paths.volumes.joinpath(*key) for key in volumes}
-            return [key for key, folder in folders.items() if open_volume(folder) and has_database(list_names(folder))]
+            return [key for key in volumes if (folder := self._folders.open(key)) and has_database(list_names(folder))]
 
         return await run_in_volume_thread(find)
 
@@ -246,7 +265,9 @@ class NodeData:
         await restic.prepare()
         stored = msgspec.json.decode(await restic.run("snapshots", "--json"), type=list[Snapshot])
         unwanted = {*incomplete_snapshots(stored, time.time() - ABANDONED_S)}
-        unwanted |= {snapshot.id for snapshot in stored if snapshot.id.startswith(tuple(snapshots))}
+        named = [snapshot for snapshot in stored if snapshot.id.startswith(tuple(snapshots))]
+        removed = {snapshot.owner for snapshot in named if CONTENT_TAG in snapshot.tags}
+        unwanted |= {snapshot.id for snapshot in (*named, *(one for one in stored if one.owner in removed))}
         if unwanted:
             await restic.run("forget", "--prune", *sorted(unwanted))
 

@@ -4,47 +4,44 @@ With `method: auto`, a service whose dump cannot be made is stored as files. A c
 were paused is to a database what a power cut is.
 """
 
-import asyncio
-import contextlib
-import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from zlayer.agent.data.container_command import CommandFailedError, CommandMissingError, ContainerCommand, run_command
+from zlayer.agent.data.data_folders import DataFolders
 from zlayer.agent.data.dump_load import wait_for_server
 from zlayer.agent.data.dumps_core import (
     Dump,
     count_tables,
     dump_commands,
     find_dump_obstacle,
+    find_extension_obstacle,
     find_method,
     list_databases,
+    list_extensions,
     save_command,
 )
+from zlayer.agent.data.folder_save import FolderSave, Source
 from zlayer.agent.data.restic import Restic, Stored
-from zlayer.agent.data.snapshots_core import LIVE_TAG, backup_tags
-from zlayer.agent.data.storage_core import path_patterns, select_storage
+from zlayer.agent.data.snapshots_core import backup_tags
+from zlayer.agent.data.storage_core import escape, path_patterns, select_storage
 from zlayer.agent.data.volume_files import list_names, read_layout
 from zlayer.agent.volumes.initial_content import TEMPORARY
 from zlayer.agent.volumes.node_volumes import PauseReplicas, disk_errors
-from zlayer.agent.volumes.volume_content import open_volume
 from zlayer.agent.volumes.volume_mounts import run_in_volume_thread
-from zlayer.aio import cancel_and_wait
-from zlayer.errors import BackupTargetError, DataBackupError, InvalidError, NotFoundError
+from zlayer.errors import InvalidError, NotFoundError
 from zlayer.model.data import FILE_METHODS, DataBackup, DataPart, SaveRequest
 from zlayer.model.deployment import BackupMethod
+from zlayer.model.host_folders import data_folders, data_volume_names, folder_key, folder_name
 from zlayer.model.volumes import VolumeKey, has_replica, volume_keys
 from zlayer.paths import Paths
 from zlayer.runtime import Runtime
 
 NOT_SAVED = (TEMPORARY, "lost+found")
 STARTING_S = 60.0  # the first backup of a service may find a server that still creates its files
-PAUSE_S = 20.0  # how long paused replicas wait for the target
-PAUSE_CHECK_S = 0.5
-LIVE_PASSES = 3  # at most; each has only the changes that were made during the previous one
-QUICK_PASS_S = 5.0  # after so short a pass, little has changed
 
 
 class _Folder(msgspec.Struct, frozen=True):
@@ -60,9 +57,17 @@ class ReplicaSave:
     """One backup of one replica."""
 
     def __init__(
-        self, paths: Paths, runtime: Runtime, held: PauseReplicas, restic: Restic, container: str, request: SaveRequest
+        self,
+        paths: Paths,
+        folders: DataFolders,
+        runtime: Runtime,
+        held: PauseReplicas,
+        restic: Restic,
+        container: str,
+        request: SaveRequest,
     ) -> None:
         self._paths = paths
+        self._folders = folders
         self._runtime = runtime
         self._held = held
         self._restic = restic
@@ -111,7 +116,7 @@ class ReplicaSave:
         except CommandFailedError:
             await wait_for_server(self._runtime, self._container, method, STARTING_S)
             parts = await self._save_dumps(method, tags)
-        written = {volume.name for volume in self._request.spec.volumes if not volume.read_only}
+        written = data_volume_names(self._request.spec)
         rest = await self._without_storage(method, [folder for folder in folders if folder.key[1] in written])
         return msgspec.structs.replace(backup, parts=parts, files=await self._save_folders(rest, tags))
 
@@ -122,6 +127,10 @@ class ReplicaSave:
         if method == "postgres":
             listed = await self._run(list_databases(), "the databases cannot be listed")
             databases = [name for name in listed.split("\0") if name]
+        for database in databases if self._request.backup.method == "auto" else ():
+            extensions = await self._run(list_extensions(database), "the extensions cannot be listed")
+            if obstacle := find_extension_obstacle(extensions.split()):
+                raise CommandMissingError(f"{database} was not dumped", why=obstacle)
         parts = []
         for dump in dump_commands(method, databases):
             tables = None
@@ -152,15 +161,20 @@ class ReplicaSave:
     # -- files ---------------------------------------------------------------------------------------------------------
 
     async def _open_volumes(self) -> Sequence[_Folder]:
-        request = self._request
+        request, deployment = self._request, self._request.backup.deployment
+        names = {key: key[1] for key in volume_keys(request.spec, deployment, request.replica)}
+        names |= {folder_key(deployment, one, request.replica): folder_name(one) for one in data_folders(request.spec)}
         folders = []
-        for key in volume_keys(request.spec, request.backup.deployment, request.replica):
+        for key, name in names.items():
             if request.earlier and not has_replica(key):  # the first replica has stored the shared volumes
                 continue
-            path = self._paths.volumes.joinpath(*key)
-            if not await run_in_volume_thread(open_volume, path):
-                raise NotFoundError(f"volume {key[1]} has no data yet", where=str(path))
-            folders.append(_Folder(key, await run_in_volume_thread(path.resolve)))  # restic would store only a link
+            path = await run_in_volume_thread(self._folders.open, key)
+            if path is None:
+                raise NotFoundError(f"volume {name} has no data yet", where=str(self._folders.find(key)))
+            path = await run_in_volume_thread(path.resolve)  # restic would store only a link
+            target = Path(request.repository.address).parent  # a host folder may contain the backups
+            own = (escape(str(target.relative_to(path))),) if path in target.parents else ()
+            folders.append(_Folder((key[0], name, *key[2:]), path, (*NOT_SAVED, *own)))
         return folders
 
     async def _without_storage(self, method: BackupMethod, folders: Sequence[_Folder]) -> Sequence[_Folder]:
@@ -171,60 +185,22 @@ class ReplicaSave:
                 layout = await run_in_volume_thread(read_layout, folder.path, method)
             dumped = select_storage(layout.storage, lambda storage: storage.is_running)
             is_settings = not layout.has_other_files and len(dumped) == len(layout.storage)
-            rest.append(_Folder(folder.key, folder.path, path_patterns(dumped), is_settings))
+            rest.append(_Folder(folder.key, folder.path, (*folder.leave_out, *path_patterns(dumped)), is_settings))
         return rest
 
     async def _save_folders(self, folders: Sequence[_Folder], tags: tuple[str, ...]) -> tuple[DataPart, ...]:
-        """Store volumes: while the replica runs, and then what has changed, while it is paused. A database's settings
-        need no pause."""
-        changing = [folder for folder in folders if not folder.is_settings]
-        passes = {folder: await self._save_live(folder, (*tags, LIVE_TAG)) for folder in changing}
-        live = [stored.snapshot for folder in changing for stored in passes[folder]]
-        for folder, stored in zip(changing, await self._save_paused(changing, tags), strict=True):
-            passes[folder].append(stored)
+        """Store volumes as they are at one moment. A database's settings need no pause."""
+        request, passes = self._request, dict[_Folder, Sequence[Stored]]()
+        if changing := [folder for folder in folders if not folder.is_settings]:
+            staging = self._paths.backup_staging / f"{request.backup.deployment.lower()}.{request.backup.service}"
+            sources = [Source(folder.path, folder.leave_out) for folder in changing]
+            saving = FolderSave(self._restic, sources, tags, staging, partial(self._held, request.held))
+            passes |= zip(changing, await saving.run(is_stopped=not request.held), strict=True)
         for folder in set(folders) - set(changing):
-            leave_out = (*NOT_SAVED, *folder.leave_out)
-            passes[folder] = [await self._restic.save_folder(folder.path, tags, leave_out=leave_out, is_live=True)]
-        if live:
-            with contextlib.suppress(DataBackupError):  # while another backup runs; `clean` removes them later
-                await self._restic.run("forget", *live, locked_s=0.0)
+            passes[folder] = [
+                await self._restic.save_folder(folder.path, tags, leave_out=folder.leave_out, is_live=True)
+            ]
         return tuple(self._describe_part(folder, passes[folder]) for folder in folders)
-
-    async def _save_live(self, folder: _Folder, tags: tuple[str, ...]) -> list[Stored]:
-        passes: list[Stored] = []
-        while len(passes) < LIVE_PASSES:
-            started_at, leave_out = time.monotonic(), (*NOT_SAVED, *folder.leave_out)
-            passes.append(await self._restic.save_folder(folder.path, tags, leave_out=leave_out, is_live=True))
-            if time.monotonic() - started_at < QUICK_PASS_S:
-                break
-        return passes
-
-    async def _save_paused(self, folders: Sequence[_Folder], tags: tuple[str, ...]) -> Sequence[Stored]:
-        """Store the volumes at one moment. The time in which restic reads and compresses does not count for PAUSE_S.
-
-        Raises BackupTargetError when the target is too slow.
-        """
-        results: list[Stored] = []
-        deadline = time.monotonic() + PAUSE_S
-        # The replicas continue first: a restic that hangs takes seconds to stop
-        async with contextlib.AsyncExitStack() as processes, self._held(self._request.held if folders else ()):
-            for folder in folders:
-                process = self._restic.folder_process(folder.path, tags, leave_out=(*NOT_SAVED, *folder.leave_out))
-                await processes.enter_async_context(process)
-                saving = asyncio.create_task(process.finish_saving(), name="backup of a paused volume")
-                processes.push_async_callback(cancel_and_wait, saving)
-                worked_s = 0.0
-                while not (await asyncio.wait((saving,), timeout=PAUSE_CHECK_S))[0]:
-                    worked_s = max(worked_s, process.local_work_s)
-                    if time.monotonic() > deadline + worked_s:
-                        raise BackupTargetError(
-                            "the target is too slow for the end of the backup",
-                            why=f"the paused service had waited {PAUSE_S:g} s for the target, and continues now",
-                            fix="check the target and the way to it; the next backup tries again",
-                        )
-                deadline += worked_s
-                results.append(saving.result())
-        return results
 
     def _describe_part(self, folder: _Folder, passes: Sequence[Stored]) -> DataPart:
         sizes = [stored.stored_bytes for stored in passes]

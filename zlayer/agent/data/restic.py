@@ -263,6 +263,11 @@ class ResticProcess:
         return self._child.pid
 
     @property
+    def is_complete(self) -> bool:
+        """Whether restic has exited, and could read all files."""
+        return self._child.returncode == 0
+
+    @property
     def local_work_s(self) -> float:
         """How long restic has computed, or waited for a CPU, in all of its threads (proc(5)); 0 after its exit."""
         total_ns = 0

@@ -25,6 +25,11 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
         """The ID of the backup that it belongs to; empty: none of zlayer's."""
         return next((tag.removeprefix(_BACKUP) for tag in self.tags if tag.startswith(_BACKUP)), "")
 
+    @property
+    def owner(self) -> frozenset[str]:
+        """The tags that identify its backup: backups of two services may have the same ID."""
+        return frozenset(tag for tag in self.tags if tag.startswith((_BACKUP, "service:")))
+
 
 def backup_tags(backup: DataBackup, method: BackupMethod) -> tuple[str, ...]:
     """Return the tags of all parts of a backup."""

@@ -5,22 +5,29 @@ the descriptor of its folder, and no link is followed: a link is copied as a lin
 """
 
 import contextlib
+import errno
+import fcntl
+import math
 import os
 import shutil
 import stat
+import time
 from collections.abc import Generator, Iterator, Mapping, Sequence
+from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
 from zlayer.agent.data.storage_core import Storage, find_storage
-from zlayer.agent.volumes.initial_content import TEMPORARY, copy_attributes
-from zlayer.changed_blocks import FILE, FOLDER, open_folder
+from zlayer.agent.volumes.initial_content import CHUNK, TEMPORARY, copy_attributes
+from zlayer.changed_blocks import FILE, FOLDER, open_folder, open_parent
 from zlayer.model.deployment import BackupMethod
 
 SEARCH_DEPTH = 3  # PostgreSQL 18 keeps its files in VOLUME/18/docker
 STORAGE_DEPTH = 8  # storage below that counts as ordinary files
+FICLONE = 0x40049409  # ioctl_ficlone(2)
 SETTINGS_FILES = ("postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf")
 
 
@@ -55,6 +62,131 @@ def _search(folder: int, path: tuple[str, ...], method: BackupMethod, layout: Vo
             return
         with contextlib.suppress(FileNotFoundError, NotADirectoryError), _opened(name, FOLDER, folder) as inner:
             _search(inner, (*path, name), method, layout)
+
+
+class Entry(NamedTuple):
+    """A file, folder or link in a volume."""
+
+    place: tuple[str, ...]  # its path; empty: the volume itself
+    status: os.stat_result
+    folder: int  # descriptor of its folder, valid until the next entry is requested
+
+
+def walk_volume(volume: Path, leave_out: Sequence[str]) -> Iterator[Entry]:
+    """Yield the volume and its entries, each folder before its content. `leave_out`: patterns of paths, as in
+    fnmatch(3). Sockets, and entries that disappear meanwhile, are left out too. Raises OSError, RecursionError."""
+    with open_folder(volume) as root:
+        yield Entry((), os.fstat(root), root)
+        yield from _walk_entries(root, (), [pattern.split("/") for pattern in leave_out])
+
+
+def _walk_entries(folder: int, path: tuple[str, ...], patterns: Sequence[Sequence[str]]) -> Iterator[Entry]:
+    for name in sorted(_scan(folder)):
+        matching = [pattern[1:] for pattern in patterns if fnmatchcase(name, pattern[0])]
+        if not all(matching):
+            continue
+        with contextlib.ExitStack() as stack:
+            try:
+                status = os.stat(name, dir_fd=folder, follow_symlinks=False)
+                inner = stack.enter_context(_opened(name, FOLDER, folder)) if stat.S_ISDIR(status.st_mode) else None
+            except (FileNotFoundError, NotADirectoryError):
+                continue
+            if not stat.S_ISSOCK(status.st_mode):
+                yield Entry((*path, name), status, folder)
+            if inner is not None:
+                yield from _walk_entries(inner, (*path, name), matching)
+
+
+def copy_entry(entry: Entry, root: int, deadline: float) -> bool:
+    """Copy an entry to the same path below `root`; of a folder, neither content nor attributes. Return False if the
+    entry has disappeared. Raises TimeoutError after the `deadline` (monotonic), OSError."""
+    status = entry.status
+    if not entry.place:
+        return True
+    with _open_parent(root, entry.place) as (target, name):
+        if stat.S_ISDIR(status.st_mode):
+            with contextlib.suppress(FileNotFoundError, IsADirectoryError):
+                os.unlink(name, dir_fd=target)
+            with contextlib.suppress(FileExistsError):
+                os.mkdir(name, 0o700, dir_fd=target)
+            return True
+        _remove(name, target)
+        try:
+            _copy_as(name, entry, target, deadline)
+        except FileNotFoundError:
+            return False
+    return True
+
+
+def _copy_as(name: str, entry: Entry, target: int, deadline: float = math.inf) -> None:
+    """Copy an entry that is no folder to the new entry `name` of the folder `target`."""
+    status = entry.status
+    if stat.S_ISREG(status.st_mode):
+        with (
+            _opened(entry.place[-1], os.O_RDONLY | FILE, entry.folder) as original,
+            _opened(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | FILE, target) as copy,
+        ):
+            _copy_content(original, copy, deadline)
+            os.fchown(copy, status.st_uid, status.st_gid)
+            copy_attributes(original, copy, status)
+        return
+    if stat.S_ISLNK(status.st_mode):
+        os.symlink(os.readlink(entry.place[-1], dir_fd=entry.folder), name, dir_fd=target)
+    else:
+        os.mknod(name, status.st_mode, status.st_rdev, dir_fd=target)
+        os.chmod(name, stat.S_IMODE(status.st_mode), dir_fd=target)
+    os.chown(name, status.st_uid, status.st_gid, dir_fd=target, follow_symlinks=False)
+    os.utime(name, ns=(status.st_atime_ns, status.st_mtime_ns), dir_fd=target, follow_symlinks=False)
+
+
+def _copy_content(source: int, target: int, deadline: float) -> None:
+    """Copy a file's data: by a reflink where the file system has them, else without its holes."""
+    with contextlib.suppress(OSError):
+        fcntl.ioctl(target, FICLONE, source)
+        return
+    size, at = os.fstat(source).st_size, 0
+    while at < size:
+        try:
+            at = os.lseek(source, at, os.SEEK_DATA)
+            end = os.lseek(source, at, os.SEEK_HOLE)
+        except OSError as exc:
+            if exc.errno != errno.ENXIO:  # a hole up to the end of the file
+                raise
+            break
+        if time.monotonic() > deadline:
+            raise TimeoutError
+        os.lseek(target, at, os.SEEK_SET)
+        at += os.sendfile(target, source, at, min(CHUNK, end - at)) or size  # 0: the file was truncated meanwhile
+    os.ftruncate(target, size)
+
+
+def link_entry(root: int, first: tuple[str, ...], place: tuple[str, ...]) -> None:
+    """Make `place` a hard link to `first`, both below `root`. Raises OSError."""
+    with _open_parent(root, first) as (source, first_name), _open_parent(root, place) as (target, name):
+        _remove(name, target)
+        os.link(first_name, name, src_dir_fd=source, dst_dir_fd=target, follow_symlinks=False)
+
+
+def remove_entry(root: int, place: tuple[str, ...]) -> None:
+    """Remove an entry of any kind below `root`, if it exists. Raises OSError."""
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError), _open_parent(root, place) as (folder, name):
+        _remove(name, folder)
+
+
+def copy_attributes_of(entry: Entry, volume: Path, root: int) -> None:
+    """Give the copy of a volume's folder below `root` the owner and attributes of the original. Raises OSError."""
+    with contextlib.ExitStack() as stack, contextlib.suppress(FileNotFoundError, NotADirectoryError):
+        source, target = stack.enter_context(open_folder(volume)), root
+        for name in entry.place:
+            source, target = (stack.enter_context(_opened(name, FOLDER, folder)) for folder in (source, target))
+        os.fchown(target, entry.status.st_uid, entry.status.st_gid)
+        copy_attributes(source, target, entry.status)
+
+
+@contextlib.contextmanager
+def _open_parent(root: int, place: tuple[str, ...]) -> Iterator[tuple[int, str]]:
+    with open_parent(root, os.fsencode("/".join(place))) as (folder, _):
+        yield folder, place[-1]
 
 
 def create_staging_folder(volume: Path) -> Path:
@@ -123,7 +255,7 @@ def copy_settings(source: Path, target: Path) -> None:
         if before is not None and after is not None:
             for name in SETTINGS_FILES:
                 with contextlib.suppress(FileNotFoundError):
-                    _copy_entry(name, before, after)
+                    _replace_entry(name, before, after)
 
 
 @contextlib.contextmanager
@@ -171,26 +303,17 @@ def _remove(name: str, folder: int) -> None:
         shutil.rmtree(name, dir_fd=folder)
 
 
-def _copy_entry(name: str, source: int, target: int) -> None:
+def _replace_entry(name: str, source: int, target: int) -> None:
     """Copy a file or link from one folder to another, where a rename replaces the entry with that name. Other kinds of
     entries are skipped."""
     status = os.stat(name, dir_fd=source, follow_symlinks=False)
     _remove(TEMPORARY, target)  # a killed process may have left it
-    if stat.S_ISLNK(status.st_mode):
-        os.symlink(os.readlink(name, dir_fd=source), TEMPORARY, dir_fd=target)
-        os.chown(TEMPORARY, status.st_uid, status.st_gid, dir_fd=target, follow_symlinks=False)
-    elif stat.S_ISREG(status.st_mode):
-        with (
-            _opened(name, os.O_RDONLY | FILE, source) as original,
-            _opened(TEMPORARY, os.O_WRONLY | os.O_CREAT | os.O_EXCL | FILE, target) as copy,
-        ):
-            with open(original, "rb", closefd=False) as reader, open(copy, "wb", closefd=False) as writer:
-                shutil.copyfileobj(reader, writer)
-            os.fchown(copy, status.st_uid, status.st_gid)
-            copy_attributes(original, copy, status)
-            os.fsync(copy)
-    else:
+    if not (stat.S_ISLNK(status.st_mode) or stat.S_ISREG(status.st_mode)):
         return
+    _copy_as(TEMPORARY, Entry((name,), status, source), target)
+    if stat.S_ISREG(status.st_mode):
+        with _opened(TEMPORARY, os.O_RDONLY | FILE, target) as copy:
+            os.fsync(copy)
     os.rename(TEMPORARY, name, src_dir_fd=target, dst_dir_fd=target)
 
 

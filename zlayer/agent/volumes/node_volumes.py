@@ -21,6 +21,7 @@ from zlayer.agent.volumes.volume_content import (
 )
 from zlayer.agent.volumes.volume_mounts import run_in_volume_thread
 from zlayer.errors import HostError, InvalidError, NotFoundError
+from zlayer.model.host_folders import folder_path, is_host_folder
 from zlayer.model.ids import AllocationId
 from zlayer.model.volumes import IMAGE_VOLUMES, VolumeKey, VolumeUse, is_image_volume
 from zlayer.paths import Paths
@@ -41,8 +42,10 @@ class NodeVolumes:
 
     async def measure(self, volumes: Sequence[VolumeKey]) -> tuple[VolumeUse, ...]:
         """Return the disk usage of each volume."""
-        folders = [await find_folder(self._paths, key, self._find_image_volume) for key in volumes]
-        return await run_in_volume_thread(measure_volumes, folders)
+        keys = [key for key in volumes if not is_host_folder(key)]
+        folders = [await find_folder(self._paths, key, self._find_image_volume) for key in keys]
+        uses = dict(zip(keys, await run_in_volume_thread(measure_volumes, folders), strict=True))
+        return tuple(uses[key] if key in uses else VolumeUse(folder=folder_path(key)) for key in volumes)
 
     async def read(self, volume: VolumeKey, still: Sequence[AllocationId]) -> AsyncGenerator[bytes, None]:
         """Yield the volume's content as a compressed archive; the replicas `still` are paused meanwhile.
@@ -96,6 +99,8 @@ def volume_folder(paths: Paths, volume: VolumeKey) -> Path:
         raise InvalidError(
             f"{'/'.join(volume)!r} is not the name of a volume", fix="DEPLOYMENT/NAME or DEPLOYMENT/NAME/REPLICA"
         )
+    if is_host_folder(volume):
+        raise InvalidError(f"{folder_path(volume)} is a host folder", fix="copy or remove its files on the node")
     if is_image_volume(volume):
         return paths.image_volumes / volume[0] / volume[1].removeprefix(IMAGE_VOLUMES) / f"{volume[-1]}.volumes"
     return paths.volumes.joinpath(*volume)

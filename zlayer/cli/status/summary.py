@@ -68,8 +68,10 @@ def describe_move(move: "MoveView") -> str:
 
 
 def format_data_summary(data: DataSummary) -> str:
-    """Return how many services have a good backup, and the first problem with the command to type."""
-    text = f"{data.good} of {data.total} good"
+    """Return how many services have a good backup and a proven one, and the first problem with the command to type."""
+    text = f"{data.good} of {data.total} good" + (
+        f", {data.proven} proven" if data.good and data.proven is not None else ""
+    )
     for problem in data.problems[:1]:
         name = f"{problem.deployment}/{problem.service}"
         text += f"; {name} {problem.kind} for {format_age(problem.since)}: {problem.message}. Try: {problem.fix}"

@@ -56,7 +56,7 @@ def add(name: str, address: str, has_all: bool | None) -> None:
     added = client.send("PUT", f"{PATH}/{quote(name, safe='')}", request, BackupTarget, timeout_s=TEST_TIMEOUT_S)
     click.echo(f"{added.name}: wrote, read and removed a test file in {added.took_s:.1f} s")
     if added.has_all:
-        click.echo("All services with named volumes are backed up each night, the first time now: zlayer status")
+        click.echo("All services with data in volumes are backed up each night, the first time now: zlayer status")
     else:
         _print_coverage(client.get("/api/v1/data-backups", DataSummary))
     if not client.get("/api/v1/node", NodeView).is_backup_key_known:

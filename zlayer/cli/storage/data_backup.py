@@ -303,4 +303,6 @@ def _table(data: list[DataBackup]) -> Rows:
 def _format_proof(proof: Proof | None) -> str:
     if proof is None:
         return "-"
-    return f"no: {proof.problem}" if proof.problem else f"{format_age(proof.at)} ago: {proof.found}"
+    if proof.problem:
+        return f"no: {proof.problem}"
+    return f"{'' if proof.is_healthy else 'only restored, '}{format_age(proof.at)} ago: {proof.found}"

@@ -1,0 +1,110 @@
+"""Backups of host folders, of stopped services, and of files that change meanwhile."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+from apps.images.publish import write_layout
+from rig.instance import Instance
+from rig.specs import deployment, service
+
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(900)]
+
+
+def start(node: Instance) -> Path:
+    """Start a node that allows the returned folder."""
+    allowed = node.base / "srv"
+    allowed.mkdir()
+    node.extra += ["--allow-host-path", str(allowed)]
+    node.start()
+    return allowed
+
+
+def test_a_database_in_a_host_folder_comes_back_also_on_a_new_machine(instance: Instance, tmp_path: Path) -> None:
+    node, folder = instance, start(instance) / "postgres"
+    folder.mkdir()
+    write_layout(tmp_path / "image", ["postgres:17"])
+    db = {
+        "image": {"name": f"oci:{tmp_path}/image"},
+        "env": {"POSTGRES_PASSWORD": "$S:password"},
+        "volumes": [{"host": str(folder), "target": "/var/lib/postgresql/data"}],
+        "health": {"interval": "1s", "check": {"type": "command", "command": ["pg_isready", "-h", "127.0.0.1"]}},
+        "update": {"min_healthy_time": "0s"},
+    }
+
+    def run(*words: str) -> str:
+        return node.zlayer(*words, timeout_s=400).stdout.strip()
+
+    def sql(text: str) -> str:
+        return run("exec", "shop/db", "--", "psql", "-U", "postgres", "-qAtc", text)
+
+    node.zlayer("secret", "set", "password", "--grant", "*", piped="leaf")
+    deployed = node.zlayer("deploy", str(node.spec_file(deployment("shop", db=db))), timeout_s=400)
+    assert "the data of service db is in no backup" in deployed.stderr
+    assert "not backed up: shop/db" in run("status")
+    assert "inside the database" in node.zlayer("secret", "set", "password", piped="other", check=False).stderr
+    sql("create table orders as select 7 as n")
+    (folder / "server.crt").write_text("mine")
+    target, key = node.base / "nas", tmp_path / "key"
+    run("backup", "target", "add", "nas", str(target), "--all")
+    node.wait(lambda: "1 of 1 good, 1 proven" in run("status"), "the proof", 300)
+
+    sql("update orders set n = 8")
+    (folder / "server.crt").unlink()
+    run("restore", "shop/db", "--yes")
+    assert (sql("select n from orders"), (folder / "server.crt").read_text()) == ("7", "mine")
+    assert sql("select count(*) from pg_stats where tablename = 'orders'") == "1"
+    print(run("volume", "ls"))
+    run("restore", "shop/db", "--undo", "--yes")
+    assert sql("select n from orders") == "8"
+
+    key.write_text(run("backup", "key").split()[-1])
+    node.stop_server()
+    node.uninstall()
+    shutil.rmtree(folder)
+    folders = [*node.folders(), "--config-dir", str(node.config), "--instance", node.tag]
+    run("backup", "restore", "--from", str(target), "--key-file", str(key), *folders)
+    node.start()
+    assert "shop/db runs with the data" in run("restore", "--all")
+    assert (sql("select n from orders"), (folder / "server.crt").read_text()) == ("7", "mine")
+
+
+def test_a_stopped_service_is_backed_up_from_its_files(instance: Instance) -> None:
+    node, folder = instance, start(instance)
+    volumes = [{"name": "files", "target": "/files", "per_replica": True}, {"host": str(folder), "target": "/shared"}]
+    node.deploy(deployment("lab", echo=service(replicas=2, volumes=volumes, update={"strategy": "recreate"})))
+    notes = [folder / "note", *(node.data / f"volumes/lab/files/{replica}/note" for replica in "12")]
+    for note in notes:
+        note.write_text(str(note))
+    node.zlayer("stop", "lab/echo")
+    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"), "--all")
+    node.wait(lambda: "1 of 1 good, 1 proven" in node.zlayer("status", check=False).stdout, "the proof", 120)
+    assert node.try_get("/") != 200
+    node.zlayer("restore", "lab/echo", "--file", "/shared/note", "--to", str(node.base))
+    assert (node.base / "note").read_text() == str(notes[0])
+    for note in notes:
+        note.unlink()
+    node.zlayer("restore", "lab/echo", "--yes", timeout_s=200)
+    assert [note.read_text() for note in notes] == list(map(str, notes))
+
+
+def test_a_folder_that_the_node_does_not_allow_is_not_backed_up(node: Instance) -> None:
+    folder = node.base / "private"
+    folder.mkdir()
+    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.deploy(deployment("lab", echo=service(volumes=[{"host": str(folder), "target": "/data"}])), check=False)
+    assert "does not allow the folder" in node.zlayer("backup", "create", "lab/echo", check=False).stderr
+
+
+def test_a_host_folder_on_another_disk_is_refused_before_the_service_stops(instance: Instance) -> None:
+    node, folder = instance, start(instance)
+    node.inside("mount", "-t", "tmpfs", "tmpfs", str(folder))
+    node.deploy(deployment("lab", echo=service(volumes=[{"host": str(folder), "target": "/data"}])))
+    node.inside("sh", "-c", f"echo kept >{folder}/note")
+    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.zlayer("backup", "create", "lab/echo")
+    (before,) = node.replicas("lab/echo")
+    assert "--beside" in node.zlayer("restore", "lab/echo", "--yes", check=False).stderr
+    assert node.replicas("lab/echo")[0]["pid"] == before["pid"]
+    node.zlayer("restore", "lab/echo", "--beside")
+    assert (node.data / "volumes/lab-restored/host-data/note").read_text() == "kept\n"
