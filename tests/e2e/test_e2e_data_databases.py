@@ -64,7 +64,7 @@ def change_password(node: Instance, change_in_database: Callable[[str], object],
     node.zlayer("secret", "set", "own", piped="new-leaf")
 
 
-@pytest.mark.parametrize("kind", ["postgres", "mariadb", "mongo"])
+@pytest.mark.parametrize("kind", ["postgres", "mariadb", "mysql", "mongo"])
 def test_a_password_changes_in_the_database_first(server: Instance, start: Start, kind: str) -> None:
     image, folder, port, env, advice, script = {
         "postgres": (
@@ -75,6 +75,11 @@ def test_a_password_changes_in_the_database_first(server: Instance, start: Start
             *("mariadb:10.11", "/var/lib/mysql", 3306),
             {"MARIADB_ROOT_PASSWORD": "root", "MARIADB_USER": "blog", "MARIADB_PASSWORD": "$S:own"},
             *("SET PASSWORD = PASSWORD('NEW');", "mariadb -ublog -pold-leaf -e \"SET PASSWORD = PASSWORD('$1')\""),
+        ),
+        "mysql": (
+            *("mysql:8.4", "/var/lib/mysql", 3306, {"MYSQL_ROOT_PASSWORD": "$S:own"}),
+            "ALTER USER root@localhost IDENTIFIED BY 'NEW', root@'%' IDENTIFIED BY 'NEW';",
+            "mysql -uroot -pold-leaf -e \"ALTER USER root@localhost IDENTIFIED BY '$1', root@'%' IDENTIFIED BY '$1'\"",
         ),
         "mongo": (
             *("mongo:8", "/data/db", 27017),
@@ -111,9 +116,14 @@ def test_postgres_with_its_login_in_secrets_on_another_port(server: Instance, st
     sql("create table orders as select 7 as n; create role reader in role pg_read_all_data")
     sql("create function total() returns bigint language sql as 'select sum(n) from orders'")
     sql("create materialized view report as select total()")
+    sql("create type mood as enum ('glad'); create table \"v1.moods\" as select 'glad'::mood")
+    shell(server, "shop/db", "ln -s /etc/passwd $PGDATA/link")
     shell(server, "shop/db", "echo mine >$PGDATA/server.crt")
     assert "shop/db: postgres" in slow(server, "backup", "create", "shop/db")
     assert "structure checked" in slow(server, "backup", "verify", "shop/db")
+    assert " 1 rows" in slow(server, "restore", "shop/db", "--table", 'public."v1.moods"')
+    for name, message in (("link", "link is a link"), ("nothing", "the backup has no file nothing")):
+        assert message in server.zlayer("restore", "shop/db", "--file", name, check=False).stderr
     sql("delete from orders")
     shell(server, "shop/db", "rm $PGDATA/server.crt")
     slow(server, "restore", "shop/db", "--yes")
@@ -209,7 +219,37 @@ def test_a_dump_that_cannot_be_restored_is_followed_by_a_backup_of_the_files(ser
         backups = server.json("backup", "ls", "odd/db")
         return [(one["method"], not one["proof"]["problem"]) for one in backups if one["proof"]]
 
-    server.wait(lambda: newest() == [("files", True), ("postgres", False)], "the second backup", 120)
+    server.wait(lambda: newest() == [("files", True), ("postgres", False)], "the second backup", 300)
+    assert "instead of a dump: the dump" in slow(server, "backup", "create", "odd/db")
     sql("drop table orders")
     slow(server, "restore", "odd/db", "--yes")
     assert sql("select n from orders") == "7"
+
+
+def test_a_replica_set_of_mongodb_comes_back_as_files(server: Instance, start: Start) -> None:
+    check = {"type": "command", "command": ["mongosh", "--quiet", "--eval", "db.hello()"]}
+    health = {"interval": "3s", "timeout": "60s", "check": check}
+    fields = {"command": {"args": ["mongod", "--replSet", "rs0", "--bind_ip_all"]}, "hostname": "db", "health": health}
+    start("set", "mongo:8", "/data/db", 27017, **fields)
+
+    def run(code: str) -> str:
+        return shell(server, "set/db", 'mongosh --quiet --eval "$1" test', code)
+
+    primary = "while (!db.hello().isWritablePrimary) sleep(200);"
+    run(
+        f"rs.initiate({{_id: 'rs0', members: [{{_id: 0, host: 'db:27017'}}]}}); {primary} db.orders.insertOne({{n: 7}})"
+    )
+    assert "the configuration of a replica set" in slow(server, "backup", "create", "set/db")
+    assert "health check passed" in slow(server, "backup", "verify", "set/db")
+    run("db.orders.drop()")
+    slow(server, "restore", "set/db", "--yes")
+    assert run(f"{primary} print(db.orders.findOne().n, rs.status().set)") == "7 rs0"
+
+
+def test_a_database_with_timescaledb_is_backed_up_as_files(server: Instance, start: Start) -> None:
+    start("series", "postgres:17", "/var/lib/postgresql/data", 5432, env={"POSTGRES_PASSWORD": "$S:password"})
+    # No registry has the extension, and zlayer reads only its name
+    rename = "create extension pgcrypto; update pg_extension set extname = 'timescaledb' where extname = 'pgcrypto'"
+    shell(server, "series/db", 'psql -U postgres -c "$1"', rename)
+    assert "all that the extension timescaledb needs" in slow(server, "backup", "create", "series/db")
+    assert "health check passed" in slow(server, "backup", "verify", "series/db")

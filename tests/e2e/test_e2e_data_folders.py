@@ -71,20 +71,23 @@ def test_a_database_in_a_host_folder_comes_back_also_on_a_new_machine(instance: 
 
 def test_a_stopped_service_is_backed_up_from_its_files(instance: Instance) -> None:
     node, folder = instance, start(instance)
-    volumes = [{"name": "files", "target": "/files", "per_replica": True}, {"host": str(folder), "target": "/shared"}]
-    node.deploy(deployment("lab", echo=service(replicas=2, volumes=volumes, update={"strategy": "recreate"})))
+    own = service(replicas=2, volumes=[{"name": "files", "target": "/files", "per_replica": True}])
+    node.deploy(
+        deployment("lab", echo=own, host=service(endpoints=[], volumes=[{"host": str(folder), "target": "/a"}]))
+    )
     notes = [folder / "note", *(node.data / f"volumes/lab/files/{replica}/note" for replica in "12")]
     for note in notes:
         note.write_text(str(note))
-    node.zlayer("stop", "lab/echo")
+    node.zlayer("stop", "lab")
     node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"), "--all")
-    node.wait(lambda: "1 of 1 good, 1 proven" in node.zlayer("status", check=False).stdout, "the proof", 120)
+    node.wait(lambda: "2 of 2 good, 2 proven" in node.zlayer("status", check=False).stdout, "the proofs", 200)
     assert node.try_get("/") != 200
-    node.zlayer("restore", "lab/echo", "--file", "/shared/note", "--to", str(node.base))
+    node.zlayer("restore", "lab/host", "--file", "/a/note", "--to", str(node.base))
     assert (node.base / "note").read_text() == str(notes[0])
     for note in notes:
         note.unlink()
-    node.zlayer("restore", "lab/echo", "--yes", timeout_s=200)
+    for name in ("lab/echo", "lab/host"):
+        node.zlayer("restore", name, "--yes", timeout_s=200)
     assert [note.read_text() for note in notes] == list(map(str, notes))
 
 

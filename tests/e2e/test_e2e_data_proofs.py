@@ -55,10 +55,9 @@ def test_a_backup_on_which_the_service_is_not_healthy_fails(server: Instance) ->
 
 
 def test_a_copy_reaches_no_other_service_and_that_is_no_alarm(server: Instance) -> None:
-    other = service(endpoints=[{"name": "http", "protocol": "http", "port": 8080, "expose": "cluster"}])
+    other = service("web:v1", endpoints=[{"name": "http", "protocol": "http", "port": 8080, "expose": "cluster"}])
     server.deploy(deployment("bank", db=other))
-    script = "python3 -c \"import socket; socket.create_connection(('db.bank', 8080), 2)\""
-    server.deploy(deployment("needy", app=checked(script)))
+    server.deploy(deployment("needy", app=checked("wget -qO- http://db.bank:8080/", image="web:v1")))
     proof = wait_for_proof(server, "needy/app")
     assert (proof["problem"], proof["is_healthy"]) == ("", False)
     assert proof["found"].endswith("health not tested: the service needs its network")

@@ -103,13 +103,16 @@ async def _delete_server_keys(tables: Tables, nodes: Sequence[NodeRecord]) -> li
 
 
 async def _services_without_volumes(tables: Tables, node: NodeId, volumes: Path) -> set[tuple[str, str]]:
-    """Return services whose named volume or backed-up host folder was on the node, and is missing on this machine."""
+    """Return services whose named volume or host folder was on the node, and is missing on this machine."""
     missing = {
         record.key[:2]
         for record in await tables.volumes.all()
         if record.value.node == node and not is_image_volume(record.key) and not volumes.joinpath(*record.key).exists()
     }
-    backed_up = {record.key[:2] for record in await tables.data_backups.all() if record.value.node == node}
+    # The state may be older than the first backup of a host folder, which has no record either
+    has_target = bool(await tables.data_targets.all())
+    allocations = [record.value for record in await tables.allocations.all()]
+    elsewhere = {(one.deployment.lower(), one.service) for one in allocations if one.node not in (None, node)}
     return {
         (record.key[0], name)
         for record in await tables.deployments.all()
@@ -117,7 +120,7 @@ async def _services_without_volumes(tables: Tables, node: NodeId, volumes: Path)
         if service.rtype == "service"
         and (
             any((record.key[0], volume.name) in missing for volume in service.volumes)
-            or ((record.key[0], name) in backed_up and _lacks_folders(service))
+            or (has_target and (record.key[0], name) not in elsewhere and _lacks_folders(service))
         )
     }
 

@@ -58,7 +58,7 @@ from zlayer.model.data import (
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.host_folders import data_folders, with_named_folders
 from zlayer.model.ids import NodeId
-from zlayer.model.volumes import VolumeKey
+from zlayer.model.volumes import VolumeKey, VolumeRecord
 from zlayer.store import Tables, WatchCache
 
 log = logging.getLogger(__name__)
@@ -315,9 +315,11 @@ class DataRestores:
         for key in replaced_folders(backup, spec):
             node = self._find_node(key, backup)
             await self._nodes.check_folder(node, key)
-            if key not in self._cache.snapshot(self._tables.volumes):
-                async with self._volumes.lock(key, "is being created", node, may_be_used=True):
-                    pass
+            volumes = self._tables.volumes
+            stored = self._cache.find(volumes, *key)
+            if stored.value is None or stored.value.node is None:
+                bound = volumes.op_put(key, VolumeRecord(node=node, at=self._clock.now()))
+                await self._cache.write(self._tables, (volumes.compare(stored),), (bound,))
 
     async def _with_sizes(self, spec: Service, exchanges: Sequence[ExchangedVolume]) -> Service:
         """Return the definition with the present sizes of the volumes. The file may omit that of a volume with a disk

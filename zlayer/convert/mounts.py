@@ -211,6 +211,14 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk, folders
         _add_volume(draft, item, msgspec.structs.replace(mount, source=name, kind="volume"))
         return
     _mount_from_node(draft, item, mount, path)
+    if names and not mount.read_only and not mount.source.startswith("/"):
+        name = folders.of(path)
+        volume = f"{deployment_name(draft.project.name)}/{name}"
+        text = (
+            f"zlayer can move only named volumes. For one, write `name: {name}` in place of `host`, stop what uses the "
+            f"folder, and type: sudo tar -C {shlex.quote(path)} -c . | zlayer volume restore {volume}"
+        )
+        draft.add_remark(item, "volumes", text)
 
 
 def _is_database(path: str, raw: bytes | None) -> bool:

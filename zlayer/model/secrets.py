@@ -15,7 +15,7 @@ class SecretRecord(msgspec.Struct, frozen=True, kw_only=True):
     """`secrets/names/NAME`: the current version of a secret, and which deployments may use it."""
 
     name: str
-    version: int  # the newest version, which new deploys use
+    version: int  # which new deploys use: the newest one, unless its rollout was undone
     may_use: tuple[str, ...] = ()  # names of deployments in lower case, or EVERYONE
     is_text: bool = True  # False: the value is binary and cannot be an environment variable
     made_at: float  # Unix seconds

@@ -591,7 +591,7 @@ BACKUP = Table(
             "method",
             Choice("auto", "postgres", "mysql", "mongodb", "redis", "files"),
             "auto: found by the service's files and image. postgres, mysql, mongodb: a dump by the server's own tool. "
-            "files: a copy of the named volumes; for its end, the replicas are paused and their requests wait. redis: "
+            "files: a copy of the volumes; for the last changes, the replicas are paused and requests wait. redis: "
             "the same, after the server has written its data.",
         ),
         Field(
@@ -599,17 +599,19 @@ BACKUP = Table(
             Table(
                 ProofPolicy,
                 "Backup proof",
-                "The newest backup is restored into a new container without a network, checked, and removed again.",
+                "The newest backup is restored, and the service is started on this copy, without a network.",
                 (
                     Field(
                         "every",
                         Choice("backup", "weekly", "never"),
-                        "backup: after each backup; weekly: after the first one in a week.",
+                        "backup: after each backup; weekly: after the first one in a week. Both: also after a change of "
+                        "the service.",
                     ),
                     Field(
                         "query",
                         TEXT,
-                        "SQL that must return true there, for example `select count(*) > 0 from orders`.",
+                        "SQL that must return true in a restored dump, for example `select count(*) > 0 from orders`; for "
+                        "MongoDB, an expression for mongosh.",
                         default_text="none",
                     ),
                 ),

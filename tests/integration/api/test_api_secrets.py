@@ -95,7 +95,7 @@ async def test_a_new_value_restarts_its_services_although_the_server_was_killed(
         assert api.deployments.get("third").revision == 1
 
 
-async def test_a_rolled_back_service_keeps_the_old_value_until_the_next_deploy(tmp_path: Path) -> None:
+async def test_a_roll_back_or_undo_makes_the_old_value_current(tmp_path: Path) -> None:
     async with serving(tmp_path) as api:
         await api.zlayer("secret", "set", "db", "--grant", "shop", stdin=b"one")
         await api.deployed(using())
@@ -108,8 +108,24 @@ async def test_a_rolled_back_service_keeps_the_old_value_until_the_next_deploy(t
         await api.zlayer("secret", "set", "other", stdin=b"x")  # triggers another turn of the loop
         await api.until(lambda: all(secret.rolled == secret.version for secret in secrets(api)))
         assert versions(api) == record.spec.services["web"].secrets == {"db": 1}
-        assert (await api.deploy(using())).status == 201
-        assert versions(api) == {"db": 2}
+        await api.deploy(using())
+        assert versions(api) == {"db": 1}
+        assert "version 3" in (await api.zlayer("secret", "set", "db", stdin=b"three")).out
+        await api.until(lambda: versions(api) == {"db": 3})
+        await api.admission.undo("shop", to=1)
+        await api.deploy(using())
+        assert versions(api) == {"db": 1}
+
+
+async def test_an_undo_leaves_a_value_current_that_another_deployment_uses(tmp_path: Path) -> None:
+    async with serving(tmp_path) as api:
+        await api.zlayer("secret", "set", "db", "--grant", "*", stdin=b"one")
+        await api.deployed(using())
+        await api.zlayer("secret", "set", "db", stdin=b"two")
+        await api.until(lambda: versions(api) == {"db": 2})
+        await api.deploy(using("other"))
+        await api.admission.undo("shop", to=1)
+        assert (versions(api), [secret.version for secret in secrets(api)]) == ({"db": 1}, [2])
 
 
 async def test_after_the_sealing_keys_were_lost_a_secret_accepts_a_new_value(tmp_path: Path) -> None:

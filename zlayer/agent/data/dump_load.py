@@ -20,6 +20,7 @@ from zlayer.agent.data.dumps_core import (
     last_commands,
     load_commands,
     load_table,
+    load_types,
     ready_command,
     update_statistics,
     user_query,
@@ -64,9 +65,15 @@ class DumpLoad:
         """Load one table of a dump into the database `NAME_restored`, and return its rows. Raises DataBackupError."""
         create, load, count = load_table(part.name, table)
         await self._run(create, f"the database {part.name}_restored cannot be created")
-        await self._feed(load.argv, part, f"table {table} was not restored")
+        failure = f"table {table} was not restored"
+        try:
+            await self._feed(load.argv, part, failure)
+        except CommandFailedError:  # a column may have a type of its own, such as an enum
+            await self._feed(load_types(part.name), part, failure, may_fail=True)
+            await self._feed(load.argv, part, failure)
         # pg_restore reports no error for a table that the dump does not have
-        return int(await self._run(count, f"the backup has no table {table}"))
+        hint = ', or its name has a dot and needs "quotes"' if "." in table and '"' not in table else ""
+        return int(await self._run(count, f"the backup has no table {table}{hint}"))
 
     async def _load(self, load: Load) -> None:
         if load.part is None:

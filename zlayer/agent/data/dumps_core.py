@@ -99,6 +99,15 @@ _LOAD_WITH_SEARCH_PATH = """\
 LC_ALL=C sed "1,/^COPY /s/^SELECT pg_catalog.set_config('search_path', '', false);\\$/RESET search_path;/" |
 psql --no-psqlrc -q -v ON_ERROR_STOP=1 -d "$1" >/dev/null
 """
+# pg_restore starts each object with a comment, which sed keeps in its hold space. $1: the database
+_LOAD_TYPES = """\
+pg_restore --section=pre-data -f - |
+LC_ALL=C sed -nE '/^-- Name: .*; Type: /h; x
+/^$|; Type: (SCHEMA|EXTENSION|COLLATION|(SHELL )?TYPE|DOMAIN|FUNCTION);/{x;p;x;}; x' |
+psql --no-psqlrc -q -d "$1" >/dev/null
+"""
+_QUOTED = re.compile(r'"(?:[^"]|"")+"')
+_TABLE = re.compile(rf'(?:({_QUOTED.pattern}|[^."]+)\.)?({_QUOTED.pattern}|[^"]+)')
 # The roles of a backup have the passwords of that time, which would lock the next commands out
 _KEEP_LOGIN = (
     *("-c", "create temp table login as select rolpassword from pg_authid where rolname = current_user"),
@@ -253,8 +262,9 @@ def last_commands(method: BackupMethod, parts: Iterable[DataPart], password: str
 
 def load_table(database: str, table: str) -> tuple[tuple[str, ...], Load, tuple[str, ...]]:
     """Return the commands that create the database `DATABASE_restored`, load one table of a dump into it, and count its
-    rows. `table`: may start with a schema and a dot."""
-    schema, _, name = table.rpartition(".")
+    rows. `table`: may start with a schema and a dot; a name with a dot is in double quotes."""
+    parts = _TABLE.fullmatch(table)
+    schema, name = (_unquoted(part) for part in (parts.groups("") if parts else ("", table)))
     new, quoted = f"{database}_restored", ".".join(_identifier(part) for part in (schema, name) if part)
     prepare = f"create schema if not exists {_identifier(schema)}" if schema else "select 1"
     words = ("psql", "--no-psqlrc", "-qAt", "-v", "ON_ERROR_STOP=1")
@@ -266,6 +276,12 @@ def load_table(database: str, table: str) -> tuple[tuple[str, ...], Load, tuple[
     load = _postgres("pg_restore", "--clean", "--if-exists", "-d", _connection(new), *only, "--table", name)
     count = _postgres(*words, "-d", _connection(new), "-c", f"select count(*) from {quoted}")  # noqa: S608 - quoted
     return create, Load(DataPart(name=database, file=""), load), count
+
+
+def load_types(database: str) -> tuple[str, ...]:
+    """Return the command that loads the types and functions of a dump, which columns may need, into the database
+    `DATABASE_restored`. It fails for those that exist."""
+    return _postgres("sh", "-c", _LOAD_TYPES, "sh", _connection(f"{database}_restored"))
 
 
 def ready_command(method: BackupMethod) -> tuple[str, ...]:
@@ -338,6 +354,10 @@ def _postgres_load(part: DataPart) -> Load:
 def _identifier(name: str) -> str:
     """Return a quoted identifier of SQL."""
     return '"' + name.replace('"', '""') + '"'
+
+
+def _unquoted(name: str) -> str:
+    return name[1:-1].replace('""', '"') if _QUOTED.fullmatch(name) else name
 
 
 def _connection(database: str) -> str:

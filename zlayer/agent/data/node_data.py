@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
@@ -33,7 +34,7 @@ from zlayer.agent.volumes.volume_mounts import disk_image_path, run_in_volume_th
 from zlayer.agent.volumes.volume_passes import sync_content
 from zlayer.aio import in_thread
 from zlayer.config import NodePolicy
-from zlayer.errors import ConflictError, DataBackupError, HostError
+from zlayer.errors import ConflictError, DataBackupError, HostError, InvalidError, NotFoundError
 from zlayer.files import exchange_paths, make_folder, remove_tree, sync_folder
 from zlayer.model.data import (
     FILE_METHODS,
@@ -147,13 +148,23 @@ class NodeData:
         return await DumpLoad(self._runtime, restic, container).restore_table(part, table)
 
     async def read_file(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes, None]:
-        """Yield a file of a backup, or a folder as a tar archive. Raises DataBackupError, MissingToolError."""
+        """Yield a file of a backup, or a folder as a tar archive. Raises NotFoundError, InvalidError, DataBackupError,
+        MissingToolError."""
         restic = self._restic(repository)
         await restic.prepare()
         async with restic.read(snapshot, path) as reading:
             async for piece in reading.read():
                 yield piece
-            await reading.finish()
+            try:
+                await reading.finish()
+            except DataBackupError as exc:
+                name = path.partition("/")[2]
+                if re.search(r"should be a (file|dir), but is a", exc.why):
+                    fix = "name the file or folder that it leads to, or restore the folder that contains it"
+                    raise InvalidError(f"{name} is a link or special file, or lies behind one", fix=fix) from exc
+                if "not found in snapshot" in exc.why:
+                    raise NotFoundError(f"the backup has no file {name}", fix="choose another one with --at") from exc
+                raise
 
     async def restore_volume(
         self, repository: Repository, part: DataPart, volume: VolumeKey, size_bytes: int | None

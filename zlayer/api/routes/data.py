@@ -5,12 +5,13 @@ from typing import Any
 from litestar import Request, Response, delete, get, post, put
 from litestar.params import FromPath, FromQuery, JSONBody
 
-from zlayer.api.auth.authorization import check_deployment
+from zlayer.api.auth.authorization import visible_to
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import Deps
 from zlayer.api.problems import problems
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
 from zlayer.backup import restored_name
+from zlayer.errors import ForbiddenError
 from zlayer.model.data import (
     BackupRequest,
     BackupTarget,
@@ -145,8 +146,12 @@ async def restore_data(
     409 while there are such from an earlier restore. In place, the service is stopped for seconds, and its former data
     is kept for 7 days. With a `replica`, only its own volumes are replaced, and only that one is stopped.
     """
-    if data.is_beside:
-        check_deployment(request, restored_name(deployment))
+    if data.is_beside and not visible_to(request)(copy := restored_name(deployment)):
+        raise ForbiddenError(
+            f"this token or key may not create the deployment {copy}",
+            why="a restore beside the service uses that name",
+            fix=f"use one that was created with --deployment {deployment} --deployment {copy}",
+        )
     log_write(request, "restore-data", deployment, service=service, backup=data.backup)
     return await deps.data_restores.restore(
         deployment, service, data.backup, is_beside=data.is_beside, replica=data.replica

@@ -12,7 +12,13 @@ import msgspec
 from zlayer.controllers.admission.admission_core import AdmissionPlan, ExistingRecords, carry_over, plan_admission
 from zlayer.controllers.changes import Change, StoredState, check_not_deleting, check_revision, require_service
 from zlayer.controllers.rollout.deployment_core import before_current
-from zlayer.controllers.secrets.secrets_core import check_secrets, uses_older_version, with_version, with_versions
+from zlayer.controllers.secrets.secrets_core import (
+    check_secrets,
+    restored_secrets,
+    uses_older_version,
+    with_version,
+    with_versions,
+)
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, NotServedError, TooLargeError
 from zlayer.model.deployment import Deployment
 from zlayer.model.dns_zones import find_zone, zones_of
@@ -284,7 +290,8 @@ def restore_revision(
     text = f"revision {record.revision} undone: back to the spec of revision {earlier.revision}"
     why = f"back to revision {earlier.revision}"
     trace = _trace_of(stored, planned.record, traceparent)
-    return _revision_change(stored, earlier.spec, planned, answer, text, by=by, why=why, trace=trace)
+    extra = _restore_secrets(stored, record, earlier)
+    return _revision_change(stored, earlier.spec, planned, answer, text, extra, by=by, why=why, trace=trace)
 
 
 def roll_back_revision(
@@ -312,13 +319,27 @@ def roll_back_revision(
         planned,
         True,
         text,
-        extra,
+        (*extra, *_restore_secrets(stored, record, good)),
         by=AUTOMATIC,
         why=reason,
         trace=trace,
         kind="rolled-back",
         level="warning",
     )
+
+
+def _restore_secrets(
+    stored: StoredState, record: DeploymentRecord, earlier: RevisionRecord
+) -> Sequence[Compare | Operation]:
+    """Return what makes the secrets of the `earlier` revision current."""
+    table = stored.tables.secrets
+    secrets = {key[0]: secret.value for key, secret in stored.cache.snapshot(table).items()}
+    others = (other.value.spec for other in stored.cache.snapshot(stored.tables.deployments).values())
+    return [
+        part
+        for secret in restored_secrets(record.spec, earlier, secrets, others)
+        for part in (table.compare(stored.find(table, secret.name)), table.op_put(secret.name, secret))
+    ]
 
 
 def _trace_of(stored: StoredState, record: DeploymentRecord, traceparent: str = "") -> TraceContext | None:

@@ -1,7 +1,7 @@
 """Rolls out a new version of a secret to every service that uses the secret, as an update would.
 
 The secret's record says which versions have been rolled out, so that an interrupted rollout continues. Each version is
-rolled out once: a service that was rolled back keeps the old value until it is deployed again.
+rolled out once: a service that was rolled back keeps the old value.
 """
 
 import logging

@@ -77,7 +77,8 @@ class Secrets:
             if value is not None and value != (newest := await self._open_newest(before)):
                 if check is not None and newest is not None:
                     await check(name, value)
-                version, is_text = after.version + 1, _is_text(value)
+                stored_versions = [int(version) for _, version in await self._version_keys(name)]  # after an undo
+                version, is_text = max([after.version, *stored_versions]) + 1, _is_text(value)
                 after = msgspec.structs.replace(after, version=version, is_text=is_text, changed_at=now)
                 writes = await self._new_version(after, value)
             if after == before:

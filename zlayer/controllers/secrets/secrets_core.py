@@ -77,6 +77,26 @@ def with_version(spec: Deployment, name: str, version: int) -> Deployment:
     return msgspec.structs.replace(spec, services=services)
 
 
+def restored_secrets(
+    before: Deployment, earlier: RevisionRecord, secrets: Mapping[str, SecretRecord], others: Iterable[Deployment]
+) -> Iterator[SecretRecord]:
+    """Yield the records that make the values of an earlier revision current, when it replaces `before`. Otherwise the
+    next deploy would use the undone values again. A value stays current while one of the `others` runs with it."""
+    used, restored = _versions_of([before]), _versions_of([earlier.spec])
+    elsewhere = _versions_of(other for other in others if other.key != before.key)
+    for name in sorted(restored.keys() & secrets.keys()):
+        secret, version = secrets[name], restored[name]
+        is_undone = used.get(name) == secret.version != version and elsewhere.get(name) != secret.version
+        if is_undone and secret.made_at <= earlier.created_at:  # else the earlier value was deleted with its secret
+            yield msgspec.structs.replace(secret, version=version, rolled=version)
+
+
+def _versions_of(specs: Iterable[Deployment]) -> dict[str, int]:
+    """Return the newest version of each secret that services use. Standbys and restored copies do not count."""
+    services = [service for spec in specs for service in spec.services.values()]
+    return dict(sorted(pair for one in services if not (one.copy_of or one.follows) for pair in one.secrets.items()))
+
+
 def may_start(view: AllocationView) -> bool:
     """Return whether containers of the allocation may still be created: not while it drains, nor after its run has
     ended."""
