@@ -33,7 +33,7 @@ QUIET_S = 90
 QUIET_CONNECTION_S = 85  # a statement or a pause in a stream: longer than the usual limits of proxies, 60 and 75 s
 REQUEST_LIMIT_S = 120
 DEPLOY_LIMIT = "8m"
-STEPS = ("deploy", "use", "quiet", "restart", "update", "backup", "restore", "example", "proof")
+STEPS = ("deploy", "use", "quiet", "restart", "update", "backup", "restore", "example", "proof", "new_machine")
 
 
 class App:
@@ -44,6 +44,7 @@ class App:
     steps: ClassVar[tuple[str, ...]] = STEPS
     updated: ClassVar[tuple[str, ...]]  # the services that get a new image
     with_data: ClassVar[tuple[str, ...]] = ()  # the services that are backed up, in the order of their restores
+    with_needs: ClassVar[tuple[str, ...]] = ()  # those that cannot become healthy without other services
     restic: ClassVar[str] = "0.14"
     is_website: ClassVar[bool] = False  # served by HTTPS at NAME.example.com
 
@@ -180,6 +181,20 @@ class App:
         for service in self.with_data:
             self.when_free("backup", "create", f"{self.name}/{service}")
             self.when_free("backup", "verify", f"{self.name}/{service}")
+            proof = self.server.json("backup", "ls", f"{self.name}/{service}")[0]["proof"]
+            assert proof["is_healthy"] or (service in self.with_needs and "needs its network" in proof["found"]), proof
+
+    def new_machine(self) -> None:
+        """Lose the server, and use the app on a new one that has only the target's address and the recovery key."""
+        key = self.server.project / "recovery.key"
+        key.write_text(self.server.type("backup", "key"))
+        self.server.replace_machine()
+        folders = (*self.server.folders(), "--config-dir", str(self.server.config), "--instance", self.server.tag)
+        self.server.type("backup", "restore", "--from", str(self.server.backups), "--key-file", str(key), *folders)
+        self.server.start(warm=False)
+        self.server.type("restore", "--all")
+        self.server.type("rollout", "status", self.name, "--timeout", self.deploy_limit)
+        self.use()
 
     # -- for steps and clients -------------------------------------------------------------------------------------
 

@@ -79,6 +79,12 @@ class Server(Instance):
         assert done.returncode == 0, f"uninstall failed: {done.stdout}{done.stderr}"
         return done.stdout
 
+    def replace_machine(self) -> None:
+        """Remove the node with its state, keys, images and volumes. The registry and the target stay."""
+        self.stop_server()
+        self.uninstall()
+        assert not self.data.exists()
+
     def _connect_networks(self) -> None:
         (self.base / "resolv.conf").write_text(f"nameserver {ROUTER}\n")
         both = f"mount --bind {self.base}/resolv.conf /etc/resolv.conf"

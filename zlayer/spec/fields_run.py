@@ -604,14 +604,14 @@ BACKUP = Table(
                     Field(
                         "every",
                         Choice("backup", "weekly", "never"),
-                        "backup: after each backup; weekly: after the first one in a week. Both: also after a change of "
-                        "the service.",
+                        "backup: after each backup; weekly: after the first one in a week. Both: also after a change "
+                        "of the service.",
                     ),
                     Field(
                         "query",
                         TEXT,
-                        "SQL that must return true in a restored dump, for example `select count(*) > 0 from orders`; for "
-                        "MongoDB, an expression for mongosh.",
+                        "SQL that must return true in a restored dump, for example `select count(*) > 0 from "
+                        "orders`; for MongoDB, an expression for mongosh.",
                         default_text="none",
                     ),
                 ),

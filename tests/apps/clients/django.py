@@ -11,6 +11,7 @@ class Django(App):
     name = "django"
     updated = ("web", "worker")
     with_data = ("web", "db")
+    with_needs = ("web",)
     restic = "newest"
     is_website = True
 

@@ -14,6 +14,7 @@ class WordPress(App):
     name = "wordpress"
     updated = ("wordpress",)
     with_data = ("wordpress", "db")
+    with_needs = ("wordpress",)
     is_website = True
 
     def install(self) -> None:

@@ -101,7 +101,7 @@ async def test_a_roll_back_or_undo_makes_the_old_value_current(tmp_path: Path) -
         await api.deployed(using())
         record = api.deployments.record("shop")
         await api.zlayer("secret", "set", "db", stdin=b"two")
-        await api.until(lambda: versions(api) == {"db": 2})
+        await api.until(lambda: versions(api) == {"db": 2} and secrets(api)[0].rolled == 2)
         found = api.cache.snapshot(api.tables.deployments)["shop",]
         good = api.cache.snapshot(api.tables.revisions)["shop", "00000001"].value
         assert await api.admission.roll_back(found, good, "it did not get healthy")
@@ -123,7 +123,7 @@ async def test_an_undo_leaves_a_value_current_that_another_deployment_uses(tmp_p
         await api.deployed(using())
         await api.zlayer("secret", "set", "db", stdin=b"two")
         await api.until(lambda: versions(api) == {"db": 2})
-        await api.deploy(using("other"))
+        assert (await api.deploy(using(deployment="other"))).status == 201
         await api.admission.undo("shop", to=1)
         assert (versions(api), [secret.version for secret in secrets(api)]) == ({"db": 1}, [2])
 

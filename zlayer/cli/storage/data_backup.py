@@ -4,8 +4,9 @@ import itertools
 import re
 import shlex
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
+from graphlib import TopologicalSorter
 from pathlib import Path, PurePosixPath
 from urllib.parse import quote
 
@@ -220,7 +221,7 @@ def _restore_missing(client: ApiClient) -> None:
         click.echo("no service waits for its data")
     for deployment in {name.partition("/")[0] for name in waiting}:
         client.raw("POST", f"/api/v1/data-backups/{quote(deployment)}/refresh", timeout_s=None)
-    for name in waiting:
+    for name in _in_start_order(client, waiting):
         request = DataRestoreRequest(is_beside=False)
         try:
             restored = read_response(
@@ -236,6 +237,22 @@ def _restore_missing(client: ApiClient) -> None:
         )
     if failed:
         raise click.exceptions.Exit(1)
+
+
+def _in_start_order(client: ApiClient, names: Sequence[str]) -> Iterator[str]:
+    """Yield the services, each after those that it depends on: it could not start before them."""
+    from zlayer.config import SpecLimits  # these imports take time, and no other restore needs them
+    from zlayer.spec import parse
+
+    for deployment in dict.fromkeys(name.partition("/")[0] for name in names):
+        text = client.raw("GET", deployment_path(deployment, "/spec")).decode()
+        spec = parse(text, source=deployment, limits=SpecLimits()).deployment
+        services = spec.services if spec is not None else {}
+        needs = {name: [one.service for one in service.depends] for name, service in services.items()}
+        order = {f"{deployment}/{name}": at for at, name in enumerate(TopologicalSorter(needs).static_order())}
+        yield from sorted(
+            (name for name in names if name.startswith(f"{deployment}/")), key=lambda name: order.get(name, 0)
+        )
 
 
 def select_backup(backups: Sequence[DataBackup], at: str, now: float, name: str) -> DataBackup:
