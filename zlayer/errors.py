@@ -74,6 +74,20 @@ class ConflictError(ZlayerError):
     code = "conflict"
 
 
+class UpgradeNotConfirmedError(ConflictError):
+    """The request would change the major version of a PostgreSQL service's data, and does not confirm that. Nothing was
+    changed."""
+
+    code = "upgrade-not-confirmed"
+
+
+class UpgradeFailedError(ConflictError):
+    """The data of a PostgreSQL service could not be changed to another major version. The message states which version
+    the service has."""
+
+    code = "upgrade-failed"
+
+
 class PreconditionFailedError(ConflictError):
     """The header `If-Match` names another revision than the stored one (RFC 9110 §13.1.1). Read the object again before
     changing it."""

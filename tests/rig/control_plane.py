@@ -29,7 +29,18 @@ from zlayer.agent import ImageUse, NodeVolumes, VolumeCopies
 from zlayer.aio import supervise
 from zlayer.api import ApiDeps, ApiMiddleware, NodeDeps, WorkRunner, WriteLog, bind_unix, create_server_app, serve_app
 from zlayer.api.listeners.http_protocol import HttpProtocol
-from zlayer.backup import Backups, DataBackups, DataRestores, DataSchedule, DataTargets, StandbyParts, Standbys
+from zlayer.backup import (
+    Backups,
+    DataBackups,
+    DataRestores,
+    DataSchedule,
+    DataTargets,
+    MajorUpgrades,
+    StandbyParts,
+    Standbys,
+    UpgradeParts,
+)
+from zlayer.backup.major_versions import UpgradeNodes
 from zlayer.builds import NodeBuilds
 from zlayer.certificates import Certificates
 from zlayer.clock import SteadyClock, WallClock
@@ -69,6 +80,7 @@ from zlayer.server.cluster.shared_settings import SharedSettingsWriter
 from zlayer.server.data_nodes import ClusterData
 from zlayer.server.restored_orders import RestoredOrders
 from zlayer.server.settings_reload import SettingsReloader
+from zlayer.server.upgrade_nodes import ClusterUpgrades
 from zlayer.server.volume_nodes import ClusterVolumes
 from zlayer.settings import Settings
 from zlayer.store import SqliteStore, Tables, WatchCache
@@ -230,6 +242,16 @@ async def _nobody_knows(host: str) -> Resolved | None:
     del host
 
 
+class _Replaceable:
+    """Stands for the object that a function returns at the time of each use."""
+
+    def __init__(self, find: Callable[[], object]) -> None:
+        self._find = find
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._find(), name)
+
+
 class ControlPlane:
     """One server without its processes. `serving` starts and stops it."""
 
@@ -272,6 +294,7 @@ class ControlPlane:
         self.writes = WriteLog(folder / "writes.log")
         self.agent = FakeAgent(self.upstream, self.runtime, folder / "logs")
         self.started_at = self.clock.now()
+        self.upgrade_nodes: UpgradeNodes | None = None  # replaces the real node in upgrades of PostgreSQL
         self.renew_app()
         self.api: asyncio.Task[None] | None = None
         self.held: tuple[AllocationId, ...] = ()  # replicas that were paused last
@@ -307,6 +330,16 @@ class ControlPlane:
         volumes = Volumes(self.tables, self.cache, self.clock, self.config)
         volume_nodes = ClusterVolumes(NODE, runner.do, NoOtherNodes(), _no_login)  # type: ignore[arg-type]
         restores = DataRestores(*state, data, WallClock(), data_nodes, self.admission, volumes, NODE)
+        upgrade_nodes = ClusterUpgrades(NODE, runner.do, NoOtherNodes(), self.images, _no_login)  # type: ignore[arg-type]
+        upgrade_parts = UpgradeParts(
+            tables=self.tables,
+            cache=self.cache,
+            clock=WallClock(),
+            nodes=_Replaceable(lambda: self.upgrade_nodes or upgrade_nodes),
+            services=self.admission,
+            volumes=volumes,
+            copies=restores.copies,
+        )
         return ApiDeps(
             node=NodeDeps(
                 view=self.node_view,
@@ -336,6 +369,7 @@ class ControlPlane:
             backups=self.backups,
             data=data,
             data_restores=restores,
+            major_upgrades=MajorUpgrades(upgrade_parts, data, restores.exchanges),
             standbys=Standbys(
                 StandbyParts(
                     tables=self.tables,

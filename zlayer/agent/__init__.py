@@ -3,6 +3,7 @@ status."""
 
 from zlayer.agent.agent import Agent
 from zlayer.agent.data.node_data import NodeData, fetch_state
+from zlayer.agent.data.node_upgrades import NodeUpgrades
 from zlayer.agent.data_plane import Proxy
 from zlayer.agent.events import NodeEvents
 from zlayer.agent.image_collector import ImageUse
@@ -17,6 +18,7 @@ __all__ = [
     "ImageUse",
     "NodeData",
     "NodeEvents",
+    "NodeUpgrades",
     "NodeVolumes",
     "Proxy",
     "StateFolder",

@@ -10,7 +10,7 @@ from litestar.di import NamedDependency, Provide
 from zlayer.access import Access
 from zlayer.agent import ImageUse
 from zlayer.api.auth.audit import WriteLog
-from zlayer.backup import Backups, DataBackups, DataRestores, DataSchedule, Standbys
+from zlayer.backup import Backups, DataBackups, DataRestores, DataSchedule, MajorUpgrades, Standbys
 from zlayer.certificates import Certificates
 from zlayer.clock import Clock
 from zlayer.config import ApiLimits, SpecLimits
@@ -107,6 +107,7 @@ class ApiDeps(msgspec.Struct, frozen=True, kw_only=True):
     backups: Backups
     data: DataBackups
     data_restores: DataRestores
+    major_upgrades: MajorUpgrades | None = None  # None: the versions of databases are not checked
     standbys: Standbys
     data_schedule: DataSchedule
     notices: NoticeTargets

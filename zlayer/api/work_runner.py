@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 from litestar.types import ASGIApp
 
-from zlayer.agent import NodeData, NodeVolumes, VolumeCopies
+from zlayer.agent import NodeData, NodeUpgrades, NodeVolumes, VolumeCopies
 from zlayer.api.in_process import call_app
 from zlayer.api.streams.session_frames import find_session, stream_log, stream_session
 from zlayer.builds import NodeBuilds
@@ -46,6 +46,7 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     copies: VolumeCopies | None = None  # None: not supported
     images: Images | None = None  # None: not supported
     data: NodeData | None = None  # None: not supported
+    upgrades: NodeUpgrades | None = None  # None: not supported
     builds: NodeBuilds | None = None  # None: not supported
     api: ASGIApp | None = None  # this node's API, for requests that a server forwards; None: not supported
     count_offline: Callable[[], Awaitable[int]] | None = None  # see `CountOffline`; None: not supported
@@ -110,7 +111,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 raise TimedOutError(f"the replicas could not be paused for more than {most_s:g} s")
             case w.PullImage(image=image, credential=credential):
                 if self.images is not None:
-                    await self.images.ensure(image.name, credential=credential, digest=image.digest)
+                    stored = await self.images.ensure(image.name, credential=credential, digest=image.digest)
+                    yield msgspec.json.encode(stored.config)
             case w.SaveData(place=ref, request=request):
                 await self.wake_and_wait(ref.allocation)
                 yield msgspec.json.encode(await self._data.save(ref.container, request))
@@ -134,6 +136,14 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self.count_offline())
             case w.FindDatabases(volumes=volumes):
                 yield msgspec.json.encode(await self._data.find_databases(volumes))
+            case w.FindDataFolders(volumes=volumes):
+                yield msgspec.json.encode(await self._upgrades.find_data_folders(volumes))
+            case w.TransferDatabases(source=old, target=new, is_trial=is_trial):
+                await self.wake_and_wait(old.allocation)
+                counted = await self._upgrades.transfer(old.container, new.container, is_trial=is_trial)
+                yield msgspec.json.encode(counted)
+            case w.CarryFiles(source=source, volume=volume, before=before, after=after):
+                await self._upgrades.carry_files(source, volume, before, after)
             case w.RestoreTable(place=ref, repository=repository, part=part, table=table):
                 await self.wake_and_wait(ref.allocation)
                 rows = await self._data.restore_table(ref.container, repository, part, table)
@@ -176,6 +186,12 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
         if self.data is None:
             raise NotServedError("this process backs up no data")
         return self.data
+
+    @property
+    def _upgrades(self) -> NodeUpgrades:
+        if self.upgrades is None:
+            raise NotServedError("this process upgrades no data")
+        return self.upgrades
 
     async def _stream(
         self, work: w.OpenCommand | w.OpenPort | w.Attach | w.ReadFiles | w.ReadVolume

@@ -7,6 +7,8 @@ from zlayer.backup.data_core import BACKUP_CONTENT, find_data_problems, restored
 from zlayer.backup.data_restores import DataRestores
 from zlayer.backup.data_schedule import DataSchedule
 from zlayer.backup.install_state import finish_restore
+from zlayer.backup.major_upgrades import MajorUpgrades
+from zlayer.backup.major_upgrades_core import describe_upgrade
 from zlayer.backup.recovery_key import read_key, read_key_file, write_key
 from zlayer.backup.repositories import DataTargets, repository_password
 from zlayer.backup.restore import Restored, restore
@@ -15,9 +17,11 @@ from zlayer.backup.standby_parts import StandbyParts
 from zlayer.backup.standbys import Standbys
 from zlayer.backup.state_uploads import StateUploads
 from zlayer.backup.storage import is_opened_by, read_view
+from zlayer.backup.upgrade_switches import Author, UpgradeParts
 
 __all__ = [
     "BACKUP_CONTENT",
+    "Author",
     "Backups",
     "BackupsCollector",
     "DataBackups",
@@ -25,12 +29,15 @@ __all__ = [
     "DataRestores",
     "DataSchedule",
     "DataTargets",
+    "MajorUpgrades",
     "OpenedBackup",
     "Restored",
     "StandbyParts",
     "Standbys",
     "StandbysCollector",
     "StateUploads",
+    "UpgradeParts",
+    "describe_upgrade",
     "find_data_problems",
     "finish_restore",
     "is_opened_by",

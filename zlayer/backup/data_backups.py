@@ -253,6 +253,8 @@ class DataBackups:
         for key, restore in self._cache.snapshot(self._tables.data_restores).items():
             if key[:2] == service_key(deployment, service) and restore.value.is_switching:
                 raise ConflictError(f"{deployment}/{service} is being restored", fix="wait until this has finished")
+        if service_key(deployment, service) in self._cache.snapshot(self._tables.data_upgrades):
+            raise ConflictError(f"{deployment}/{service} is being upgraded", fix="wait until this has finished")
         scale = self._cache.find(self._tables.scale, *service_key(deployment, service)).value
         if scale is not None and scale.reason == WITHOUT_DATA:
             raise ConflictError(f"{deployment}/{service} waits for its data", fix="zlayer restore --all")

@@ -94,6 +94,16 @@ class DataRestores:
         self._proofs: set[str] = set()  # deployments in which this process tests backups
         self._running: set[asyncio.Task[Any]] = set()
 
+    @property
+    def exchanges(self) -> DataExchanges:
+        """The exchanges of data, which upgrades of PostgreSQL share with restores."""
+        return self._exchanges
+
+    @property
+    def copies(self) -> RestoredCopies:
+        """The temporary deployments, also of upgrades."""
+        return self._copies
+
     async def restore(
         self, deployment: str, service: str, backup_id: str = "", *, is_beside: bool, replica: int = 0
     ) -> DataRestored:

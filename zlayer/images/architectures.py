@@ -1,8 +1,11 @@
-"""Finds out which processors an image is for, without pulling it."""
+"""Finds out which processors an image is for, and what its configuration is, without pulling it."""
 
 from zlayer.config import ImageLimits
 from zlayer.images.documents import Index, parse_config, parse_document
+from zlayer.images.indexes import find_image
 from zlayer.images.sources import Source, read_small
+from zlayer.model.image import ImageConfig
+from zlayer.model.platform import Platform
 
 
 async def read_architectures(source: Source, name: str, limits: ImageLimits) -> tuple[str, ...]:
@@ -19,3 +22,9 @@ async def read_architectures(source: Source, name: str, limits: ImageLimits) -> 
         return tuple(sorted({one.architecture for one in platforms if one is not None and one.os == "linux"}))
     config, _ = parse_config(await read_small(source, document.config, limits.max_manifest_bytes), document, name)
     return (config.architecture,) if config.architecture else ()
+
+
+async def read_config(source: Source, name: str, platform: Platform, limits: ImageLimits) -> ImageConfig:
+    """Return the configuration of the image for `platform`. Raises ImageError."""
+    manifest = (await find_image(await source.resolve(), name, platform, source.manifest)).manifest
+    return parse_config(await read_small(source, manifest.config, limits.max_manifest_bytes), manifest, name)[0]

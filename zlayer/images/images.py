@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -15,7 +15,7 @@ from zlayer.errors import (
     ImageNotStoredError,
     InvalidError,
 )
-from zlayer.images.architectures import read_architectures
+from zlayer.images.architectures import read_architectures, read_config
 from zlayer.images.documents import Descriptor
 from zlayer.images.layouts import StoredSource
 from zlayer.images.limited_uploads import LimitedUploads
@@ -39,6 +39,7 @@ from zlayer.images.source_selection import (
     is_on_one_machine,
     is_on_other_machine,
 )
+from zlayer.images.sources import Source
 from zlayer.images.storage import temporary
 from zlayer.images.storage.content import ContentStore
 from zlayer.images.storage.layers import LayerStore, layer_ids
@@ -52,6 +53,7 @@ from zlayer.model.platform import Platform, this_platform
 from zlayer.paths import Paths
 from zlayer.spec import Reference, parse_reference
 
+T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 
@@ -279,17 +281,27 @@ class Images:
 
         Asks the image's source if the image is not stored. Raises ImageError, OSError.
         """
-        parsed, key = parse_key(reference)
-        if parsed.kind == "oci-archive":
+        if parse_reference(reference).kind == "oci-archive":
             return ()  # only an unpacked archive shows its processors
+        return await self._inspect(reference, digest, credential, partial(read_architectures, limits=self._limits))
+
+    async def read_config(self, reference: str, digest: str, credential: Credential | None = None) -> ImageConfig:
+        """Return the configuration of the image with this digest, without pulling it. Raises ImageError, OSError."""
+        read = partial(read_config, platform=this_platform(), limits=self._limits)
+        return await self._inspect(reference, digest, credential, read)
+
+    async def _inspect(
+        self, reference: str, digest: str, credential: Credential | None, read: Callable[[Source, str], Awaitable[T]]
+    ) -> T:
+        parsed, key = parse_key(reference)
         await self.open()
         pinned = msgspec.structs.replace(parsed, digest=digest)
         for stored_key in (key, reference_key(pinned)):
             record = await in_thread(partial(self._references.get, stored_key))
             if record is not None and record.resolved == digest:
-                return await read_architectures(StoredSource(self._root, record, self._limits), key, self._limits)
+                return await read(StoredSource(self._root, record, self._limits), key)
         async with self._sources.open(pinned, credential) as source:
-            return await read_architectures(source, key, self._limits)
+            return await read(source, key)
 
     def release(self, holder: str) -> None:
         """Let garbage collection remove the holder's image. Idempotent."""

@@ -41,6 +41,7 @@ class DeployRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     built: dict[str, str] = {}  # by service: the name of the image that was built for `image.build`
     error_pages: dict[str, dict[str, str]] = {}  # by folder that the file names: HTML by status, such as `404` or `5xx`
     note: Annotated[str, msgspec.Meta(max_length=200)] = ""  # shown in the history of revisions, such as a git commit
+    upgrades_data: bool = False  # confirms that PostgreSQL is stopped for a dump if its image has a new major version
 
 
 class KnownNames(msgspec.Struct, frozen=True, kw_only=True):
@@ -336,6 +337,7 @@ class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):
     is_changed: bool = True  # False: the deployed file was identical to the current one
     # longest deadline of the services: after a replica got ready, the verdict takes no longer
     healthy_deadline_s: float = 300.0
+    upgrades: tuple[str, ...] = ()  # reports about databases whose major version the request has changed
 
 
 class DeploymentProgress(msgspec.Struct, frozen=True, kw_only=True):

@@ -265,6 +265,27 @@ class ExchangedVolume(msgspec.Struct, frozen=True, kw_only=True):
     restored_id: str = ""  # identifies the files of the backup on the node's disk; empty: restored by an older release
 
 
+class KeptVersion(msgspec.Struct, frozen=True, kw_only=True):
+    """Of an exchange that changed PostgreSQL's major version: which service can read the kept data, and which the given
+    one."""
+
+    major: str
+    kept_revision: int  # the last revision with `spec`
+    given_major: str
+    revision: int  # the first revision with `given_spec`
+    services: str = ""  # both definitions as JSON, which is no part of the API: its answers leave this empty
+
+    @property
+    def spec(self) -> Service:
+        """The service that reads the kept data."""
+        return msgspec.json.decode(self.services, type=list[Service])[0]
+
+    @property
+    def given_spec(self) -> Service:
+        """The service that reads the given data."""
+        return msgspec.json.decode(self.services, type=list[Service])[1]
+
+
 class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True):
     """`data/restores/D/S/KEPT`: a restore replaced the service's data. The former data is kept for a while.
 
@@ -283,6 +304,7 @@ class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True):
     others: tuple[ExchangedVolume, ...] = ()  # further volumes, which always have data of the same time
     is_loading: bool = False  # the backup is still being restored into the kept volumes
     is_mixed: bool = False  # some volumes may have the former data, and some that of the backup: no replica may start
+    version: KeptVersion | None = None  # None: the same image reads both
 
     @property
     def exchanges(self) -> tuple[ExchangedVolume, ...]:

@@ -685,6 +685,7 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
         ""  # not in the file: the service DEPLOYMENT/SERVICE whose standby this is, and whose networks it uses
     )
     copy_of: str = ""  # not in the file: the deployment whose backup is restored here, and whose secrets this may use
+    borrowed: tuple[str, ...] = ()  # not in the file: names of the volumes whose folders are those of `copy_of`
     restarts: int = 0  # not in the file: how often `zlayer restart` replaced the containers
     secrets: dict[str, int] = {}  # not in the file: the version of each secret in use
 

@@ -45,6 +45,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Resources.reserve": 2,
         "RunRecord.command": 2,
         "Service.backup": 2,
+        "Service.borrowed": 2,
         "Service.filled": 2,
         "Service.follows": 2,
         "Service.init_process": 2,

@@ -215,7 +215,7 @@ class HoldReplicas(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class PullImage(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Pull an image that a replica will need on this node."""
+    """Pull an image that a replica will need on this node. Answered by its ImageConfig; by older nodes, by nothing."""
 
     image: ImageSpec
     credential: Credential | None = None  # of its `pull_secret`
@@ -312,6 +312,29 @@ class CountOffline(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Count the refused packets of offline containers. Answered by their number."""
 
 
+class FindDataFolders(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Find PostgreSQL's data folders in volumes. Answered by DataFolders."""
+
+    volumes: tuple[VolumeKey, ...]
+
+
+class TransferDatabases(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Copy all roles and databases from one PostgreSQL server to another. Answered by Transferred."""
+
+    source: ContainerRef
+    target: ContainerRef
+    is_trial: bool  # without the rows
+
+
+class CarryFiles(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Like CopyFiles, for a new major version of PostgreSQL: its data folder is `after` instead of `before`."""
+
+    source: VolumeKey
+    volume: VolumeKey
+    before: tuple[str, ...]
+    after: tuple[str, ...]
+
+
 class ReadBackup(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Read the description of a backup. Answered by a BackupContent."""
 
@@ -387,6 +410,9 @@ Work: TypeAlias = (
     | FindDatabases
     | CheckFolder
     | CountOffline
+    | FindDataFolders
+    | TransferDatabases
+    | CarryFiles
     | ReadBackup
     | CreateRepository
     | SaveState

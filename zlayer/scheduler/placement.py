@@ -12,6 +12,7 @@ from zlayer.config import Config
 from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
+from zlayer.model.major_upgrades import UPGRADING
 from zlayer.model.records import decided
 from zlayer.model.volumes import VolumeKey, VolumeRecord, bound_volumes
 from zlayer.scheduler.occupancy import Occupancy
@@ -52,7 +53,13 @@ class Scheduler:
         self._occupancy = Occupancy(tables, cache, config.scheduler)
         self._has_waiting = False
         self._changed: Wakeup = cache.changed(
-            tables.allocations, tables.deployments, tables.nodes, tables.stats, tables.status, tables.volumes
+            tables.allocations,
+            tables.deployments,
+            tables.nodes,
+            tables.stats,
+            tables.status,
+            tables.volumes,
+            tables.data_upgrades,
         )
 
     async def turn(self) -> None:
@@ -103,6 +110,11 @@ class Scheduler:
         for restore in self._cache.snapshot(self._tables.data_restores).values():
             if restore.value.is_mixed:  # a replica must not start with data of different times
                 busy |= {one.volume: "is being restored" for one in restore.value.exchanges}
+        for upgrade in self._cache.snapshot(self._tables.data_upgrades).values():
+            if upgrade.value.is_closed:  # unless a standby has taken over on another node
+                busy |= {
+                    one.volume: UPGRADING for one in upgrade.value.exchanges if volumes.get(one.volume) == one.node
+                }
         results = place_on(self._occupancy.update(), pending, volumes, busy)
         return [
             PlacementDecision(waiting[replica.id], replica.service, result)

@@ -15,9 +15,11 @@ from zlayer.backup import (
     DataRestores,
     DataSchedule,
     DataTargets,
+    MajorUpgrades,
     StandbyParts,
     Standbys,
     StateUploads,
+    UpgradeParts,
 )
 from zlayer.certificates import Certificates
 from zlayer.clock import SteadyClock, WallClock
@@ -61,6 +63,7 @@ from zlayer.server.public_host import PublicHost
 from zlayer.server.replica_access import listening, read_logs, workplace_of
 from zlayer.server.restored_orders import OwnUpstream, RestoredOrders
 from zlayer.server.settings_reload import SettingsReloader
+from zlayer.server.upgrade_nodes import ClusterUpgrades
 from zlayer.server.volume_nodes import ClusterVolumes
 from zlayer.store import CLUSTER, LEADER, Election, OwnStore, SqliteStore, Tables, WatchCache
 
@@ -95,6 +98,7 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
     backups: Backups
     data: DataBackups
     data_restores: DataRestores
+    major_upgrades: MajorUpgrades
     data_schedule: DataSchedule
     data_nodes: ClusterData
     standbys: Standbys
@@ -161,6 +165,15 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
     state_uploads = StateUploads(tables, cache, backups, targets, data_nodes, WallClock(), record.id)
     data = DataBackups(tables, cache, targets, WallClock(), data_nodes, state_uploads.copy)
     restores = DataRestores(tables, cache, data, WallClock(), data_nodes, admission, volumes, record.id)
+    upgrade_parts = UpgradeParts(
+        tables=tables,
+        cache=cache,
+        clock=WallClock(),
+        nodes=ClusterUpgrades(record.id, workplace_of(node).do, linking.relay, node.images, find_credential),
+        services=admission,
+        volumes=volumes,
+        copies=restores.copies,
+    )
     return Server(
         node=node,
         store=store,
@@ -189,6 +202,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         backups=backups,
         data=data,
         data_restores=restores,
+        major_upgrades=MajorUpgrades(upgrade_parts, data, restores.exchanges),
         data_nodes=data_nodes,
         standbys=Standbys(
             StandbyParts(
@@ -258,6 +272,7 @@ def deps_of(server: Server) -> ApiDeps:
         backups=server.backups,
         data=server.data,
         data_restores=server.data_restores,
+        major_upgrades=server.major_upgrades,
         standbys=server.standbys,
         data_schedule=server.data_schedule,
         notices=server.notices,

@@ -8,7 +8,7 @@ from functools import partial
 import msgspec
 from litestar.types import ASGIApp
 
-from zlayer.agent import NodeVolumes, StateFolder, VolumeCopies
+from zlayer.agent import NodeUpgrades, NodeVolumes, StateFolder, VolumeCopies
 from zlayer.api import ReplicaUsage, WorkRunner
 from zlayer.errors import UnreachableError
 from zlayer.model.allocation import AllocationStatus
@@ -37,6 +37,7 @@ def workplace_of(node: Node, api: ASGIApp | None = None) -> WorkRunner:
         images=node.images,
         builds=node.builds,
         data=node.data,
+        upgrades=NodeUpgrades(node.paths, node.runtime),
         api=api,
     )
 

@@ -39,6 +39,7 @@ from zlayer.model.dns_zones import AddressReport, DnsHostRecord
 from zlayer.model.editions import EditionRecord
 from zlayer.model.election import LeaderRecord
 from zlayer.model.jobs import JobRecord, RunRecord
+from zlayer.model.major_upgrades import UpgradeRecord
 from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
 from zlayer.model.notices import DeliveryRecord, NoticeTarget, OpenProblem
 from zlayer.model.records import (
@@ -134,6 +135,7 @@ class Tables:
         self.data_backups = Records(store, "data/backups", DataBackup)
         self.data_plans = Records(store, "data/plans", DataPlan)
         self.data_restores = Records(store, "data/restores", RestoreRecord)
+        self.data_upgrades = Records(store, "data/upgrades", UpgradeRecord)
         self.volume_moves = Records(store, "data/moves", MoveRecord)
         self.standbys = Records(store, "data/standbys", StandbyRecord)
         self.volume_copies = Records(store, "data/copies", CopyRecord)
@@ -198,6 +200,7 @@ class Tables:
             self.data_backups,
             self.data_plans,
             self.data_restores,
+            self.data_upgrades,
             self.volume_moves,
             self.standbys,
             self.volume_copies,

@@ -16,6 +16,7 @@ import msgspec
 from zlayer.clock import Clock
 from zlayer.errors import ConflictError, StoreError
 from zlayer.model.ids import NodeId
+from zlayer.model.major_upgrades import UPGRADING
 from zlayer.model.volumes import LASTING, ClaimRecord, VolumeKey
 from zlayer.store.cache import WatchCache
 from zlayer.store.tables import Tables
@@ -30,6 +31,7 @@ _MAX_TRIES = 5
 def check_unclaimed(cache: WatchCache, tables: Tables, keys: Iterable[VolumeKey], now: float, own: str = "") -> None:
     """Raise ConflictError, which names the operation, if one works on any of the volumes. `own`: the caller's claim."""
     moves = [move.value for move in cache.snapshot(tables.volume_moves).values()]
+    upgraded = [one for upgrade in cache.snapshot(tables.data_upgrades).values() for one in upgrade.value.exchanges]
     for key in keys:
         name = "/".join(key)
         claim = cache.find(tables.volume_claims, *key).value
@@ -43,6 +45,9 @@ def check_unclaimed(cache: WatchCache, tables: Tables, keys: Iterable[VolumeKey]
                     f"volume {name} is being moved to {target.name if target is not None else move.target}",
                     fix=f"wait, or cancel it: zlayer volume move --cancel {'/'.join(move.volumes[0])}",
                 )
+        # The leader ends an interrupted upgrade, except while its node is lost
+        if not own and any(one.volume == key and (one.node,) in cache.snapshot(tables.stats) for one in upgraded):
+            raise ConflictError(f"volume {name} {UPGRADING}", fix=_WAIT)
         record = cache.find(tables.volumes, *key).value
         if record is not None and record.busy in LASTING:
             raise ConflictError(f"volume {name} {record.busy}", fix=f"{_WAIT}; zlayer status names what it waits for")

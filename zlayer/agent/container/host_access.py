@@ -53,7 +53,9 @@ def build_mounts(service: Service, paths: Paths, deployment: str, replica: int) 
     mounts = tuple(
         Mount(
             target=volume.target,
-            source=volume_folder(volume, paths, deployment, replica),
+            source=volume_folder(
+                volume, paths, service.copy_of if volume.name in service.borrowed else deployment, replica
+            ),
             read_only=volume.read_only,
             size_bytes=volume.size_bytes,
             is_own=volume.name is not None,

@@ -52,6 +52,11 @@ class ContainerCommand:
             if descriptor is not None:
                 os.close(descriptor)
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether the command has exited with another code than 0."""
+        return self._exit.done() and self._exit.result() != 0
+
     async def read(self) -> AsyncIterator[bytes]:
         """Yield the command's output. Call `finish` after the last piece: it may be incomplete."""
         while piece := await read_pipe(self._command.outputs["stdout"], PIECE_BYTES):

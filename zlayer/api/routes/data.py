@@ -6,9 +6,10 @@ from litestar import Request, Response, delete, get, post, put
 from litestar.params import FromPath, FromQuery, JSONBody
 
 from zlayer.api.auth.authorization import visible_to
-from zlayer.api.auth.callers import log_write
+from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps
 from zlayer.api.problems import problems
+from zlayer.api.routes.major_upgrades import undo_last_upgrade
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
 from zlayer.backup import restored_name
 from zlayer.errors import ForbiddenError
@@ -211,10 +212,12 @@ async def undo_restore(
 ) -> RestoreRecord:
     """Exchange the service's data and the data that the last restore replaced. Repeated, it exchanges them again.
 
-    With a `replica`, the last restore that concerned this one counts.
+    With a `replica`, the last restore that concerned this one counts. After an upgrade of PostgreSQL, the service gets
+    its former image, too.
     """
     log_write(request, "undo-restore", deployment, service=service)
-    return await deps.data_restores.undo(deployment, service, replica)
+    undone = await undo_last_upgrade(deps, deployment, service, caller_name(request))
+    return undone or await deps.data_restores.undo(deployment, service, replica)
 
 
 DATA_ROUTES: tuple[Any, ...] = (

@@ -18,9 +18,11 @@ from zlayer.api.deps import ApiDeps, Deps, Limits
 from zlayer.api.problems import problems
 from zlayer.api.response_cache import ResponseCache
 from zlayer.api.routes.image_digests import resolve_current_images, resolve_images
+from zlayer.api.routes.major_upgrades import check_restart, upgrade_data
 from zlayer.api.routes.preconditions import etag, if_match
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
+from zlayer.backup import Author
 from zlayer.config import ApiLimits
 from zlayer.controllers import AdmissionResult
 from zlayer.errors import NotFoundError, StoreUnavailableError
@@ -89,19 +91,27 @@ class DeploymentRoutes(Controller):
 
         422 lists all mistakes of the file in `details`. `If-Match: "N"` replaces only revision N, and `If-None-Match:
         *` only creates a new deployment.
+
+        If an image has a newer major version of PostgreSQL than the service's data, the answer is 409 with the code
+        `upgrade-not-confirmed`. With `upgrades_data`, the data is upgraded first, and the answer comes after that.
         """
         deployment, warnings = await parse_request(request, data, deps)
         deployment, image_warnings = await resolve_images(
             deployment, deps, limits.registry_timeout_s, is_limited=bool(limits_of(request))
         )
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
-        admitted = await deps.admission.admit(deployment, if_revision=if_match(request), note=data.note, **author)
+        revision, upgrading = if_match(request), Author(note=data.note, restores=None, **author)
+        upgrades = await upgrade_data(deps, deployment, revision, upgrading, is_confirmed=data.upgrades_data)
+        revision = None if upgrades else revision  # each upgrade has made a revision
+        admitted = await deps.admission.admit(deployment, if_revision=revision, note=data.note, **author)
+        admitted = msgspec.structs.replace(admitted, is_changed=admitted.is_changed or bool(upgrades))
         _log_admitted(request, admitted)
         removal_warnings = tuple(f"service {service} is removed" for service in admitted.removed)
         details = msgspec.structs.replace(
             deps.deployments.get(admitted.record.spec.name),
             warnings=warnings + image_warnings + removal_warnings,
             is_changed=admitted.is_changed,
+            upgrades=upgrades,
         )
         status = 201 if admitted.is_changed else 200
         return Response(details, status_code=status, headers={"ETag": etag(details.revision)})
@@ -196,6 +206,7 @@ class DeploymentRoutes(Controller):
             await resolve_current_images(spec, deps, limits.registry_timeout_s) if not same_image else ({}, ())
         )
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
+        await check_restart(deps, spec, digests)
         record = await deps.admission.restart_all(name, digests=digests, if_revision=revision, **author)
         log_write(request, "restart", record.spec.name, revision=record.revision)
         return msgspec.structs.replace(deps.deployments.get(name), warnings=warnings)

@@ -11,6 +11,7 @@ from zlayer.api.deps import Deps, Limits
 from zlayer.api.problems import problems
 from zlayer.api.routes.deployments import parse_request
 from zlayer.api.routes.image_digests import resolve_images
+from zlayer.api.routes.major_upgrades import describe_upgrades
 from zlayer.api.routes.preconditions import if_match
 from zlayer.model.api import DeployRequest
 from zlayer.model.plan import PlanView
@@ -37,4 +38,5 @@ async def make_plan(
     # `zlayer ship` asks for the plan before it builds, so the images of these services do not exist yet
     image_warnings = tuple(warning for warning in image_warnings if warning.partition(":")[0] not in data.built)
     plan = await deps.admission.preview(deployment, if_revision=if_match(request))
-    return msgspec.structs.replace(plan, warnings=warnings + image_warnings)
+    upgrades = await describe_upgrades(deps, deployment, unbuilt=data.built)
+    return msgspec.structs.replace(plan, notes=(*upgrades, *plan.notes), warnings=warnings + image_warnings)

@@ -5,12 +5,14 @@ from typing import Any
 
 import msgspec
 from litestar import Request, get, post
-from litestar.params import FromPath, JSONBody
+from litestar.params import FromPath, FromQuery, JSONBody
 
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import ApiDeps, Deps
 from zlayer.api.problems import problems
+from zlayer.api.routes.major_upgrades import undo_upgrades
 from zlayer.api.routes.preconditions import if_match
+from zlayer.backup import Author
 from zlayer.controllers import describe_revisions
 from zlayer.model.api import DeploymentDetails
 from zlayer.model.plan import RevisionView, RolloutRequest, UndoRequest
@@ -39,16 +41,25 @@ async def list_revisions(name: FromPath[str], deps: Deps) -> list[RevisionView]:
     opt={"role": "deployer", "scope": "name"},
 )
 async def undo_revision(
-    name: FromPath[str], data: JSONBody[UndoRequest], deps: Deps, request: Caller
+    name: FromPath[str],
+    data: JSONBody[UndoRequest],
+    deps: Deps,
+    request: Caller,
+    restores_data: FromQuery[bool] = False,
 ) -> DeploymentDetails:
     """Deploy an earlier revision again, as a new revision.
 
-    `is_changed` is false when it is already deployed.
+    `is_changed` is false when it is already deployed. If that revision is from before an upgrade of PostgreSQL, the
+    service needs its data of that time, too: without `restores_data`, the answer is 409 `upgrade-not-confirmed`.
     """
     author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
-    admitted = await deps.admission.undo(name, to=data.to, if_revision=if_match(request), **author)
+    revision, undoing = if_match(request), Author(restores=None, **author)
+    to, upgrades = await undo_upgrades(deps, name, data.to, revision, undoing, is_confirmed=restores_data)
+    admitted = await deps.admission.undo(name, to=to, if_revision=None if upgrades else revision, **author)
     log_write(request, "undo", admitted.record.spec.name, revision=admitted.record.revision)
-    return msgspec.structs.replace(deps.deployments.get(name), is_changed=admitted.is_changed)
+    return msgspec.structs.replace(
+        deps.deployments.get(name), is_changed=admitted.is_changed or bool(upgrades), upgrades=upgrades
+    )
 
 
 @post(

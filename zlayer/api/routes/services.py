@@ -13,6 +13,7 @@ from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import ApiDeps, Deps, Limits, container_ref, read_all
 from zlayer.api.problems import problems
 from zlayer.api.routes.image_digests import resolve_current_images
+from zlayer.api.routes.major_upgrades import check_restart
 from zlayer.api.routes.preconditions import if_match
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, while_connected
@@ -102,6 +103,7 @@ class ServiceRoutes(Controller):
         if service in spec.services and not same_image:
             alone = msgspec.structs.replace(spec, services={service: spec.services[service]})
             digests, _ = await resolve_current_images(alone, deps, limits.registry_timeout_s)
+            await check_restart(deps, alone, digests)
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
         digest = digests.get(service, "")
         await deps.admission.restart(deployment, service, digest=digest, if_revision=revision, **author)

@@ -14,6 +14,7 @@ from zlayer.cli.app.certificate_warnings import warn_of_certificates
 from zlayer.cli.app.deploy_request import print_mistakes, read_request
 from zlayer.cli.app.plan import PLAN_FORMAT, print_plan, request_plan
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
+from zlayer.cli.app.upgrade_question import submit_with_upgrades
 from zlayer.cli.colours import has_colours
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
@@ -21,7 +22,7 @@ from zlayer.cli.output import format_table, is_terminal, printable, slashed_name
 from zlayer.cli.parameters import DURATION
 from zlayer.cli.public_address import public_address, public_addresses
 from zlayer.client.api_client import ApiClient, service_path
-from zlayer.client.deploy import replica_to_check, service_of, submit, wait_until_ready
+from zlayer.client.deploy import replica_to_check, service_of, wait_until_ready
 from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, DeployRequest, ReplicaView, ServiceDetails
 from zlayer.model.decision import Decision
@@ -45,7 +46,9 @@ print_error_line = partial(click.echo, err=True)
 @click.option("--detach", is_flag=True, help="Do not wait; print name and revision.")
 @click.option("--dry-run", is_flag=True, help="Only show what the deploy would do, as `zlayer plan` does.")
 @PLAN_FORMAT
-@click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask before something is removed.")
+@click.option(
+    "-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask before a removal or an upgrade."
+)
 def deploy(file: Path, timeout: float | None, detach: bool, dry_run: bool, output: str, yes: bool) -> int:
     """Deploy FILE (`-`: standard input) and wait until every replica is ready.
 
@@ -54,7 +57,8 @@ def deploy(file: Path, timeout: float | None, detach: bool, dry_run: bool, outpu
       zlayer deploy shop.yaml
       zlayer deploy shop.yaml --timeout 2m
 
-    At a terminal it asks before it removes a service, or leaves a volume without a service that uses it.
+    At a terminal it asks before it removes a service, or leaves a volume without a service that uses it. A new
+    major version of PostgreSQL always needs a confirmation: its data is upgraded first.
 
     Exits 0 when ready, 1 when the deployment failed or was rolled back, 124 on --timeout, or when for longer than
     healthy_deadline no replica gets ready and none fails; 130 when interrupted (the deployment continues).
@@ -65,7 +69,7 @@ def deploy(file: Path, timeout: float | None, detach: bool, dry_run: bool, outpu
         return print_plan(client, request, output)
     revision = None if yes or not sys.stdin.isatty() else confirm_losses(client, request)
     with print_mistakes(request):
-        accepted = submit(client, request, if_revision=revision)
+        accepted = submit_with_upgrades(client, request, if_revision=revision, yes=yes)
     for warning in accepted.warnings:
         click.echo(f"warning: {warning}", err=True)
     if detach:

@@ -8,6 +8,7 @@ from zlayer.cli.app.deploy import follow_deploy
 from zlayer.cli.app.plan import short_digests, sign_of
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
 from zlayer.cli.app.restart import SAME_IMAGE, print_changed_images, restart_action
+from zlayer.cli.app.upgrade_question import send_undo
 from zlayer.cli.connection import connect, read_response
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, output_option, print_for_programs, print_response, printable
@@ -16,7 +17,7 @@ from zlayer.client.api_client import deployment_path, service_path
 from zlayer.client.deploy import describe_restored
 from zlayer.client.watch import NO_TIMEOUT_S, watch_deployment
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ServiceDetails
-from zlayer.model.plan import FieldChange, RevisionView, RolloutRequest, UndoRequest
+from zlayer.model.plan import FieldChange, RevisionView, RolloutRequest
 
 MAX_CHANGES = 3  # changes of a revision that the table of `history` shows
 SUCCEEDED = ("ready", "stopped")
@@ -171,8 +172,7 @@ def undo(deployment: str, to: int | None, if_revision: int | None, wait: bool, t
       zlayer rollout undo shop --to 3
     """
     client = connect()
-    path, request = deployment_path(deployment, "/undo"), UndoRequest(to=to or 0)
-    accepted = client.send("POST", path, request, DeploymentDetails, if_match=if_revision)
+    accepted = send_undo(client, deployment, to or 0, if_revision)
     if not accepted.is_changed:
         click.echo(f"{accepted.name} is the same as revision {to} already, at revision {accepted.revision}", err=True)
     elif not wait:

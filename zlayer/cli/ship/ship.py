@@ -13,6 +13,7 @@ import msgspec
 from zlayer.cli.app.deploy import confirm_losses
 from zlayer.cli.app.deploy_request import print_mistakes
 from zlayer.cli.app.plan import print_plan, request_plan
+from zlayer.cli.app.upgrade_question import submit_with_upgrades
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.ship.compose_secrets import ComposeSecrets
@@ -24,7 +25,6 @@ from zlayer.cli.ship.orders import image_name, shared_builds
 from zlayer.cli.ship.source import Source, find_file, read_source
 from zlayer.cli.spec.convert_steps import first_steps
 from zlayer.client.api_client import ApiClient
-from zlayer.client.deploy import submit
 from zlayer.errors import InvalidError
 from zlayer.files import write_atomically
 from zlayer.model.api import DeployRequest
@@ -50,7 +50,9 @@ NO_SECRETS = (
     help="Only show what would be built and changed.",
 )
 @click.option("--detach", is_flag=True, help="Do not wait until it is ready; print name and revision.")
-@click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask before something is removed.")
+@click.option(
+    "-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask before a removal or an upgrade."
+)
 def ship(
     file: Path | None, host: str | None, port: int | None, builder: str, dry_run: bool, detach: bool, yes: bool
 ) -> int:
@@ -104,7 +106,7 @@ def ship(
                 revision = None  # a changed secret makes a revision
             started_at = time.monotonic()
             with print_mistakes(request):
-                accepted = submit(client, request, if_revision=revision)
+                accepted = submit_with_upgrades(client, request, if_revision=revision, yes=yes)
     for warning in accepted.warnings:
         click.echo(f"warning: {warning}", err=True)
     try:

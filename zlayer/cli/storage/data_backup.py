@@ -132,11 +132,15 @@ def restore(
     if undo:
         if at or beside or table or file:
             raise click.UsageError("--undo brings back the last data; it takes no other option")
-        confirm(f"Stop {name} for a moment, and bring back the data that the last restore replaced?", yes=yes)
+        confirm(
+            f"Stop {name} for a moment, and bring back the data that the last restore or upgrade replaced?", yes=yes
+        )
         path = _path(name, f"restore/undo{f'?replica={replica}' if replica else ''}")
         record = read_response(client.raw("POST", path, timeout_s=None), RestoreRecord)
         is_former = record.is_former or not record.restored_id  # an older server does not report it
         data = "its former data" if is_former else f"the data of {record.backup}"
+        if record.version is not None:
+            data = f"the image and the data of PostgreSQL {record.version.given_major}"
         click.echo(f"{name} has {data} again. The same command changes back.")
         return
     backup = select_backup(client.get(_path(name, "backups"), list[DataBackup]), at, time.time(), name)

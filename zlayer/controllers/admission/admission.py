@@ -6,14 +6,14 @@ revisions.py and operator_actions.py decide, changes.py writes.
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 
 import msgspec
 
 from zlayer.clock import Clock
 from zlayer.config import Config
-from zlayer.controllers.admission import operator_actions, revisions
+from zlayer.controllers.admission import operator_actions, revisions, upgraded_services
 from zlayer.controllers.admission.admission_core import (
     auth_service_warnings,
     extra_host_warnings,
@@ -24,7 +24,7 @@ from zlayer.controllers.admission.preview import preview_deploy
 from zlayer.controllers.admission.revisions import AdmissionResult
 from zlayer.controllers.changes import ANY_REVISION, ChangeWriter
 from zlayer.controllers.rollout.images_core import ReferencedImages, referenced_images
-from zlayer.model.deployment import Deployment
+from zlayer.model.deployment import Deployment, Service
 from zlayer.model.http_rules import Maintenance
 from zlayer.model.ids import NodeId
 from zlayer.model.plan import PlanView
@@ -152,6 +152,29 @@ class Admission:
             lambda stored: revisions.restore_revision(stored, deployment, to, if_revision, by, traceparent),
         )
 
+    def preview_undo(self, deployment: str, *, to: int = 0, if_revision: int | None = None) -> AdmissionResult:
+        """Return what `undo` would return now, without doing it. Raises what `undo` raises."""
+        return revisions.restore_revision(self._changes.read(), deployment, to, if_revision, "").answer
+
+    async def switch_service(
+        self,
+        deployment: str,
+        service: Service,
+        more: Callable[[int], Sequence[Compare | Operation]],
+        *,
+        by: str,
+        note: str,
+        traceparent: str,
+        restores: int | None,
+    ) -> AdmissionResult:
+        """Create a revision in which only this service differs; see `upgraded_services.switch_service`."""
+        return await self._change(
+            f"deployment {deployment}",
+            lambda stored: upgraded_services.switch_service(
+                stored, deployment, service, more, by=by, note=note, traceparent=traceparent, restores=restores
+            ),
+        )
+
     async def renew_secret(self, deployment: str, name: str, version: int) -> bool:
         """Replace the replicas that use an older version of a secret, as an update would. Returns False if there are
         none."""
@@ -171,7 +194,9 @@ class Admission:
 
         Raises ConflictError when another deployment has claimed an endpoint of `good` since.
         """
-        change = revisions.roll_back_revision(self._changes.read(), record.value, good, why, more)
+        stored = self._changes.read()
+        kept = upgraded_services.keep_upgraded(stored, good)
+        change = revisions.roll_back_revision(stored, record.value, kept, why, more)
         return change.answer and await self._changes.write(change)
 
     async def delete(self, deployment: str, *, if_revision: int | None = None) -> DeploymentRecord:

@@ -149,7 +149,7 @@ def check_edition(stored: StoredState, asked: Deployment | PauseRecord, where: s
 
 
 def accept_proposal(
-    stored: StoredState, proposal: Proposal, by: str, traceparent: str = "", note: str = ""
+    stored: StoredState, proposal: Proposal, by: str, traceparent: str = "", note: str = "", why: str = DEPLOYED
 ) -> Change[AdmissionResult]:
     """Return the change that creates the revision of a file. Raises TooLargeError."""
     record = proposal.planned.record or proposal.existing.record
@@ -164,7 +164,7 @@ def accept_proposal(
     extra = (*proposal.retried, *proposal.secrets)
     trace = _trace_of(stored, record, traceparent)
     return _revision_change(
-        stored, proposal.spec, proposal.planned, answer, text, extra, by=by, why=DEPLOYED, trace=trace, note=note
+        stored, proposal.spec, proposal.planned, answer, text, extra, by=by, why=why, trace=trace, note=note
     )
 
 

@@ -96,6 +96,7 @@ def _other_loops(server: Server, store: Store) -> Turns:
         "backups": server.backups.turn,
         "backups of data": server.data_schedule.turn,
         "restores of data": server.data_restores.watch,
+        "upgrades of data": server.major_upgrades.watch,
         "copies of backups": server.state_uploads.turn,
         "notices": notices.turn,
         "issuer keys": IssuerKeyFetcher(tables, server.cache, WallClock()).turn,

@@ -1,0 +1,143 @@
+"""Which data fits which image of PostgreSQL, and when an upgrade is refused."""
+
+import msgspec
+import pytest
+
+from zlayer.backup.major_upgrades_core import (
+    MIB,
+    check_upgrade,
+    define_loader,
+    define_reader,
+    describe_upgrade,
+    find_change,
+    find_server,
+    may_change_version,
+)
+from zlayer.errors import ConflictError
+from zlayer.model.deployment import Command, Endpoint, ImageSpec, Service, Volume
+from zlayer.model.image import ImageConfig
+from zlayer.model.major_upgrades import DataFolder
+
+TOP, OLD = "/var/lib/postgresql", "/var/lib/postgresql/data"
+DATA = ("shop", "data")
+
+
+def image(major, **env):
+    folder = OLD if float(major) < 18 else f"{TOP}/{major}/docker"
+    variables = {"PG_MAJOR": str(major), "PGDATA": folder, **env}
+    return ImageConfig(entrypoint=("docker-entrypoint.sh",), cmd=("postgres",), env=variables, architecture="", os="")
+
+
+def service(major, target=OLD, **fields):
+    fields.setdefault("volumes", (Volume(name="data", target=target),))
+    return Service(name="db", image=ImageSpec(name=f"postgres:{major}"), **fields)
+
+
+def server(major, target=OLD, **fields):
+    return find_server(service(major, target, **fields), image(major))
+
+
+def change(before, after, *folders, free_mib=10000):
+    found = find_change("shop", before, after, folders or (DataFolder(DATA, before.path, before.major),))
+    return found and msgspec.structs.replace(found, used_bytes=1024 * MIB, free_bytes=free_mib * MIB)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "path"),
+    [
+        (server(16), server(17), ()),
+        (server("9.6"), server(10), ()),
+        (server(17), server(18, TOP), ("18", "docker")),
+        (server(17, TOP), server(18, TOP), ("18", "docker")),
+        (server(18, TOP), server(19, TOP), ("19", "docker")),
+        (server(17, env={"PGDATA": f"{OLD}/own"}), server(18, env={"PGDATA": f"{OLD}/own"}), ("own",)),
+    ],
+)
+def test_a_newer_image_needs_an_upgrade(before, after, path) -> None:
+    found = change(before, after)
+    check_upgrade(found)
+    assert (found.data.major, found.after.path) == (before.major, path)
+
+
+def test_data_that_fits_or_stays_behind_needs_no_upgrade() -> None:
+    assert change(server(17), server(17)) is None
+    by_hand = (DataFolder(DATA, ("17", "docker"), "17"), DataFolder(DATA, ("18", "docker"), "18"))
+    assert change(server(17, TOP, env={"PGDATA": f"{TOP}/17/docker"}), server(18, TOP), *by_hand) is None
+    beside = (Volume(name="new", target=OLD), Volume(name="data", target="/former"))
+    assert change(server(16), server(17, volumes=beside)) is None
+
+
+def test_the_data_in_use_counts_and_not_an_earlier_folder() -> None:
+    folders = (DataFolder(DATA, ("16",), "16"), DataFolder(DATA, ("18", "docker"), "18"))
+    assert change(server(18, TOP), server(19, TOP), *folders).data == folders[1]
+
+
+@pytest.mark.parametrize(
+    ("found", "text"),
+    [
+        (change(server(17), server(16)), "keep an image of version 17"),
+        (change(server(18, TOP), server(17)), "there is no downgrade"),
+        (change(server(17), server(18)), "write `target: /var/lib/postgresql` for this volume"),
+        (change(None, server(17), DataFolder(DATA, (), "16")), "deploy it with version 16 first"),
+        (change(server(17), server(18, TOP), DataFolder(DATA, (), "16")), "deploy it with version 16 first"),
+        (change(server(16), server(17), free_mib=1200), "the disk has 1200 MiB, and the new data needs about 1288"),
+        (change(server(16), server(17, env={"POSTGRES_INITDB_WALDIR": "/wal"})), "/wal is in no named volume"),
+        (
+            change(server(16), server(17, volumes=(Volume(name="data", target=OLD, per_replica=True),))),
+            "each replica has its own volume",
+        ),
+    ],
+)
+def test_an_impossible_upgrade_is_refused_with_the_way_out(found, text) -> None:
+    with pytest.raises(ConflictError) as refusal:
+        check_upgrade(found)
+    assert text in f"{refusal.value.why} {refusal.value.fix}"
+
+
+@pytest.mark.parametrize(
+    ("command", "args"),
+    [
+        (Command(), ()),
+        (Command(args=("postgres", "-p", "1")), ("-p", "1")),
+        (Command(args=("-c", "a=b")), ("-c", "a=b")),
+        (Command(args=("sh", "-c", "prepare && exec docker-entrypoint.sh postgres")), None),
+        (Command(args=("sh", "-c", "pg_dump -U postgres shop")), "no server"),
+        (Command(entrypoint=("sh",), args=("-c", "sleep infinity")), "no server"),
+    ],
+)
+def test_only_a_service_that_starts_the_server_is_one(command, args) -> None:
+    found = server(17, command=command)
+    assert (found.args if found else "no server") == args
+
+
+def test_other_images_are_left_alone() -> None:
+    assert find_server(service(17), image(17, PG_MAJOR="")) is None
+    assert find_server(service(17), image(17, PGTARGET="17")) is None
+
+
+def test_only_a_new_image_or_place_is_checked() -> None:
+    assert not may_change_version(service(17, env={"TZ": "UTC"}), service(17))
+    assert may_change_version(service(18), service(17))
+    assert may_change_version(service(17, TOP), service(17))
+
+
+def test_the_question_names_versions_size_and_time() -> None:
+    assert describe_upgrade(change(server(17), server(18, TOP))) == (
+        "shop/db: PostgreSQL 17 → 18 needs a dump and a restore. Its 1.0Gi are unavailable for about 1 minute"
+    )
+
+
+def test_no_client_reaches_the_temporary_servers() -> None:
+    fields = {
+        "volumes": (Volume(name="data", target=OLD), Volume(name="socket", target="/run/postgresql")),
+        "endpoints": (Endpoint(name="sql", protocol="tcp", port=5432),),
+        "command": Command(args=("postgres", "-c", "listen_addresses=*")),
+    }
+    found = change(server(16, **fields), server(17, **fields))
+    reader = define_reader(found, "copy", "x", ()).services["db"]
+    loader = define_loader(found, "copy", "x", (), "pg_cron").services["db"]
+    for copy in (reader, loader):
+        assert (copy.is_offline, copy.endpoints) == (True, ())
+        assert [word for word in copy.command.args if "listen" in word][-1] == "listen_addresses=127.0.0.1"
+    assert (reader.borrowed, loader.borrowed) == (("data",), ())
+    assert "shared_preload_libraries=pg_cron" in loader.command.args

@@ -1,0 +1,92 @@
+"""What deploys, restarts and undos do first when they change the major version of a PostgreSQL service."""
+
+from collections.abc import Collection, Mapping
+
+import msgspec
+
+from zlayer.api.deps import ApiDeps
+from zlayer.backup import Author, describe_upgrade
+from zlayer.errors import ConflictError, UpgradeNotConfirmedError
+from zlayer.model.data import RestoreRecord
+from zlayer.model.deployment import Deployment
+
+
+async def describe_upgrades(deps: ApiDeps, asked: Deployment, unbuilt: Collection[str]) -> tuple[str, ...]:
+    """Return a line for each upgrade that a deploy needs. Raises ConflictError if one is not possible."""
+    changes = await deps.major_upgrades.plan(asked, unbuilt) if deps.major_upgrades is not None else ()
+    return tuple(map(describe_upgrade, changes))
+
+
+async def upgrade_data(
+    deps: ApiDeps, asked: Deployment, if_revision: int | None, author: Author, *, is_confirmed: bool
+) -> tuple[str, ...]:
+    """Upgrade the data of each service whose new image needs that, by one revision each. Return a report for each.
+
+    Raises UpgradeNotConfirmedError, UpgradeFailedError, ConflictError, and what a deploy of `asked` raises.
+    """
+    if deps.major_upgrades is None or not (changes := await deps.major_upgrades.plan(asked)):
+        return ()
+    await deps.admission.preview(asked, if_revision=if_revision)  # a file that is refused changes nothing
+    if not is_confirmed:
+        raise UpgradeNotConfirmedError(
+            ". ".join(map(describe_upgrade, changes)),
+            fix='confirm it: zlayer deploy --yes, with a client of this release; in the API: "upgrades_data": true',
+        )
+    return tuple([await deps.major_upgrades.upgrade(change, author) for change in changes])
+
+
+async def undo_upgrades(
+    deps: ApiDeps, name: str, to: int, if_revision: int | None, author: Author, *, is_confirmed: bool
+) -> tuple[int, tuple[str, ...]]:
+    """Give each service its former data if the earlier revision `to` has its former major version.
+
+    Return the number of that revision, and a report for each service. Raises UpgradeNotConfirmedError,
+    UpgradeFailedError, and what an undo raises.
+    """
+    planned = deps.admission.preview_undo(name, to=to, if_revision=if_revision)
+    if deps.major_upgrades is None or not planned.is_changed:
+        return to, ()
+    spec, restores = planned.record.spec, planned.record.restores
+    undone = await deps.major_upgrades.plan_undo(spec)
+    if undone and not is_confirmed:
+        raise UpgradeNotConfirmedError(
+            ". ".join(
+                f"{change.name} goes back to PostgreSQL {change.after.major}, and to its data from before the upgrade"
+                for change, _ in undone
+            ),
+            fix=f"zlayer rollout undo {spec.name}, with a client of this release; in the API: ?restores_data=true",
+        )
+    author = msgspec.structs.replace(author, restores=restores)
+    reports = [
+        await deps.major_upgrades.undo(spec.name, change.after.spec.name, kept, author, change.after.spec)
+        for change, kept in undone
+    ]
+    return (restores or to if reports else to), tuple(reports)
+
+
+async def undo_last_upgrade(deps: ApiDeps, deployment: str, service: str, by: str) -> RestoreRecord | None:
+    """Undo the service's last exchange of data if that has changed its major version; else return None. Raises
+    NotFoundError, ConflictError."""
+    upgrades = deps.major_upgrades
+    if upgrades is None or (kept := upgrades.find_last(deployment, service)) is None:
+        return None
+    await upgrades.undo(deps.deployments.record(deployment).spec.name, service, kept, Author(by=by), None)
+    kept = upgrades.find_last(deployment, service) or kept
+    return msgspec.structs.replace(kept, version=kept.version and msgspec.structs.replace(kept.version, services=""))
+
+
+async def check_restart(deps: ApiDeps, spec: Deployment, digests: Mapping[str, str]) -> None:
+    """Raise ConflictError if a tag such as `latest` has moved to another major version. `digests`: by service."""
+    if deps.major_upgrades is None:
+        return
+    services = {
+        name: msgspec.structs.replace(service, image=msgspec.structs.replace(service.image, digest=digests[name]))
+        for name, service in spec.services.items()
+        if digests.get(name)
+    }
+    for change in await deps.major_upgrades.plan(msgspec.structs.replace(spec, services=services)):
+        raise ConflictError(
+            f"{change.after.spec.image.name} has PostgreSQL {change.after.major} now, and {change.name} has data of "
+            f"version {change.data.major}",
+            fix="restart with --same-image; or upgrade the data: write the version into the image's tag, and deploy",
+        )

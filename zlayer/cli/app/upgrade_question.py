@@ -1,0 +1,56 @@
+"""Asks before a deploy or an undo changes the major version of a database, and waits until that is done."""
+
+import sys
+
+import click
+import msgspec
+
+from zlayer.cli.app.progress import continues_after_interrupt
+from zlayer.cli.confirm import confirm
+from zlayer.cli.connection import read_response
+from zlayer.cli.output import printable
+from zlayer.client.api_client import ApiClient, ApiError, deployment_path
+from zlayer.client.deploy import submit
+from zlayer.errors import UpgradeNotConfirmedError
+from zlayer.model.api import DeploymentDetails, DeployRequest
+from zlayer.model.plan import UndoRequest
+
+
+def submit_with_upgrades(
+    client: ApiClient, request: DeployRequest, *, if_revision: int | None, yes: bool
+) -> DeploymentDetails:
+    """Send the file, as `submit` does. If the node has to upgrade data for it, ask first."""
+    try:
+        return submit(client, request, if_revision=if_revision)
+    except ApiError as exc:
+        _confirm(exc, yes=yes)
+    confirmed = msgspec.structs.replace(request, upgrades_data=True)
+    return _wait(client, "/api/v1/deployments", confirmed, if_revision)
+
+
+def send_undo(client: ApiClient, deployment: str, to: int, if_revision: int | None) -> DeploymentDetails:
+    """Deploy an earlier revision again. At a terminal, ask before a database gets its former data for that."""
+    path, request = deployment_path(deployment, "/undo"), UndoRequest(to=to)
+    try:
+        return client.send("POST", path, request, DeploymentDetails, if_match=if_revision)
+    except ApiError as exc:
+        _confirm(exc, yes=not sys.stdin.isatty())
+    return _wait(client, f"{path}?restores_data=true", request, if_revision)
+
+
+def _confirm(refusal: ApiError, *, yes: bool) -> None:
+    """Ask the question that the node's refusal contains. Raises any other refusal."""
+    if not refusal.problem_type.endswith(f":{UpgradeNotConfirmedError.code}"):
+        raise refusal
+    if yes:
+        click.echo(printable(refusal.what), err=True)
+    confirm(f"{printable(refusal.what)}. Continue?", yes=yes)
+
+
+def _wait(client: ApiClient, path: str, request: object, if_revision: int | None) -> DeploymentDetails:
+    with continues_after_interrupt("the change of the version", "zlayer events"):
+        answer = client.raw("POST", path, body=request, if_match=if_revision, timeout_s=None)
+    accepted = read_response(answer, DeploymentDetails)
+    for report in accepted.upgrades:
+        click.echo(printable(report), err=True)
+    return accepted
