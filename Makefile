@@ -92,6 +92,7 @@ lint: setup-test ## formatters, linters, types, import layers
 	$(PYTHON) -m mypy
 	.venv/bin/lint-imports --no-logo
 	$(PYTHON) tools/c_layers.py
+	$(PYTHON) tools/volume_paths.py
 	$(PYTHON) tools/vague_comments.py
 	.venv/bin/clang-format --dry-run --Werror $$(git ls-files 'csrc/*.c' 'csrc/*.h')
 	PATH="$(CURDIR)/.venv/bin:$$PATH" .venv/bin/cython-lint --max-line-length 120 zlayer/native

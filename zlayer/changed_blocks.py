@@ -15,11 +15,12 @@ from typing import BinaryIO, TypeAlias
 
 import msgspec
 
+from zlayer.volume_paths import open_file, open_folder
+from zlayer.volume_paths import open_parent as open_parent
+
 BLOCK_BYTES = 64 * 1024
 DIGEST_BYTES = 16
 LENGTH_BYTES = 4
-FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-FILE = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 Digests: TypeAlias = bytes  # DIGEST_BYTES for each block
 
@@ -118,42 +119,6 @@ def _finish_file(file: int, after: PatchedFile) -> None:
         for name, value in after.attributes.items():
             os.setxattr(file, name, value)
         os.utime(file, ns=(after.modified_ns, after.modified_ns))
-
-
-@contextlib.contextmanager
-def open_folder(folder: Path) -> Iterator[int]:
-    """Open the top of a volume. Links are followed here: an operator may have moved the volume by one."""
-    root = os.open(folder, FOLDER & ~os.O_NOFOLLOW)
-    try:
-        yield root
-    finally:
-        os.close(root)
-
-
-@contextlib.contextmanager
-def open_parent(root: int, path: bytes) -> Iterator[tuple[int, bytes]]:
-    """Open the folder of `path` below `root`, and yield it with the last part of the path. Raises OSError, and
-    ValueError for a path that leads out of the volume."""
-    *parents, last = path.split(b"/")
-    if {b"", b".", b".."} & {*parents, last}:
-        raise ValueError("the copy of a volume contains an invalid path")
-    with contextlib.ExitStack() as stack:
-        place = root
-        for parent in parents:
-            place = os.open(parent, FOLDER, dir_fd=place)
-            stack.callback(os.close, place)
-        yield place, last
-
-
-@contextlib.contextmanager
-def open_file(root: int, path: bytes, flags: int) -> Iterator[int]:
-    """Open a file below `root`. Raises as `open_parent`."""
-    with open_parent(root, path) as (place, name):
-        file = os.open(name, flags | FILE, dir_fd=place)
-    try:
-        yield file
-    finally:
-        os.close(file)
 
 
 def _digest(data: bytes) -> bytes:

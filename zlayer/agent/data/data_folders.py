@@ -27,7 +27,7 @@ class DataFolders:
         check_host_path(real, self._policy(), self._paths, key[0], read_only=False)
         return real
 
-    def open(self, key: VolumeKey) -> Path | None:
+    def mount(self, key: VolumeKey) -> Path | None:
         """Return the folder, after mounting its disk image; None: it is missing. Raises ForbiddenError, HostError."""
         folder = self.find(key)
         return folder if (folder.is_dir() if is_host_folder(key) else open_volume(folder)) else None

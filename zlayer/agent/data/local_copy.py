@@ -11,8 +11,8 @@ from pathlib import Path
 
 import msgspec
 
-from zlayer.agent.data.volume_files import Entry, copy_attributes_of, copy_entry, link_entry, remove_entry, walk_volume
-from zlayer.changed_blocks import open_folder
+from zlayer.agent.data.volume_files import Entry, copy_attributes_of, copy_entry, link_entry, remove_place, walk_volume
+from zlayer.volume_paths import open_folder
 
 CLOCK_NS = 2 * 10**9  # time stamps of files may be that much older than the change
 _Place = tuple[str, ...]
@@ -75,7 +75,7 @@ class LocalCopy:
                 is_settled = status.st_ctime_ns < since_ns - CLOCK_NS and not stat.S_ISDIR(status.st_mode)
                 self._copied[entry.place] = stamp if is_settled else None
             for place in before:
-                remove_entry(root, place)
+                remove_place(root, place)
             for entry in folders:  # at the end, because each new entry changes its folder's time
                 copy_attributes_of(entry, self._volume, root)
 

@@ -200,7 +200,7 @@ class NodeData:
     async def copy_files(self, source: VolumeKey, volume: VolumeKey, method: BackupMethod) -> None:
         """Add all files of `source` except its database to a volume into which a dump was loaded. Nothing may use
         either. Raises ConflictError without space, HostError."""
-        folder = await run_in_volume_thread(self._folders.open, source)
+        folder = await run_in_volume_thread(self._folders.mount, source)
         if folder is None:  # the data was lost with the machine
             return
         async with self._merging(volume, ".", method) as (staging, layout):
@@ -231,7 +231,7 @@ class NodeData:
         def exchange() -> None:
             # A missing folder was lost with the machine
             folders = [
-                self._folders.open(key) or make_folder(self._folders.find(key), mode=0o755) for key in (one, other)
+                self._folders.mount(key) or make_folder(self._folders.find(key), mode=0o755) for key in (one, other)
             ]
             if keeps_settings:
                 copy_settings(*folders)
@@ -265,7 +265,7 @@ class NodeData:
         """Return the volumes that have files of a database server. Raises HostError."""
 
         def find() -> Sequence[VolumeKey]:
-            return [key for key in volumes if (folder := self._folders.open(key)) and has_database(list_names(folder))]
+            return [key for key in volumes if (folder := self._folders.mount(key)) and has_database(list_names(folder))]
 
         return await run_in_volume_thread(find)
 

@@ -168,7 +168,7 @@ class ReplicaSave:
         for key, name in names.items():
             if request.earlier and not has_replica(key):  # the first replica has stored the shared volumes
                 continue
-            path = await run_in_volume_thread(self._folders.open, key)
+            path = await run_in_volume_thread(self._folders.mount, key)
             if path is None:
                 raise NotFoundError(f"volume {name} has no data yet", where=str(self._folders.find(key)))
             path = await run_in_volume_thread(path.resolve)  # restic would store only a link

@@ -1,7 +1,6 @@
 """Reads and changes files inside volumes, for backups and restores.
 
-A container decides what a volume contains, and this code runs as root of the machine. So every file is opened below
-the descriptor of its folder, and no link is followed: a link is copied as a link. All functions block.
+No link is followed (`zlayer.volume_paths`): a link is copied as a link. All functions block.
 """
 
 import contextlib
@@ -9,7 +8,6 @@ import errno
 import fcntl
 import math
 import os
-import shutil
 import stat
 import time
 from collections.abc import Generator, Iterator, Mapping, Sequence
@@ -22,8 +20,8 @@ import msgspec
 
 from zlayer.agent.data.storage_core import Storage, find_storage
 from zlayer.agent.volumes.initial_content import CHUNK, TEMPORARY, copy_attributes
-from zlayer.changed_blocks import FILE, FOLDER, open_folder, open_parent
 from zlayer.model.deployment import BackupMethod
+from zlayer.volume_paths import FOLDER, NEW_FILE, open_entry, open_folder, open_path, remove_entry
 
 SEARCH_DEPTH = 3  # PostgreSQL 18 keeps its files in VOLUME/18/docker
 STORAGE_DEPTH = 8  # storage below that counts as ordinary files
@@ -60,7 +58,7 @@ def _search(folder: int, path: tuple[str, ...], method: BackupMethod, layout: Vo
         if len(path) >= STORAGE_DEPTH:
             layout.has_other_files = True
             return
-        with contextlib.suppress(FileNotFoundError, NotADirectoryError), _opened(name, FOLDER, folder) as inner:
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError), open_entry(name, FOLDER, folder) as inner:
             _search(inner, (*path, name), method, layout)
 
 
@@ -88,7 +86,7 @@ def _walk_entries(folder: int, path: tuple[str, ...], patterns: Sequence[Sequenc
         with contextlib.ExitStack() as stack:
             try:
                 status = os.stat(name, dir_fd=folder, follow_symlinks=False)
-                inner = stack.enter_context(_opened(name, FOLDER, folder)) if stat.S_ISDIR(status.st_mode) else None
+                inner = stack.enter_context(open_entry(name, FOLDER, folder)) if stat.S_ISDIR(status.st_mode) else None
             except (FileNotFoundError, NotADirectoryError):
                 continue
             if not stat.S_ISSOCK(status.st_mode):
@@ -103,14 +101,15 @@ def copy_entry(entry: Entry, root: int, deadline: float) -> bool:
     status = entry.status
     if not entry.place:
         return True
-    with _open_parent(root, entry.place) as (target, name):
+    *parents, name = entry.place
+    with open_path(root, parents) as target:
         if stat.S_ISDIR(status.st_mode):
             with contextlib.suppress(FileNotFoundError, IsADirectoryError):
                 os.unlink(name, dir_fd=target)
             with contextlib.suppress(FileExistsError):
                 os.mkdir(name, 0o700, dir_fd=target)
             return True
-        _remove(name, target)
+        remove_entry(name, target)
         try:
             _copy_as(name, entry, target, deadline)
         except FileNotFoundError:
@@ -123,8 +122,8 @@ def _copy_as(name: str, entry: Entry, target: int, deadline: float = math.inf) -
     status = entry.status
     if stat.S_ISREG(status.st_mode):
         with (
-            _opened(entry.place[-1], os.O_RDONLY | FILE, entry.folder) as original,
-            _opened(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | FILE, target) as copy,
+            open_entry(entry.place[-1], os.O_RDONLY, entry.folder) as original,
+            open_entry(name, NEW_FILE, target) as copy,
         ):
             _copy_content(original, copy, deadline)
             os.fchown(copy, status.st_uid, status.st_gid)
@@ -162,37 +161,33 @@ def _copy_content(source: int, target: int, deadline: float) -> None:
 
 def link_entry(root: int, first: tuple[str, ...], place: tuple[str, ...]) -> None:
     """Make `place` a hard link to `first`, both below `root`. Raises OSError."""
-    with _open_parent(root, first) as (source, first_name), _open_parent(root, place) as (target, name):
-        _remove(name, target)
-        os.link(first_name, name, src_dir_fd=source, dst_dir_fd=target, follow_symlinks=False)
+    with open_path(root, first[:-1]) as source, open_path(root, place[:-1]) as target:
+        remove_entry(place[-1], target)
+        os.link(first[-1], place[-1], src_dir_fd=source, dst_dir_fd=target, follow_symlinks=False)
 
 
-def remove_entry(root: int, place: tuple[str, ...]) -> None:
+def remove_place(root: int, place: tuple[str, ...]) -> None:
     """Remove an entry of any kind below `root`, if it exists. Raises OSError."""
-    with contextlib.suppress(FileNotFoundError, NotADirectoryError), _open_parent(root, place) as (folder, name):
-        _remove(name, folder)
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError), open_path(root, place[:-1]) as folder:
+        remove_entry(place[-1], folder)
 
 
 def copy_attributes_of(entry: Entry, volume: Path, root: int) -> None:
     """Give the copy of a volume's folder below `root` the owner and attributes of the original. Raises OSError."""
-    with contextlib.ExitStack() as stack, contextlib.suppress(FileNotFoundError, NotADirectoryError):
-        source, target = stack.enter_context(open_folder(volume)), root
-        for name in entry.place:
-            source, target = (stack.enter_context(_opened(name, FOLDER, folder)) for folder in (source, target))
+    with (
+        contextlib.suppress(FileNotFoundError, NotADirectoryError),
+        open_folder(volume) as top,
+        open_path(top, entry.place) as source,
+        open_path(root, entry.place) as target,
+    ):
         os.fchown(target, entry.status.st_uid, entry.status.st_gid)
         copy_attributes(source, target, entry.status)
-
-
-@contextlib.contextmanager
-def _open_parent(root: int, place: tuple[str, ...]) -> Iterator[tuple[int, str]]:
-    with open_parent(root, os.fsencode("/".join(place))) as (folder, _):
-        yield folder, place[-1]
 
 
 def create_staging_folder(volume: Path) -> Path:
     """Return a new, empty folder in a volume that no container uses, for `merge_staged`. Raises OSError."""
     with open_folder(volume) as root:
-        _remove(TEMPORARY, root)
+        remove_entry(TEMPORARY, root)
         os.mkdir(TEMPORARY, 0o700, dir_fd=root)
     return volume / TEMPORARY
 
@@ -203,9 +198,9 @@ def merge_staged(volume: Path, name: str, storage: Sequence[Storage]) -> None:
     They replace entries of the same path, except the server's `storage`. Raises OSError.
     """
     with open_folder(volume) as root:
-        with _opened(TEMPORARY, FOLDER, root) as staging, _opened(name, FOLDER, staging) as source:
+        with open_entry(TEMPORARY, FOLDER, root) as staging, open_entry(name, FOLDER, staging) as source:
             _merge(source, root, (), {one.path: one for one in storage})
-        _remove(TEMPORARY, root)
+        remove_entry(TEMPORARY, root)
 
 
 def _merge(source: int, target: int, path: tuple[str, ...], storage: Mapping[tuple[str, ...], Storage]) -> None:
@@ -214,10 +209,10 @@ def _merge(source: int, target: int, path: tuple[str, ...], storage: Mapping[tup
         if (path in storage and storage[path].has(name)) or (name == TEMPORARY and not path):
             continue
         if is_folder and present.get(name):
-            with _opened(name, FOLDER, source) as inner_source, _opened(name, FOLDER, target) as inner_target:
+            with open_entry(name, FOLDER, source) as inner_source, open_entry(name, FOLDER, target) as inner_target:
                 _merge(inner_source, inner_target, (*path, name), storage)
         elif not _leads_to_storage((*path, name), storage):
-            _remove(name, target)
+            remove_entry(name, target)
             os.rename(name, name, src_dir_fd=source, dst_dir_fd=target)
     if not _leads_to_storage(path, storage):  # otherwise the folder keeps the owner that the new server needs
         os.fchown(target, status.st_uid, status.st_gid)
@@ -240,7 +235,7 @@ def lift_content(folder: Path, name: str) -> None:
     also if `name` is a link."""
     with open_folder(folder) as root:
         os.rename(name, TEMPORARY, src_dir_fd=root, dst_dir_fd=root)  # the content may have an entry `name`, too
-        with _opened(TEMPORARY, FOLDER, root) as inner:
+        with open_entry(TEMPORARY, FOLDER, root) as inner:
             status = os.fstat(inner)
             for entry in os.listdir(inner):  # noqa: PTH208 - a descriptor
                 os.rename(entry, entry, src_dir_fd=inner, dst_dir_fd=root)
@@ -271,14 +266,9 @@ def _walk(folder: int, depth: int) -> Generator[tuple[int, set[str]], None, None
     is_folder = _scan(folder)
     yield folder, set(is_folder)
     for name in sorted(name for name in is_folder if is_folder[name] and depth > 0):
-        try:
-            inner = os.open(name, FOLDER, dir_fd=folder)
-        except (FileNotFoundError, NotADirectoryError):  # a container has removed or replaced the folder meanwhile
-            continue
-        try:
+        # A container may have removed or replaced the folder meanwhile
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError), open_entry(name, FOLDER, folder) as inner:
             yield from _walk(inner, depth - 1)
-        finally:
-            os.close(inner)
 
 
 def _scan(folder: int) -> dict[str, bool]:
@@ -288,39 +278,20 @@ def _scan(folder: int) -> dict[str, bool]:
 
 
 def _list_subfolder(folder: int, name: str) -> dict[str, bool]:
-    with contextlib.suppress(FileNotFoundError, NotADirectoryError), _opened(name, FOLDER, folder) as inner:
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError), open_entry(name, FOLDER, folder) as inner:
         return _scan(inner)
     return {}
-
-
-def _remove(name: str, folder: int) -> None:
-    """Remove an entry of any kind, if it exists."""
-    try:
-        os.unlink(name, dir_fd=folder)
-    except FileNotFoundError:
-        return
-    except IsADirectoryError:
-        shutil.rmtree(name, dir_fd=folder)
 
 
 def _replace_entry(name: str, source: int, target: int) -> None:
     """Copy a file or link from one folder to another, where a rename replaces the entry with that name. Other kinds of
     entries are skipped."""
     status = os.stat(name, dir_fd=source, follow_symlinks=False)
-    _remove(TEMPORARY, target)  # a killed process may have left it
+    remove_entry(TEMPORARY, target)  # a killed process may have left it
     if not (stat.S_ISLNK(status.st_mode) or stat.S_ISREG(status.st_mode)):
         return
     _copy_as(TEMPORARY, Entry((name,), status, source), target)
     if stat.S_ISREG(status.st_mode):
-        with _opened(TEMPORARY, os.O_RDONLY | FILE, target) as copy:
+        with open_entry(TEMPORARY, os.O_RDONLY, target) as copy:
             os.fsync(copy)
     os.rename(TEMPORARY, name, src_dir_fd=target, dst_dir_fd=target)
-
-
-@contextlib.contextmanager
-def _opened(name: str, flags: int, folder: int) -> Iterator[int]:
-    descriptor = os.open(name, flags, 0o600, dir_fd=folder)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)

@@ -5,22 +5,23 @@ A marker file beside the volume records the progress for the next start. Another
 and change anything in it, so all paths are opened from the volume's root without following links.
 """
 
+import contextlib
 import errno
 import os
-import shutil
 import stat
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from zlayer.errors import VolumeRefusedError
 from zlayer.files import remove_quietly, write_atomically
 from zlayer.images import ImageEntry
 from zlayer.native import sync_file_system
+from zlayer.volume_paths import FOLDER, NEW_FILE, open_entry, open_folder, open_path, remove_entry
 
 TEMPORARY = ".zlayer-new"
 COPYING, WHOLE = b"copying\n", b"whole\n"
 CHUNK = 1 << 26  # bytes per sendfile(2) call
-FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 Owner = tuple[int, int]
 
 
@@ -30,13 +31,10 @@ def fill_volume(volume: Path, source: ImageEntry | None, user: Callable[[], Owne
     A volume with data is left unchanged. A folder that belongs to root in the image is given to `user`, so that the
     service can write there. Raises VolumeRefusedError when the copy does not fit, OSError.
     """
-    marker = _marker_path(volume)
-    progress = marker.read_bytes() if marker.exists() else b""
-    # Links are followed here: an operator may have moved the volume by a link
-    root = os.open(volume, FOLDER & ~os.O_NOFOLLOW)
-    try:
+    marker, progress = _marker_path(volume), _read_marker(volume)
+    with open_folder(volume) as root:
         if progress and progress != WHOLE:
-            _discard(root)
+            remove_entry(TEMPORARY, root)
         if progress != WHOLE and not _names(root) and source is not None:
             write_atomically(marker, COPYING)
             _copy(root, source, volume)
@@ -45,8 +43,6 @@ def fill_volume(volume: Path, source: ImageEntry | None, user: Callable[[], Owne
         if progress == WHOLE:
             _move_up(root, user)
         remove_quietly(marker)
-    finally:
-        os.close(root)
 
 
 def mark_unfilled(volume: Path) -> None:
@@ -65,28 +61,23 @@ def clear_fill_marker(volume: Path) -> None:
     remove_quietly(_marker_path(volume))
 
 
+def _read_marker(volume: Path) -> bytes:
+    marker = _marker_path(volume)
+    return marker.read_bytes() if marker.exists() else b""
+
+
 def _marker_path(volume: Path) -> Path:
     return volume.with_name(f".{volume.name}.filling")
 
 
-def _discard(root: int) -> None:
-    """Remove the temporary folder; containers may have replaced it by anything."""
-    try:
-        os.unlink(TEMPORARY, dir_fd=root)
-    except FileNotFoundError:
-        return
-    except IsADirectoryError:
-        shutil.rmtree(TEMPORARY, dir_fd=root)
-
-
 def _copy(root: int, source: ImageEntry, volume: Path) -> None:
     os.mkdir(TEMPORARY, 0o700, dir_fd=root)
-    temporary = os.open(TEMPORARY, FOLDER, dir_fd=root)
     try:
-        if _Copier(temporary).copy(source):
-            sync_file_system(temporary)
+        with open_entry(TEMPORARY, FOLDER, root) as temporary:
+            if _Copier(temporary).copy(source):
+                sync_file_system(temporary)
     except OSError as exc:
-        _discard(root)
+        remove_entry(TEMPORARY, root)
         remove_quietly(_marker_path(volume))
         if exc.errno not in (errno.ENOSPC, errno.EDQUOT):
             raise
@@ -96,17 +87,15 @@ def _copy(root: int, source: ImageEntry, volume: Path) -> None:
             why=exc.strerror or "",
             fix="increase its size, or free space on that disk",
         ) from exc
-    finally:
-        os.close(temporary)
 
 
 def _move_up(root: int, user: Callable[[], Owner]) -> None:
     """Move the temporary folder's entries, owner and mode to the volume's root. Can be repeated."""
-    try:
-        temporary = os.open(TEMPORARY, FOLDER, dir_fd=root)
-    except (FileNotFoundError, NotADirectoryError):
-        return  # an earlier process moved all files, and was killed before it removed the marker
-    try:
+    with contextlib.ExitStack() as stack:
+        try:
+            temporary = stack.enter_context(open_entry(TEMPORARY, FOLDER, root))
+        except (FileNotFoundError, NotADirectoryError):
+            return  # an earlier process moved all files, and was killed before it removed the marker
         for name in _names(temporary):
             # If a container that shares the volume has written the file, keep its version
             if not _exists_in(name, root):
@@ -115,9 +104,7 @@ def _move_up(root: int, user: Callable[[], Owner]) -> None:
         owner = (status.st_uid, status.st_gid)
         os.fchown(root, *(user() if owner == (0, 0) else owner))
         copy_attributes(temporary, root, status)
-        _discard(root)
-    finally:
-        os.close(temporary)
+        remove_entry(TEMPORARY, root)
 
 
 def _names(folder: int) -> list[str]:
@@ -145,8 +132,7 @@ class _Copier:
         count = 0
         folders: list[tuple[ImageEntry, str]] = [(source, ".")]
         for folder, path in folders:  # the list grows during the loop: a tree may be deeper than Python's stack allows
-            target = self._open(path)
-            try:
+            with self._open(path) as target:
                 for entry in folder.entries():
                     name = entry.place.name
                     inner = f"{path}/{name}"
@@ -156,63 +142,39 @@ class _Copier:
                     else:
                         self._copy_entry(entry.place, name, target, inner)
                     count += 1
-            finally:
-                os.close(target)
         # Set the folders' times at the end, because writing into a folder changes them
         for folder, path in reversed(folders):
-            target = self._open(path)
-            try:
+            with self._open(path) as target:
                 status = folder.place.lstat()
                 os.fchown(target, status.st_uid, status.st_gid)
                 copy_attributes(folder.place, target, status)
-            finally:
-                os.close(target)
         return count
 
-    def _open(self, path: str) -> int:
-        """Open a folder step by step, without following links: a container that uses the volume may have created
-        some."""
-        folder = os.dup(self._target)
-        for name in path.split("/")[1:]:
-            try:
-                inner = os.open(name, FOLDER, dir_fd=folder)
-            finally:
-                os.close(folder)
-            folder = inner
-        return folder
+    def _open(self, path: str) -> AbstractContextManager[int]:
+        return open_path(self._target, path.split("/")[1:])
 
     def _copy_entry(self, source: Path, name: str, folder: int, path: str) -> None:
         status = source.lstat()
         if status.st_nlink > 1 and not stat.S_ISDIR(status.st_mode):
             first = self._linked.setdefault((status.st_dev, status.st_ino), path)
             if first != path:
-                other = self._open(first.rpartition("/")[0])
-                try:
+                with self._open(first.rpartition("/")[0]) as other:
                     os.link(first.rpartition("/")[2], name, src_dir_fd=other, dst_dir_fd=folder, follow_symlinks=False)
-                finally:
-                    os.close(other)
                 return
         if stat.S_ISLNK(status.st_mode):
             os.symlink(source.readlink(), name, dir_fd=folder)
             os.chown(name, status.st_uid, status.st_gid, dir_fd=folder, follow_symlinks=False)
             os.utime(name, ns=_times(status), dir_fd=folder, follow_symlinks=False)
         elif stat.S_ISREG(status.st_mode):
-            flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-            written = os.open(name, flags, 0o600, dir_fd=folder)
-            try:
+            with open_entry(name, NEW_FILE, folder) as written:
                 _copy_content(source, written, status.st_size)
                 os.fchown(written, status.st_uid, status.st_gid)
                 copy_attributes(source, written, status)
-            finally:
-                os.close(written)
         elif stat.S_ISFIFO(status.st_mode):
             os.mkfifo(name, 0o600, dir_fd=folder)
-            fifo = os.open(name, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
-            try:
+            with open_entry(name, os.O_RDONLY, folder) as fifo:
                 os.fchown(fifo, status.st_uid, status.st_gid)
                 os.fchmod(fifo, stat.S_IMODE(status.st_mode))
-            finally:
-                os.close(fifo)
 
 
 def _copy_content(source: Path, target: int, size: int) -> None:

@@ -28,6 +28,7 @@ from zlayer.files import exchange_paths, make_folder, remove_quietly, remove_tre
 from zlayer.model.volumes import VolumeUse
 from zlayer.native import sync_file_system
 from zlayer.paths import Paths
+from zlayer.volume_paths import list_volume, open_folder
 
 MEASURE_S = 5.0  # time for measuring all requested volumes together
 
@@ -54,7 +55,7 @@ def _measure(folder: Path, within_s: float) -> VolumeUse:
         result = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=max(0.0, within_s), env=ENV, check=False
         )  # du exits with 1 when files disappear meanwhile
-        is_empty = all(path.name == "lost+found" for path in folder.iterdir())
+        is_empty = set(list_volume(folder)) <= {"lost+found"}
         return VolumeUse(folder=str(folder), used_bytes=int(result.stdout.split()[0]), is_empty=is_empty)
     except (OSError, subprocess.TimeoutExpired, IndexError, ValueError):
         return VolumeUse(folder=str(folder))
@@ -140,7 +141,7 @@ class VolumeReplacement:
                 size_bytes = self._disk.stat().st_size if size_bytes is None else size_bytes
                 make_folder(volume, mode=0o755)
                 mount_disk(volume, None)
-            if not is_replaced and volume.is_dir() and any(volume.iterdir()):
+            if not is_replaced and volume.is_dir() and list_volume(volume):
                 raise ConflictError("the volume already has data", fix="--replace deletes the present data")
             make_folder(self.folder, mode=0o755)
             if size_bytes is not None:
@@ -149,11 +150,8 @@ class VolumeReplacement:
 
     def keep(self) -> None:
         """Make this the volume's content; from then on it survives a crash. Raises HostError, OSError."""
-        descriptor = os.open(self.folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            sync_file_system(descriptor)
-        finally:
-            os.close(descriptor)
+        with open_folder(self.folder) as root:
+            sync_file_system(root)
         with volume_lock:
             if self._new_disk.exists():
                 run_tool("umount", str(self.folder))
@@ -162,7 +160,7 @@ class VolumeReplacement:
                 self._new_disk.replace(self._disk)
                 sync_folder(self._disk.parent)
                 # The volume was a plain folder before: move its old content away
-                if self._volume.is_dir() and any(self._volume.iterdir()):
+                if self._volume.is_dir() and list_volume(self._volume):
                     exchange_paths(self.folder, self._volume.resolve())
             else:
                 place = self._volume.resolve()

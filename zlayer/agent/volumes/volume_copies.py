@@ -41,6 +41,7 @@ from zlayer.files import make_folder, remove_quietly, remove_tree, sync_folder
 from zlayer.model.volume_moves import FolderSummary
 from zlayer.model.volumes import CopyStep, VolumeKey
 from zlayer.paths import Paths
+from zlayer.volume_paths import list_volume, used_bytes
 
 # Free space that a copy leaves to the services of its node: a share of the disk, but at most so many bytes
 RESERVE = 0.05
@@ -203,7 +204,7 @@ class VolumeCopies:
         copy = sibling_folder(folder, "moving")
         if not copy.exists() and not disk_image_path(copy).exists():
             self._rename(sibling_folder(folder, EARLIER), copy)  # less has to be sent
-        if open_volume(folder) and any(folder.iterdir()):
+        if open_volume(folder) and list_volume(folder):
             raise ConflictError(
                 "the node has other data of this volume",
                 where=str(folder),
@@ -215,7 +216,7 @@ class VolumeCopies:
         make_folder(copy, mode=0o755)
         status = os.statvfs(copy)
         free = status.f_bavail * status.f_frsize - _reserved_bytes(status)
-        free += _used_bytes(copy)
+        free += used_bytes(copy)
         if free < needed_bytes:
             self._remove(copy, folder)
             raise ConflictError(
@@ -294,8 +295,3 @@ def _drop(folder: Path) -> None:
     remove_quietly(disk_image_path(folder))
     if folder.exists():
         remove_tree(folder)
-
-
-def _used_bytes(folder: Path) -> int:
-    """Return the size of what an interrupted move has copied."""
-    return sum(path.lstat().st_blocks * 512 for path in folder.rglob("*"))

@@ -23,6 +23,7 @@ from zlayer.model.disks import DiskRecord
 from zlayer.model.volumes import VolumeKey
 from zlayer.paths import Paths
 from zlayer.runtime import MAX_ACCOUNTS_BYTES, ContainerSpec, Mount, format_size, resolve_account
+from zlayer.volume_paths import list_volume
 
 TOOL_TIMEOUT_S = 120.0  # e2fsck reads all tables of a large file system
 RELEASE_S = 3.0  # how long the kernel may keep the loop device after the last container has exited
@@ -92,7 +93,7 @@ def make_volumes(spec: ContainerSpec, paths: Paths) -> tuple[str, ...]:
                 make_folder(mount.source, mode=0o755)
                 with volume_lock:
                     mount_disk(mount.source, mount.size_bytes)
-                    if is_fill_unfinished(mount.source) or not any(mount.source.iterdir()):
+                    if is_fill_unfinished(mount.source) or not list_volume(mount.source):
                         _fill_from_image(mount, spec)
             elif not mount.source.is_relative_to(paths.agent):
                 _check_folder(mount.source)
@@ -171,7 +172,7 @@ def _check_size(folder: Path, disk: Path, size_bytes: int | None) -> None:
                 why=f"its size is {format_size(now_bytes)}, and the file says {format_size(size_bytes)}",
                 fix="declare its present size, or use another name",
             )
-    elif folder.exists() and any(folder.iterdir()):
+    elif folder.exists() and list_volume(folder):
         raise VolumeRefusedError(
             f"the volume {folder.name} cannot be given a size",
             where=str(folder),

@@ -24,14 +24,13 @@ from zlayer.aio import read_pipe, write_pipe
 from zlayer.changed_blocks import (
     CopyListing,
     DigestCache,
-    open_folder,
-    open_parent,
     write_blocks,
     write_changed_blocks,
 )
 from zlayer.errors import HostError, InvalidError
 from zlayer.model.volume_moves import FolderSummary, PassStart
 from zlayer.native import sync_file_system
+from zlayer.volume_paths import open_folder, open_parent
 
 LEFT_OUT = (TEMPORARY, "lost+found")  # at the top of the folder
 LENGTH_BYTES = 4
@@ -335,8 +334,5 @@ def _write_all(descriptor: int, data: bytes) -> None:
 
 def sync_content(folder: Path) -> None:
     """Write all changes on the folder's file system to the disk."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        sync_file_system(descriptor)
-    finally:
-        os.close(descriptor)
+    with open_folder(folder) as root:
+        sync_file_system(root)

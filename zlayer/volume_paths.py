@@ -1,0 +1,99 @@
+"""Opens paths inside volumes. No other module may (`tools/volume_paths.py` checks it).
+
+A container decides what a volume contains, and zlayer runs as root of the machine. So each entry is opened below the
+descriptor of its folder, and no link is followed. All functions block, and raise OSError.
+"""
+
+import contextlib
+import os
+import shutil
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+FILE = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC  # a container may have replaced the file by a pipe
+NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+
+
+@contextlib.contextmanager
+def open_folder(folder: Path) -> Iterator[int]:
+    """Open the top of a volume. Links are followed here: an operator may have moved the volume by one."""
+    root = os.open(folder, FOLDER & ~os.O_NOFOLLOW)
+    try:
+        yield root
+    finally:
+        os.close(root)
+
+
+@contextlib.contextmanager
+def open_entry(name: str | bytes, flags: int, folder: int) -> Iterator[int]:
+    """Open an entry of a folder. A new file gets the mode 0600. Raises ValueError if `name` is a path."""
+    descriptor = _open_entry(name, flags, folder)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def _open_entry(name: str | bytes, flags: int, folder: int) -> int:
+    if (encoded := os.fsencode(name)) == b".." or b"/" in encoded:
+        raise ValueError("a path leads out of the volume")
+    return os.open(name, flags | FILE, 0o600, dir_fd=folder)
+
+
+@contextlib.contextmanager
+def open_path(root: int, names: Iterable[str | bytes]) -> Iterator[int]:
+    """Open a folder below `root`, name by name. Raises ValueError for `..`."""
+    folder = os.dup(root)
+    try:
+        for name in names:
+            inner = _open_entry(name, FOLDER, folder)
+            os.close(folder)
+            folder = inner
+        yield folder
+    finally:
+        os.close(folder)
+
+
+@contextlib.contextmanager
+def open_parent(root: int, path: bytes) -> Iterator[tuple[int, bytes]]:
+    """Open the folder of `path` below `root`, and yield it with the last part of the path. Raises ValueError for a
+    path that leads out of the volume."""
+    *parents, last = path.split(b"/")
+    if {b"", b".", b".."} & {*parents, last}:
+        raise ValueError("the copy of a volume contains an invalid path")
+    with open_path(root, parents) as folder:
+        yield folder, last
+
+
+@contextlib.contextmanager
+def open_file(root: int, path: bytes, flags: int) -> Iterator[int]:
+    """Open a file below `root`. Raises as `open_parent`."""
+    with open_parent(root, path) as (folder, name), open_entry(name, flags, folder) as file:
+        yield file
+
+
+def remove_entry(name: str, folder: int) -> None:
+    """Remove an entry of any kind, with its content, if it exists."""
+    try:
+        os.unlink(name, dir_fd=folder)
+    except FileNotFoundError:
+        return
+    except IsADirectoryError:
+        shutil.rmtree(name, dir_fd=folder)
+
+
+def list_volume(folder: Path) -> list[str]:
+    """Return the names at the top of a volume."""
+    with open_folder(folder) as root:
+        return os.listdir(root)  # noqa: PTH208 - a descriptor
+
+
+def used_bytes(folder: Path) -> int:
+    """Return the disk space of all entries of a volume."""
+    with open_folder(folder) as root:
+        return sum(
+            os.lstat(name, dir_fd=inner).st_blocks * 512
+            for _, folders, files, inner in os.fwalk(".", dir_fd=root)
+            for name in (*folders, *files)
+        )
