@@ -72,6 +72,24 @@ def test_a_database_on_a_worker_is_backed_up_and_restored_there(tmp_path: Path) 
         assert not (server.data / "volumes/shop").exists()
 
 
+@pytest.mark.timeout(900)
+def test_the_database_of_a_worker_that_is_lost_for_good_is_restored_on_the_server(tmp_path: Path) -> None:
+    with database_on_a_worker(tmp_path) as cluster:
+        server, worker = cluster.machines
+        sql(cluster, "insert into orders values (7)")
+        server.zlayer("backup", "create", "shop/db")
+        worker.stop_server()
+        worker.uninstall()
+        server.zlayer("node", "rm", "node-2", "--force", "--yes")
+        server.zlayer("node", "label", "node-1", "disk=ssd")
+        skipped = server.zlayer("restore", "--all", check=False)
+        assert (skipped.returncode, "zlayer volume release shop/data" in skipped.stderr) == (1, True)
+        server.zlayer("volume", "release", "shop/data", "--yes")
+        server.wait(lambda: sql(cluster, "select 1") == "1", "the empty database", 120)
+        server.zlayer("restore", "shop/db", "--yes", timeout_s=300)
+        server.wait(lambda: sql(cluster, "select n from orders") == "7", "the restored row", 60)
+
+
 @pytest.mark.timeout(5400)
 def test_100_kills_leave_no_bad_backup(tmp_path: Path) -> None:
     """Kills a process of a running backup, proof or restore. After each kill, the next backup must succeed."""

@@ -1,7 +1,13 @@
 """Backups of host folders, of stopped services, and of files that change meanwhile."""
 
+import contextlib
+import http.client
+import json
 import shutil
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 from apps.images.publish import write_layout
@@ -111,3 +117,56 @@ def test_a_host_folder_on_another_disk_is_refused_before_the_service_stops(insta
     assert node.replicas("lab/echo")[0]["pid"] == before["pid"]
     node.zlayer("restore", "lab/echo", "--beside")
     assert (node.data / "volumes/lab-restored/host-data/note").read_text() == "kept\n"
+
+
+def test_an_unknown_database_that_is_written_to_during_its_backup_comes_back(node: Instance, tmp_path: Path) -> None:
+    write_layout(tmp_path / "image", ["influxdb:1.6"])
+    db = {
+        "image": {"name": f"oci:{tmp_path}/image"},
+        # A small cache makes the server create, merge and delete files all the time
+        "env": {"INFLUXDB_REPORTING_DISABLED": "true", "INFLUXDB_DATA_CACHE_SNAPSHOT_MEMORY_SIZE": "10k"},
+        "endpoints": [{"name": "http", "protocol": "http", "port": 8086, "expose": "public"}],
+        "volumes": [{"name": "data", "target": "/var/lib/influxdb"}],
+        "health": {"interval": "1s", "check": {"type": "http", "url": "http://db:8086/ping", "expect_status": 204}},
+        "update": {"min_healthy_time": "0s"},
+        "backup": {"schedule": "never"},
+    }
+    node.zlayer("deploy", str(node.spec_file(deployment("series", db=db))), timeout_s=400)
+    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+
+    def post(path: str, body: str = "") -> bytes:
+        connection = http.client.HTTPConnection("localhost")
+        connection.sock = node.space.connect("127.0.0.1", 8080, timeout_s=60)
+        with contextlib.closing(connection):
+            connection.request("POST", path, body)
+            answer = connection.getresponse()
+            assert answer.status in (200, 204)
+            return answer.read()
+
+    acknowledged, is_over = [0], threading.Event()
+
+    def write() -> None:
+        while not is_over.wait(0.01):
+            numbers = range(acknowledged[-1] + 1, acknowledged[-1] + 101)
+            post("/write?db=shop", "\n".join(f"orders n={number}i {number}" for number in numbers))
+            acknowledged.append(numbers[-1])
+
+    post(f"/query?q={quote('create database shop')}")
+    with ThreadPoolExecutor(1) as pool:
+        writing = pool.submit(write)
+        try:
+            node.wait(lambda: acknowledged[-1] >= 5000, "the first points", 120)
+            before = acknowledged[-1]
+            assert "series/db: files" in node.zlayer("backup", "create", "series/db").stdout
+            assert acknowledged[-1] > before
+        finally:
+            is_over.set()
+        writing.result()  # no write has failed
+    assert "health check passed" in node.zlayer("backup", "verify", "series/db", timeout_s=400).stdout
+    post(f"/query?q={quote('drop database shop')}")
+    node.zlayer("restore", "series/db", "--yes", timeout_s=400)
+    found = json.loads(post("/query?db=shop&q=" + quote("select count(n), sum(n) from orders")))  # noqa: S608
+    _, count, total = found["results"][0]["series"][0]["values"][0]
+    print(f"{before} points before the backup, {count} restored, {acknowledged[-1]} at its end")
+    assert count >= before
+    assert total == count * (count + 1) // 2  # no gap

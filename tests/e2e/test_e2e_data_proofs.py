@@ -39,6 +39,10 @@ def test_the_first_backup_and_each_new_secret_are_proven_at_once(server: Instanc
     server.zlayer("secret", "set", "word", piped="leaf-2")
     assert wait_for_proof(server, "own/app", first["at"])["is_healthy"]
     assert len(server.json("backup", "ls", "own/app")) == 1
+    # The backup lacks the new volume, so another one is made
+    server.deploy(deployment("own", app=checked("true", volumes=[*FILES, {"name": "more", "target": "/more"}])))
+    server.wait(lambda: len(server.json("backup", "ls", "own/app")) == 2, "the next backup", 120)
+    assert wait_for_proof(server, "own/app")["found"].startswith("all files of files, more;")
     server.zlayer("down", "own")
 
 
@@ -57,7 +61,7 @@ def test_a_backup_on_which_the_service_is_not_healthy_fails(server: Instance) ->
 def test_a_copy_reaches_no_other_service_and_that_is_no_alarm(server: Instance) -> None:
     other = service("web:v1", endpoints=[{"name": "http", "protocol": "http", "port": 8080, "expose": "cluster"}])
     server.deploy(deployment("bank", db=other))
-    server.deploy(deployment("needy", app=checked("wget -qO- http://db.bank:8080/", image="web:v1")))
+    server.deploy(deployment("needy", app=checked("wget -qO- http://db.bank.zlayer.internal:8080/", image="web:v1")))
     proof = wait_for_proof(server, "needy/app")
     assert (proof["problem"], proof["is_healthy"]) == ("", False)
     assert proof["found"].endswith("health not tested: the service needs its network")

@@ -3,13 +3,17 @@
 import os
 import random
 import signal
+import subprocess
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from rig.instance import Instance
+from apps.images.layers import build, unpack
+from apps.images.programs import RESTIC
+from rig.instance import PYTHON, Instance
+from rig.namespaces import need
 from rig.receivers import WebReceiver, with_limits
 from rig.rest_target import PASSWORD, USER, rest_server
 from rig.s3_target import KEY, SECRET, S3Server
@@ -216,3 +220,37 @@ def test_a_restore_after_which_the_service_is_not_healthy_is_undone(node: Instan
     assert (failed.returncode, "has its former data again" in failed.stderr) == (1, True)
     assert not broken.exists()
     node.wait(lambda: node.try_get("/") == 200, "the proxy", 10)
+
+
+def test_the_second_target_alone_brings_a_server_back_with_the_newest_restic(
+    instance: Instance, tmp_path: Path
+) -> None:
+    node, login = instance, f"{KEY}\n{SECRET}\n"
+    unpack(build(RESTIC["newest"]), tmp_path / "restic")
+    node.inside("mount", "--bind", str(next(tmp_path.glob("restic/usr/**/bin/restic"))), need("restic", "restic"))
+    print(node.inside("restic", "version"))
+    node.start()
+    (tmp_path / "s3").mkdir()
+    with S3Server(tmp_path / "s3", node.space) as s3:
+        for wrong in (f"{KEY}\nwrong\n", f"wrong\n{SECRET}\n"):  # restic would repeat this for 15 minutes
+            refused = node.zlayer("backup", "target", "add", "s3", s3.address, piped=wrong, check=False, timeout_s=60)
+            assert "check the credentials" in refused.stderr
+        node.zlayer("backup", "target", "add", "cellar", str(node.data / "cellar"))
+        node.zlayer("backup", "target", "add", "s3", s3.address, piped=login, timeout_s=200)  # creates the bucket
+        node.zlayer("secret", "set", "word", "--grant", "lab", piped="leaf")
+        fields = {"volumes": [{"name": "files", "target": "/files"}], "env": {"WORD": "$S:word"}}
+        node.deploy(deployment("lab", echo=service(**fields, backup={"schedule": "never", "to": ["s3"]})))
+        (node.data / "volumes/lab/files/note").write_text("kept")
+        (tmp_path / "key").write_text(node.zlayer("backup", "key").stdout)
+        assert "new at s3" in node.zlayer("backup", "create", "lab/echo").stdout
+        node.kill_server()
+        node.uninstall()
+
+        words = ["--key-file", str(tmp_path / "key"), *node.folders(), "--config-dir", str(node.config)]
+        argv = [PYTHON, "-m", "zlayer", "backup", "restore", "--from", s3.address, *words, "--instance", node.tag]
+        subprocess.run(node.space.enter(argv), input=login, text=True, check=True, timeout=200)
+        node.start()
+        node.zlayer("restore", "--all", timeout_s=300)
+        assert (
+            node.zlayer("exec", "lab/echo", "--", "sh", "-c", "echo $WORD $(cat /files/note)").stdout == "leaf kept\n"
+        )

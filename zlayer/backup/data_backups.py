@@ -340,7 +340,8 @@ class DataBackups:
         key = service_key(backup.deployment, backup.service)
         proven = msgspec.structs.replace(backup, proof=proof)
         await self._cache.write(self._tables, (), (self._tables.data_backups.op_put((*key, backup.id), proven),))
-        await self._change_plan(key, lambda plan: note_proof(plan, proof))
+        if not proof.problem or proof.definition == backup.definition:  # otherwise the schedule makes a new backup
+            await self._change_plan(key, lambda plan: note_proof(plan, proof))
         return proven
 
     async def _change_plan(self, key: tuple[str, ...], change: Callable[[DataPlan], DataPlan]) -> None:

@@ -145,6 +145,7 @@ class DataSchedule:
                     self._next_test[key] = time.monotonic() + QUICK_RETRY_S
                     with contextlib.suppress(ZlayerError):  # the service was removed, or the target does not answer
                         await self._prove(key, policy)
+                    if self.plans().get(key, plan).tested_at > plan.tested_at:
                         del self._next_test[key]
 
     async def _prove(self, key: ServiceKey, policy: BackupPolicy) -> None:

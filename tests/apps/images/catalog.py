@@ -125,6 +125,9 @@ IMAGES = {
         user="django",
         folder="/app",
     ),
+    "influxdb:1.6": Image(
+        (BASE, programs.INFLUXDB), command=("influxd",), ports=(8086,), volumes=("/var/lib/influxdb",)
+    ),
     "mariadb:10.11": _mysql(programs.MARIADB, "mariadbd"),
     "wordpress:6": Image(
         _with_setup(

@@ -22,6 +22,7 @@ REDIS = Layer(
     debian=("redis-server",),
     before="groupadd -r -g 999 redis; useradd -r -u 999 -g redis redis",
 )
+INFLUXDB = Layer("influxdb", (BASE,), debian=("influxdb",))
 WORDPRESS = Layer(
     "wordpress",
     (BASE,),

@@ -126,7 +126,6 @@ class FolderSave:
         if used_bytes > COPY_BYTES or sum(survey.entries for survey in surveys) > COPY_ENTRIES:
             return None
         try:
-            await run_in_volume_thread(self._remove_copies)
             if FREE_FACTOR * used_bytes > free_bytes(make_folder(self._staging)):
                 return None
             copies = [
@@ -147,7 +146,7 @@ class FolderSave:
         return [copy.folder for copy in copies]
 
     def _remove_copies(self) -> None:
-        with contextlib.suppress(OSError):  # there are none, or the next backup removes them
+        with contextlib.suppress(OSError):  # there are none, or the next process removes them
             remove_tree(self._staging)
 
     async def _save_live(self, source: Source) -> list[Stored]:

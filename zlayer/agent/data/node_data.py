@@ -73,6 +73,7 @@ class NodeData:
         self._runtime = runtime
         self._busy: set[tuple[str, str]] = set()
         self._creating = asyncio.Lock()
+        self._cleanup: asyncio.Future[None] | None = None
         self._opened: set[tuple[str, str]] = set()  # addresses and passwords of repositories that restic has opened
 
     async def save(self, container: str, request: SaveRequest) -> DataBackup:
@@ -86,9 +87,7 @@ class NodeData:
         backup, restic = request.backup, self._restic(request.repository)
         started_at = time.monotonic()
         with self._reserved(backup.deployment, backup.service):
-            if len(self._busy) == 1:
-                with contextlib.suppress(OSError):  # a killed process may have left local copies
-                    await run_in_volume_thread(remove_tree, self._paths.backup_staging)
+            await self._remove_leftovers()
             if _access(request.repository) not in self._opened:  # a start of restic costs up to 0.5 s of CPU
                 await restic.prepare()
                 self._opened.add(_access(request.repository))
@@ -106,6 +105,13 @@ class NodeData:
                 await saving.write(content)
                 stored = await saving.finish_saving()
             return msgspec.structs.replace(complete, content=stored.snapshot)
+
+    async def _remove_leftovers(self) -> None:
+        """Once per process, before its first backup: remove the local copies that a killed process has left."""
+        if self._cleanup is None:
+            self._cleanup = asyncio.ensure_future(run_in_volume_thread(remove_tree, self._paths.backup_staging))
+        with contextlib.suppress(OSError):  # there are none
+            await asyncio.shield(self._cleanup)
 
     async def read_content(self, repository: Repository, snapshot: str) -> bytes:
         """Return the description of a backup, a BackupContent as JSON. Raises DataBackupError, MissingToolError."""

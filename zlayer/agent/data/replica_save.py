@@ -4,6 +4,7 @@ With `method: auto`, a service whose dump cannot be made is stored as files. A c
 were paused is to a database what a power cut is.
 """
 
+import secrets
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -192,7 +193,7 @@ class ReplicaSave:
         """Store volumes as they are at one moment. A database's settings need no pause."""
         request, passes = self._request, dict[_Folder, Sequence[Stored]]()
         if changing := [folder for folder in folders if not folder.is_settings]:
-            staging = self._paths.backup_staging / f"{request.backup.deployment.lower()}.{request.backup.service}"
+            staging = self._paths.backup_staging / f"{request.backup.service}-{secrets.token_hex(4)}"
             sources = [Source(folder.path, folder.leave_out) for folder in changing]
             saving = FolderSave(self._restic, sources, tags, staging, partial(self._held, request.held))
             passes |= zip(changing, await saving.run(is_stopped=not request.held), strict=True)
