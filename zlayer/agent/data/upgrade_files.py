@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from zlayer.changed_blocks import FILE, FOLDER, open_folder
+from zlayer.volume_paths import FOLDER, open_entry, open_folder
 
 MOVED = "files"  # the subfolder of the staging folder that has the copied files
 MAX_DEPTH = 3  # PostgreSQL 18 keeps its files in VOLUME/18/docker
@@ -63,11 +63,8 @@ def _read_version(folder: int) -> str:
     """Return the version of a data folder; empty for any other folder."""
     try:
         os.stat("global", dir_fd=folder, follow_symlinks=False)  # the folder of each database has a PG_VERSION, too
-        descriptor = os.open("PG_VERSION", os.O_RDONLY | FILE, dir_fd=folder)
-        try:
+        with open_entry("PG_VERSION", os.O_RDONLY, folder) as descriptor:
             found = _VERSION.fullmatch(os.pread(descriptor, 16, 0))
-        finally:
-            os.close(descriptor)
     except OSError:  # missing, a link, or no ordinary file
         return ""
     return found[1].decode() if found else ""
@@ -81,6 +78,5 @@ def _opened_path(root: int, path: Sequence[str], *, is_created: bool = False) ->
             if is_created:
                 with contextlib.suppress(FileExistsError):
                     os.mkdir(name, 0o755, dir_fd=folder)
-            folder = os.open(name, FOLDER, dir_fd=folder)
-            stack.callback(os.close, folder)
+            folder = stack.enter_context(open_entry(name, FOLDER, folder))
         yield folder
