@@ -225,3 +225,12 @@ def test_a_port_in_use_is_named_and_served_once_it_is_free(node: Instance) -> No
         assert "Address already in use" in timed.stderr
     node.wait(lambda: node.try_get("/") == 200, "the port to be served", 15)
     node.wait(lambda: node.json("get", "deployments")[0]["status"] == "ready", "readiness", 10)
+
+
+@pytest.mark.long
+def test_a_port_in_use_ends_a_deploy_before_its_timeout(node: Instance) -> None:
+    with node.space.socket() as taken:
+        taken.bind(("0.0.0.0", 8080))
+        taken.listen()
+        done = node.deploy(web(), check=False, timeout="1h")
+    assert (done.returncode, "Address already in use" in done.stderr) == (124, True), done

@@ -23,6 +23,19 @@ while True:
         except OSError:
             pass
 """
+LATER_PROGRAM = """\
+import http.server, itertools, os, signal, time
+signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+numbers = itertools.count()
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        status = 201
+        if next(numbers):
+            {statement}
+        self.send_response(status)
+        self.end_headers()
+http.server.ThreadingHTTPServer(("", 8080), Handler).serve_forever()
+"""
 TLS_PROGRAM = """\
 import http.server, ssl
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -39,6 +52,12 @@ def app(status: int = 200, load_s: float = 0, deadline: str = "60s", **more: obj
     return deployment("shop", web=service(command=command, health={"timeout": "1s"}, update=update) | more)
 
 
+def later(statement: str, deadline: str = "8s") -> str:
+    """Return a deployment whose app answers 201, and runs the statement before each answer after the first one."""
+    command = {"entrypoint": ["python3", "-c", LATER_PROGRAM.format(statement=statement)], "args": []}
+    return app(command=command, update={"min_healthy_time": "1s", "healthy_deadline": deadline})
+
+
 def test_a_version_that_only_opens_its_port_is_rolled_back(shared: Instance) -> None:
     shared.deploy(app(404))
     failed = shared.deploy(app(load_s=600, deadline="4s"), check=False)
@@ -53,11 +72,40 @@ def test_a_first_deploy_that_never_answers_fails(shared: Instance) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("failure", ["status = 500", "time.sleep(600)"])
+def test_a_version_that_answers_only_at_first_is_rolled_back(shared: Instance, failure: str) -> None:
+    shared.deploy(app(200))
+    failed = shared.deploy(later(failure), check=False)
+    assert (failed.returncode, "revision 1 serves again" in failed.stderr) == (1, True), failed
+    assert "after it had answered its first request" in shared.zlayer("events", "shop").stdout
+    assert shared.get("/")[0] == 200
+
+
+@pytest.mark.long
+def test_a_version_that_answers_slowly_replaces_the_old_one(shared: Instance) -> None:
+    shared.deploy(app(200))
+    shared.deploy(later("time.sleep(1.2)", deadline="60s"))
+    assert shared.get("/")[0] == 201
+
+
+@pytest.mark.long
+def test_a_first_deploy_fails_until_its_server_error_is_fixed_or_intended(shared: Instance) -> None:
+    health = {"interval": "1s", "retries": 1}
+    for status in (500, 502):
+        failed = shared.deploy(app(status, health=health), check=False)
+        assert (failed.returncode, "write `health: {first_request: false}`" in failed.stderr) == (1, True), failed
+        assert shared.get("/")[0] == status
+    shared.deploy(app(502, health={"first_request": False}))
+
+
+@pytest.mark.long
 def test_a_server_error_is_a_warning_unless_it_replaces_a_version_that_works(shared: Instance) -> None:
+    assert "answered 501. Try" in shared.deploy(app(501)).stderr
     warning = "warning: services.web: GET / on port 8080 answered 500. Try: zlayer logs shop/web\n"
     assert warning in shared.deploy(app(500)).stderr
-    assert "answered 501. Try" in shared.deploy(app(501)).stderr
     assert "warning" not in shared.deploy(app(200)).stderr
+    assert "answered 404, unlike the revision before" in shared.deploy(app(404)).stderr
+    shared.deploy(app(200))
     failed = shared.deploy(app(500, deadline="4s"), check=False)
     assert (failed.returncode, "answered 500, unlike the replicas that serve" in failed.stderr) == (1, True), failed
     assert shared.get("/")[0] == 200
@@ -76,10 +124,10 @@ def test_a_new_server_error_fails_the_deploy_although_the_old_version_had_to_sto
 @pytest.mark.long
 def test_a_sleeping_version_is_woken_to_compare_the_answers(shared: Instance) -> None:
     scale = {"mode": "adaptive", "min": 0, "max": 1, "idle": "1s"}
-    for status in (500, 501):
+    for before, status in enumerate((501, 500)):
         shared.deploy(app(status, scale=scale))
-        shared.wait(lambda: shared.zlayer("events", "shop").stdout.count("paused until") > status - 500, "sleep", 40)  # noqa: B023
-    assert shared.get("/")[0] == 501
+        shared.wait(lambda: shared.zlayer("events", "shop").stdout.count("paused until") > before, "sleep", 40)  # noqa: B023
+    assert shared.get("/")[0] == 500
 
 
 @pytest.mark.long

@@ -314,7 +314,8 @@ def test_an_app_that_answers_with_an_error_only_on_zlayer_returns_to_docker(dock
     status = "$$([ -e /tmp/state ] && echo 200 || echo 500)"
     answer = rf"printf 'HTTP/1.1 %s X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n' {status}; sleep 0.2"
     server = ["nc", "-ll", "-p", "8080", "-e", "sh", "-c", answer]
-    docker.compose_up("site", {"web": {"command": server, "ports": ["8080:8080"], "init": True}})
+    check = {"test": ["CMD", "true"], "interval": "1s", "retries": 1}  # shortens the time that the app gets to start
+    docker.compose_up("site", {"web": {"command": server, "ports": ["8080:8080"], "init": True, "healthcheck": check}})
     docker.write("site-web-1", "/tmp/state", "outside of volumes")
     moved = docker.switch("site")
     assert (moved.returncode, "unlike its container in Docker" in moved.stderr) == (1, True), moved.stderr

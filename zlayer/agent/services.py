@@ -31,9 +31,11 @@ class ReplicaRouting(Protocol):
     def is_served(self, address: str, port: int) -> bool:
         """Whether a connection to this address will reach a replica; True for all but virtual addresses."""
 
+    def find_other_backend(self, allocation: Allocation, endpoint: str) -> Backend | None:
+        """Return another replica that serves an endpoint of the allocation's service; None: there is none."""
+
     def wake_other_backend(self, allocation: Allocation, endpoint: str) -> Backend | None:
-        """Return another replica that serves an endpoint of the allocation's service; None: there is none. A replica
-        that sleeps on this node is woken."""
+        """Return the result of `find_other_backend`, and wake that replica if it sleeps on this node."""
 
     async def wait_until_idle(self, allocation: AllocationId) -> None:
         """Return when the newest routing is served and the allocation has no open request."""
@@ -79,5 +81,5 @@ class NodeServices(msgspec.Struct, frozen=True, kw_only=True):
     dns: NodeDns
     routing: ReplicaRouting
     replicas: NodeReplicas
-    # By deployment and service: the revision whose first request was last answered here below 500
-    answered_revisions: dict[tuple[str, str], int] = {}
+    # By deployment and service: the revision whose first request was last answered here below 500, and that status
+    answered_revisions: dict[tuple[str, str], tuple[int, int]] = {}

@@ -18,6 +18,7 @@ from zlayer.model.api import (
 )
 
 ROLL_BACK_S = 30.0  # how long a failed deploy waits until the earlier revision serves
+FREE_PORT_S = 15.0  # how long a deploy with a timeout waits for a port that is in use
 
 
 def deploy_request(content: bytes, *, source: str, folder: str, is_remote: bool) -> DeployRequest:
@@ -63,8 +64,10 @@ def wait_until_ready(
         now = time.monotonic()
         if is_decided(state, revision):
             break
-        # With `timeout_s`, the user may still free a port that is in use.
-        if timeout_s is None and (deadline.is_unserved(state, now) or deadline.has_passed(state, now)):
+        # With `timeout_s`, the caller may still free a port that is in use, but not for the whole of a long timeout
+        if deadline.is_unserved(state, now, None if timeout_s is None else FREE_PORT_S):
+            break
+        if timeout_s is None and deadline.has_passed(state, now):
             break
     if state is not None and state.deployment.revision == revision and state.deployment.status in ("ready", "stopped"):
         return state
@@ -106,13 +109,14 @@ class ReadinessDeadline:
             self._ready_count, self._ready_since = ready_count, now
         return self._ready_since + state.deployment.healthy_deadline_s + self.margin_s - now
 
-    def is_unserved(self, state: DeploymentProgress, now: float) -> bool:
-        """Return whether every replica is ready, but the proxy cannot serve an endpoint, such as for a port in use."""
+    def is_unserved(self, state: DeploymentProgress, now: float, wait_s: float | None = None) -> bool:
+        """Return whether every replica is ready, but for `wait_s` the proxy could not serve an endpoint, such as for a
+        port in use."""
         if not (_is_unserved(state) and state.deployment.revision == self._revision):
             self._unserved_since = 0.0
             return False
         self._unserved_since = self._unserved_since or now
-        return now - self._unserved_since >= self.unserved_s
+        return now - self._unserved_since >= (wait_s or self.unserved_s)
 
 
 def is_decided(state: DeploymentProgress, revision: int) -> bool:

@@ -147,6 +147,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     isolated: str = ""  # container of a crashed attempt, kept for inspection; empty: none
     # the image declares volumes, so the replica must stop before the next one with its number starts
     keeps_data: bool = False
+    is_unconfirmed: bool = False  # it must answer its first request again before an old replica stops
 
     @property
     def order(self) -> tuple[int, int]:

@@ -13,13 +13,14 @@ from rig.tls import Authority, pem_file
 from websockets.asyncio.server import serve
 
 from zlayer.agent.health.first_request import FirstRequestProbe
-from zlayer.agent.health.first_request_core import choose_endpoint, make_request
+from zlayer.agent.health.first_request_core import choose_endpoint, is_broken_site, make_request
 from zlayer.agent.replica.state import ReplicaState
 from zlayer.config import SpecLimits
 from zlayer.controllers.admission.admission_core import carry_over
 from zlayer.model.allocation import Allocation, Assignment
 from zlayer.model.routing import Backend, BackendProtocol
 from zlayer.model.workload import fingerprint
+from zlayer.probes import request_response
 from zlayer.spec import parse
 
 WEB = "{name: web, protocol: http, port: 80, expose: public}"
@@ -51,15 +52,15 @@ async def server(plain: bytes | None, upgrade: bytes | None = b"", *, delay_s=0.
         yield listener.sockets[0].getsockname()[1]
 
 
-async def judge(port: int, fields: str = "protocol: http", *, other: Backend | None = None, running_s: float = 0.0):
+async def judge(port: int, fields="protocol: http", *, other: Backend | None = None, running_s=0.0, earlier=None):
     """Return the outcome of the first request to a port, and the events that it caused."""
     service = read(f"{{name: web, port: {port}, {fields}}}", "health: {timeout: 50ms}").services["web"]
     allocation = Allocation(id="a", deployment="shop", service="web", replica=1, revision=2, workload="w")
     state = ReplicaState(assignment=Assignment(allocation=allocation, service=service), started_at=100.0)
     events = []
     services = SimpleNamespace(
-        routing=SimpleNamespace(wake_other_backend=lambda *_: other),
-        answered_revisions={},
+        routing=SimpleNamespace(wake_other_backend=lambda *_: other, find_other_backend=lambda *_: other),
+        answered_revisions={("shop", "web"): earlier} if earlier else {},
         clock=SimpleNamespace(now=lambda: 100.0 + running_s),
         events=SimpleNamespace(note=events.append),
     )
@@ -111,9 +112,7 @@ async def site(pages: dict[str, str]) -> AsyncIterator[int]:
     async def reply(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, asyncio.IncompleteReadError), contextlib.closing(writer):
             path = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
-            for response in pages[path].split("|"):
-                writer.write(f"HTTP/1.1 {response}\r\n\r\n".encode())
-                await asyncio.sleep(0.01)  # so that each response is read alone
+            writer.write("".join(f"HTTP/1.1 {response}\r\n\r\n" for response in pages[path].split("|")).encode())
 
     async with await asyncio.start_server(reply, "127.0.0.1", 0) as listener:
         yield listener.sockets[0].getsockname()[1]
@@ -137,6 +136,41 @@ async def test_an_update_is_judged_by_what_a_visitor_gets(pages: dict[str, str],
     async with site(pages) as port, old_replica(200) as old:
         outcome, _ = await judge(port, other=old)
     assert (outcome.ok, words in outcome.message) == (counts, True), outcome.message
+
+
+async def test_an_interim_response_that_is_read_alone_is_not_the_answer() -> None:
+    pieces = [b"HTTP/1.1 103 A\r\n\r\n", answer(500)]
+
+    async def read_piece(_: int) -> bytes:
+        return pieces.pop(0)
+
+    async with server(None) as port:
+        _, writer = await asyncio.open_connection("127.0.0.1", port)
+        response = await request_response((SimpleNamespace(read=read_piece), writer), b"")
+    assert response.status == 500
+
+
+@pytest.mark.parametrize(("old_status", "is_warned"), [(200, True), (404, False)])
+async def test_a_page_that_an_update_loses_is_a_warning(old_status: int, is_warned: bool) -> None:
+    async with server(answer(404)) as port, old_replica(old_status) as old:
+        results = [await judge(port, other=old), await judge(port, earlier=(1, old_status))]
+    warning = f"GET / on port {port} answered 404, unlike the revision before. Try: zlayer logs shop/web"
+    assert [(outcome.ok, events) for outcome, events in results] == [(True, [warning] * is_warned)] * 2
+
+
+@pytest.mark.parametrize(
+    ("expose", "status", "headers", "is_broken"),
+    [
+        (", expose: public", 500, {}, True),
+        (", expose: public", 503, {}, True),
+        (", expose: public", 503, {"retry-after": "600"}, False),
+        (", expose: public", 501, {}, False),
+        ("", 500, {}, False),
+    ],
+)
+def test_which_errors_fail_a_first_deploy(expose: str, status: int, headers: dict, is_broken: bool) -> None:
+    [endpoint] = read(f"{{name: web, protocol: http, port: 80{expose}}}").services["web"].endpoints
+    assert is_broken_site(endpoint, status, headers) is is_broken
 
 
 @pytest.mark.parametrize("fields", [{"asleep": True}, {"dialect": BackendProtocol(upstream="h2c")}])

@@ -8,11 +8,14 @@ import msgspec
 
 from zlayer.agent.health.first_request_core import (
     MAX_REDIRECTS,
+    MISSING_STATUSES,
     Request,
     follow_redirect,
     in_dialect,
+    is_broken_site,
     is_server_error,
     make_request,
+    may_await_database,
     may_be_starting,
 )
 from zlayer.agent.health.health_tls import any_certificate
@@ -32,12 +35,17 @@ class FirstRequestProbe:
     def __init__(self) -> None:
         self.task: asyncio.Task[Outcome] | None = None  # None: no request is open
         self.text = ""  # the open request, for users
+        self.sent_at = 0.0
+        self.is_repeat = False  # the replica has answered before, and gets requests since
 
-    def send(self, state: ReplicaState, services: NodeServices, endpoint: Endpoint, address: str) -> None:
+    def send(
+        self, state: ReplicaState, services: NodeServices, endpoint: Endpoint, address: str, *, is_repeat: bool = False
+    ) -> None:
         """Start the request; `task` gets its outcome."""
         request = make_request(state.assignment.service.name, endpoint, address)
-        self.text = request.text
-        self.task = asyncio.create_task(_judge(state, services, endpoint, request), name=f"first request {address}")
+        self.text, self.sent_at, self.is_repeat = request.text, services.clock.now(), is_repeat
+        judged = _judge(state, services, endpoint, request, is_repeat=is_repeat)
+        self.task = asyncio.create_task(judged, name=f"first request {address}")
 
     async def close(self) -> None:
         """Abandon the open request, if there is one."""
@@ -46,32 +54,56 @@ class FirstRequestProbe:
             await cancel_and_wait(task)
 
 
-async def _judge(state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request) -> Outcome:
+async def _judge(
+    state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request, *, is_repeat: bool
+) -> Outcome:
     """Send the request, and return whether its answer counts."""
     allocation, health = state.assignment.allocation, state.assignment.service.health
-    status, text = await _browse(request, endpoint, health.timeout_s)
-    if status is None:
+    response, text = await _browse(request, endpoint, health.timeout_s)
+    if response is None:
         return Outcome(False, text)
+    status = response.status
     # Apps answer 400 to a host that is missing in their settings
     if (is_server_error(status) or status == HTTPStatus.BAD_REQUEST) and await _has_better_replica(
         state, services, endpoint, request, status
     ):
         return Outcome(False, f"{text}, unlike the replicas that serve")
-    key = (allocation.deployment.lower(), allocation.service)
-    if not is_server_error(status):
-        services.answered_revisions[key] = allocation.revision
+    if is_repeat:
         return Outcome(True, text)
-    now = services.clock.now()
-    if may_be_starting(status, now - (state.started_at or now), health):
+    key, now = (allocation.deployment.lower(), allocation.service), services.clock.now()
+    advice = f"Try: zlayer logs {allocation.deployment}/{allocation.service}"
+    if not is_server_error(status):
+        if status in MISSING_STATUSES and await _has_lost_page(state, services, endpoint, request, status):
+            message = f"{text}, unlike the revision before. {advice}"
+            services.events.note(decided(allocation, "page-missing", message, at=now, level="warning"))
+        services.answered_revisions[key] = allocation.revision, status
+        return Outcome(True, text)
+    is_broken = is_broken_site(endpoint, status, response.headers)
+    running_s = now - (state.started_at or now)
+    if may_be_starting(status, running_s, health) or (
+        is_broken and allocation.revision == 1 and may_await_database(running_s, state.assignment.service)
+    ):
         return Outcome(False, text)
     # The earlier revision had stopped first, for its volume or in its sleep. Other pages may work, so this one serves.
-    good_revision = services.answered_revisions.pop(key, allocation.revision)
-    if good_revision < allocation.revision and services.routing.wake_other_backend(allocation, endpoint.name) is None:
+    good_revision, _ = services.answered_revisions.pop(key, (allocation.revision, status))
+    if good_revision < allocation.revision and services.routing.find_other_backend(allocation, endpoint.name) is None:
         kind, message = "new-server-error", f"{text}, unlike revision {good_revision}"
     else:
-        kind, message = "server-error", f"{text}. Try: zlayer logs {allocation.deployment}/{allocation.service}"
+        kind, message = "site-error" if is_broken else "server-error", f"{text}. {advice}"
     services.events.note(decided(allocation, kind, message, at=now, level="warning"))
     return Outcome(True, text)
+
+
+async def _has_lost_page(
+    state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request, status: int
+) -> bool:
+    """Return whether an earlier revision answered the request below 400. That revision may have stopped already."""
+    allocation = state.assignment.allocation
+    earlier = services.answered_revisions.get((allocation.deployment.lower(), allocation.service))
+    if earlier is None:
+        return allocation.revision > 1 and await _has_better_replica(state, services, endpoint, request, status)
+    revision, earlier_status = earlier
+    return revision < allocation.revision and earlier_status < HTTPStatus.BAD_REQUEST
 
 
 async def _has_better_replica(
@@ -88,11 +120,11 @@ async def _has_better_replica(
     if backend.dialect is not None:
         request = in_dialect(request, endpoint, backend.dialect)
     other, _ = await _browse(request, endpoint, state.assignment.service.health.timeout_s)
-    return other is not None and other // 100 < status // 100
+    return other is not None and other.status // 100 < status // 100
 
 
-async def _browse(first: Request, endpoint: Endpoint, patience_s: float) -> tuple[int | None, str]:
-    """Send the request and follow its redirects. Return the last status, None without an answer, and a text for users.
+async def _browse(first: Request, endpoint: Endpoint, patience_s: float) -> tuple[Response | None, str]:
+    """Send the request and follow its redirects. Return the last answer, if any, and a text for users.
     Redirects that return to an earlier request count as 508."""
     sent = [first]
     while True:
@@ -102,9 +134,9 @@ async def _browse(first: Request, endpoint: Endpoint, patience_s: float) -> tupl
             return None, f"{text.removesuffix(',')}: {response}"
         following = follow_redirect(sent[-1], endpoint, response.status, response.headers)
         if following in sent and "set-cookie" not in response.headers:  # else a further cookie may end the loop
-            return HTTPStatus.LOOP_DETECTED, f"{first.text} is redirected in a circle"
+            return Response(HTTPStatus.LOOP_DETECTED, {}), f"{first.text} is redirected in a circle"
         if following is None or len(sent) > MAX_REDIRECTS:
-            return response.status, f"{text} answered {response.status}"
+            return response, f"{text} answered {response.status}"
         sent.append(following)
 
 

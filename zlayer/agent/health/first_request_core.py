@@ -16,6 +16,8 @@ from zlayer.model.routing import BackendProtocol
 
 # A program in front of the app, such as nginx, or the app itself answers with these while the app starts
 STARTING_STATUSES = (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
+# Web servers answer with these when the folder of a site is empty
+MISSING_STATUSES = (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
 MAX_REDIRECTS = 8
 _REDIRECTS = (301, 302, 303, 307, 308)
 # By version: a PROXY header without addresses, as for health checks (haproxy's proxy-protocol.txt, 2.1 and 2.2)
@@ -122,9 +124,27 @@ def is_server_error(status: int) -> bool:
     return status >= HTTPStatus.INTERNAL_SERVER_ERROR
 
 
+def is_broken_site(endpoint: Endpoint, status: int, headers: Mapping[str, str]) -> bool:
+    """Return whether visitors get a server error that the app does not intend. A server without GET answers 501, and a
+    maintenance page 503 with Retry-After (RFC 9110 sections 15.6.2 and 15.6.4)."""
+    is_maintenance = status == HTTPStatus.SERVICE_UNAVAILABLE and "retry-after" in headers
+    is_intended = is_maintenance or status == HTTPStatus.NOT_IMPLEMENTED
+    return endpoint.is_public and is_server_error(status) and not is_intended
+
+
 def may_be_starting(status: int, running_s: float, health: Health) -> bool:
     """Return whether the status probably means that the app still starts: as long as failed probes are tolerated."""
-    return status in STARTING_STATUSES and running_s < health.start_grace_s + health.interval_s * health.retries
+    return status in STARTING_STATUSES and running_s < _tolerated_s(health)
+
+
+def may_await_database(running_s: float, service: Service) -> bool:
+    """Return whether a broken site of a first deploy gets more time. WordPress answers 500 until its database has
+    been created, and its usual compose file declares no dependency."""
+    return running_s < min(3 * _tolerated_s(service.health), service.update.healthy_deadline_s / 2)
+
+
+def _tolerated_s(health: Health) -> float:
+    return health.start_grace_s + health.interval_s * health.retries
 
 
 def _target(endpoint: Endpoint, *, is_stripped: bool) -> str:

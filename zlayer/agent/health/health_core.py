@@ -26,6 +26,7 @@ class HealthProgress(msgspec.Struct, frozen=True):
     wait_s: float = 0.0  # last pause in seconds, doubled after each early failure
     healthy_since: float | None = None
     message: str = ""
+    is_unconfirmed: bool = False  # the first request is sent again after `min_healthy_time`
 
 
 def start_progress(now: float, limits: HealthLimits) -> HealthProgress:
@@ -40,6 +41,12 @@ def keep_waiting(progress: HealthProgress, message: str, now: float, health: Hea
     """
     wait_s = min(max(progress.wait_s * 2, REQUEST_PAUSE_S), health.interval_s)
     return msgspec.structs.replace(progress, failures=0, next_probe_at=now + wait_s, wait_s=wait_s, message=message)
+
+
+def withdraw(progress: HealthProgress, message: str, now: float, health: Health) -> HealthProgress:
+    """Return the state of a healthy container that has failed its repeated first request: it counts as starting."""
+    starting = HealthProgress(started_at=progress.started_at)
+    return keep_waiting(starting, message, now, health)
 
 
 def apply_probe(progress: HealthProgress, ok: bool, message: str, now: float, health: Health) -> HealthProgress:

@@ -17,7 +17,7 @@ from zlayer.agent.replica.tasks import wait_for_wake_or_task
 from zlayer.agent.services import NodeServices
 from zlayer.aio import Wakeup
 from zlayer.clock import round_to_second
-from zlayer.model.deployment import CommandCheck, Health, HttpCheck, TcpCheck
+from zlayer.model.deployment import CommandCheck, Endpoint, Health, HttpCheck, TcpCheck
 from zlayer.model.ids import ContainerId
 from zlayer.model.records import decided
 from zlayer.probes import Outcome, probe_command, probe_http, probe_tcp
@@ -46,6 +46,7 @@ class HealthWatch:
         self._first_request = first_request
         self._allocation = state.assignment.allocation
         self._health: Health = state.assignment.service.health
+        self._min_healthy_s = state.assignment.service.update.min_healthy_time_s
         self._endpoints = state.assignment.service.endpoints
         self._address = LOOPBACK if state.assignment.service.network.host else state.address4
         self._services = services
@@ -55,19 +56,27 @@ class HealthWatch:
     async def turn(self, note: NoteHealth, changed: Wakeup) -> None:
         """Wait until a probe is due, run it, and call `note` with the outcome. Returns without a probe when `changed`
         is notified first. Cancelling it also ends the running probe."""
-        endpoint = choose_endpoint(self._state.assignment.service) if self.progress.successes == 0 else None
+        is_asked = self.progress.successes == 0 or self.progress.is_unconfirmed
+        endpoint = choose_endpoint(self._state.assignment.service) if is_asked else None
         if endpoint is None:
             await self._first_request.close()  # a new revision may no longer ask for it
-        elif self._first_request.task is not None:
-            await self._await_answer(self._first_request.task, note, changed)
+            if self.progress.is_unconfirmed:
+                await self._confirm(note)
+        elif (task := self._first_request.task) is not None:
+            await_answer = self._await_repeat if self.progress.is_unconfirmed else self._await_answer
+            await await_answer(task, endpoint, note, changed)
             return
         clock = self._services.clock
         due_in_s = self.progress.next_probe_at - clock.now()
         wait_s = max(0.0, min(due_in_s, self._health.interval_s))  # the declared interval may be shorter now
+        if endpoint is not None and (repeat_in_s := self._repeat_in_s()) is not None and repeat_in_s <= wait_s:
+            if not await changed.wait(repeat_in_s):
+                self._first_request.send(self._state, self._services, endpoint, self._address, is_repeat=True)
+            return
         if wait_s >= TOGETHER_S:
             wait_s = round_to_second(wait_s)
         # Without a check, a container is healthy while its process runs
-        is_settled = self._health.check is None and self.progress.state == "healthy"
+        is_settled = self._health.check is None and self.progress.state == "healthy" and endpoint is None
         is_changed = await changed.wait(LOG_CHECK_S if is_settled else wait_s)
         self._report_log_end()
         if is_changed or is_settled:
@@ -75,13 +84,15 @@ class HealthWatch:
         outcome = await self._probe()
         if outcome.ok and self.progress.successes == 0:
             outcome = await check_protocols(self._address, self._endpoints, outcome, timeout_s=self._health.timeout_s)
-        if outcome.ok and endpoint is not None:
+        if outcome.ok and self.progress.successes == 0 and endpoint is not None:
             self._first_request.send(self._state, self._services, endpoint, self._address)
             return
         self.progress = health_core.apply_probe(self.progress, outcome.ok, outcome.message, clock.now(), self._health)
         await note(self)
 
-    async def _await_answer(self, task: "asyncio.Task[Outcome]", note: NoteHealth, changed: Wakeup) -> None:
+    async def _await_answer(
+        self, task: "asyncio.Task[Outcome]", endpoint: Endpoint, note: NoteHealth, changed: Wakeup
+    ) -> None:
         """Call `note` with the outcome of the first request, or with the fact that the request is slow."""
         clock = self._services.clock
         await wait_for_wake_or_task(changed, task, timeout_s=SLOW_ANSWER_S)
@@ -94,10 +105,49 @@ class HealthWatch:
         else:
             return
         if outcome.ok:
-            self.progress = health_core.apply_probe(self.progress, True, outcome.message, clock.now(), self._health)
+            healthy = health_core.apply_probe(self.progress, True, outcome.message, clock.now(), self._health)
+            is_unconfirmed = not self._first_request.is_repeat and self._may_replace_another(endpoint)
+            self.progress = msgspec.structs.replace(healthy, is_unconfirmed=is_unconfirmed)
         else:
             self.progress = health_core.keep_waiting(self.progress, outcome.message, clock.now(), self._health)
         await note(self)
+
+    async def _await_repeat(
+        self, task: "asyncio.Task[Outcome]", endpoint: Endpoint, note: NoteHealth, changed: Wakeup
+    ) -> None:
+        """Confirm the replica, or take it out of the routing if the repeated request fails or is slow. A slow request
+        stays open, and its answer confirms the replica."""
+        clock, request, timeout_s = self._services.clock, self._first_request, self._health.timeout_s
+        await wait_for_wake_or_task(changed, task, timeout_s=max(0.0, request.sent_at + timeout_s - clock.now()))
+        if task.done():
+            outcome = task.result()
+            await request.close()
+        elif clock.now() >= request.sent_at + timeout_s:
+            outcome = Outcome(False, f"{request.text}: no answer in {timeout_s:g} s")
+        else:
+            return
+        if outcome.ok or not self._may_replace_another(endpoint):
+            await self._confirm(note)
+            return
+        message = f"{outcome.message}, after it had answered its first request"
+        self.progress = health_core.withdraw(self.progress, message, clock.now(), self._health)
+        await note(self)
+
+    async def _confirm(self, note: NoteHealth) -> None:
+        self.progress = msgspec.structs.replace(self.progress, is_unconfirmed=False)
+        await note(self)
+
+    def _may_replace_another(self, endpoint: Endpoint) -> bool:
+        """Return whether another replica serves, which an update may stop after `min_healthy_time`."""
+        is_update = self._allocation.revision > 1 and self._min_healthy_s > 0
+        return is_update and self._services.routing.find_other_backend(self._allocation, endpoint.name) is not None
+
+    def _repeat_in_s(self) -> float | None:
+        """Return the time until the first request is repeated; None: no repetition is due."""
+        if not self.progress.is_unconfirmed or self.progress.healthy_since is None:
+            return None
+        healthy_s = self._services.clock.now() - self.progress.healthy_since
+        return max(0.0, self._min_healthy_s - healthy_s) if healthy_s >= 0 else 0.0  # negative: the clock was set back
 
     def _report_log_end(self) -> None:
         """Record an event when the container's log is no longer written."""
@@ -139,4 +189,5 @@ def _progress_of(state: ReplicaState, services: NodeServices) -> HealthProgress:
         wait_s=state.assignment.service.health.interval_s,
         healthy_since=state.healthy_since,
         message=state.message,
+        is_unconfirmed=state.health == "healthy" and state.is_unconfirmed,
     )

@@ -126,9 +126,8 @@ class NodeRouting:
             listener.holds or any(not backend.draining for backend in listener.backends) for listener in routes
         )
 
-    def wake_other_backend(self, allocation: Allocation, endpoint: str) -> Backend | None:
-        """Return another replica that serves an endpoint of the allocation's service; None: there is none. A replica
-        that sleeps on this node is woken."""
+    def find_other_backend(self, allocation: Allocation, endpoint: str) -> Backend | None:
+        """Return another replica that serves an endpoint of the allocation's service; None: there is none."""
         key = allocation.deployment.lower(), allocation.service, endpoint
         backends = [
             backend
@@ -138,7 +137,11 @@ class NodeRouting:
             for backend in route.backends
             if backend.allocation != allocation.id and not backend.draining
         ]
-        backend = min(backends, key=lambda other: (other.asleep, other.allocation not in self._replicas), default=None)
+        return min(backends, key=lambda other: (other.asleep, other.allocation not in self._replicas), default=None)
+
+    def wake_other_backend(self, allocation: Allocation, endpoint: str) -> Backend | None:
+        """Return the result of `find_other_backend`, and wake that replica if it sleeps on this node."""
+        backend = self.find_other_backend(allocation, endpoint)
         if backend is not None and backend.asleep and backend.allocation in self._replicas:
             self._replicas[backend.allocation].wake()
             return msgspec.structs.replace(backend, asleep=False)

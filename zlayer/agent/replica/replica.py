@@ -459,6 +459,7 @@ class Replica:
         progress, before = health.progress, self.state
         self._health = progress
         is_same = (progress.state, progress.healthy_since) == (before.health, before.healthy_since)
+        is_same = is_same and progress.is_unconfirmed == before.is_unconfirmed
         # Probably the program does not listen yet
         is_new = progress.state == "starting" and progress.wait_s < REPORT_FAILURES_FROM_S
         if is_same and (progress.state == "healthy" or progress.message == before.message or is_new):
@@ -466,9 +467,14 @@ class Replica:
         if progress.state != before.health and progress.state in ("healthy", "unhealthy"):
             level: Level = "info" if progress.state == "healthy" else "warning"
             self._record.note_event(progress.state, progress.message, level)
+        elif (before.health, progress.state) == ("healthy", "starting"):
+            self._record.note_event("unhealthy", progress.message, "warning")
         try:
             await self._record.change(
-                health=progress.state, healthy_since=progress.healthy_since, message=progress.message
+                health=progress.state,
+                healthy_since=progress.healthy_since,
+                is_unconfirmed=progress.is_unconfirmed,
+                message=progress.message,
             )
         except NodeStateError as exc:  # the status was reported; probing continues, and the next process probes again
             log.warning("health not written to disk", extra={"allocation": self._record.id, "why": str(exc)})

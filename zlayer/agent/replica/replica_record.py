@@ -114,6 +114,7 @@ class ReplicaRecord:
             initialized_at=state.initialized_at,
             isolated=container_id(self.id, state.isolated) if state.isolated else "",
             keeps_data=self.keeps_data,
+            is_unconfirmed=state.health == "healthy" and state.is_unconfirmed,
         )
 
     @property

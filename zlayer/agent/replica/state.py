@@ -39,6 +39,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     phase: Phase = "waiting"
     health: HealthState = "unknown"
     healthy_since: float | None = None
+    is_unconfirmed: bool = False  # see AllocationStatus
     started_at: float | None = None
     address4: str = ""
     address6: str = ""

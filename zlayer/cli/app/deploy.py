@@ -29,7 +29,9 @@ from zlayer.model.decision import Decision
 
 LOG_LINES = 20
 MAX_EVENTS = 1000
-LATE_WARNINGS = ("volume", "canary-skipped", "dns-failed", "dns-records-of-others", "server-error")  # kinds of events
+# Kinds of events
+SERVER_ERRORS = ("server-error", "site-error")
+LATE_WARNINGS = ("volume", "canary-skipped", "dns-failed", "dns-records-of-others", "page-missing", *SERVER_ERRORS)
 _FAILED_RUN = re.compile(r"\brun (\d+) failed")
 
 print_error_line = partial(click.echo, err=True)
@@ -127,9 +129,10 @@ def _service_line(service: ServiceDetails) -> tuple[str, str, str]:
     return service.name, count, " ".join(public_addresses(service))
 
 
-def print_late_warnings(client: ApiClient, accepted: DeploymentDetails) -> None:
+def print_late_warnings(client: ApiClient, accepted: DeploymentDetails, *, is_first_judged: bool = True) -> None:
     """Print the warnings that the node could only give after it had pulled the image, read the DNS records or asked
-    the app. Raises DeployFailedError if the app answers with a server error, and its earlier revision did not."""
+    the app. Raises DeployFailedError if the app answers with a server error, and its earlier revision did not; with
+    `is_first_judged`, also if its first revision answered visitors with one."""
     events = client.get("/api/v1/events", list[Decision], deployment=accepted.name, limit=MAX_EVENTS)
     warnings = {
         (event.service, event.message): None
@@ -138,13 +141,21 @@ def print_late_warnings(client: ApiClient, accepted: DeploymentDetails) -> None:
     }
     for service, message in warnings:
         click.echo(f"warning: services.{service}: {message}", err=True)
-    for event in events:  # a deleted deployment with the same name may have left some
-        if (event.kind, event.revision) == ("new-server-error", accepted.revision) and event.at > accepted.created_at:
-            raise DeployFailedError(
-                f"{accepted.name} revision {accepted.revision} runs, but {event.service} answers with an error",
-                why=event.message,
-                fix=f"zlayer logs {accepted.name}/{event.service}; to go back: zlayer rollout undo {accepted.name}",
-            )
+    # A deleted deployment with the same name may have left some
+    events = [event for event in events if event.at > accepted.created_at]
+    broken = {event.service for event in events if (event.kind, event.revision) == ("site-error", 1)}
+    for event in (event for event in events if event.revision == accepted.revision):
+        if event.kind == "new-server-error":
+            way_out = f"to go back: zlayer rollout undo {accepted.name}"
+        elif event.kind == "site-error" and event.service in broken and is_first_judged:
+            way_out = "if that answer is intended, write `health: {first_request: false}` in the service"
+        else:
+            continue
+        raise DeployFailedError(
+            f"{accepted.name} revision {accepted.revision} runs, but {event.service} answers with an error",
+            why=event.message.partition(". Try:")[0],
+            fix=f"zlayer logs {accepted.name}/{event.service}; {way_out}",
+        )
 
 
 def wait_for_revision(

@@ -5,7 +5,7 @@ import http.client
 from collections.abc import Collection
 from urllib.parse import quote
 
-from zlayer.cli.app.deploy import MAX_EVENTS
+from zlayer.cli.app.deploy import MAX_EVENTS, SERVER_ERRORS
 from zlayer.cli.docker.projects_core import Project
 from zlayer.client.api_client import ApiClient
 from zlayer.convert import service_name
@@ -34,7 +34,7 @@ def check_answers(client: ApiClient, accepted: DeploymentDetails, working: Colle
     """Raise DeployFailedError if the node's first request got a server error from one of the `working` services."""
     for event in client.get("/api/v1/events", list[Decision], deployment=accepted.name, limit=MAX_EVENTS):
         # An earlier attempt has left its events
-        if event.kind == "server-error" and event.at > accepted.created_at and event.service in working:
+        if event.kind in SERVER_ERRORS and event.at > accepted.created_at and event.service in working:
             why = event.message.partition(". Try:")[0]
             raise DeployFailedError(f"{event.service} answers with an error, unlike its container in Docker", why=why)
 

@@ -169,7 +169,7 @@ def switch(
     _keep_stopped(engine, [*(one for move in moves for one in move.planned.project.containers), *routers])
     click.echo(f"{names} runs on zlayer. It stood still for {time.monotonic() - stopped_at:.0f} s")
     for one in accepted:
-        print_late_warnings(client, one)
+        print_late_warnings(client, one, is_first_judged=False)  # `check_answers` has compared them with Docker's
     if old := ", ".join(one.short_name for one in running):
         click.echo(f"the old containers and their volumes stay in Docker until you remove them: {old}", err=True)
         click.echo(f"to return to them: {describe_way_back([move.name for move in moves], running)}", err=True)

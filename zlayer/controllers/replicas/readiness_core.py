@@ -49,8 +49,10 @@ def is_due(at: float, now: float, span_s: float) -> bool:
 
 def available_at(view: AllocationView, min_healthy_time_s: float) -> float | None:
     """Return when the allocation will have been healthy for `min_healthy_time_s` (Unix seconds); None: it is not
-    healthy."""
+    healthy, or has yet to answer its first request again."""
     if not is_healthy(view) or view.status is None or view.status.healthy_since is None:
+        return None
+    if view.status.is_unconfirmed and not view.status.asleep:
         return None
     return view.status.healthy_since + min_healthy_time_s
 
