@@ -117,6 +117,7 @@ def test_a_database_moves_and_returns_if_the_new_one_fails(shop: Shop) -> None:
     assert shop.node.zlayer("exec", "shop/db", "--", "sh", "-c", "echo $POSTGRES_PASSWORD").stdout == "pa$word\n"
     again = shop.switch()
     assert "zlayer has a deployment shop already" in again.stderr
+    assert "cannot be switched: zlayer has a deployment shop already" in shop.node.zlayer(*shop.words()).stderr
     assert shop.try_sql("select count(*) from rows") == "1002"
     shop.node.zlayer("down", "shop")
     shop.docker.run("start", shop.container)

@@ -187,3 +187,13 @@ def test_a_compose_project_reaches_a_remote_node_without_passwords_in_its_file(
     script = f'zlayer() {{ {shlex.join(instance.command())} "$@"; }}; set -e; {copy}'
     subprocess.run(["sh", "-c", script], check=True, timeout=120)
     assert instance.zlayer("exec", "shop/web", "--", "cat", "/uploads/photo").stdout == "a photo"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("docker", ["classic"], indirect=True)
+def test_a_changed_password_is_reported_as_a_deploy(shared: Instance, docker: DockerEngine, shop: Path) -> None:
+    (shop / "compose.yaml").write_text("services:\n  web: {build: ., env_file: .env, ports: ['8080:8080']}\n")
+    for revision, password in enumerate(("hunter2hunter2", "swordfish2"), 1):
+        (shop / "zlayer.yaml").unlink(missing_ok=True)
+        (shop / ".env").write_text(f"API_TOKEN={password}\n")
+        assert f"deployed  shop revision {revision}, " in run(shared, docker.env, "ship", str(shop), "--yes").stderr

@@ -297,7 +297,9 @@ def _serve(draft: ServiceDraft, route: Route, item: Item, secrets: LoginSecrets)
     secrets.require(draft, route, item)
     if not any(one["port"] == port and "host" in one for one in draft.fields.get("endpoints", ())):
         _speak_http(draft, port)
-    draft.add_item("endpoints", found, item)
+    # Labels for two proxies, such as Traefik and nginx-proxy, may describe the same route
+    if not any({**one, "name": name} == found for one in draft.fields.get("endpoints", ())):
+        draft.add_item("endpoints", found, item)
     if route.is_safe:
         draft.require_setting("acme_agree_terms")
 

@@ -132,6 +132,19 @@ def test_a_failed_login_shows_the_line_of_ssh(messages: str, what: str, fix: str
     assert error.why == (messages.strip().splitlines() or ["ssh exited without a message"])[-1]
 
 
+@pytest.mark.parametrize(
+    ("line", "port", "entry"),
+    [
+        ("", 22, "web-1"),
+        ("", 2299, "'[web-1]:2299'"),
+        ("Host key for [192.0.2.7]:2299 has changed and you have requested strict checking.", 0, "'[192.0.2.7]:2299'"),
+    ],
+)
+def test_a_changed_host_key_is_removed_under_the_name_that_ssh_stores(line: str, port: int, entry: str) -> None:
+    messages = f"@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\r\n{line}\r\nHost key verification failed."
+    assert f"ssh-keygen -R {entry}, " in explain_login_failure(messages, "web-1", "ssh web-1", port).fix
+
+
 def test_an_error_of_the_machine_keeps_its_parts() -> None:
     output = "downloading\nzlayer: the cluster already has a node web-2\n  where: web-1\n  try: --name web-2-2\n"
     error = remote_error(output, 1, "web-2")
@@ -159,6 +172,8 @@ def test_a_node_that_answers_more_than_known_is_read() -> None:
         ("--context local", "local is always this machine's own node", "choose another name"),
         ("--new --context prod", "the context prod leads to another cluster", "leave out --new"),
         ("--name web/2", "'web/2' is not a valid node name", "letters, digits, dots and hyphens"),
+        ("-i key.pem", "ssh-add key.pem, or write `IdentityFile key.pem`", ""),
+        ("-p 2222", "USER@HOST:2222", ""),
         ("--label disk", "'disk' is not NAME=VALUE", ""),
         ("", "no cluster is in use", "--context prod adds the machine there; --new starts another cluster"),
     ],

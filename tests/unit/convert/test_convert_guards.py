@@ -638,3 +638,12 @@ def test_files_without_read_permission_are_unknown() -> None:
 
     disk = Disk(lambda path: text.encode() if path.endswith("/compose.yaml") else None, names)
     assert "/etc/nginx/htpasswd, which may have passwords" in closed(convert(("/srv/compose.yaml",), disk, {}))
+
+
+def test_a_route_that_is_described_for_two_proxies_is_one_endpoint() -> None:
+    labels = {"traefik.http.routers.web.rule": "Host(`a.test`)"}
+    web = {"image": "nginx", "expose": [80], "environment": {"VIRTUAL_HOST": "a.test"}, "labels": labels}
+    text = json.dumps({"services": {"web": web}}).encode()
+    done = convert(("/shop/compose.yaml",), Disk({"/shop/compose.yaml": text}.get, lambda _: None), {})
+    assert done.text.count("host: a.test") == 1
+    assert not [remark for remark in done.remarks if "left out" in remark.text]

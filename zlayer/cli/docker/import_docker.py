@@ -125,6 +125,7 @@ def import_docker(
         rows.append(_row(project, deployment, file, is_new=is_new))
         own = [*planned.remarks, *renamed, *inventory.remarks, *_files_left_behind(engine, project)]
         own += [f"cannot be switched: {obstacle.why}. To fix it, {obstacle.fix}" for obstacle in inventory.obstacles]
+        own += [] if is_switched else _name_conflicts(deployment, file)  # a switch refuses them
         remarks += [f"{project.name}: {remark}" for remark in own]
         imports.append(_Import(planned, file, deployment, inventory))
     if rows:
@@ -171,6 +172,16 @@ def _switch(
     switch(client, engine, moves, routers, wait_s, lock=lock)
     for file in passwords.values():
         file.unlink()
+
+
+def _name_conflicts(deployment: Deployment, file: Path) -> list[str]:
+    """Return a remark if the node has a deployment with this name. Writing the files needs no node."""
+    try:
+        is_in_use = connect().has_deployment(deployment.name)
+    except ZlayerError:
+        return []
+    why = f"zlayer has a deployment {deployment.name} already"
+    return [f"cannot be switched: {why}. If that is another app, change `deployment:` in {file}"] if is_in_use else []
 
 
 def _check_secrets(client: ApiClient, passwords: dict[str, Path]) -> Iterator[Obstacle]:

@@ -1,6 +1,7 @@
 """`zlayer machine add`: from an empty server to a ready node, by ssh."""
 
 import re
+import shlex
 from pathlib import Path
 
 import click
@@ -30,8 +31,21 @@ def machine() -> None:
     """
 
 
+def _refuse_ssh_option(_: click.Context, option: click.Parameter, value: str | None) -> None:
+    """Name the replacement of an option of ssh, as providers print them. Later commands log in by the context, too."""
+    if value is None:
+        return
+    fixes = {
+        "i": f"ssh-add {shlex.quote(value)}, or write `IdentityFile {value}` for the host in ~/.ssh/config",
+        "p": f"write the port after the host: USER@HOST:{value}",
+    }
+    raise click.UsageError(f"-{option.name} is an option of ssh. Instead: {fixes[str(option.name)]}")
+
+
 @machine.command()
 @click.argument("place", metavar="[USER@]HOST[:PORT]")
+@click.option("-i", hidden=True, expose_value=False, callback=_refuse_ssh_option)
+@click.option("-p", hidden=True, expose_value=False, callback=_refuse_ssh_option)
 @click.option("--name", default="", help="The node's name in the cluster. [the host's]")
 @click.option("--label", "labels", multiple=True, metavar="NAME=VALUE", help="For `placement.node_selector`.")
 @click.option("--server", "is_server", is_flag=True, help="Also store the cluster's state there.")

@@ -3,6 +3,7 @@ Pure."""
 
 import ipaddress
 import re
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Literal
 
@@ -186,22 +187,28 @@ def is_older_there(machine: Machine, version: str) -> bool:
     return there < ours
 
 
-def explain_login_failure(messages: str, host: str, command: str) -> ZlayerError:
+def explain_login_failure(messages: str, host: str, command: str, port: int = 0) -> ZlayerError:
     """Return the error for what ssh(1) printed. `command`: the same login as users type it."""
     lines = ["".join(char if char.isprintable() else " " for char in line).strip() for line in messages.splitlines()]
     lines = [line for line in lines if line]
     why = lines[-1] if lines else "ssh exited without a message"
     if "REMOTE HOST IDENTIFICATION HAS CHANGED" in messages:
+        # ssh names the entry itself, also that of an alias. With another port than 22, it is [HOST]:PORT (sshd(8)).
+        named = re.search(r"^Host key for ([\w.:\[\]-]+) has changed", messages, re.MULTILINE | re.ASCII)
+        entry = shlex.quote(named[1] if named else host if port in (0, 22) else f"[{host}]:{port}")
         return UntrustedError(
             "the machine has another host key than before",
             where=host,
             why=why,
-            fix=f"if it was installed again: ssh-keygen -R {host}, then {command}, and compare its fingerprint",
+            fix=f"if it was installed again: ssh-keygen -R {entry}, then {command}, and compare its fingerprint",
         )
     if "Host key verification failed" in messages:
         fix = f"{command} once, and compare its fingerprint"
         return UntrustedError("the machine's host key is not known", where=host, why=why, fix=fix)
-    return UnreachableError("ssh cannot log in", where=host, why=why, fix=f"{command}, by hand")
+    fix = f"{command}, by hand"
+    if "Permission denied" in messages:
+        fix += ". To use a key file: ssh-add FILE. Many providers allow only another user, such as ubuntu@ or admin@"
+    return UnreachableError("ssh cannot log in", where=host, why=why, fix=fix)
 
 
 def remote_error(output: str, exit_code: int, host: str) -> ZlayerError:

@@ -42,6 +42,7 @@ class SshShell:
         if program is None:
             raise MissingToolError("there is no ssh here", where=url, fix="install OpenSSH's client")
         self.become_root: tuple[str, ...] = ()  # the command that runs another one as root
+        self._port = port
         self._typed = shlex.join(["ssh", *(["-p", str(port)] if port else []), self.destination])
         self._folder = tempfile.TemporaryDirectory(prefix="zl-", dir=socket_parent())  # of mode 0700
         options = {**_OPTIONS, "ControlPath": f"{self._folder.name}/login"}
@@ -94,5 +95,5 @@ class SshShell:
 
     def _error(self, exit_code: int, output: str, messages: str) -> ZlayerError:
         if exit_code == SSH_FAILED:
-            return explain_login_failure(messages, self.host, self._typed)
+            return explain_login_failure(messages, self.host, self._typed, self._port)
         return remote_error(output, exit_code, self.host)

@@ -102,11 +102,13 @@ def ship(
                 )
                 built = builds.build_and_send(deployment, source.folder, private)
                 request = msgspec.structs.replace(request, built=built)
-            if secrets.update_existing():
-                revision = None  # a changed secret makes a revision
             started_at = time.monotonic()
+            has_new_secret = secrets.update_existing()
+            if has_new_secret:
+                revision = None  # a changed secret makes a revision
             with print_mistakes(request):
                 accepted = submit_with_upgrades(client, request, if_revision=revision, yes=yes)
+    accepted = msgspec.structs.replace(accepted, is_changed=accepted.is_changed or has_new_secret)
     for warning in accepted.warnings:
         click.echo(f"warning: {warning}", err=True)
     try:

@@ -1,5 +1,6 @@
 """Lists the steps before the first deploy of a converted compose project. Skips those that are done on this machine."""
 
+import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -44,11 +45,19 @@ def setting_steps(needs: Needs) -> Iterator[str]:
             lines += [] if current in (True, "true") else [f"{name}: true"]
             continue
         current_list = [str(entry) for entry in current] if isinstance(current, list | tuple) else []
-        if not {*values} <= {*current_list} and "ALL" not in current_list:
-            lines.append(f"{name}: [{', '.join(dict.fromkeys((*current_list, *values)))}]")
+        missing = [value for value in values if not any(_covers(name, entry, value) for entry in current_list)]
+        if missing:
+            lines.append(f"{name}: [{', '.join(dict.fromkeys((*current_list, *missing)))}]")
     if lines:
         yield "# in /etc/zlayer/config.yaml, and then: systemctl reload zlayer"
         yield from (f"    {line}" for line in lines)
+
+
+def _covers(setting: str, entry: str, value: str) -> bool:
+    """Return whether an entry of a list setting allows the value. A folder also allows its subfolders."""
+    if setting == "allow_host_path":
+        return Path(os.path.realpath(value)).is_relative_to(os.path.realpath(entry))  # as the node compares them
+    return entry in (value, "ALL")
 
 
 def _variable_steps(needs: Needs) -> Iterator[str]:
