@@ -12,6 +12,7 @@ import ssl
 import subprocess
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -36,7 +37,7 @@ DEPLOY_LIMIT = "8m"
 STEPS = ("deploy", "use", "quiet", "restart", "update", "backup", "restore", "example", "proof", "new_machine")
 
 
-class App:
+class App(ABC):
     """An app on its own server. Each name in `steps` is a method."""
 
     name: ClassVar[str]  # of the deployment, and of its folder in `projects`
@@ -71,19 +72,19 @@ class App:
     def install(self) -> None:
         """Do what the app's first user does once."""
 
+    @abstractmethod
     def write(self, record: str) -> None:
         """Store a record, whose name consists of letters and digits."""
-        raise NotImplementedError
 
+    @abstractmethod
     def read(self) -> set[str]:
         """Return the names of all records, after checking their content."""
-        raise NotImplementedError
 
+    @abstractmethod
     def damage(self) -> None:
         """Delete all records."""
-        raise NotImplementedError
 
-    def try_features(self) -> None:
+    def try_features(self) -> None:  # noqa: B027  # optional for subclasses
         """Check what else the app needs of a platform."""
 
     @contextlib.contextmanager

@@ -6,6 +6,8 @@ import time
 from pathlib import Path
 from typing import IO
 
+WAIT_LIMIT_S = 3000  # longer than a whole run, and shorter than a step's timeout
+
 
 class Turns:
     """One process's access to the turns, which are locked files in a folder that all processes of the run share."""
@@ -17,9 +19,11 @@ class Turns:
 
     def take(self, rank: int) -> None:
         """Wait until a turn is free and no process of a lower rank waits, unless this process has a turn."""
+        deadline = time.monotonic() + WAIT_LIMIT_S
         with (self._folder / f"waiting-{rank}").open("w") as waiting:
             fcntl.flock(waiting, fcntl.LOCK_EX)
             while self._turn is None:
+                assert time.monotonic() < deadline, f"no turn was free for {WAIT_LIMIT_S} s: another app hangs"
                 time.sleep(0.2)
                 if not any(map(self._is_waiting, range(rank))):
                     turns = (self._try_lock(f"turn-{number}", fcntl.LOCK_EX) for number in range(self._count))

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections import Counter
 from pathlib import Path
 from typing import TextIO
 
@@ -19,11 +20,11 @@ from rig.namespaces import Namespaces
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
 
 ROOT = Path(__file__).parents[2]
+MOUNTS = "cut -d' ' -f5 /proc/self/mountinfo | sort"
 LOOKS = (
     "ip -o link | sed 's/qlen.*//'",
     "ip route show table all; ip -6 route show table all; ip rule",
     "nft list ruleset",
-    "cut -d' ' -f5 /proc/self/mountinfo | sort",
     "sysctl -a 2>/dev/null | grep -E '^net[.](ipv4|ipv6)[.](ip_forward|conf[.][^.]*[.](forwarding|accept_ra))'",
 )
 
@@ -43,6 +44,7 @@ class Run:
         self.space = Namespaces()
         look(self.space, OTHER_NODE)
         self.before = self.looks()
+        self._mounts_before = Counter(look(self.space, MOUNTS))
 
     def __enter__(self) -> "Run":
         return self
@@ -78,6 +80,8 @@ class Run:
     def assert_nothing_is_left(self) -> None:
         """Assert that the run left nothing behind on the machine."""
         assert self.looks() == self.before
+        # The namespace has copies of other programs' mounts, which disappear when their owners remove the folders
+        assert not Counter(look(self.space, MOUNTS)) - self._mounts_before
         assert not self.run.exists()
         assert not self.data.exists()
         assert cgroups_of(self.tag) == []

@@ -86,6 +86,7 @@ def test_exec_and_thaw_wake_a_service(shared: Instance) -> None:
     assert shared.zlayer("exec", "lab/echo", "--", "echo", "here").stdout == "here\n"
     wait_asleep(shared)
     shared.zlayer("thaw", "lab/echo")
+    shared.wait(lambda: len(events(shared, "awake")) >= before + 2, "the events, which the node writes later", 10)
     assert len(events(shared, "awake")) == before + 2
 
 

@@ -60,9 +60,14 @@ class Instance:
         self.program = ROOT  # the folder of the `zlayer` package that `serve` runs
 
     def __enter__(self) -> "Instance":
-        storage = registry_storage()
-        os.chown(self.base, NOBODY, NOBODY)
-        self._registry = start_registry(storage, self.base / "registry.yml", f"127.0.0.1:{PORT}", self.space.enter([]))
+        try:
+            storage = registry_storage()
+            os.chown(self.base, NOBODY, NOBODY)
+            address = f"127.0.0.1:{PORT}"
+            self._registry = start_registry(storage, self.base / "registry.yml", address, self.space.enter([]))
+        except BaseException:
+            self._remove_remains()
+            raise
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -73,11 +78,23 @@ class Instance:
             self.stop_server()
             self.uninstall()
         finally:
+            self._remove_remains()
+
+    def _remove_remains(self) -> None:
+        """Remove what is left if `uninstall` has failed or was interrupted. Containers have their own namespaces, so
+        closing the instance's namespaces does not end them. A further Ctrl-C takes effect afterwards."""
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+        try:
             self._own_space.close()
+            self._kill_all(self.container_pids)
+            with contextlib.suppress(OSError):  # the error of `uninstall` is the one to report
+                self._remove_cgroups()
             if self._registry is not None:
                 self._registry.wait(timeout=10)
             shutil.rmtree(self.base, ignore_errors=True)
             shutil.rmtree(self.run, ignore_errors=True)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
 
     # -- the node --------------------------------------------------------------------------------------------------
 
@@ -210,17 +227,7 @@ class Instance:
     def simulate_reboot(self) -> None:
         """Leave what a power cut leaves: no processes, links, namespaces and mounts, and a different boot id."""
         assert self.server is None
-        for folder in cgroups_of(self.tag):
-            for state in folder.rglob("zl-*/freezer.state"):  # on cgroup v1, a signal does not kill a frozen process
-                state.write_text("THAWED")
-        for _ in range(50):
-            left = {*self.space.processes(), *self.container_pids()} - self._registry_pids()
-            for pid in left:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
-            if not left:
-                break
-            time.sleep(0.05)
+        self._kill_all(lambda: {*self.space.processes(), *self.container_pids()} - self._registry_pids())
         script = (
             f"grep -o '[^ ]*{self.tag}[^ ]*' /proc/self/mountinfo | grep ^/ | sort -r |"
             " xargs -r -n1 umount -l 2>/dev/null;"
@@ -232,6 +239,22 @@ class Instance:
             if path.name != "boot_id":
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
         (self.run / "boot_id").write_text("00000000-0000-0000-0000-000000000000\n")
+        self._remove_cgroups()
+
+    def _kill_all(self, list_pids: Callable[[], set[int]]) -> None:
+        for folder in cgroups_of(self.tag):
+            for state in folder.rglob("zl-*/freezer.state"):  # on cgroup v1, a signal does not kill a frozen process
+                state.write_text("THAWED")
+        for _ in range(50):
+            left = list_pids()
+            for pid in left:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+            if not left:
+                break
+            time.sleep(0.05)
+
+    def _remove_cgroups(self) -> None:
         for folder in cgroups_of(self.tag):
             for inner in sorted(folder.rglob("*"), reverse=True):
                 if inner.is_dir():

@@ -88,8 +88,14 @@ class NextJs(App):
     updated = ("web",)
     is_website = True
 
+    def write(self, record: str) -> None:
+        raise AssertionError(f"the site cannot store {record}")
+
     def read(self) -> set[str]:
         return set()
+
+    def damage(self) -> None:
+        raise AssertionError("the site has no data to delete")
 
     def check_records(self) -> None:
         assert "Hello, stranger" in self.http.get("/").raise_for_status().text
