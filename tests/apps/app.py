@@ -69,7 +69,7 @@ class App(ABC):
 
     # -- the app's client ------------------------------------------------------------------------------------------
 
-    def install(self) -> None:
+    def install(self) -> None:  # noqa: B027  # optional for subclasses
         """Do what the app's first user does once."""
 
     @abstractmethod

@@ -17,7 +17,7 @@ class InterruptedInstance(Instance):
 
 def test_an_interrupted_clean_up_leaves_no_container() -> None:
     node = InterruptedInstance()
-    with pytest.raises(KeyboardInterrupt), node:  # noqa: PT012  # the end of the block raises it
+    with pytest.raises(KeyboardInterrupt), node:
         node.start()
         node.deploy(deployment("lab", echo=service()))
         assert node.container_pids()

@@ -18,6 +18,8 @@ def read_env_file(text: str, variables: Variables | None = None, source: str = "
     Values may refer to earlier variables of the file and to `variables`. Raises SpecError, without values in its text.
     """
     text = text.removeprefix("\ufeff").replace("\r\n", "\n")
+    if "\n" not in text:  # lines that end with CR alone would become one comment, or one password
+        text = text.replace("\r", "\n")
     found: dict[str, str | None] = {}
     values: dict[str, str] = {}
     scope = (variables or Variables({})).overridden_by(values)

@@ -89,3 +89,7 @@ def test_values_of_a_raw_file_are_unchanged() -> None:
 def test_a_required_variable_without_a_value_is_an_error() -> None:
     assert KNOWN.fill("${NONE:?say one}").lacking == "NONE has no value: say one"
     assert KNOWN.fill("${EMPTY?}").lacking == ""
+
+
+def test_lines_of_an_env_file_may_end_with_a_carriage_return() -> None:
+    assert read_env_file("# passwords\rA=one\rB=two\r") == {"A": "one", "B": "two"}
