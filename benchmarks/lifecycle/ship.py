@@ -88,6 +88,7 @@ class Command:
     def __init__(self, name: str, space: Namespaces, argv: list[str], docker: DockerEngine, project: Path) -> None:
         self.name = name
         self._space = space
+        self._docker_space = docker.space  # the command runs beside Docker, as on a laptop
         self._argv = argv
         self._env = {**os.environ, **docker.env}
         self._project = project
@@ -111,7 +112,7 @@ class Command:
         client = Client(self._space, version.encode())
         with client.running():
             started_at = time.monotonic()
-            argv = self._space.enter(self._argv)
+            argv = self._docker_space.enter(self._argv)
             done = subprocess.run(
                 argv,
                 stdin=subprocess.DEVNULL,

@@ -197,3 +197,31 @@ def test_a_changed_password_is_reported_as_a_deploy(shared: Instance, docker: Do
         (shop / "zlayer.yaml").unlink(missing_ok=True)
         (shop / ".env").write_text(f"API_TOKEN={password}\n")
         assert f"deployed  shop revision {revision}, " in run(shared, docker.env, "ship", str(shop), "--yes").stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("docker", ["classic"], indirect=True)
+def test_dockers_own_store_pushes_only_new_layers(shared: Instance, docker: DockerEngine, shop: Path) -> None:
+    """`ship` runs in Docker's network here; the other tests use `docker save`. A wrapper logs Docker's output."""
+    wrapper, log = shop.with_name("bin") / "docker", shop.with_name("log")
+    wrapper.parent.mkdir()
+    real = f'{PROGRAMS}/bin/docker "$@"'
+    wrapper.write_text(f"#!/bin/sh\ncase $1 in save) exit 1;; push) {real} | tee {log};; *) {real};; esac\n")
+    wrapper.chmod(0o755)
+    env = docker.env | {"PATH": f"{wrapper.parent}:{docker.env['PATH']}", "ZLAYER_SOCKET": str(shared.socket)}
+
+    def ship(page: str) -> str:
+        (shop / "www" / "index.html").write_text(page)
+        done = run_warm(("ship", str(shop)), folder=ROOT, timeout_s=200, inside=docker.space.pid, env=env)
+        assert (done.returncode, shared.get("/")) == (0, (200, page.encode())), done
+        return done.stderr
+
+    (shop / "large").write_bytes(bytes(11 << 20))  # Docker asks a new registry only for layers above 10 MiB
+    (shop / "Dockerfile").write_text(DOCKERFILE.replace("COPY www", "COPY large /\nCOPY www"))
+    (shop / "zlayer.yaml").write_text(f"{FILE}    update: {{min_healthy_time: 0s}}\n")
+    ship("one")
+    assert "sent      1 new layer, " in ship("two")
+    assert "Layer already exists" in log.read_text()
+    shutil.rmtree(docker.base / "cache")
+    assert "unchanged shop revision 2" in ship("two")
+    assert "127.0.0.1" not in docker.run("images", "--digests")

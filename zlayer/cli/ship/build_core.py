@@ -15,6 +15,7 @@ ID_FILE = "id"
 PROGRAMS = ("docker", "podman", "buildah", "nerdctl")  # in order of preference
 
 INSPECT_BUILDER = ("docker", "buildx", "inspect")
+INSPECT_CONTEXT = ("docker", "context", "inspect", "--format", "{{.Endpoints.docker.Host}}")  # also shows DOCKER_HOST
 
 _DRIVER = re.compile(rb"^Driver:\s+(\S+)", re.MULTILINE)
 # Only the containerd image store has this label. Buildx decides by it, too (its driver/docker/driver.go).
@@ -23,6 +24,7 @@ _SNAPSHOTTER_LABEL = b"org.mobyproject.buildkit.worker.snapshotter:"
 _UNKNOWN_FLAG = re.compile(rb'at STEP "([A-Z]+ --[a-z-]+)[^\n]* only supports the ')
 _HERE_DOCUMENT = re.compile(rb"STEP \d+/\d+: (RUN|COPY|ADD) [^\n]*<<-?[\"']?[A-Za-z_]")
 _UNREAD_HERE_DOCUMENT = re.compile(rb'Unknown instruction: |stat: "/<<')
+_PUSHED = re.compile(rb"^latest: digest: (sha256:[0-9a-f]{64}) ", re.MULTILINE)
 _VERSION = re.compile(rb"^(?:Version: +|buildah version )(\S+)", re.MULTILINE)
 
 
@@ -76,6 +78,12 @@ def build_into_layout(order: BuildOrder, platform: str) -> list[str]:
 def build_into_store(order: BuildOrder, platform: str) -> list[str]:
     """Return the command that builds the image into docker's store."""
     return ["docker", "build", "--iidfile", ID_FILE, *_options(order, platform)]
+
+
+def find_pushed_digest(output: bytes) -> str:
+    """Return the manifest's digest in the output of `docker push`; empty: there is none."""
+    pushed = _PUSHED.search(output)
+    return pushed[1].decode() if pushed else ""
 
 
 def advise_on_syntax(builder: str, version_output: bytes, output: bytes) -> str:

@@ -4,8 +4,8 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Protocol
@@ -22,6 +22,7 @@ from zlayer.cli.ship.build_core import (
     ARCHIVE,
     ID_FILE,
     INSPECT_BUILDER,
+    INSPECT_CONTEXT,
     LAYOUT,
     PROGRAMS,
     BuildOrder,
@@ -31,9 +32,11 @@ from zlayer.cli.ship.build_core import (
     build_into_store,
     can_write_layout,
     export_command,
+    find_pushed_digest,
     needs_store,
 )
 from zlayer.cli.ship.known_layers import KnownLayers
+from zlayer.cli.ship.layout_registry import serve_layout, write_index
 from zlayer.cli.ship.programs import Finished, answer_of, last_lines, run_program
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import BuildFailedError, MissingToolError
@@ -140,7 +143,10 @@ class ProgramBuilder:
             id_file = folder / ID_FILE
             image_id = id_file.read_text().strip() if id_file.exists() else ""
             started_at = time.monotonic()
-            finished = run(export_command(self.name, order, platform, image_id))
+            if self.name == "docker" and self._push_into_layout(image_id, key, folder / LAYOUT, run):
+                result = folder / LAYOUT
+            else:
+                finished = run(export_command(self.name, order, platform, image_id))
             self.export_s += time.monotonic() - started_at
         if finished.code != 0:
             raise _failure(self.name, self._version_output, order, platform, finished)
@@ -148,6 +154,25 @@ class ProgramBuilder:
         if result.is_dir():
             self._known_layers.note(key, image)
         return image
+
+    def _push_into_layout(self, image_id: str, key: str, layout: Path, run: Callable[[list[str]], Finished]) -> bool:
+        """Export only the layers that the node lacks from docker's store. Return False if that fails: a daemon
+        on another machine, in a virtual machine or in its own network does not reach this loopback address."""
+        context = answer_of(INSPECT_CONTEXT) if sys.platform == "linux" else None
+        if context is None or not context.output.startswith(b"unix://"):
+            return False
+        self._known_layers.write_placeholders(key, layout)
+        with suppress(OSError), serve_layout(layout) as address:
+            name = f"{address}/zlayer-ship:latest"
+            try:
+                run(["docker", "tag", image_id, name])
+                digest = find_pushed_digest(run(["docker", "push", name]).output)
+            finally:
+                answer_of(["docker", "rmi", "--no-prune", name])
+            if digest:
+                write_index(layout, digest)
+                return True
+        return False
 
 
 def join_built(images: Mapping[str, LocalImage]) -> BuiltImage:

@@ -1,7 +1,8 @@
 """Spares Docker the export of layers that the node has already.
 
-Buildx writes no blob that exists in its target folder. So the folder gets a placeholder for each layer of the previous
-build that the node still has. A cache file lists these layers; without it, all layers are exported.
+Buildx writes no blob that exists in its target folder, and neither does a push to `layout_registry`. So the folder
+gets a placeholder for each layer of the previous build that the node still has. A cache file lists these layers;
+without it, all layers are exported.
 """
 
 import contextlib
