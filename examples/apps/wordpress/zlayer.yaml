@@ -20,10 +20,10 @@ services:
   db:
     image: {name: mariadb:10.11}
     env:
-      MARIADB_DATABASE: wordpress
-      MARIADB_USER: wordpress
-      MARIADB_PASSWORD: "$S:wordpress-wordpress-db-password"
-      MARIADB_ROOT_PASSWORD: "$S:wordpress-mariadb-root-password"
+      MYSQL_DATABASE: wordpress
+      MYSQL_USER: wordpress
+      MYSQL_PASSWORD: "$S:wordpress-wordpress-db-password"
+      MYSQL_RANDOM_ROOT_PASSWORD: "1"
     endpoints:
       - {name: tcp-3306, protocol: tcp, port: 3306, timeouts: {idle: 24h}}  # long statements
     health:
