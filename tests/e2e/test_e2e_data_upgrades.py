@@ -191,6 +191,20 @@ def test_a_failed_upgrade_leaves_the_old_server(shop: Shop) -> None:
     assert (shop.major, shop.sql("select n from orders")) == (17, "7")
 
 
+def test_a_version_that_cannot_be_upgraded_stops_nothing(shop: Shop, tmp_path: Path) -> None:
+    write_layout(tmp_path, ["postgres:16"])
+    shop.run("deploy", shop.file(16, image={"name": f"oci:{tmp_path}"}))
+    container = shop.container
+    write_layout(tmp_path, ["postgres:17"])  # as the tag `latest` moves
+    assert "has PostgreSQL 17 now" in shop.run("rollout", "restart", "shop", code=1)
+    assert "has PostgreSQL 17 now" in shop.run("restart", "shop/db", code=1)
+    assert shop.container == container
+    shop.run("down", "shop")
+    assert "deploy it with version 16 first" in shop.run("deploy", "-y", shop.file(17), code=1)
+    shop.run("deploy", shop.file(16, volumes=[]))
+    assert "is in no named volume" in shop.run("deploy", "-y", shop.file(18, volumes=[]), code=1)
+
+
 def test_no_acknowledged_row_is_lost_when_the_node_is_killed_at_each_step(shop: Shop) -> None:
     node, addresses = shop.node, set[str]()
     shop.run("deploy", shop.file(16))

@@ -189,7 +189,7 @@ class ApiClient:
         type_: type[T],
         *,
         if_match: int | None = None,
-        timeout_s: float = REQUEST_TIMEOUT_S,
+        timeout_s: float | None = REQUEST_TIMEOUT_S,
     ) -> T:
         """POST or PUT a record and decode the response."""
         raw = self.raw(method, path, body=body, if_match=if_match, timeout_s=timeout_s)

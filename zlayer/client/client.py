@@ -73,11 +73,16 @@ class Client:
         """Close all connections."""
         self._api.close()
 
-    def deploy(self, file: Path | str | bytes, *, timeout_s: float | None = None) -> "DeploymentProgress":
+    def deploy(
+        self, file: Path | str | bytes, *, timeout_s: float | None = None, upgrades_data: bool = False
+    ) -> "DeploymentProgress":
         """Deploy a file, given by its path or as its content in bytes, and wait until every replica is ready.
 
         Without `timeout_s`, waits until the node has decided that the deployment failed. Raises DeployFailedError,
         TimedOutError; ApiError with one line per mistake of the file in `details`; OSError.
+
+        `upgrades_data` confirms that PostgreSQL is stopped for a dump if its image has a new major version; `timeout_s`
+        counts from the end of that.
         """
         from zlayer.client.deploy import deploy_request, submit, wait_until_ready
 
@@ -87,7 +92,7 @@ class Client:
             path = Path(file)
             content, source, folder = path.read_bytes(), str(path), path.absolute().parent
         request = deploy_request(content, source=source, folder=str(folder), is_remote=self._api.is_remote)
-        accepted = submit(self._api, request)
+        accepted = submit(self._api, request, upgrades_data=upgrades_data)
         return wait_until_ready(self._api, accepted.name, accepted.revision, timeout_s=timeout_s)
 
     def status(self, deployment: str) -> "DeploymentProgress":

@@ -4,6 +4,8 @@ import contextlib
 import time
 from collections.abc import Callable, Iterator
 
+import msgspec
+
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.error_pages import read_error_pages
 from zlayer.client.watch import watch_deployment
@@ -36,11 +38,19 @@ def deploy_request(content: bytes, *, source: str, folder: str, is_remote: bool)
     return DeployRequest(spec=text, source=source, folder="" if is_remote else folder, error_pages=pages)
 
 
-def submit(client: ApiClient, request: DeployRequest, *, if_revision: int | None = None) -> DeploymentDetails:
+def submit(
+    client: ApiClient, request: DeployRequest, *, if_revision: int | None = None, upgrades_data: bool = False
+) -> DeploymentDetails:
     """Send the file. Returns when the node has accepted it; raises ApiError with all mistakes in `details`.
 
-    `if_revision`: refuse the file unless the deployment is at this revision.
+    `if_revision`: refuse the file unless the deployment is at this revision. `upgrades_data`: confirm a new major
+    version of PostgreSQL, and wait until the data is upgraded.
     """
+    if upgrades_data:
+        confirmed = msgspec.structs.replace(request, upgrades_data=True)
+        return client.send(
+            "POST", "/api/v1/deployments", confirmed, DeploymentDetails, if_match=if_revision, timeout_s=None
+        )
     return client.send("POST", "/api/v1/deployments", request, DeploymentDetails, if_match=if_revision)
 
 

@@ -1,13 +1,12 @@
 """Asks before a deploy or an undo changes the major version of a database, and waits until that is done."""
 
 import sys
+from collections.abc import Callable
 
 import click
-import msgspec
 
 from zlayer.cli.app.progress import continues_after_interrupt
 from zlayer.cli.confirm import confirm
-from zlayer.cli.connection import read_response
 from zlayer.cli.output import printable
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.deploy import submit
@@ -24,8 +23,7 @@ def submit_with_upgrades(
         return submit(client, request, if_revision=if_revision)
     except ApiError as exc:
         _confirm(exc, yes=yes)
-    confirmed = msgspec.structs.replace(request, upgrades_data=True)
-    return _wait(client, "/api/v1/deployments", confirmed, if_revision)
+    return _wait(lambda: submit(client, request, if_revision=if_revision, upgrades_data=True))
 
 
 def send_undo(client: ApiClient, deployment: str, to: int, if_revision: int | None) -> DeploymentDetails:
@@ -35,7 +33,8 @@ def send_undo(client: ApiClient, deployment: str, to: int, if_revision: int | No
         return client.send("POST", path, request, DeploymentDetails, if_match=if_revision)
     except ApiError as exc:
         _confirm(exc, yes=not sys.stdin.isatty())
-    return _wait(client, f"{path}?restores_data=true", request, if_revision)
+    path += "?restores_data=true"
+    return _wait(lambda: client.send("POST", path, request, DeploymentDetails, if_match=if_revision, timeout_s=None))
 
 
 def _confirm(refusal: ApiError, *, yes: bool) -> None:
@@ -47,10 +46,9 @@ def _confirm(refusal: ApiError, *, yes: bool) -> None:
     confirm(f"{printable(refusal.what)}. Continue?", yes=yes)
 
 
-def _wait(client: ApiClient, path: str, request: object, if_revision: int | None) -> DeploymentDetails:
+def _wait(send: Callable[[], DeploymentDetails]) -> DeploymentDetails:
     with continues_after_interrupt("the change of the version", "zlayer events"):
-        answer = client.raw("POST", path, body=request, if_match=if_revision, timeout_s=None)
-    accepted = read_response(answer, DeploymentDetails)
+        accepted = send()
     for report in accepted.upgrades:
         click.echo(printable(report), err=True)
     return accepted
