@@ -1,6 +1,7 @@
 """A real PostgreSQL gets a new major version by a deploy, while clients write and the node is killed.
 
-UPGRADE_MB is the size of the database in the test with kills; `-s` prints how long it was unavailable.
+In the test with kills, UPGRADE_MB is the size of the database, and UPGRADE_KILLS=N leaves only the last N steps. `-s`
+prints how long the database was unavailable.
 """
 
 import contextlib
@@ -20,6 +21,7 @@ from rig.specs import deployment
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(3600)]
 
 SIZE_MB = int(os.environ.get("UPGRADE_MB", "20"))
+KILLS_AT_MOST = int(os.environ.get("UPGRADE_KILLS", "8"))
 MAX_UNAVAILABLE_S = 90
 PASSWORD = "it's $1: #x"
 OLD_TARGET, NEW_TARGET = "/var/lib/postgresql/data", "/var/lib/postgresql"
@@ -244,10 +246,10 @@ def test_no_acknowledged_row_is_lost_when_the_node_is_killed_at_each_step(shop: 
         ("revision stored", 17, 17),
         ("starts with", 18, 18),
     )
-    pauses = {}
+    pauses, majors = {}, {16}
     with proxied, direct, contextlib.ExitStack() as ending:
         wait_for_rows()
-        for point, major, expected in points:
+        for point, major, expected in points[-KILLS_AT_MOST:]:
             started_at = time.monotonic()
             (node.base / "kill").write_text(point)
             with contextlib.suppress(AssertionError):  # the client loses its connection
@@ -260,7 +262,8 @@ def test_no_acknowledged_row_is_lost_when_the_node_is_killed_at_each_step(shop: 
             print(f"{size_mb} MiB, killed at {point!r}: unavailable for {pauses[point]:.1f} s")
             print(f"  load average {os.getloadavg()[0]:.1f}")
             assert shop.major == expected, point
-            assert len(shop.leftovers()) == expected - 16, point
+            majors.add(expected)
+            assert len(shop.leftovers()) == len(majors) - 1, point
     local = shop.shell("cat $PGDATA/acknowledged").split()
     assert local
     acknowledged = {f"socket|{number}" for number in local}

@@ -247,7 +247,7 @@ def _define(
         command=msgspec.structs.replace(spec.command, entrypoint=entrypoint, args=args),
         # The variable is needed only for the first start, so users remove it. The service's pg_hba.conf is kept.
         env=copy.env if has_password else {"POSTGRES_HOST_AUTH_METHOD": "trust", **copy.env},
-        health=Health(check=CommandCheck(argv=_IS_READY), interval_s=1.0, start_grace_s=START_S, retries=int(START_S)),
+        health=Health(check=CommandCheck(argv=_IS_READY), start_grace_s=START_S),
         update=Update(auto_rollback=False, min_healthy_time_s=0.0, healthy_deadline_s=START_S),
         stop=Stop(signal="SIGINT", grace_s=START_S / 2, drain_s=0.0),
         borrowed=tuple(sorted({*borrowed, *read_only})),
