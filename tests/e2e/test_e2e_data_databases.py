@@ -229,16 +229,15 @@ def test_a_dump_that_cannot_be_restored_is_followed_by_a_backup_of_the_files(ser
 def test_a_replica_set_of_mongodb_comes_back_as_files(server: Instance, start: Start) -> None:
     check = {"type": "command", "command": ["mongosh", "--quiet", "--eval", "db.hello()"]}
     health = {"interval": "3s", "timeout": "60s", "check": check}
-    fields = {"command": {"args": ["mongod", "--replSet", "rs0", "--bind_ip_all"]}, "hostname": "db", "health": health}
+    fields = {"command": {"args": ["mongod", "--replSet", "rs0", "--bind_ip_all"]}, "health": health}
     start("set", "mongo:8", "/data/db", 27017, **fields)
 
     def run(code: str) -> str:
         return shell(server, "set/db", 'mongosh --quiet --eval "$1" test', code)
 
     primary = "while (!db.hello().isWritablePrimary) sleep(200);"
-    run(
-        f"rs.initiate({{_id: 'rs0', members: [{{_id: 0, host: 'db:27017'}}]}}); {primary} db.orders.insertOne({{n: 7}})"
-    )
+    run(f"rs.initiate({{_id: 'rs0', members: [{{_id: 0, host: 'localhost:27017'}}]}}); {primary}")
+    run("db.orders.insertOne({n: 7})")
     assert "the configuration of a replica set" in slow(server, "backup", "create", "set/db")
     assert "health check passed" in slow(server, "backup", "verify", "set/db")
     run("db.orders.drop()")

@@ -109,17 +109,18 @@ def test_a_database_of_1_gb_is_backed_up_proven_and_restored_within_the_limits(s
     assert int(stopped[1]) + starting_s < 10
 
 
-def test_ten_times_the_files_cost_at_most_ten_times_the_time(shop: Instance) -> None:
+def test_ten_times_the_files_cost_at_most_ten_times_the_time(node: Instance) -> None:
+    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
     times = []
     for count in (2_000, 20_000):
         name = f"files{count}"
         fields = {"endpoints": [], "volumes": [{"name": "data", "target": "/data"}], "backup": {"schedule": "never"}}
-        shop.deploy(deployment(name, app=service(**fields)))
+        node.deploy(deployment(name, app=service(**fields)))
         for number in range(count):
-            path = shop.data / f"volumes/{name}/data/{number // 100}/{number}"
+            path = node.data / f"volumes/{name}/data/{number // 100}/{number}"
             path.parent.mkdir(exist_ok=True)
             path.write_text(f"{number:1000}")
         commands = (("backup", "create", f"{name}/app"), ("restore", f"{name}/app", "--yes"))
-        times.append([measure(shop, *words).wall_s for words in commands])
+        times.append([measure(node, *words).wall_s for words in commands])
     for small_s, large_s in zip(*times, strict=True):
         assert large_s <= 10 * small_s
