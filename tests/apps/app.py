@@ -181,9 +181,8 @@ class App(ABC):
         """Let zlayer restore a backup as a test, with the example's settings."""
         for service in self.with_data:
             self.when_free("backup", "create", f"{self.name}/{service}")
-            self.when_free("backup", "verify", f"{self.name}/{service}")
-            proof = self.server.json("backup", "ls", f"{self.name}/{service}")[0]["proof"]
-            assert proof["is_healthy"] or (service in self.with_needs and "needs its network" in proof["found"]), proof
+            found = self.when_free("backup", "verify", f"{self.name}/{service}")
+            assert "health not tested" not in found or (service in self.with_needs and "needs its network" in found)
 
     def new_machine(self) -> None:
         """Lose the server, and use the app on a new one that has only the target's address and the recovery key."""
@@ -210,18 +209,16 @@ class App(ABC):
         """Deploy the present deployment file."""
         self.server.type("deploy", str(self.file), "--timeout", self.deploy_limit)
 
-    def when_free(self, *argv: str) -> None:
+    def when_free(self, *argv: str) -> str:
         """Run a command for a service's data. Repeat it while a scheduled backup or proof is in its way."""
         deadline = time.monotonic() + COMMAND_LIMIT_S
         while True:
             try:
-                self.server.type(*argv)
+                return self.server.type(*argv)
             except AssertionError as error:
                 if "wait until this has finished" not in str(error) or time.monotonic() > deadline:
                     raise
                 time.sleep(2)
-            else:
-                return
 
     @contextlib.contextmanager
     def edited(self) -> Iterator[dict[str, Any]]:

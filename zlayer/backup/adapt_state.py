@@ -14,7 +14,7 @@ from zlayer.clock import Clock
 from zlayer.config import Config
 from zlayer.model.allocation import Allocation, AllocationStatus, ExitRecord
 from zlayer.model.backups import BackupRecord
-from zlayer.model.data import WITHOUT_DATA
+from zlayer.model.data import WITHOUT_DATA, is_proof
 from zlayer.model.deployment import Service
 from zlayer.model.host_folders import data_folders
 from zlayer.model.ids import AllocationId, NodeId
@@ -118,6 +118,7 @@ async def _services_without_volumes(tables: Tables, node: NodeId, volumes: Path)
         for record in await tables.deployments.all()
         for name, service in record.value.spec.services.items()
         if service.rtype == "service"
+        and not is_proof(record.value.spec)  # the server removes it
         and (
             any((record.key[0], volume.name) in missing for volume in service.volumes)
             or (has_target and (record.key[0], name) not in elsewhere and _lacks_folders(service))
