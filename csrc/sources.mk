@@ -179,6 +179,7 @@ PROXY_SOURCES = \
     proxy/formats/snapshot.c \
     proxy/formats/sockets.c \
     proxy/formats/telemetry.c \
+    proxy/layer4/source.c \
     proxy/layer4/tcp.c \
     proxy/layer4/tcp_wait_queue.c \
     proxy/layer4/udp.c \
@@ -204,6 +205,7 @@ PROXY_SOURCES = \
     proxy/routing/routing.c \
     proxy/routing/sign_in.c \
     proxy/routing/trusted_proxy.c \
+    proxy/routing/versions.c \
     proxy/supervisor/access_log_file.c \
     proxy/supervisor/adopt.c \
     proxy/supervisor/bind_listeners.c \
@@ -245,6 +247,7 @@ PROXY_TESTS = \
     proxy/formats/ring_test.c \
     proxy/formats/snapshot_test.c \
     proxy/formats/sockets_test.c \
+    proxy/layer4/source_test.c \
     proxy/layer4/udp_table_test.c \
     proxy/routing/affinity_test.c \
     proxy/routing/balance_tables_test.c \
@@ -259,6 +262,7 @@ PROXY_TESTS = \
     proxy/routing/route_test.c \
     proxy/routing/sign_in_test.c \
     proxy/routing/trusted_proxy_test.c \
+    proxy/routing/versions_test.c \
     proxy/supervisor/supervisor_core_test.c \
     proxy/thread/memory_limit_test.c \
     proxy/worker/seccomp_test.c \

@@ -42,7 +42,7 @@ services:
         port: 7000 # on which the container listens
         expose: public
         listen: 7007 # the port at the node's addresses; default: the same as `port`
-        timeouts: { idle: 10m } # long, because clients of databases and queues keep idle connections open
+        timeouts: { idle: 10m } # closes quiet connections; by default they stay open
       - name: udp
         protocol: udp
         port: 7000

@@ -149,8 +149,9 @@ class RolloutLimits(msgspec.Struct, frozen=True):
     keep_decisions: int = 200  # events per service
     keep_decisions_s: float = 7 * 86400.0
     trim_every_s: float = 300.0
-    # maximum drain time when no other replica can take over, because the service is down meanwhile
-    handover_s: float = 0.5
+    # maximum drain time when no other replica can take over, because new requests wait meanwhile
+    handover_s: float = 2.0
+    connections_handover_s: float = 1.0  # the same without HTTP: short connections finish, those of pools never do
 
 
 class SchedulerLimits(msgspec.Struct, frozen=True):

@@ -229,17 +229,48 @@ bool zl_socket_is_resource_error(int error) {
     return error == EMFILE || error == ENFILE || error == ENOMEM || error == ENOBUFS || error == EADDRNOTAVAIL;
 }
 
-int zl_socket_connect(const struct zl_address *address) {
-    int fd = socket(address->family == 4 ? AF_INET : AF_INET6, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+/* The port is left to connect(2), which needs it to be unique for this peer only. After a failure the socket is
+ * unbound. */
+static void bind_foreign(int fd, const uint8_t ip[4]) {
+    struct sockaddr_in name = {.sin_family = AF_INET};
+    memcpy(&name.sin_addr, ip, 4);
+    if (set_flag(fd, IPPROTO_IP, IP_TRANSPARENT) == 0 && set_flag(fd, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT) == 0)
+        (void)!bind(fd, (struct sockaddr *)&name, sizeof name);
+}
+
+static int connect_socket(const struct zl_address *address, int type, struct zl_source source) {
+    int fd = socket(address->family == 4 ? AF_INET : AF_INET6, type | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd == -1)
         return -1;
     struct sockaddr_storage name;
     socklen_t name_bytes = zl_address_to_kernel(address, &name);
-    if (set_flag(fd, IPPROTO_TCP, TCP_NODELAY) == -1)
+    int tos = source.dscp << 2;
+    if (type == SOCK_STREAM && set_flag(fd, IPPROTO_TCP, TCP_NODELAY) == -1)
         return close_and_fail(fd);
+    if (address->family == 4 && tos != 0 && setsockopt(fd, IPPROTO_IP, IP_TOS, &tos, sizeof tos) == -1)
+        return close_and_fail(fd);
+    if (address->family == 4 && source.ip != NULL)
+        bind_foreign(fd, source.ip);
     if (connect(fd, (struct sockaddr *)&name, name_bytes) == -1 && errno != EINPROGRESS)
         return close_and_fail(fd);
     return fd;
+}
+
+int zl_socket_connect(const struct zl_address *address) {
+    return connect_socket(address, SOCK_STREAM, (struct zl_source){0});
+}
+
+int zl_socket_connect_from(const struct zl_address *address, struct zl_source source) {
+    return connect_socket(address, address->is_udp ? SOCK_DGRAM : SOCK_STREAM, source);
+}
+
+/* These calls fail only for a descriptor that is no TCP socket. TCP_KEEPIDLE comes last, because only that option
+ * subtracts the silence so far from the timer. */
+void zl_socket_keep_alive(int fd, int idle_s, int every_s, int count) {
+    set_flag(fd, SOL_SOCKET, SO_KEEPALIVE);
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &every_s, sizeof every_s);
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &count, sizeof count);
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof idle_s);
 }
 
 static int unix_socket(const char *path, struct sockaddr_un *name) {

@@ -41,6 +41,20 @@ int zl_socket_listen(const struct zl_address *address, bool is_freebind, bool is
  * result. */
 int zl_socket_connect(const struct zl_address *address);
 
+/* How an outgoing IPv4 connection appears to its peer. All zero: as any connection of this machine. */
+struct zl_source {
+    const uint8_t *ip; /* 4 bytes, borrowed: a foreign source address (IP_TRANSPARENT, needs CAP_NET_RAW); NULL: none */
+    uint8_t dscp;
+};
+
+/* As zl_socket_connect, for TCP or UDP as `address` says. If the source address cannot be used, the connection comes
+ * from an address of this machine. */
+int zl_socket_connect_from(const struct zl_address *address, struct zl_source source);
+
+/* Let the kernel probe the peer after `idle_s` of silence and then each `every_s`, and fail the connection after
+ * `count` unanswered probes (tcp(7)). */
+void zl_socket_keep_alive(int fd, int idle_s, int every_s, int count);
+
 /* Return whether this errno of socket(2), connect(2) or accept(2) means that this machine lacks a resource, and says
  * nothing about the peer. */
 bool zl_socket_is_resource_error(int error);

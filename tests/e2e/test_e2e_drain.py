@@ -42,7 +42,7 @@ VOLUME = [{"name": "data", "target": "/data"}]  # writable, so the old replica s
 
 def test_an_open_request_does_not_interrupt_a_web_app_with_a_volume(shared: Instance) -> None:
     def app(number: int) -> str:
-        stop = {"grace": "1s", "drain": "4s"}
+        stop = {"grace": "1s", "drain": "7s"}
         return deployment("lab", echo=service(env={"ROLL": str(number)}, volumes=VOLUME, stop=stop))
 
     shared.deploy(app(1))
@@ -52,7 +52,7 @@ def test_an_open_request_does_not_interrupt_a_web_app_with_a_volume(shared: Inst
         shared.deploy(app(2))
     assert brief.result()[0] == 200
     assert endless.result()[0] != 200
-    assert page.away_s < 3  # mostly the restart; waiting for the drain would take 4 s
+    assert page.away_s < 6  # 2 s for open requests, and the restart; waiting for the drain would take 7 s
     assert shared.get("/env?name=ROLL")[1] == b"2\n"
 
 
@@ -64,7 +64,7 @@ def test_an_open_connection_does_not_delay_a_databases_update(shared: Instance) 
     shared.deploy(database(1))
     with shared.space.connect("127.0.0.1", 7011), PageMonitor(shared, 7011) as answers:
         shared.deploy(database(2))
-    assert answers.away_s < 3  # does not wait for the 10 s of the drain
+    assert answers.away_s < 5  # does not wait for the 10 s of the drain
 
 
 def test_slow_requests_finish_during_a_scale_down(shared: Instance) -> None:

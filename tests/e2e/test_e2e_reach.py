@@ -10,11 +10,14 @@ import signal
 import subprocess
 import textwrap
 from collections.abc import Iterator
+from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
 import pytest
 from rig.instance import Instance
 from rig.specs import deployment, service
+
+from zlayer.config import NetworkConfig
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
 
@@ -191,7 +194,7 @@ def table(network: Network, source: str) -> dict[str, set[str]]:
     """Return by `expose` who answered, over all protocols and IP versions."""
     addresses = addresses_of_back(network)
     cells = [(expose, protocol, version) for expose in REACHED[source] for protocol in PORTS for version in (4, 6)]
-    hosts = {4: NAME, 6: NAME} if source.endswith("deployment") else addresses
+    hosts = addresses | {4: NAME} if source.endswith("deployment") else addresses
     answers = ask(network, source, [(hosts[v], PORTS[protocol][expose], protocol, v) for expose, protocol, v in cells])
     found: dict[str, set[str]] = {}
     for (expose, protocol, version), answer in zip(cells, answers, strict=True):
@@ -201,10 +204,13 @@ def table(network: Network, source: str) -> dict[str, set[str]]:
 
 
 def addresses_of_back(network: Network) -> dict[int, str]:
-    """Return the virtual addresses of `back` from the hosts file of another container."""
+    """Return the virtual addresses of `back`. The hosts file of another container has only that for IPv4, because
+    `back` has a direct endpoint; the other has the same number in its range."""
     lines = run(network, "same deployment", "/usr/bin/python3", "-c", "print(open('/etc/hosts').read())").splitlines()
-    found = [line.split()[0] for line in lines if NAME in line.split()]
-    return {6 if ":" in one else 4: one for one in found}
+    (address4,) = (line.split()[0] for line in lines if NAME in line.split())
+    ranges = NetworkConfig()
+    number = int(ip_address(address4)) - int(ip_network(ranges.service_prefix4)[0])
+    return {4: address4, 6: str(ip_network(ranges.service_prefix6)[number])}
 
 
 @pytest.mark.parametrize("source", REACHED)

@@ -13,7 +13,7 @@ from zlayer.model.certificates import NodeCertificates
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.image import ImageConfig, StoredImage
 from zlayer.model.names import Names
-from zlayer.model.network import Attachment, Policy
+from zlayer.model.network import Attachment, Policy, PrivatePort
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.records import Decision
 from zlayer.model.registry_secrets import SealedCredential
@@ -31,6 +31,9 @@ class FakeNetwork:
         self.held: dict[str, Attachment] = {}
         self.fail = False
         self.notify: Callable[[], None] = lambda: None
+        self.private_ports: tuple[PrivatePort, ...] = ()
+        self.keeps_client_addresses = False
+        self.firewall_problem = ""
 
     async def reserve(self, name: str, first_user_id: int | None = None) -> Attachment:
         del first_user_id

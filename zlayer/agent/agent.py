@@ -136,6 +136,7 @@ class Agent:
             SignInGate(paths.run / "sign-in.msgpack", paths.sign_ins),
             config.policy,
         )
+        self._stats.has_direct = self._routing.connections.has_open
         self._repair = NetworkRepair(network, self._replicas, events, clock, config.network)
         self._services = NodeServices(
             node=node.id,
@@ -212,6 +213,7 @@ class Agent:
             ("images", self._images.turn),
             ("fence", self._maintain_fence),
             ("names", self._routing.follow_names),
+            ("connections", self._routing.connections.turn),
             ("data", self._remove_volumes_of_old_services),
         )
 

@@ -105,6 +105,7 @@ class StatsReporter:
         self._paused_until = 0.0
         self._sent: tuple[object, ...] | None = None
         self.draining: frozenset[AllocationId] = frozenset()
+        self.has_direct: Callable[[AllocationId], bool] = lambda _: False  # has it connections past the proxy?
 
     def note(self, status: AllocationStatus) -> None:
         """Update which containers run, for the usage measurement."""
@@ -176,4 +177,4 @@ class StatsReporter:
         if not self.draining:
             return ()
         open_requests = self._proxy.open_requests()
-        return tuple(sorted(key for key in self.draining if open_requests.get(key, 0) > 0))
+        return tuple(sorted(key for key in self.draining if open_requests.get(key, 0) > 0 or self.has_direct(key)))

@@ -38,17 +38,18 @@ def setting_lines(text: str) -> Iterator[str]:
             yield line.partition("#")[0]
 
 
-def withdraw_filtered_ports(draft: ServiceDraft, container: ContainerFiles) -> None:
+def withdraw_filtered_ports(draft: ServiceDraft, container: ContainerFiles, *, with_tcp: bool = False) -> None:
     """Make the published ports of a server internal if it filters clients by private networks.
 
-    A container sees the node's address instead of the client's. If it is private, the filter admits everybody.
+    Behind an HTTP endpoint, a container sees the node's address instead of the client's. If that is private, the filter
+    admits everybody. `with_tcp`: a tcp endpoint may still become one for HTTP.
     """
     endpoints = [
         one
         for one in draft.fields.get("endpoints", ())
         if "listen" in one
         and "host" not in one
-        and one["protocol"] != "udp"
+        and one["protocol"] not in (("udp",) if with_tcp else ("tcp", "udp"))
         and not str(one["listen"]).startswith(("127.", "[::1]"))
     ]
     variables = (

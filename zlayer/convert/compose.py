@@ -7,15 +7,17 @@ from types import MappingProxyType
 import msgspec
 
 from zlayer.config import SpecLimits
+from zlayer.convert.client_filters import withdraw_filtered_ports
 from zlayer.convert.command_kind import is_one_shot
 from zlayer.convert.compose_tree import Item
+from zlayer.convert.container_files import ContainerFiles
 from zlayer.convert.hosts import route_hosts, serve_at
 from zlayer.convert.mounts import Disk, FolderNames, add_mounts
 from zlayer.convert.needs import Needs, needs_of
 from zlayer.convert.networks import network_remarks, open_external_networks
 from zlayer.convert.omitted_services import omission_remark
 from zlayer.convert.password_secrets import move_passwords
-from zlayer.convert.ports import add_called_ports, add_endpoints
+from zlayer.convert.ports import add_called_ports, add_endpoints, allow_slow_responses
 from zlayer.convert.project import Project, read_project
 from zlayer.convert.remarks import Remark
 from zlayer.convert.service import add_fields
@@ -80,6 +82,8 @@ def convert(
         raise SpecError(
             "no service of the project can run on zlayer", where=str(remarks[0]), fix="keep using compose for it"
         )
+    for draft in drafts if hosts else ():
+        withdraw_filtered_ports(draft, ContainerFiles(draft, disk), with_tcp=True)
     serve_at(drafts, hosts, disk)
     texts = {draft.old_name: [*_texts(draft)] for draft in drafts}
     needed = {name for draft in drafts for name in _names(draft)}
@@ -87,6 +91,7 @@ def convert(
         others = [text for name, own in texts.items() if name != draft.old_name for text in own]
         add_called_ports(draft, others, is_needed=draft.old_name in needed)
     for draft in drafts:
+        allow_slow_responses(draft)
         _add_depends(draft, {one.old_name: one for one in drafts})
     add_aliases(drafts, texts)
     for draft in drafts:

@@ -82,6 +82,13 @@ def add_called_ports(draft: ServiceDraft, texts: Iterable[str], *, is_needed: bo
         _add(draft, Port(port, "tcp", draft.compose))
 
 
+def allow_slow_responses(draft: ServiceDraft) -> None:
+    """Let responses begin late, such as that to a large `git push`. Docker, Traefik and Caddy have no such limit."""
+    for endpoint in draft.fields.get("endpoints", ()):
+        if endpoint["protocol"] in ("http", "https") and endpoint.get("tls") != "passthrough":
+            endpoint.setdefault("timeouts", {"request": "1h"})
+
+
 def published_at(draft: ServiceDraft, port: int) -> str | None:
     """Return the published PORT or ADDRESS:PORT of a container's port, or None."""
     if _is_on_host(draft):
@@ -202,6 +209,9 @@ def _add(draft: ServiceDraft, port: Port) -> None:
         if endpoint["port"] == port.port and (endpoint["protocol"] == "udp") == (port.kind == "udp")
     ]
     if known and port.published is None:
+        if all(one["protocol"] == "https" and not {"tls", "upstream"} & one.keys() for one in known):
+            # The node ends TLS there also for containers, which have always called this port without it
+            draft.add_item("endpoints", {"name": f"http-{port.port}", "protocol": "http", "port": port.port}, port.item)
         return
     is_web = port.kind == "tcp" and port.published is not None and port.port in translate.WEB_PORTS
     is_web = is_web and "fpm" not in str(draft.fields.get("image", {}).get("name", ""))

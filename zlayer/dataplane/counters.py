@@ -30,7 +30,8 @@ PROTOCOLS = {
     layout.PROTOCOL_TCP: "tcp",
     layout.PROTOCOL_UDP: "udp",
 }
-_MONITORED_END = layout.COUNTERS_UPSTREAM_FIELDS.index("monitored") + 1
+_TIMEOUTS = f"failures{layout.REASON_BACKEND_TIMEOUT}"
+_TIMEOUTS_END = layout.COUNTERS_UPSTREAM_FIELDS.index(_TIMEOUTS) + 1
 _HELD_END = layout.COUNTERS_ENDPOINT_FIELDS.index("held_open") + 1
 _BUCKETS = {  # of each histogram: the names of its fields
     name: tuple(f"{name}{index}" for index in range(layout.LATENCY_BUCKETS))
@@ -175,13 +176,13 @@ class Counters:
             first_byte_us=_histogram(fields, "first_byte"),
         )
 
-    def backend_errors(self, slot: int, key: int) -> tuple[int, int]:
-        """Return how often the backend `key` in this slot answered 5xx, and how many of its requests came from
-        monitors.
+    def backend_errors(self, slot: int, key: int) -> tuple[int, int, int]:
+        """Return how often the backend `key` in this slot answered 5xx, how many of its requests came from monitors,
+        and how often its response did not begin in time.
         """
         offset = self._head["upstreams_offset"] + slot * self._head["upstream_stride"]
-        fields = self._sum(layout.COUNTERS_UPSTREAM_FIELDS[:_MONITORED_END], offset, key)
-        return fields["status5"], fields["monitored"]
+        fields = self._sum(layout.COUNTERS_UPSTREAM_FIELDS[:_TIMEOUTS_END], offset, key)
+        return fields["status5"], fields["monitored"], fields[_TIMEOUTS]
 
     def held_requests(self, slot: int) -> tuple[int, int]:
         """Return how many requests of the endpoint in this slot have ever waited for a backend, and how many wait

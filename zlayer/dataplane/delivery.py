@@ -20,6 +20,7 @@ from zlayer.dataplane.filter import (
     find_refused_endpoints,
     fit_listeners,
     for_first_release,
+    without_backend_details,
 )
 from zlayer.dataplane.slots import assign_slots
 from zlayer.dataplane.snapshot import backends_by_key, encode, endpoints_by_key
@@ -64,7 +65,8 @@ class Delivery:
         self._names = Names()
         self._is_first = False  # the first release's data plane runs and is about to be upgraded
         self._takes_names = True  # whether the running data plane accepts a snapshot with DNS names
-        self._sent: object = None  # listeners, certificates and names that are served; None: unknown
+        self._takes_details = True  # the same for what `without_backend_details` removes
+        self._sent: object = None  # what is served, as `_content` returns it; None: unknown
         self.applied: RoutingApplied | None = None
         self.allocation_slots: dict[AllocationId, list[int]] = {}
         self.endpoint_slots: dict[tuple[str, str, str], int] = {}
@@ -78,7 +80,7 @@ class Delivery:
         """Forget what is served, because another supervisor runs. `is_first`: it is the first release's."""
         self._sent = None
         self._is_first = is_first
-        self._takes_names = not is_first
+        self._takes_names = self._takes_details = not is_first
 
     @property
     def is_partial(self) -> bool:
@@ -92,11 +94,7 @@ class Delivery:
         DataPlaneError.
         """
         routing, applied = self._desired, self.applied
-        is_same = self._sent == (
-            fit_listeners(routing, self._max_listeners)[0].listeners,
-            self._certificates,
-            self._names,
-        )
+        is_same = self._sent == self._content(fit_listeners(routing, self._max_listeners)[0])
         if applied is None or applied.failed or not is_same:
             return await self.deliver(counters)
         self.applied = msgspec.structs.replace(applied, revision=routing.revision)
@@ -110,7 +108,7 @@ class Delivery:
         served = fitting
         self._sent = None  # unknown until the answer comes: a lost answer does not undo the snapshot
         try:
-            reply = await self._send_with_names(fitting, counters)
+            reply = await self._send_with_details(fitting, counters)
         except RoutingRefusedError as exc:
             if isinstance(exc, RoutingSetAsideError):  # checks would accept this snapshot; only workers refuse it
                 left_out = find_newer_endpoints(fitting)
@@ -124,7 +122,7 @@ class Delivery:
                 fitting, [(endpoint.deployment, endpoint.service, endpoint.endpoint) for endpoint in left_out]
             )
             reply = await self._send(served, counters)
-        self._sent = (fitting.listeners, self._certificates, self._names)
+        self._sent = self._content(fitting)
         left_out = (*surplus, *left_out)
         listeners = served.listeners
         failed = tuple(
@@ -152,6 +150,23 @@ class Delivery:
     def _max_listeners(self) -> int:
         """Return how many listeners the routing may have. Each address of the DNS service takes two more."""
         return layout.SNAPSHOT_MAX_LISTENERS - 2 * len(self._names.listen)
+
+    def _content(self, routing: Routing) -> object:
+        return routing.listeners, routing.transparent, self._certificates, self._names
+
+    async def _send_with_details(self, routing: Routing, counters: Counters) -> Reply:
+        """Send the snapshot; without details of backends if the data plane is too old for them."""
+        try:
+            return await self._send_with_names(routing, counters)
+        except RoutingRefusedError:
+            if not self._takes_details or without_backend_details(routing) is routing:
+                raise
+        self._takes_details = False
+        try:
+            return await self._send_with_names(routing, counters)
+        except RoutingRefusedError:
+            self._takes_details = True  # the details were not the reason
+            raise
 
     async def _send_with_names(self, routing: Routing, counters: Counters) -> Reply:
         """Send the snapshot; without DNS names if the data plane refuses them, since they must not block the
@@ -209,6 +224,8 @@ class Delivery:
 
     def _encode(self, routing: Routing, counters: Counters) -> _Encoded:
         names, local_range = self._names if self._takes_names else Names(), self._local_range
+        if not self._takes_details:
+            routing = without_backend_details(routing)
         if self._is_first:  # which refuses fields that it does not know
             routing, local_range = for_first_release(routing), ""
         backends, endpoints = backends_by_key(routing), endpoints_by_key(routing)

@@ -145,6 +145,24 @@ def without_endpoints(routing: Routing, left_out: Collection[Key]) -> Routing:
     return msgspec.structs.replace(routing, listeners=tuple(listeners))
 
 
+def without_backend_details(routing: Routing) -> Routing:
+    """Return the routing without the backends' workloads and clients' addresses, which earlier data planes refuse."""
+    if not routing.transparent and not any(
+        backend.workload for route in _routes(routing) for backend in route.backends
+    ):
+        return routing
+    listeners = []
+    for listener in routing.listeners:
+        routes = tuple(
+            msgspec.structs.replace(
+                route, backends=tuple(msgspec.structs.replace(backend, workload="") for backend in route.backends)
+            )
+            for route in listener.routes
+        )
+        listeners.append(msgspec.structs.replace(listener, routes=routes))
+    return msgspec.structs.replace(routing, listeners=tuple(listeners), transparent=frozenset())
+
+
 def for_first_release(routing: Routing) -> Routing:
     """Return the routing in the form that the first release's data plane accepts: without sleeping replicas, without
     protocol settings per replica, and without monitors.

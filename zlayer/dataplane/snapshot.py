@@ -111,6 +111,7 @@ class _Writer:
         self._canonical_hosts = canonical_hosts(routing.listeners)
         backends = backends_by_key(routing)
         self._local_allocations = _find_local(backends.values(), local_range)
+        self._transparent = routing.transparent
         self._backend_index = self._add_backends(backends, backend_slots)
         self._prefixes: dict[tuple[str, ...], tuple[int, int]] = {}
         self._hosts: dict[object, tuple[Listener, tuple[int, int, int, int]]] = {}
@@ -162,7 +163,10 @@ class _Writer:
             address, family = _address(backend.address4 or backend.address6)
             flags = layout.BACKEND_ASLEEP if backend.asleep else 0
             flags |= layout.BACKEND_OWN if backend.allocation in self._local_allocations else 0
-            record = layout.SNAPSHOT_BACKEND.pack(key, address, backend.port, family, flags, slots[key], backend.weight)
+            flags |= layout.BACKEND_TRANSPARENT if backend.allocation in self._transparent else 0
+            workload = _key(backend.workload) % _MAX_U32 + 1 if backend.workload else 0
+            fields = (backend.port, family, flags, slots[key], backend.weight, workload)
+            record = layout.SNAPSHOT_BACKEND.pack(key, address, *fields)
             index[key] = self._add(layout.SECTION_BACKENDS, record)
         return index
 
@@ -235,7 +239,7 @@ class _Writer:
             only_route, counts = layout.SNAPSHOT_NONE, self._hosts_of(listener)
         else:
             (route,) = listener.routes
-            only_route, counts = self._add_route(route), (0, 0, 0, 0)
+            only_route, counts = self._add_route(route, is_tcp=listener.kind == "tcp"), (0, 0, 0, 0)
         address, family = _address(listener.address)
         flags = layout.LISTENER_FREEBIND if listener.internal else 0
         flags |= layout.LISTENER_TLS if listener.tls else 0
@@ -245,7 +249,15 @@ class _Writer:
             certificate = self._tls.listener_certificate(listener.certificate)
         prefixes = self._prefix_range(listener.trusted)
         record = layout.SNAPSHOT_LISTENER.pack(
-            address, listener.port, family, kind, flags, *counts, only_route, certificate, *prefixes
+            address,
+            listener.private_port or listener.port,
+            family,
+            kind,
+            flags,
+            *counts,
+            only_route,
+            certificate,
+            *prefixes,
         )
         self._add(layout.SECTION_LISTENERS, record)
 
@@ -275,7 +287,7 @@ class _Writer:
             routes = sorted(by_host[host], key=lambda route: (-len(route.path.encode()), route.path.encode()))
             route_first = len(self._sections[layout.SECTION_ROUTES])
             for route in routes:
-                self._add_route(route)
+                self._add_route(route, is_tcp=route.passthrough)
             name = self._string(host.removeprefix("*"))
             routes_of = (*name, route_first if routes else 0, len(routes))
             record = layout.SNAPSHOT_HOST.pack(*routes_of, *self._host_rules(listener, host, routes))
@@ -305,7 +317,7 @@ class _Writer:
             self._prefixes[networks] = (first if networks else 0, len(networks))
         return self._prefixes[networks]
 
-    def _add_route(self, route: Route) -> int:
+    def _add_route(self, route: Route, *, is_tcp: bool) -> int:
         hidden = "".join(f"{text}\n" for text in route.hidden)
         hidden_offset, hidden_bytes = self._string(hidden) if hidden else (0, 0)
         limit = layout.SNAPSHOT_NO_LIMIT if route.max_body_bytes is None else route.max_body_bytes
@@ -313,7 +325,7 @@ class _Writer:
             *self._string(route.path),
             self._set_of(route),
             self._endpoint_index[_endpoint_key_of(route)],
-            *_timeouts_ms(route.timeouts),
+            *_timeouts_ms(route.timeouts, is_tcp),
             layout.ROUTE_STRIP_PREFIX if route.strip_prefix else 0,
             limit,
             min(route.retries, layout.SNAPSHOT_MAX_RETRIES),
@@ -411,8 +423,13 @@ def _address(text: str) -> tuple[bytes, int]:
 
 
 @functools.lru_cache(maxsize=_CACHE_SIZE)
-def _timeouts_ms(timeouts: Timeouts) -> tuple[int, int, int]:
-    return _milliseconds(timeouts.connect_s), _milliseconds(timeouts.request_s), _milliseconds(timeouts.idle_s)
+def _timeouts_ms(timeouts: Timeouts, is_tcp: bool) -> tuple[int, int, int]:
+    idle_ms = _milliseconds(timeouts.idle_s)
+    if not timeouts.has_idle_limit:
+        idle_ms = layout.IDLE_UNLIMITED_MS if is_tcp else layout.IDLE_DEFAULT_MS
+    elif idle_ms == layout.IDLE_DEFAULT_MS:
+        idle_ms += 1  # the exact value stands for the default
+    return _milliseconds(timeouts.connect_s), _milliseconds(timeouts.request_s), idle_ms
 
 
 def _milliseconds(duration_s: float) -> int:

@@ -17,7 +17,7 @@ class TrafficReader:
     """
 
     def __init__(self) -> None:
-        self._idle: dict[int, tuple[int, int, int]] = {}  # idle backends by key: requests, errors, monitors' requests
+        self._idle: dict[int, tuple[int, ...]] = {}  # idle backends by key: requests, then `backend_errors`
         self._settled: set[int] = set()  # idle in two reads: results are counted just after a request closes
 
     def allocations(
@@ -25,7 +25,7 @@ class TrafficReader:
     ) -> tuple[AllocationTraffic, ...]:
         """Return the traffic of each allocation that ever had a request. `backends`: served backend and slot by key."""
         traffic: dict[AllocationId, AllocationTraffic] = {}
-        idle: dict[int, tuple[int, int, int]] = {}
+        idle: dict[int, tuple[int, ...]] = {}
         settled = set()
         for key, (backend, slot) in backends.items():
             shared = counters.backend(slot)
@@ -47,6 +47,7 @@ class TrafficReader:
                 previous.ejections + shared["ejections"],
                 previous.open + shared["open"],
                 monitored=previous.monitored + counts[2],
+                timeouts=previous.timeouts + counts[3],
             )
         self._idle, self._settled = idle, settled
         return tuple(traffic[key] for key in sorted(traffic))

@@ -1,8 +1,9 @@
 """Lists what each node's DNS service answers about the services of the cluster. Pure.
 
 Each service has its virtual address, its endpoints, and the replicas that can be called: healthy, awake, not draining,
-on a node that reports. The data plane listens on a virtual address only at the ports of endpoints, so the name of a
-service without endpoints leads to its first replica instead.
+on a node that reports. While none is healthy, the running ones are listed, so that a cluster's members find each other.
+The data plane listens on a virtual address only at the ports of endpoints, so the name of a service without endpoints
+leads to its first replica instead.
 """
 
 from collections.abc import Iterable
@@ -10,8 +11,10 @@ from functools import partial
 
 from zlayer.dispatch.cluster_state_core import ServiceIndex, ServiceKey
 from zlayer.dispatch.memo import Memo
+from zlayer.dispatch.unready_core import is_running
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Service
+from zlayer.model.direct_path import direct_ports
 from zlayer.model.names import NamedPort, NamedReplica, NamedService
 from zlayer.model.records import VirtualAddress
 from zlayer.model.workload import networks_of
@@ -45,23 +48,14 @@ def _dns_service(
 
 def name_addresses(service: Service, address: VirtualAddress, views: Iterable[AllocationView]) -> tuple[str, str]:
     """Return the IPv4 and the IPv6 address that the service's name resolves to."""
-    target = address if service.endpoints else next(iter(_callable_replicas(views)), address)
+    if service.endpoints:  # glibc prefers IPv6, which always leads to the proxy
+        return address.address4, "" if direct_ports(service) else address.address6
+    target = next(iter(_callable_replicas(views)), address)
     return target.address4, target.address6
 
 
 def _callable_replicas(views: Iterable[AllocationView]) -> tuple[NamedReplica, ...]:
-    replicas: dict[int, NamedReplica] = {}
-    for view in sorted(views, key=lambda view: (view.allocation.replica, view.allocation.id)):
-        if view.status is not None and _is_callable(view):
-            number = view.allocation.replica
-            replicas[number] = NamedReplica(number, view.status.address4, view.status.address6)
-    return tuple(replicas.values())
-
-
-def _is_callable(view: AllocationView) -> bool:
-    allocation, status = view.allocation, view.status
-    if status is None or allocation.run or allocation.is_leaving or allocation.asleep_since is not None:
-        return False
-    if view.silent_since is not None:
-        return False
-    return allocation.desired == "running" and status.attempt == allocation.attempt and status.is_ready
+    running = sorted(filter(is_running, views), key=lambda view: (view.allocation.replica, view.allocation.id))
+    statuses = [(view.allocation.replica, view.status) for view in running if view.status is not None]
+    called = [(number, status) for number, status in statuses if status.is_ready] or statuses
+    return tuple({number: NamedReplica(number, status.address4, status.address6) for number, status in called}.values())

@@ -227,6 +227,7 @@ def _containers_of(views: Iterable[AllocationView], indexes: Mapping[str, Servic
                     address4=status.address4,
                     address6=status.address6,
                     networks=networks_of(allocation.deployment, service),
+                    is_lost=view.is_node_lost,
                 )
             )
     return tuple(containers)

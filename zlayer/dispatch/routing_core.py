@@ -33,9 +33,12 @@ from zlayer.dispatch.routing_tls_core import (
     with_on_demand,
     without_served,
 )
+from zlayer.dispatch.unready_core import SUCCESSOR_WAIT_S, has_peers, is_being_replaced, is_running
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import PROXY_IN, AdaptiveScale, Endpoint, Monitors, Service, needs_plain_http
+from zlayer.model.direct_path import why_proxied
 from zlayer.model.http_rules import NO_RULES, BasicAuth, ForwardAuth, HttpRules
+from zlayer.model.ids import AllocationId
 from zlayer.model.records import CanaryRecord, PauseRecord, ScaleRecord, VirtualAddress
 from zlayer.model.routing import Backend, BackendProtocol, Listener, ListenerKind, Route, Routing, UpstreamTls
 
@@ -57,6 +60,8 @@ class _RouteSource(msgspec.Struct, frozen=True, kw_only=True):
     is_declared: bool  # False: the service was removed from the file, and its last replicas drain
     address: VirtualAddress
     replicas: _Replicas
+    unready: _Replicas  # see `Route.unready`
+    awaits_successor: bool
     pause: PauseRecord | None
     scale: ScaleRecord | None
     canary: CanaryRecord | None
@@ -136,6 +141,9 @@ def _route_sources(
     state = index.state
     for key, service in index.routed_services.items():
         views = index.replicas.get(key, [])
+        replicas = memo.get(key, (views, index.sources_of(key)), partial(_routed_replicas, views, index))
+        is_served = any(not view.allocation.is_leaving for view, _ in replicas)
+        awaits_successor, unready = (False, ()) if is_served else _without_healthy_replica(key, service, index)
         yield (
             key,
             _RouteSource(
@@ -144,7 +152,9 @@ def _route_sources(
                 service=service,
                 is_declared=index.current_service(*key) is not None,
                 address=state.addresses[key],
-                replicas=memo.get(key, (views, index.sources_of(key)), partial(_routed_replicas, views, index)),
+                replicas=replicas,
+                unready=unready,
+                awaits_successor=awaits_successor,
                 pause=state.pauses.get(key),
                 scale=state.scales.get(key),
                 canary=state.canaries.get(key),
@@ -152,6 +162,19 @@ def _route_sources(
                 auth_endpoints={asked: auth_endpoints[asked] for asked in auth_services(service)},
             ),
         )
+
+
+def _without_healthy_replica(key: ServiceKey, service: Service, index: ServiceIndex) -> tuple[bool, _Replicas]:
+    """Return whether requests wait for a successor, and the replicas that containers reach meanwhile."""
+    record, scale = index.state.deployments.get(key[0]), index.state.scales.get(key)
+    if record is None or record.deleting or key[1] not in record.spec.services or _holds_requests(service, scale):
+        return False, ()
+    views = index.replicas.get(key, [])
+    awaits_successor = scale is not None and scale.wanted > 0 and is_being_replaced(views)
+    running = sorted(filter(is_running, views), key=lambda view: (view.allocation.replica, view.allocation.id))
+    if running and awaits_successor and not has_peers(service, record.spec.services.values()):
+        running = []
+    return awaits_successor, tuple((view, index.service_of(view.allocation)) for view in running)
 
 
 def _auth_endpoint(asked: str, deployment: str, state: ClusterState) -> str:
@@ -266,10 +289,11 @@ def _http_rules(endpoint: Endpoint, source: _RouteSource) -> HttpRules:
     return rules if endpoint.is_public and rules != NO_RULES else NO_RULES
 
 
-def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
-    current, pause, protocol = source.service, source.pause, _backend_protocol(endpoint, endpoint)
+def _backends(replicas: _Replicas, endpoint: Endpoint, current: Service) -> tuple[Backend, ...]:
+    protocol = _backend_protocol(endpoint, endpoint)
+    is_mixed = len({view.allocation.workload for view, _ in replicas if not view.allocation.is_leaving}) > 1
     backends = []
-    for view, spec in source.replicas:
+    for view, spec in replicas:
         own = _old_endpoint(endpoint, spec, current)
         if own is None or view.status is None:
             continue  # the replica's revision had no such endpoint
@@ -283,8 +307,31 @@ def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
                 draining=view.allocation.is_leaving,
                 asleep=view.allocation.asleep_since is not None,
                 dialect=own_protocol if own_protocol != protocol else None,
+                workload=view.allocation.workload if is_mixed and endpoint.is_http else "",
             )
         )
+    return tuple(backends)
+
+
+def _direct_replica(source: _RouteSource, endpoint: Endpoint) -> AllocationId | None:
+    """Return the replica to which the kernel connects containers; of two during an update, the newer one."""
+    if why_proxied(source.service, endpoint) or (source.scale is not None and source.scale.wanted > 1):
+        return None
+    serving = [replica for replica in (*source.replicas, *source.unready) if not replica[0].allocation.is_leaving]
+    if not serving:
+        return None
+    view, spec = max(serving, key=lambda replica: replica[0].allocation.created_at)
+    own = spec.endpoint(endpoint.name)
+    is_able = view.status is not None and view.status.takes_direct and view.silent_since is None
+    return view.allocation.id if is_able and own is not None and not why_proxied(spec, own) else None
+
+
+def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
+    current, pause, protocol = source.service, source.pause, _backend_protocol(endpoint, endpoint)
+    pause_s = pause.hold_s if pause is not None else 0.0
+    timeouts = endpoint.timeouts
+    if isinstance(current.scale, AdaptiveScale) and current.scale.min == 0:
+        timeouts = msgspec.structs.replace(timeouts, is_idle_written=True)  # else a quiet connection prevents sleep
     return Route(
         deployment=source.deployment,
         service=source.name,
@@ -297,19 +344,22 @@ def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
         lb=endpoint.lb,
         hash_on=endpoint.hash_on,
         retries=endpoint.retries,
-        timeouts=endpoint.timeouts,
+        timeouts=timeouts,
         max_body_bytes=endpoint.limits.max_body_bytes,
         max_head_bytes=endpoint.limits.max_head_bytes,
         max_connections=endpoint.limits.max_connections,
         rate=endpoint.limits.rate,
-        holds=_holds_requests(current, source.scale),
+        holds=source.awaits_successor or _holds_requests(current, source.scale),
+        awaits_successor=source.awaits_successor,
         maintenance=pause.maintenance if pause is not None and endpoint.has_http_rules else None,
-        paused=pause is not None and pause.hold_s > 0,
-        hold_s=pause.hold_s if pause is not None and pause.hold_s > 0 else None,
+        paused=pause_s > 0,
+        hold_s=pause_s or (SUCCESSOR_WAIT_S if source.awaits_successor else None),
         access_log=endpoint.access_log,
         access_sample=endpoint.access_log_sample,
         trace_sample=endpoint.trace_sample,
-        backends=tuple(backends),
+        backends=_backends(source.replicas, endpoint, current),
+        unready=_backends(source.unready, endpoint, current) if source.unready else (),
+        direct=None if pause_s else _direct_replica(source, endpoint),
         proxy_out=protocol.proxy_out,
         passthrough=endpoint.tls == "passthrough",
         tls=tls_end(source.deployment, source.name, endpoint),

@@ -15,6 +15,7 @@ __all__ = [
     "BY_THE_MACHINE",
     "HOLDER",
     "PHASES",
+    "WAITS_FOR_VOLUME",
     "Allocation",
     "AllocationStatus",
     "AllocationView",
@@ -37,6 +38,8 @@ BY_THE_MACHINE: frozenset[EndCause] = frozenset({"gone", "cut-off", "shut-down"}
 """Causes that are no fault of the workload."""
 
 HOLDER = "/.zlayer-holder"  # in the container of an interactive run: waits, and starts commands
+
+WAITS_FOR_VOLUME = "waits: volume"  # start of `Allocation.unplaced` while a move or a restore has locked a volume
 
 PHASES: tuple[Phase, ...] = ("waiting", "pulling", "creating", "running", "stopping", "stopped")
 
@@ -148,6 +151,8 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     # the image declares volumes, so the replica must stop before the next one with its number starts
     keeps_data: bool = False
     is_unconfirmed: bool = False  # it must answer its first request again before an old replica stops
+    # the node admits and counts connections that do not pass the proxy (model.direct_path); earlier releases do not
+    takes_direct: bool = False
 
     @property
     def order(self) -> tuple[int, int]:
@@ -179,6 +184,7 @@ class AllocationView(msgspec.Struct, frozen=True, kw_only=True):
     node_name: str = ""  # the displayed name; empty: the node's ID is used
     silent_since: float | None = None  # the allocation's node does not report since then: `status` is outdated
     is_lost: bool = False  # the node has not reported for so long that another replica may take this one's place
+    is_node_lost: bool = False  # the node was given up, even if the replica has to wait for it
 
     @property
     def node(self) -> str:

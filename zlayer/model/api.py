@@ -244,6 +244,8 @@ class EndpointView(msgspec.Struct, frozen=True, kw_only=True):
     cluster_address: str = ""  # host:port for containers of other deployments; empty: not reachable for them
     public_address: str = ""  # host:port on the nodes; empty: the endpoint is not public
     is_address_fixed: bool = False  # the deployment file or a setting names the address; otherwise NAT may hide it
+    # tcp: "direct" if containers connect without the proxy, else "proxy (FIELD)" with the field that needs it
+    connection: str = ""
 
 
 class ServiceSummary(msgspec.Struct, frozen=True, kw_only=True):

@@ -154,12 +154,21 @@ class HashOn(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
 
 
+DEFAULT_IDLE_S = 75.0
+
+
 class Timeouts(msgspec.Struct, frozen=True, kw_only=True):
     """Timeouts of the proxy. `request_s` ends with the first byte of the response, so it does not limit streams."""
 
     connect_s: float = 5.0
     request_s: float = 60.0
-    idle_s: float = 75.0
+    idle_s: float = DEFAULT_IDLE_S
+    is_idle_written: bool = False  # the file sets `idle` to the default's value; see `has_idle_limit`
+
+    @property
+    def has_idle_limit(self) -> bool:
+        """Whether `idle_s` limits everything. By default, TCP connections have no limit, and streams one of an hour."""
+        return self.is_idle_written or self.idle_s != DEFAULT_IDLE_S
 
 
 class Rate(msgspec.Struct, frozen=True, kw_only=True):

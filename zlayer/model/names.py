@@ -15,7 +15,7 @@ class NamedPort(msgspec.Struct, frozen=True):
 
 
 class NamedReplica(msgspec.Struct, frozen=True):
-    """A replica that DNS answers include: healthy, awake and not draining."""
+    """A replica that DNS answers include: awake, not draining, and healthy unless no replica is."""
 
     number: int
     address4: str

@@ -26,6 +26,8 @@ class PolicyContainer(msgspec.Struct, frozen=True, kw_only=True):
     address6: str
     networks: tuple[str, ...]
     is_offline: bool = False  # reaches nothing, not even DNS; only the node reaches the container
+    direct_ports: tuple[int, ...] = ()  # of a local container: other nodes check who may connect to these TCP ports
+    is_lost: bool = False  # of a remote container: its node was given up
 
 
 class PolicyEndpoint(msgspec.Struct, frozen=True):
@@ -67,6 +69,37 @@ class MachinePort(msgspec.Struct, frozen=True, order=True):
     listen: int
 
 
+class PrivatePort(msgspec.Struct, frozen=True, order=True):
+    """A port of a virtual address, and the port there at which the data plane serves it. On `port` itself, the data
+    plane would conflict with programs of the machine that listen on all addresses, such as sshd."""
+
+    address: str
+    protocol: Literal["tcp", "udp"]
+    port: int
+    listen: int
+
+
+class DirectPath(msgspec.Struct, frozen=True, order=True):
+    """A TCP port of a virtual address from which the kernel leads containers to the same port of a replica."""
+
+    address4: str
+    port: int
+    replica4: str
+    container: str = ""  # the ID of the replica's container, if it is on this node
+
+
+class PublishedPort(msgspec.Struct, frozen=True, order=True):
+    """A port of a container on this node to which the data plane may connect from the address of a public client."""
+
+    address4: str
+    protocol: Literal["tcp", "udp"]
+    port: int
+
+
+UNTRUSTED_ADDRESS = "192.0.0.8"  # RFC 7600; what a server sees of a public client whose address cannot be kept
+PUBLIC_DSCP = 39  # marks the data plane's connections for public clients: ZL_DSCP_PUBLIC in csrc/include/zl/snapshot.h
+
+
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
     """All input for the isolation rules of one node."""
 
@@ -75,5 +108,8 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     public: tuple[PublicPort, ...] | None = None  # None: not known yet, so the ports of the previous policy stay open
     fronts: tuple[str, ...] | None = None  # addresses of routers in front of the node; None: not known yet
     machine: tuple[MachinePort, ...] = ()
+    private: tuple[PrivatePort, ...] | None = None  # None: not known yet, as for the next two
+    direct: tuple[DirectPath, ...] | None = None
+    published: tuple[PublishedPort, ...] | None = None
     # The node has no orders yet, so the services and containers of the previous policy stay
     is_partial: bool = False

@@ -44,6 +44,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
     asleep: bool = False  # the replica's processes are paused; the data plane reports the first request, which wakes it
     is_compared: bool = False  # a canary is running, so latencies are reported per backend
     dialect: BackendProtocol | None = None  # protocol of the replica's own revision, if it differs from the route's
+    workload: str = ""  # fingerprint of what the replica runs, while the route's backends run different ones
 
 
 class ClientCertificates(msgspec.Struct, frozen=True, kw_only=True):
@@ -102,6 +103,10 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     hidden: tuple[str, ...] = ()  # path prefixes that are answered with status 404
     rules: HttpRules = NO_RULES  # applied at listeners that are not internal
     maintenance: Maintenance | None = None  # as `rules`
+    awaits_successor: bool = False  # the route `holds` because a replica is being replaced, not because it sleeps
+    # replicas that run but are not healthy; at virtual addresses they get connections while no backend does
+    unready: tuple[Backend, ...] = ()
+    direct: AllocationId | None = None  # the replica to which the kernel may connect containers (model.direct_path)
 
     @property
     def has_rules(self) -> bool:
@@ -127,6 +132,7 @@ class Listener(msgspec.Struct, frozen=True, kw_only=True):
     # every connection must start with a PROXY header and come from a `trusted` network, or is closed
     proxy_in: bool = False
     trusted: tuple[str, ...] = ()
+    private_port: int = 0  # what the data plane binds, if nftables translates `port`; added by the agent
 
 
 class Routing(msgspec.Struct, frozen=True, kw_only=True):
@@ -138,6 +144,8 @@ class Routing(msgspec.Struct, frozen=True, kw_only=True):
         str, ...
     ] = ()  # deployments in this order: where two do not go together, the later one gives way
     unreached: tuple[str, ...] = ()  # virtual addresses that no container of the node can reach; added by the agent
+    # replicas of this node to which the data plane may connect from a client's address; added by the agent
+    transparent: frozenset[AllocationId] = frozenset()
 
 
 class LeftOut(msgspec.Struct, frozen=True, kw_only=True):

@@ -25,6 +25,7 @@ class AllocationTraffic(msgspec.Struct, frozen=True, array_like=True):
     open: int = 0  # currently open requests
     rps: float = 0.0  # requests per second, averaged over the last `Traffic.over_s`
     monitored: int = 0  # the part of `requests` sent by monitors, which do not keep a service awake
+    timeouts: int = 0  # requests whose response did not begin within `timeouts.request`
 
 
 class FirstRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -103,4 +104,5 @@ def _since(before: AllocationTraffic | None, now: AllocationTraffic) -> Allocati
         max(0, now.ejections - before.ejections),
         now.open,
         monitored=max(0, now.monitored - before.monitored),
+        timeouts=max(0, now.timeouts - before.timeouts),
     )

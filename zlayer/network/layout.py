@@ -18,6 +18,7 @@ GATEWAY4 = "169.254.1.1"  # no interface has it: a permanent neighbour entry in 
 GATEWAY6 = "fe80::1"
 INSIDE_LINK = "eth0"
 ROUTE_PROTOCOL = 99  # rtm_protocol of all our routes; the reconciler deletes no others
+RETURN_MARK = 0x80000001  # of answers that return to the data plane; the numbers of networks are below 2**31
 _LINK_DIGITS = 8
 _TAG_DIGITS = 3
 

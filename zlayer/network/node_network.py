@@ -13,11 +13,12 @@ from zlayer.clock import Clock
 from zlayer.config import NetworkConfig
 from zlayer.errors import NetworkError, PrefixOverlapError, RecordUnreadableError, ZlayerError
 from zlayer.files import remove_with_temporaries
-from zlayer.model.network import Attachment, Policy
+from zlayer.model.network import Attachment, Policy, PrivatePort
 from zlayer.network import plan_core
 from zlayer.network.addressing.ranges_core import ADDRESS_RANGE, SUGGESTED4, SUGGESTED6, ULA_PREFIX
 from zlayer.network.addressing.reservations import Addresses
 from zlayer.network.attachments import Attachments
+from zlayer.network.connections import Connections
 from zlayer.network.dns.nameservers import Nameservers
 from zlayer.network.firewall.isolation import Isolation
 from zlayer.network.firewall.other_firewalls import OtherFirewalls
@@ -55,6 +56,17 @@ class NodeNetwork:
         )  # calls for single containers run concurrently; work on the whole node runs alone
         self._nameservers = Nameservers(thread, clock)
         self._firewalls = OtherFirewalls(layout, config.nft_timeout_s)
+        self.connections = Connections(layout, thread, self._addresses, config.answer_timeout_s)
+
+    @property
+    def private_ports(self) -> tuple[PrivatePort, ...]:
+        """Return the private ports of the current policy, which may be the stored one of an earlier process."""
+        return self._isolation.private_ports
+
+    @property
+    def keeps_client_addresses(self) -> bool:
+        """Return whether the data plane may connect to the policy's published ports from its clients' addresses."""
+        return self._isolation.keeps_client_addresses
 
     @property
     def firewall_problem(self) -> str:

@@ -20,7 +20,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from zlayer.config import SchedulerLimits
-from zlayer.model.allocation import Allocation
+from zlayer.model.allocation import WAITS_FOR_VOLUME, Allocation
 from zlayer.model.deployment import Service
 from zlayer.model.host_folders import folder_keys
 from zlayer.model.ids import AllocationId, NodeId
@@ -147,7 +147,7 @@ def place_on(
             keys = (*replica.volumes, *(key for key in folders if key in volumes or key in busy))
             busy_volume = next((f"{'/'.join(key[1:])} {busy[key]}" for key in keys if key in busy), "")
             if busy_volume:
-                results.append(PlacementResult(id=replica.id, node=None, why=f"waits: volume {busy_volume}"))
+                results.append(PlacementResult(id=replica.id, node=None, why=f"{WAITS_FOR_VOLUME} {busy_volume}"))
                 continue
             homes = {key: home for key in keys if (home := bound.get(key) or volumes.get(key)) is not None}
             result = _place_one(replica, index, homes)

@@ -197,7 +197,7 @@ class Volumes:
         has_requests = service is not None and any(
             endpoint.protocol in ("http", "https") for endpoint in service.endpoints
         )
-        drain_s = self._config.rollout.handover_s if has_requests else 0.0
+        drain_s = self._config.rollout.handover_s if has_requests else self._config.rollout.connections_handover_s
         draining = msgspec.structs.replace(record.value, draining_since=now, drain_s=drain_s)
         event = self._tables.op_put_decision(decided(draining, "draining", why, at=now))
         writes = (self._tables.allocations.op_put(user.id, draining), event)

@@ -3,6 +3,7 @@
 import msgspec
 
 from zlayer.model.deployment import (
+    DEFAULT_IDLE_S,
     HTTP_PROTOCOLS,
     Endpoint,
     EndpointLimits,
@@ -88,7 +89,14 @@ class _EndpointTable(Table):
         return {**written, "expose": value.exposure}
 
 
-TIMEOUTS = Table(
+class _TimeoutsTable(Table):
+    """Distinguishes an `idle` of 75s from the default, which does not limit connections that may be quiet."""
+
+    def make(self, values: dict[str, object]) -> msgspec.Struct:
+        return super().make({**values, "is_idle_written": values.get("idle_s") == DEFAULT_IDLE_S})
+
+
+TIMEOUTS = _TimeoutsTable(
     Timeouts,
     "Endpoint timeouts",
     "Timeouts of the proxy for one endpoint.",
@@ -100,8 +108,18 @@ TIMEOUTS = Table(
             "How long the first byte of the response may take. The rest of the response has no time limit.",
             "request_s",
         ),
-        Field("idle", duration(), "How long a connection may transfer nothing before it is closed.", "idle_s"),
+        Field(
+            "idle",
+            duration(),
+            "How long a connection may transfer nothing before it is closed. For tcp and passthrough, 24h or more "
+            "means no limit.",
+            "idle_s",
+            default_text="none for tcp and passthrough; 1h for WebSockets and responses that have begun; otherwise, "
+            "and for services that may sleep, 1m15s",
+            example="10m",
+        ),
     ),
+    omit=lambda record, field: field.name == "idle" and isinstance(record, Timeouts) and not record.has_idle_limit,
 )
 
 LIMITS = Table(

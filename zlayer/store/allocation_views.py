@@ -147,6 +147,7 @@ class _ViewBuilder:
             node_name=name,
             silent_since=outage.since if outage is not None else None,
             is_lost=outage is not None and _can_be_replaced(self._cache, self._tables, allocation, outage),
+            is_node_lost=outage is not None and outage.state in ("lost", "gone"),
         )
         return known if known == view else view
 

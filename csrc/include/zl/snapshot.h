@@ -22,6 +22,8 @@
 #define ZL_HIDDEN_VERSION 1u
 /* Version of the HTTP rules. Builds without them refuse a snapshot that has some. */
 #define ZL_HTTP_RULES_VERSION 1u
+/* Version of ZL_BACKEND_TRANSPARENT and `workload`. Builds without them refuse a snapshot that uses one. */
+#define ZL_BACKENDS_VERSION 1u
 
 /* Limits for input from outside. The sizes are about ten times the needs of the largest planned node. */
 #define ZL_SNAPSHOT_MAX_BYTES        (UINT64_C(64) << 20) /* a supervisor maps two snapshots while it replaces one */
@@ -58,6 +60,15 @@
 #define ZL_SNAPSHOT_RATE_HOURLY        2147483648u /* flag in rate_milli: the other bits count requests per 1000 h */
 #define ZL_SNAPSHOT_NO_LIMIT           UINT64_MAX  /* max_body_bytes: unlimited */
 #define ZL_SNAPSHOT_NONE               0xffffffffu /* an index that refers to nothing */
+
+/* Two values of a route's idle_ms have a meaning of their own. Earlier builds read them as plain limits. */
+#define ZL_IDLE_UNLIMITED_MS 86400000u /* TCP connections stay open while both sides answer keepalive probes */
+#define ZL_IDLE_DEFAULT_MS   75000u    /* tunnels, and responses that have begun, get ZL_IDLE_STREAM_MS instead */
+#define ZL_IDLE_STREAM_MS    3600000u
+
+/* DSCP of the connections that the proxy makes for public TCP and UDP clients; from the pool for local use (RFC 2474
+ * §6). By it, the replica's node recognises them and replaces a node's address (zlayer/network/firewall). */
+#define ZL_DSCP_PUBLIC 39u
 
 /* struct: '<II'. count is in items of the section, for strings in bytes. */
 struct zl_snapshot_section {
@@ -232,6 +243,7 @@ enum {
     ZL_BACKEND_LAST_RESORT = 1, /* use the backend only when no other member is available */
     ZL_BACKEND_OWN = 4,         /* backend on this node, in a set that also has backends on other nodes */
     ZL_BACKEND_ASLEEP = 2,      /* frozen until the control process learns that it was chosen (ZL_EVENT_WAKE) */
+    ZL_BACKEND_TRANSPARENT = 8, /* its answers to foreign addresses return to the proxy, which may connect from these */
 };
 
 /* struct: '<Q16sHBBIII' = 40 bytes */
@@ -244,7 +256,7 @@ struct zl_snapshot_backend {
     uint32_t slot;   /* in the backend table (counters.h), unique within a snapshot. The control process keeps the slot
                       * while the backend exists, and assigns it to another key only when the slot's open count is 0 */
     uint32_t weight; /* 1.. */
-    uint32_t reserved;
+    uint32_t workload; /* equal for backends that run the same version of a service; 0: all members of its sets do */
 };
 
 enum zl_upstream_protocol {

@@ -156,15 +156,15 @@ bool zl_backend_conn_evict_oldest(struct zl_thread *t) {
     return idle != NULL;
 }
 
-int zl_backend_conn_open_socket(struct zl_thread *t, const struct zl_address *address) {
-    int fd = zl_socket_connect(address);
+int zl_backend_conn_open_socket(struct zl_thread *t, const struct zl_address *address, struct zl_source source) {
+    int fd = zl_socket_connect_from(address, source);
     while (fd == -1 && (errno == EMFILE || errno == ENFILE)) {
         if (!zl_backend_conn_evict_oldest(t)) {
             zl_thread_emit_shortage(t, ZL_EVENT_DESCRIPTORS);
             errno = EMFILE;
             break;
         }
-        fd = zl_socket_connect(address);
+        fd = zl_socket_connect_from(address, source);
     }
     return fd;
 }
@@ -201,7 +201,7 @@ struct zl_verdict zl_backend_conn_connect(struct zl_thread *t, struct zl_exchang
     if (x->backend.is_h2c)
         return join_h2_conn(t, x, backend);
     struct zl_address address = zl_snapshot_backend_address(backend);
-    int fd = zl_backend_conn_open_socket(t, &address);
+    int fd = zl_backend_conn_open_socket(t, &address, (struct zl_source){0});
     if (fd == -1)
         return verdict_of_errno(errno);
     struct zl_backend_conn *bc = zl_slab_alloc(&t->exchanges->backend_conn_slab);

@@ -71,7 +71,7 @@ void zl_backend_conn_close_idle(struct zl_thread *t, struct zl_backend_conn *bc)
 bool zl_backend_conn_evict_oldest(struct zl_thread *t);
 
 /* Return a non-blocking socket that connects, or -1 with errno. Closes idle connections if descriptors have run out. */
-int zl_backend_conn_open_socket(struct zl_thread *t, const struct zl_address *address);
+int zl_backend_conn_open_socket(struct zl_thread *t, const struct zl_address *address, struct zl_source source);
 
 /* Correct the backend's count of pending connections and of requests that wait for one, by +1 or -1. */
 void zl_backend_conn_count_pending(struct zl_thread *t, uint32_t slot, bool begins);

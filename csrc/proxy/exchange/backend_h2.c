@@ -420,7 +420,7 @@ static int start_session(struct zl_thread *t, struct zl_backend_h2 *h2) {
 static struct zl_backend_h2 *connect_h2(struct zl_thread *t, const struct zl_exchange *x,
                                         const struct zl_snapshot_backend *backend) {
     struct zl_address address = zl_snapshot_backend_address(backend);
-    int fd = zl_backend_conn_open_socket(t, &address);
+    int fd = zl_backend_conn_open_socket(t, &address, (struct zl_source){0});
     if (fd == -1)
         return NULL;
     struct zl_backend_h2 *h2 = zl_slab_alloc(&t->exchanges->h2s.conn_slab);

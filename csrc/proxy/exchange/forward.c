@@ -17,6 +17,7 @@
 #include "proxy/records/attributes.h"
 #include "proxy/records/events.h"
 #include "proxy/routing/ejection.h"
+#include "proxy/routing/versions.h"
 #include "zl/err.h"
 
 #define TRIES_MAX 3 /* backends that are checked for capacity; more would rarely help */
@@ -115,7 +116,8 @@ struct zl_verdict zl_forward_send(struct zl_thread *t, struct zl_exchange *x) {
         return zl_verdict(ZL_NEXT_HANDLE_FAILURE, ZL_FAILURE_CLOSED);
     /* Keep the buffer while a retry is possible. A backend can refuse a stream unprocessed, so on HTTP/2 every method
      * may be retried. */
-    if ((!x->request.is_idempotent && !bc->is_stream) || !x->request.is_fully_buffered || x->backend.retries_left == 0)
+    if ((!x->request.is_idempotent && !bc->is_stream) || !x->request.is_fully_buffered ||
+        (x->backend.retries_left == 0 && !x->request.may_ask_other))
         zl_exchange_drop_request(t, x);
     if (x->request.body.is_done && x->client.stream == NULL && !zl_conn_has_unsent(&bc->conn))
         zl_timeout_await_response(t, x);
@@ -267,9 +269,13 @@ static struct zl_verdict try_backends(struct zl_thread *t, struct zl_exchange *x
     t->balance.now_ns = t->loop.now_ns;
     enum attempt attempt = NO_REQUEST;
     struct zl_verdict verdict;
-    uint32_t login = use_pool && x->client.logins->idle != NULL ? find_login_backend(t, x, set) : ZL_ROUTING_NONE;
+    uint32_t first = use_pool && x->client.logins->idle != NULL ? find_login_backend(t, x, set) : ZL_ROUTING_NONE;
+    if (x->backend.lacks_file)
+        first = zl_versions_find_other(&t->routing->snapshot, set, x->backend.slot,
+                                       (uint32_t)zl_balance_random(&t->balance.random));
+    x->backend.lacks_file = false;
     for (int i = 0; i < TRIES_MAX; i++) {
-        uint32_t index = i == 0 && login != ZL_ROUTING_NONE ? login : zl_balance_pick(&t->balance, &ask);
+        uint32_t index = i == 0 && first != ZL_ROUTING_NONE ? first : zl_balance_pick(&t->balance, &ask);
         if (index == ZL_BALANCE_FULL)
             break;
         attempt = try_backend(t, x, set, &t->routing->snapshot.backends[index], use_pool, &verdict);

@@ -32,7 +32,7 @@ enum zl_step {
     ZL_STEP_RESPONSE_RELAYED, /* the backend's final head was sent to the client */
     ZL_STEP_UPGRADED,         /* the backend's 101 was sent, and the connection is a tunnel now */
     ZL_STEP_REPLIED,          /* the proxy responds itself */
-    ZL_STEP_ADMITTED,         /* so far an auth service was asked; the request itself follows (auth.c) */
+    ZL_STEP_ADMITTED,         /* the response of an auth service or of another version was discarded: start again */
 };
 
 struct zl_phase {

@@ -13,6 +13,7 @@
 #include "proxy/exchange/tunnel.h"
 #include "proxy/records/events.h"
 #include "proxy/routing/ejection.h"
+#include "proxy/routing/versions.h"
 #include "zl/err.h"
 
 #define INTERIMS_MAX     1000        /* interim responses to one request; each costs a system call */
@@ -155,17 +156,23 @@ static bool is_answer_incomplete(const struct zl_exchange *x, const struct zl_re
            r->body_bytes <= ANSWER_MAX_BYTES && !bc->is_stream && !bc->conn.is_at_end;
 }
 
-/* The auth service lets the request pass. A long answer that has not arrived completely costs its connection. */
-static struct zl_verdict admit_request(struct zl_thread *t, struct zl_exchange *x, const struct zl_response *r,
-                                       uint8_t *rest, size_t rest_bytes) {
+/* End a response that the client does not get. One that has not arrived completely costs its connection. */
+static void discard_response(struct zl_thread *t, struct zl_exchange *x, const struct zl_response *r, uint8_t *rest,
+                             size_t rest_bytes) {
     size_t taken, out_bytes;
     uint8_t *out;
     set_expected_body(x, r);
     int error = zl_body_convert(&x->response.body, rest, rest_bytes, &taken, &out, &out_bytes);
     x->response.is_keep_alive =
         error == ZL_OK && r->keep_alive && r->body != ZL_BODY_UNTIL_CLOSE && taken == rest_bytes;
-    zl_count(&x->backend.counters->status[2], 1);
+    zl_count(&x->backend.counters->status[r->status / 100], 1);
     finish_response(t, x);
+}
+
+/* The auth service lets the request pass. */
+static struct zl_verdict admit_request(struct zl_thread *t, struct zl_exchange *x, const struct zl_response *r,
+                                       uint8_t *rest, size_t rest_bytes) {
+    discard_response(t, x, r, rest, rest_bytes);
     return zl_auth_admit(t, x, r) == ZL_OK ? zl_verdict(ZL_NEXT_RETRY, true)
                                            : zl_verdict(ZL_NEXT_SHED, ZL_REASON_MEMORY);
 }
@@ -183,6 +190,24 @@ static struct zl_verdict refuse_request(struct zl_thread *t, struct zl_exchange 
     return relay_final_head(t, x, r, rest, rest_bytes);
 }
 
+/* Might a backend of another version have the file that this one lacks? */
+static bool can_ask_other_version(const struct zl_thread *t, const struct zl_exchange *x, const struct zl_response *r) {
+    const struct zl_snapshot *s = &t->routing->snapshot;
+    uint32_t set = zl_exchange_find_set(t, x);
+    return x->request.buffer.len > 0 && set != ZL_ROUTING_NONE && zl_versions_is_file_missing(r) &&
+           zl_versions_find_other(s, &s->sets[set], x->backend.slot, 0) != ZL_SNAPSHOT_NONE;
+}
+
+/* Send the request again. No backend has failed, so this uses none of its retries. */
+static struct zl_verdict ask_other_version(struct zl_thread *t, struct zl_exchange *x, const struct zl_response *r,
+                                           uint8_t *rest, size_t rest_bytes) {
+    discard_response(t, x, r, rest, rest_bytes);
+    x->response.body = (struct zl_body){0};
+    x->backend.lacks_file = true;
+    zl_exchange_advance(x, ZL_STEP_ADMITTED);
+    return zl_verdict(ZL_NEXT_RETRY, true);
+}
+
 static void record_first_byte(struct zl_thread *t, struct zl_exchange *x) {
     if (x->phase.response != ZL_RESPONSE_NONE)
         return;
@@ -193,7 +218,8 @@ static void record_first_byte(struct zl_thread *t, struct zl_exchange *x) {
     zl_count_time(x->backend.counters->first_byte, &x->backend.counters->first_byte_sum_us,
                   &x->backend.counters->first_byte_count, now - x->record.sent_us);
     zl_exchange_advance(x, ZL_STEP_RESPONSE_STARTED);
-    zl_exchange_drop_request(t, x);
+    if (!x->request.may_ask_other)
+        zl_exchange_drop_request(t, x);
 }
 
 /* Report the status, which may be a fault, to the backend's ejection (routing/ejection.h). */
@@ -243,6 +269,12 @@ static struct zl_verdict relay_head(struct zl_thread *t, struct zl_exchange *x, 
         if (x->is_asking && r->status != 101)
             return r->status / 100 == 2 ? admit_request(t, x, r, in + at, count - at)
                                         : refuse_request(t, x, r, in + at, count - at);
+        if (x->request.may_ask_other) {
+            x->request.may_ask_other = false;
+            if (can_ask_other_version(t, x, r))
+                return ask_other_version(t, x, r, in + at, count - at);
+            zl_exchange_drop_request(t, x);
+        }
         if (r->status != 101)
             return relay_final_head(t, x, r, in + at, count - at);
         if (x->request.is_upgrade && r->upgrade)

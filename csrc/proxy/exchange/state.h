@@ -48,6 +48,7 @@ struct zl_exchange_backend {
     bool is_h2c : 1;              /* the backend speaks HTTP/2 without TLS */
     bool is_counted : 1;          /* this request is in the backend's `open` counter */
     bool has_used_free_retry : 1; /* the first pooled connection that turns out to be closed costs no retry */
+    bool lacks_file : 1; /* the backend in `slot` does not have the file: the next must be of another version */
 };
 
 struct zl_exchange_request {
@@ -70,6 +71,7 @@ struct zl_exchange_request {
     bool is_prefix_stripped : 1; /* the path in `buffer` is without the route's prefix */
     bool takes_gzip : 1;         /* the client accepts a compressed response to this request */
     bool is_unprocessed : 1;     /* the backend refused the request unread: the client may repeat it, whatever it is */
+    bool may_ask_other : 1;      /* if the backend lacks this file, another version is asked (routing/versions.h) */
 };
 
 struct zl_exchange_response {

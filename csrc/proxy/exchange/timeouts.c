@@ -82,10 +82,17 @@ static bool can_client_pause(const struct zl_exchange *x) {
            (x->route.min_rate_bytes == 0 || zl_phase_is_answered(x->phase) || x->request.is_grpc);
 }
 
+/* Return how long nothing may pass. WebSockets and event streams are quiet for long, while a client that does not take
+ * its response only occupies buffers. */
+static uint32_t idle_limit_ms(const struct zl_exchange *x) {
+    bool is_stream = zl_phase_is_answered(x->phase) && has_client_taken_all(x);
+    return is_stream && x->route.idle_ms == ZL_IDLE_DEFAULT_MS ? ZL_IDLE_STREAM_MS : x->route.idle_ms;
+}
+
 void zl_timeout_renew(struct zl_thread *t, struct zl_exchange *x) {
     bool is_waiting = !zl_phase_is_answered(x->phase) && (x->request.body.is_done || is_client_awaiting_continue(x)) &&
                       !zl_conn_has_unsent(&x->backend.conn->conn);
-    uint64_t deadline_ns = t->loop.now_ns + (is_waiting ? x->route.request_ms : x->route.idle_ms) * ZL_NS_PER_MS;
+    uint64_t deadline_ns = t->loop.now_ns + (is_waiting ? x->route.request_ms : idle_limit_ms(x)) * ZL_NS_PER_MS;
     if (is_clients_turn(x) && !can_client_pause(x))
         deadline_ns = zl_timeout_client_deadline(t, x, deadline_ns);
     else

@@ -23,8 +23,9 @@ static const struct format {
     {"names", ZL_NAMES_VERSION},
     {"hidden", ZL_HIDDEN_VERSION},
     {"rules", ZL_HTTP_RULES_VERSION},
+    {"backends", ZL_BACKENDS_VERSION},
 };
-enum { COUNT = sizeof FORMATS / sizeof *FORMATS, RULES = COUNT - 1, HIDDEN = RULES - 1, NAMES = HIDDEN - 1 };
+enum { COUNT = sizeof FORMATS / sizeof *FORMATS, NAMES = COUNT - 4, HIDDEN, RULES, BACKENDS };
 
 int zl_formats_text(char *out, size_t capacity) {
     int have = 0;
@@ -52,9 +53,10 @@ const char *zl_formats_find_unsupported(const char *text, const struct zl_snapsh
     bool needs_names = served != NULL && !zl_snapshot_suits_first_release(served);
     bool needs_hidden = served != NULL && zl_snapshot_has_hidden_paths(served);
     bool needs_rules = served != NULL && zl_snapshot_has_http_rules(served);
+    bool needs_backends = served != NULL && zl_snapshot_has_backend_details(served);
     for (int i = 0; i < COUNT; i++)
-        if ((i != NAMES || needs_names) && (i != HIDDEN || needs_hidden) && (i != RULES || needs_rules) &&
-            !supports_format(text, &FORMATS[i]))
+        if ((i != BACKENDS || needs_backends) && (i != NAMES || needs_names) && (i != HIDDEN || needs_hidden) &&
+            (i != RULES || needs_rules) && !supports_format(text, &FORMATS[i]))
             return FORMATS[i].name;
     return NULL;
 }

@@ -360,7 +360,7 @@ static enum zl_snapshot_fault check_sets(const struct zl_snapshot *s) {
     return ZL_SNAPSHOT_GOOD;
 }
 
-#define BACKEND_FLAGS (ZL_BACKEND_LAST_RESORT | ZL_BACKEND_ASLEEP | ZL_BACKEND_OWN)
+#define BACKEND_FLAGS (ZL_BACKEND_LAST_RESORT | ZL_BACKEND_ASLEEP | ZL_BACKEND_OWN | ZL_BACKEND_TRANSPARENT)
 
 /* Mark `slot` in a bit set of MAX_SLOT bits. Return false if the slot is too large or already marked. */
 static bool mark_slot(uint64_t *seen, uint32_t slot) {
@@ -373,7 +373,7 @@ static bool mark_slot(uint64_t *seen, uint32_t slot) {
 static enum zl_snapshot_fault check_backends(const struct zl_snapshot *s, uint64_t *seen) {
     for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_BACKENDS); i++) {
         const struct zl_snapshot_backend *b = &s->backends[i];
-        if (b->reserved != 0 || (b->flags & ~BACKEND_FLAGS) != 0)
+        if ((b->flags & ~BACKEND_FLAGS) != 0)
             return ZL_SNAPSHOT_BAD_RESERVED;
         if (b->key == 0 || !is_address(b->family, b->address, b->port) || !mark_slot(seen, b->slot))
             return ZL_SNAPSHOT_BAD_BACKEND;
@@ -673,6 +673,13 @@ bool zl_snapshot_suits_first_release(const struct zl_snapshot *s) {
 bool zl_snapshot_has_hidden_paths(const struct zl_snapshot *s) {
     for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_ROUTES); i++)
         if (s->routes[i].hidden_bytes != 0)
+            return true;
+    return false;
+}
+
+bool zl_snapshot_has_backend_details(const struct zl_snapshot *s) {
+    for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_BACKENDS); i++)
+        if ((s->backends[i].flags & ZL_BACKEND_TRANSPARENT) != 0 || s->backends[i].workload != 0)
             return true;
     return false;
 }

@@ -74,6 +74,9 @@ bool zl_snapshot_has_http_rules(const struct zl_snapshot *snapshot);
 /* Return whether a route has hidden paths. */
 bool zl_snapshot_has_hidden_paths(const struct zl_snapshot *snapshot);
 
+/* Return whether a backend uses a field of ZL_BACKENDS_VERSION. */
+bool zl_snapshot_has_backend_details(const struct zl_snapshot *snapshot);
+
 /* Return the highest slot in use plus 1, or 0. */
 uint32_t zl_snapshot_backend_slots(const struct zl_snapshot *snapshot);
 uint32_t zl_snapshot_endpoint_slots(const struct zl_snapshot *snapshot);

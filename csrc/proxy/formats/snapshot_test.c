@@ -148,7 +148,7 @@ ZL_TEST(no_accepted_word_refers_outside_the_block) {
         ZL_EQ(check_built(&b), expected);                                                                              \
     }
 
-FAULT(a_reserved_field_must_be_0, ZL_SNAPSHOT_BAD_RESERVED, b.backends[0].reserved = 1)
+FAULT(a_reserved_flag_of_a_backend_must_be_0, ZL_SNAPSHOT_BAD_RESERVED, b.backends[0].flags = 16)
 FAULT(an_unknown_listener_flag_is_refused, ZL_SNAPSHOT_BAD_RESERVED, b.listeners[0].flags = 16)
 FAULT(an_unknown_route_flag_is_refused, ZL_SNAPSHOT_BAD_RESERVED, b.routes[0].flags = 2)
 FAULT(an_unknown_backend_flag_is_refused, ZL_SNAPSHOT_BAD_RESERVED, b.backends[0].flags = 8)

@@ -2,7 +2,7 @@
 /* Passes connections on unchanged. Another backend is tried while no byte has passed: if connecting fails or takes too
  * long, and if the backend resets the connection at once. Half-closed connections work in both directions. If one side
  * breaks, the other gets a reset instead of a regular end, so that nobody takes half of a file for a complete one. One
- * deadline covers both directions: no byte passed. */
+ * deadline covers both directions: no byte passed. Without an idle limit, keepalive probes find dead peers. */
 #include "proxy/layer4/tcp.h"
 
 #include <errno.h>
@@ -13,6 +13,7 @@
 #include "base/clock.h"
 #include "http/proxy_protocol.h"
 #include "proxy/exchange/backend_conn.h"
+#include "proxy/layer4/source.h"
 #include "proxy/layer4/tcp_wait_queue.h"
 #include "proxy/records/events.h"
 #include "proxy/routing/affinity.h"
@@ -20,6 +21,9 @@
 #include "proxy/thread/listener.h"
 #include "proxy/thread/thread.h"
 #include "zl/err.h"
+
+/* Keepalive is switched on after the first silence of this length, so that short connections cost no system calls. */
+#define QUIET_MS 30000u
 
 void zl_thread_tcp_init(struct zl_thread *t) {
     struct zl_thread_tcp *all = t->tcp;
@@ -140,7 +144,16 @@ static void retry_or_reset(struct zl_thread *t, struct zl_tcp *l, enum zl_reason
 }
 
 static void renew_tcp_deadline(struct zl_thread *t, struct zl_tcp *l) {
-    zl_timer_set(&t->loop.wheel, &l->client.timer, t->loop.now_ns + l->idle_ms * ZL_NS_PER_MS);
+    uint32_t idle_ms = l->idle_ms == ZL_IDLE_UNLIMITED_MS ? QUIET_MS : l->idle_ms;
+    if (!l->is_kept_alive)
+        zl_timer_set(&t->loop.wheel, &l->client.timer, t->loop.now_ns + idle_ms * ZL_NS_PER_MS);
+}
+
+/* A dead backend is found after 2 minutes. A client gets 10: it may be a phone or a laptop that changes networks. */
+static void start_keepalive(struct zl_tcp *l) {
+    zl_socket_keep_alive(l->backend.watch.fd, 60, 10, 6);
+    zl_socket_keep_alive(l->client.watch.fd, 300, 30, 10);
+    l->is_kept_alive = true;
 }
 
 /* Send what is pending. Returns false if the connection is broken. */
@@ -219,7 +232,7 @@ static void on_tcp_backend_event(struct zl_loop *loop, struct zl_watch *watch, u
     zl_conn_note_events(&l->backend, events);
     if (l->state == ZL_TCP_CONNECTING) {
         on_tcp_connected(t, l);
-    } else if ((events & EPOLLERR) != 0 && !l->has_moved && l->state == ZL_TCP_OPEN) {
+    } else if ((events & EPOLLERR) != 0 && !l->has_moved && !l->is_kept_alive && l->state == ZL_TCP_OPEN) {
         l->state = ZL_TCP_CONNECTING;
         retry_or_reset(t, l, ZL_REASON_BACKEND_CLOSED);
     } else {
@@ -245,7 +258,8 @@ void zl_tcp_launch(struct zl_thread *t, struct zl_tcp *l) {
                                          .hash = zl_affinity_of_address(&l->origin.client),
                                          .tried = &l->slot,
                                          .tried_count = l->slot != ZL_BALANCE_NONE};
-    uint32_t index = set == ZL_ROUTING_NONE ? ZL_BALANCE_NONE : zl_balance_pick(&t->balance, &request);
+    uint32_t index =
+        set == ZL_ROUTING_NONE || zl_tcp_is_held(t, l) ? ZL_BALANCE_NONE : zl_balance_pick(&t->balance, &request);
     if (index == ZL_BALANCE_NONE || index == ZL_BALANCE_FULL) {
         enum zl_reason why = index == ZL_BALANCE_NONE ? zl_tcp_enqueue(t, l) : ZL_REASON_CIRCUIT;
         if (why != ZL_REASON_NONE)
@@ -258,7 +272,10 @@ void zl_tcp_launch(struct zl_thread *t, struct zl_tcp *l) {
     enter_tcp_backend(t, l, backend);
     zl_session_note_backend(t, &l->session, backend);
     struct zl_address address = zl_snapshot_backend_address(backend);
-    int fd = zl_backend_conn_open_socket(t, &address);
+    struct zl_source source = {0};
+    if (l->listener->is_public && l->proxy_version == 0) /* else the header names the client, and the node is trusted */
+        source = zl_source_of_public_client(&t->routing->names, backend, &l->origin.client);
+    int fd = zl_backend_conn_open_socket(t, &address, source);
     if (fd == -1) {
         if (zl_socket_is_resource_error(errno)) /* a shortage of this node, not a failure of the backend */
             zl_tcp_reset(t, l, ZL_REASON_DESCRIPTORS);
@@ -379,8 +396,10 @@ void zl_tcp_time_out(struct zl_thread *t, struct zl_tcp *l) {
 }
 
 void zl_tcp_on_client_timeout(struct zl_thread *t, struct zl_tcp *l) {
-    if (l->state == ZL_TCP_OPEN &&
-        zl_socket_has_either_acked_more(l->client.watch.fd, l->backend.watch.fd, &l->acknowledged))
+    if (l->state == ZL_TCP_OPEN && l->idle_ms == ZL_IDLE_UNLIMITED_MS)
+        start_keepalive(l);
+    else if (l->state == ZL_TCP_OPEN &&
+             zl_socket_has_either_acked_more(l->client.watch.fd, l->backend.watch.fd, &l->acknowledged))
         renew_tcp_deadline(t, l);
     else
         zl_tcp_time_out(t, l);

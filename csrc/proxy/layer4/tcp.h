@@ -48,6 +48,7 @@ struct zl_tcp {
     uint8_t reason;             /* why the connection ended: enum zl_reason */
     bool is_client_counted : 1; /* included in the endpoint's number of clients */
     bool has_moved : 1;         /* a byte has passed in either direction: no other backend can be tried */
+    bool is_kept_alive : 1;     /* the kernel probes both sides, and no deadline is set any more */
 };
 
 /* The layer-4 connections of one thread. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Layer-4 connections wait for a backend as requests do (exchange/wait_queue.c), for example while a sleeping service
- * starts. What their clients send stays in the kernel. */
+ * starts or a replica is replaced. What their clients send stays in the kernel. */
 #include "proxy/layer4/tcp_wait_queue.h"
 
 #include "base/clock.h"
@@ -10,9 +10,16 @@
 
 static struct zl_tcp *tcp_of(struct zl_list *node) { return ZL_CONTAINER_OF(node, struct zl_tcp, ready); }
 
+bool zl_tcp_is_held(const struct zl_thread *t, const struct zl_tcp *l) {
+    const struct zl_snapshot_endpoint *endpoint = zl_routing_find_endpoint(t->routing, l->endpoint_slot);
+    uint32_t flags = endpoint != NULL ? endpoint->flags : 0, set = zl_tcp_find_set(t, l);
+    bool has_backend = set != ZL_ROUTING_NONE && t->routing->snapshot.sets[set].member_count > 0;
+    return (flags & ZL_ENDPOINT_PAUSED) != 0 || ((flags & ZL_ENDPOINT_HOLD) != 0 && !has_backend);
+}
+
 enum zl_reason zl_tcp_enqueue(struct zl_thread *t, struct zl_tcp *l) {
     const struct zl_snapshot_endpoint *endpoint = zl_routing_find_endpoint(t->routing, l->endpoint_slot);
-    if (endpoint == NULL || (endpoint->flags & ZL_ENDPOINT_HOLD) == 0)
+    if (!zl_tcp_is_held(t, l))
         return ZL_REASON_NO_BACKEND;
     if (!zl_wait_quota_enter(t, endpoint, l->counters, true))
         return ZL_REASON_HOLD_FULL;
@@ -30,14 +37,13 @@ void zl_tcp_dequeue(struct zl_thread *t, struct zl_tcp *l) {
     l->state = ZL_TCP_CONNECTING;
 }
 
-/* Connections without a backend keep waiting, with their old deadline. */
+/* Connections that are still held keep their old deadline. */
 void zl_tcp_on_snapshot(struct zl_thread *t) {
     struct zl_list now;
     zl_list_take_all(&t->tcp->held, &now);
     for (struct zl_list *node; (node = zl_list_first(&now)) != NULL;) {
         struct zl_tcp *l = tcp_of(node);
-        uint32_t set = zl_tcp_find_set(t, l);
-        if (set != ZL_ROUTING_NONE && t->routing->snapshot.sets[set].member_count == 0) {
+        if (zl_tcp_is_held(t, l)) {
             zl_list_remove(node);
             zl_list_push_back(&t->tcp->held, node);
         } else {

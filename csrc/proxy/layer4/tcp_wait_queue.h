@@ -3,6 +3,8 @@
 #ifndef ZL_PROXY_TCP_WAIT_QUEUE_H
 #define ZL_PROXY_TCP_WAIT_QUEUE_H
 
+#include <stdbool.h>
+
 #include "zl/counters.h"
 
 struct zl_tcp;
@@ -16,5 +18,8 @@ void zl_tcp_dequeue(struct zl_thread *t, struct zl_tcp *l);
 
 /* There is a new snapshot: launch the connections whose endpoint has a backend now. */
 void zl_tcp_on_snapshot(struct zl_thread *t);
+
+/* Return whether the connection must wait: its endpoint is paused, or has no backend and expects one. */
+bool zl_tcp_is_held(const struct zl_thread *t, const struct zl_tcp *l);
 
 #endif

@@ -17,6 +17,7 @@
 #include "base/assert.h"
 #include "base/clock.h"
 #include "proxy/exchange/thread_exchanges.h"
+#include "proxy/layer4/source.h"
 #include "proxy/records/events.h"
 #include "proxy/records/session.h"
 #include "proxy/routing/affinity.h"
@@ -169,15 +170,20 @@ bool zl_udp_evict_session(struct zl_thread *t) {
 
 /* Return a socket connected to the backend, or -1 with errno. If descriptors have run out, evict an idle connection or
  * session first. */
-static int open_session_socket(struct zl_thread *t, const struct zl_snapshot_backend *backend) {
+static int open_session_socket(struct zl_thread *t, const struct zl_udp_port *port, const struct zl_address *client,
+                               const struct zl_snapshot_backend *backend) {
     struct zl_address address = zl_snapshot_backend_address(backend);
-    int fd = zl_datagram_connect(&address);
+    struct zl_source source = {0};
+    address.is_udp = true;
+    if (port->listener->is_public)
+        source = zl_source_of_public_client(&t->routing->names, backend, client);
+    int fd = zl_socket_connect_from(&address, source);
     if (fd == -1 && (errno == EMFILE || errno == ENFILE)) {
         if (!zl_backend_conn_evict_oldest(t) && !zl_udp_evict_session(t)) {
             zl_thread_emit_shortage(t, ZL_EVENT_DESCRIPTORS);
             return -1;
         }
-        fd = zl_datagram_connect(&address);
+        fd = zl_socket_connect_from(&address, source);
     }
     return fd;
 }
@@ -186,7 +192,7 @@ static int open_session_socket(struct zl_thread *t, const struct zl_snapshot_bac
 static struct session *start_session(struct zl_thread *t, struct zl_udp_port *port, const struct zl_udp_key *key,
                                      uint32_t hash, const struct zl_snapshot_backend *backend) {
     struct zl_udp *udp = t->udp;
-    int fd = open_session_socket(t, backend);
+    int fd = open_session_socket(t, port, &key->client, backend);
     struct session *s = fd == -1 ? NULL : zl_slab_alloc(&udp->session_slab);
     if (s == NULL) {
         if (fd != -1)

@@ -56,7 +56,8 @@ struct zl_routing *zl_routing_new(const void *block, size_t block_bytes, uint32_
     }
     for (uint32_t i = 0; i < zl_snapshot_count(&s, ZL_SECTION_BACKENDS); i++)
         r->backend_of_slot[s.backends[i].slot] = i;
-    for (uint32_t i = 0; i < zl_snapshot_count(&s, ZL_SECTION_ROUTES); i++)
+    /* The first route of an endpoint counts: public listeners come first, and have only healthy backends. */
+    for (uint32_t i = zl_snapshot_count(&s, ZL_SECTION_ROUTES); i-- > 0;)
         r->route_of_endpoint[s.endpoints[s.routes[i].endpoint].slot] = i;
     for (uint32_t i = 0; i < zl_snapshot_count(&s, ZL_SECTION_ENDPOINTS); i++)
         r->endpoint_of_slot[s.endpoints[i].slot] = i;

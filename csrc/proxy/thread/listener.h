@@ -21,6 +21,7 @@ struct zl_listener {
     struct zl_udp_port *udp; /* state of a UDP listener; NULL: it is not served */
     struct zl_dns_port *dns; /* state of a DNS listener over UDP */
     bool needs_preread : 1;  /* result of zl_preread_is_needed */
+    bool is_public : 1;      /* at the node's own addresses, not at a virtual one */
 };
 
 /* Drop a reference; the last one frees the listener. */

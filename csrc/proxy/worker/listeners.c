@@ -189,6 +189,7 @@ static void attach_socket(struct zl_thread *t, uint32_t id, uint32_t index, int 
     struct zl_listener *listener = *slot;
     listener->index = index;
     listener->kind = t->routing->snapshot.listeners[index].kind;
+    listener->is_public = (t->routing->snapshot.listeners[index].flags & ZL_LISTENER_FREEBIND) == 0;
     listener->needs_preread = zl_preread_is_needed(&t->routing->snapshot, index);
     zl_watch_call *call = prepare_listener(t, listener, fd);
     if (call == NULL ||

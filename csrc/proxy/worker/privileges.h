@@ -10,7 +10,8 @@
 int zl_privileges_find(const char *user, uid_t *uid, gid_t *gid);
 
 /* Permanently drop privileges: no new privileges, no core dumps, not dumpable. If started by root, also drop all
- * capabilities and groups, and change uid and gid. Return 0, or -1 with errno. Call before other threads start. */
+ * groups and all capabilities but CAP_NET_RAW, and change uid and gid. Return 0, or -1 with errno. Call before other
+ * threads start. */
 int zl_privileges_drop(uid_t uid, gid_t gid);
 
 #endif

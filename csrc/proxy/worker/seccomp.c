@@ -61,7 +61,7 @@ static const uint32_t ALLOWED[] = {
 
 enum {
     ALLOWED_COUNT = sizeof ALLOWED / sizeof *ALLOWED,
-    CHECKS = 20, /* instructions before the list */
+    CHECKS = 26, /* instructions before the list */
     LENGTH = CHECKS + ALLOWED_COUNT + 2,
 };
 
@@ -79,11 +79,17 @@ static void write_program(struct sock_filter code[LENGTH]) {
         LOAD(nr),
         BPF_JUMP(BPF_JMP | BPF_JGE | BPF_K, X32_BIT, 0, 1),
         ANSWER(SECCOMP_RET_KILL_PROCESS),
-        /* socket: only IPv4 and IPv6, so no netlink, packet or Unix sockets */
-        IF_EQ(__NR_socket, 0, 5),
+        /* socket: only TCP and UDP over IPv4 and IPv6, so no raw, netlink, packet or Unix sockets */
+        IF_EQ(__NR_socket, 0, 11),
         LOAD_ARG(0),
-        IF_EQ(AF_INET, 2, 0),
-        IF_EQ(AF_INET6, 1, 0),
+        IF_EQ(AF_INET, 1, 0),
+        IF_EQ(AF_INET6, 0, 6),
+        LOAD_ARG(2),
+        IF_EQ(0, 0, 4),
+        LOAD_ARG(1),
+        BPF_STMT(BPF_ALU | BPF_AND | BPF_K, ~(uint32_t)(SOCK_NONBLOCK | SOCK_CLOEXEC)),
+        IF_EQ(SOCK_STREAM, 2, 0),
+        IF_EQ(SOCK_DGRAM, 1, 0),
         ANSWER(SECCOMP_RET_TRAP),
         ANSWER(SECCOMP_RET_ALLOW),
         /* mmap, mprotect: no executable memory */

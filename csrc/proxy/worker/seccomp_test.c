@@ -50,6 +50,9 @@ static void call_fork(void) { syscall(SYS_clone, SIGCHLD, 0, 0, 0, 0); }
 static void call_ptrace(void) { syscall(SYS_ptrace, 0, 0, 0, 0); }
 static void call_unix_socket(void) { socket(AF_UNIX, SOCK_STREAM, 0); }
 static void call_netlink(void) { socket(AF_NETLINK, SOCK_RAW, 0); }
+static void call_raw_socket(void) { socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, 0); }
+static void call_old_packet_socket(void) { socket(AF_INET, SOCK_PACKET, 0); }
+static void call_icmp_socket(void) { socket(AF_INET6, SOCK_DGRAM, 58); }
 static void call_map_code(void) { mmap(NULL, 4096, PROT_READ | PROT_EXEC, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0); }
 static void call_make_code(void) {
     void *page = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
@@ -64,6 +67,9 @@ ZL_TEST(refused_calls_end_the_process_and_are_recorded) {
     expect_refusal(call_ptrace, SYS_ptrace);
     expect_refusal(call_unix_socket, SYS_socket);
     expect_refusal(call_netlink, SYS_socket);
+    expect_refusal(call_raw_socket, SYS_socket);
+    expect_refusal(call_old_packet_socket, SYS_socket);
+    expect_refusal(call_icmp_socket, SYS_socket);
     expect_refusal(call_map_code, SYS_mmap);
     expect_refusal(call_make_code, SYS_mprotect);
     expect_refusal(call_sigaction, SYS_rt_sigaction); /* so an attacker cannot remove the handler */
@@ -78,6 +84,8 @@ static void serve_a_little(void) {
     void *memory = malloc(1 << 20);
     if (memory == NULL || write(pair[1], "x", 1) != 1 || read(pair[0], memory, 1) != 1)
         _exit(2);
+    if (socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0) == -1)
+        _exit(3);
     free(memory);
     close(fd);
 }

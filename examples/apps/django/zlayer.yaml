@@ -21,7 +21,12 @@ services:
       DATABASE_URL: "postgres://shop:${S:django-postgres-password}@db:5432/shop"
       REDIS_URL: redis://redis:6379/0
     endpoints:
-      - {name: https, protocol: https, port: 8000, expose: public, host: django.example.com}
+      - name: https
+        protocol: https
+        port: 8000
+        expose: public
+        host: django.example.com
+        timeouts: {request: 1h}
     depends:
       - {service: migrate, condition: completed}
       - {service: redis, condition: started}
@@ -45,7 +50,7 @@ services:
     image: {name: postgres:17}
     env: {POSTGRES_USER: shop, POSTGRES_PASSWORD: "$S:django-postgres-password"}
     endpoints:
-      - {name: tcp-5432, protocol: tcp, port: 5432, timeouts: {idle: 24h}}  # long migrations
+      - {name: tcp-5432, protocol: tcp, port: 5432}
     health:
       interval: 10s
       timeout: 5s
@@ -59,4 +64,4 @@ services:
   redis:
     image: {name: redis:7}
     endpoints:
-      - {name: tcp-6379, protocol: tcp, port: 6379, timeouts: {idle: 24h}}  # subscribers
+      - {name: tcp-6379, protocol: tcp, port: 6379}

@@ -8,15 +8,14 @@ services:
       USER_GID: "1000"
       GITEA__server__ROOT_URL: https://gitea.example.com/
       GITEA__server__SSH_PORT: "222"
-      SSH_LISTEN_PORT: "2222"  # not 22, on which the machine's sshd listens
     endpoints:
       - name: https
         protocol: https
         port: 3000
         expose: public
         host: gitea.example.com
-        timeouts: {request: 30m, idle: 30m}  # large pushes
-      - {name: tcp-22, protocol: tcp, port: 2222, expose: public, listen: 222}
+        timeouts: {request: 1h}
+      - {name: tcp-22, protocol: tcp, port: 22, expose: public, listen: 222}
     volumes:
       - {name: gitea, target: /data}
     health:

@@ -7,7 +7,7 @@ services:
       MONGO_INITDB_ROOT_USERNAME: root
       MONGO_INITDB_ROOT_PASSWORD: "$S:mongodb-mongo-initdb-root-password"
     endpoints:
-      - {name: tcp-27017, protocol: tcp, port: 27017, timeouts: {idle: 24h}}  # long queries
+      - {name: tcp-27017, protocol: tcp, port: 27017}
     volumes:
       - {name: data, target: /data/db}
     backup: {}

@@ -14,7 +14,7 @@ services:
           autosave_interval 1
         mode: "0444"
     endpoints:
-      - {name: tcp-1883, protocol: tcp, port: 1883, expose: public, listen: 1883, timeouts: {idle: 24h}}  # above the clients' keepalive
+      - {name: tcp-1883, protocol: tcp, port: 1883, expose: public, listen: 1883}
     volumes:
       - {name: data, target: /mosquitto/data}
     backup: {}

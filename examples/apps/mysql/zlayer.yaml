@@ -9,7 +9,7 @@ services:
       MYSQL_PASSWORD: "$S:mysql-mysql-password"
       MYSQL_RANDOM_ROOT_PASSWORD: "1"
     endpoints:
-      - {name: tcp-3306, protocol: tcp, port: 3306, timeouts: {idle: 24h}}  # long statements
+      - {name: tcp-3306, protocol: tcp, port: 3306}
     volumes:
       - {name: data, target: /var/lib/mysql}
     backup: {method: files}  # a dump needs root's password, which is random here

@@ -10,6 +10,6 @@ services:
         port: 3000
         expose: public
         host: nextjs.example.com
-        timeouts: {idle: 1h}  # event streams
+        timeouts: {request: 1h}
     health:
       check: {type: http, url: "http://localhost:3000/"}

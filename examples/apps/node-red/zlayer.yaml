@@ -6,7 +6,12 @@ services:
     env: {TZ: Europe/Amsterdam}
     endpoints:
       # The editor runs any code: set `adminAuth` in /data/settings.js, or add `auth` here.
-      - {name: https, protocol: https, port: 1880, expose: public, host: node-red.example.com}
+      - name: https
+        protocol: https
+        port: 1880
+        expose: public
+        host: node-red.example.com
+        timeouts: {request: 1h}
     volumes:
       - {name: node-red-data, target: /data}
     health:

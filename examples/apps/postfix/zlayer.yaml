@@ -5,7 +5,7 @@ services:
     image: {name: boky/postfix:latest}
     env: {ALLOWED_SENDER_DOMAINS: example.com, RELAYHOST: "[smtp.example.net]:587"}
     endpoints:
-      # Not public: Postfix would see a private address for every client, and relay its mail.
+      # Not public: this image relays mail for every client that has a private address.
       - {name: tcp-587, protocol: tcp, port: 587}
     volumes:
       - {name: queue, target: /var/spool/postfix}

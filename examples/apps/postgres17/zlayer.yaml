@@ -5,7 +5,7 @@ services:
     image: {name: postgres:17}
     env: {POSTGRES_PASSWORD: "$S:postgres17-postgres-password"}
     endpoints:
-      - {name: tcp-5432, protocol: tcp, port: 5432, timeouts: {idle: 24h}}  # long statements
+      - {name: tcp-5432, protocol: tcp, port: 5432}
     shm_size: 128Mi
     volumes:
       - {name: data, target: /var/lib/postgresql/data}

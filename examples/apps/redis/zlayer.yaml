@@ -7,7 +7,7 @@ services:
       args: [sh, "-c", 'exec docker-entrypoint.sh redis-server --save 60 1 --requirepass "$ARG_PASSWORD"']
     env: {ARG_PASSWORD: "$S:redis-redis-url-password"}  # keeps the password out of this file
     endpoints:
-      - {name: tcp-6379, protocol: tcp, port: 6379, timeouts: {idle: 24h}}  # subscribers
+      - {name: tcp-6379, protocol: tcp, port: 6379}
     volumes:
       - {name: data, target: /data}
     backup: {}

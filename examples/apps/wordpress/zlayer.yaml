@@ -9,7 +9,12 @@ services:
       WORDPRESS_DB_PASSWORD: "$S:wordpress-wordpress-db-password"
       WORDPRESS_DB_NAME: wordpress
     endpoints:
-      - {name: https, protocol: https, port: 80, expose: public, host: wordpress.example.com}
+      - name: https
+        protocol: https
+        port: 80
+        expose: public
+        host: wordpress.example.com
+        timeouts: {request: 1h}
     depends:
       - {service: db, condition: ready}
     volumes:
@@ -25,7 +30,7 @@ services:
       MYSQL_PASSWORD: "$S:wordpress-wordpress-db-password"
       MYSQL_RANDOM_ROOT_PASSWORD: "1"
     endpoints:
-      - {name: tcp-3306, protocol: tcp, port: 3306, timeouts: {idle: 24h}}  # long statements
+      - {name: tcp-3306, protocol: tcp, port: 3306}
     health:
       interval: 10s
       timeout: 5s

@@ -46,13 +46,14 @@ def status_of(pid: int) -> dict[str, str]:
     return {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
 
 
-def test_the_worker_has_no_privileges(plane: Plane) -> None:
+def test_the_worker_keeps_only_the_capability_for_addresses_of_clients(plane: Plane) -> None:
     plane.serve(route())  # the worker has finished its start when it has answered
     found = status_of(plane.hello().worker_pid)
     assert found["Uid"].split() != ["0"] * 4
     assert set(found["Uid"].split()) == set(found["Uid"].split()[:1])
     assert found["Groups"] == ""
-    assert {found[name] for name in ("CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb")} == {"0" * 16}
+    assert {found[name] for name in ("CapInh", "CapBnd", "CapAmb")} == {"0" * 16}
+    assert {int(found[name], 16) for name in ("CapPrm", "CapEff")} == {1 << 13}  # CAP_NET_RAW, for IP_TRANSPARENT
     assert found["NoNewPrivs"] == "1"
     if not is_sanitized():  # a sanitizer's runtime needs more system calls, so such a build has no filter
         assert (found["Seccomp"], plane.hello().is_confined) == ("2", True)

@@ -465,3 +465,28 @@ def test_a_held_connection_is_reset_if_no_backend_starts_in_time(plane: Plane) -
         client.recv(1)
     until(lambda: plane.endpoint().failures.get("hold-timeout") == 1)
     assert plane.endpoint().held_open == 0
+
+
+def test_a_pause_holds_new_connections_and_leaves_open_ones(plane: Plane) -> None:
+    with tcp_backend(echo) as port:
+        serve_tcp(plane, route(backend(port)))
+        with dial(plane.port) as earlier:
+            earlier.sendall(b"1")
+            assert read_exactly(earlier, 1) == b"1"
+            serve_tcp(plane, route(backend(port), paused=True))
+            with dial(plane.port) as later:
+                later.sendall(b"2")
+                until(lambda: plane.endpoint().held_open == 1)
+                earlier.sendall(b"3")
+                assert read_exactly(earlier, 1) == b"3"
+                serve_tcp(plane, route(backend(port)))
+                assert read_exactly(later, 1) == b"2"
+
+
+def test_a_waiting_connection_is_reset_when_no_backend_is_expected_any_more(plane: Plane) -> None:
+    serve_tcp(plane, route(holds=True, hold_s=3600))
+    with dial(plane.port) as client:
+        until(lambda: plane.endpoint().held_open == 1)
+        serve_tcp(plane, route())
+        with pytest.raises(ConnectionResetError):
+            client.recv(1)

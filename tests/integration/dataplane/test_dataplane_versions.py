@@ -131,7 +131,7 @@ async def test_the_first_release_serves_supported_endpoints_until_it_is_replaced
                 plane.folder, ProxyLimits(threads=1), SteadyClock(), lambda kind, *_: told.append(kind), "127.0.0.1/32"
             )
             await ours.start()
-            elsewhere = msgspec.structs.replace(backend(up.port, name="elsewhere"), address4="127.0.0.2")
+            elsewhere = msgspec.structs.replace(backend(up.port, name="elsewhere"), address4="127.0.0.2", workload="v2")
             asleep = backend(up.port + 1, asleep=True)
             served = route(backend(up.port), asleep, monitors=Monitors(paths=("/health",)))
             wanted = routing(plane.port, served, route(elsewhere, service="api", path="/api"))

@@ -625,6 +625,15 @@ async def test_labels_become_annotations_that_no_runtime_interprets(machine: Mac
         assert container.spec.annotations == {"zlayer.label.team": "a", "zlayer.label.run.oci.handler": "wasm"}
 
 
+async def test_the_short_name_of_its_service_leads_a_replica_to_itself(machine: Machine) -> None:
+    name = machine.allocation.service
+    machine.hosts = ((name, "10.200.240.7"), (name, "fd::7"), (f"{name}.service", "10.200.240.7"))
+    async with running(machine):
+        await healthy(machine)
+        lines = (machine.folder / "allocations" / f"{ID}.names" / "hosts").read_text().splitlines()
+    assert lines[2:] == [f"10.0.0.9\t{name}-1 {name}", f"10.200.240.7\t{name}.service"]
+
+
 async def test_the_hosts_file_of_a_running_container_is_updated(machine: Machine) -> None:
     async with running(machine):
         await healthy(machine)

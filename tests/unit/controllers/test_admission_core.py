@@ -277,7 +277,9 @@ def test_a_missing_auth_service_is_worth_a_warning() -> None:
 
 def test_a_port_of_the_node_that_the_proxy_uses_is_worth_a_warning() -> None:
     hub = msgspec.structs.replace(service("hub", None, public()), network=Network(host=True))
-    other = deployment(service("web", None, public()), name="blog")
+    elsewhere = deployment(service("web", None, public()), name="blog")
+    assert host_network_warnings(deployment(hub), {"blog": elsewhere}) == ()  # only its container has that port
+    other = deployment(service("web", None, public(listen=8080)), name="blog")
     (warning,) = host_network_warnings(deployment(hub), {"blog": other})
     assert "is in use for blog/web/one" in warning
     assert host_network_warnings(deployment(hub), {}) == ()

@@ -213,22 +213,22 @@ def test_a_replica_without_substitute_yields_before_it_drains_briefly() -> None:
     assert actions(busy, NOW + 29.0) == ()
     assert next_rollout_step(busy, NOW + 1.0, LIMITS).wake_at == NOW + 30.0
     assert actions(busy, NOW + 30.0) == (
-        Drain(yielding, why, 0.5),
+        Drain(yielding, why, 2.0),
     )  # such as a WebSocket, which may stay open for ever
-    assert actions(state(yielding, next_one, wanted=1, spec=web)) == (Drain(yielding, why, 0.5),)
+    assert actions(state(yielding, next_one, wanted=1, spec=web)) == (Drain(yielding, why, 2.0),)
     draining = view(1, "old", yielding_since=NOW, draining_since=NOW, drain_s=0.5)
     brief = state(draining, next_one, wanted=1, spec=web, stats=busy_with(draining))
     assert actions(brief, NOW + 0.4) == ()
     assert [type(one) for one in actions(brief, NOW + 0.5)] == [Halt]
 
 
-def test_open_tcp_connections_do_not_delay_an_update() -> None:
+def test_open_tcp_connections_delay_an_update_by_a_second_only() -> None:
     database = msgspec.structs.replace(
         SPEC, update=Update(strategy="recreate"), endpoints=(Endpoint(name="sql", protocol="tcp", port=5432),)
     )
     old = view(1, "old")
     given = state(old, heir(1, prepared=True), wanted=1, spec=database, stats=busy_with(old))
-    assert actions(given) == (Drain(old, "replaced by revision 2", 0.0),)
+    assert actions(given) == (Drain(old, "replaced by revision 2", 1.0),)
 
 
 def test_prepared_replicas_of_a_superseded_revision_are_removed() -> None:
@@ -281,7 +281,7 @@ def test_a_replica_with_data_in_image_volumes_stops_before_its_successor_starts(
 
     old, ready = keeping(view(1, "old")), heir(1, prepared=True)
     assert actions(state(old, wanted=1)) == (Create(1, is_prepared=True),)
-    assert actions(state(old, ready, wanted=1)) == (Drain(old, "replaced by revision 2", 0.0),)
+    assert actions(state(old, ready, wanted=1)) == (Drain(old, "replaced by revision 2", 1.0),)
     gone = keeping(view(1, "old", phase="stopped", desired="stopped", stopped_at=NOW))
     assert actions(state(gone, ready, wanted=1)) == (Release(ready),)
 
@@ -477,7 +477,7 @@ def test_recreate_pulls_the_image_before_a_replica_leaves_a_drained_node() -> No
     assert actions(drained(old, wanted=1, spec=spec)) == (Create(1, is_prepared=True),)
     ready = heir(1, prepared=True)
     ready = msgspec.structs.replace(ready, allocation=msgspec.structs.replace(ready.allocation, node=OTHER))
-    assert actions(drained(old, ready, wanted=1, spec=spec)) == (Drain(old, AWAY, 0.0),)
+    assert actions(drained(old, ready, wanted=1, spec=spec)) == (Drain(old, AWAY, 1.0),)
 
 
 def test_an_update_stops_replicas_on_a_drained_node_first() -> None:

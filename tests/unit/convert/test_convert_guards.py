@@ -538,7 +538,10 @@ def server(image: str, path: str, text: str, *hosts: str) -> Converted:
 )
 def test_a_server_that_admits_private_networks_is_not_public(image: str, path: str, text: str, network: str) -> None:
     found = server(image, path, text)
-    assert f"admits {network}" in closed(found) if network else public(found)
+    assert f"admits {network}" in closed_at(found, 443) if network else len(public(found)) == 2  # 443 is tcp
+    if network:
+        with pytest.raises(InvalidError):  # a host would make an https endpoint of it
+            server(image, path, text, "a.example")
 
 
 def test_a_variable_that_admits_a_private_network_keeps_a_port_internal() -> None:
@@ -647,3 +650,13 @@ def test_a_route_that_is_described_for_two_proxies_is_one_endpoint() -> None:
     done = convert(("/shop/compose.yaml",), Disk({"/shop/compose.yaml": text}.get, lambda _: None), {})
     assert done.text.count("host: a.test") == 1
     assert not [remark for remark in done.remarks if "left out" in remark.text]
+
+
+def test_containers_still_call_a_port_without_tls_after_it_got_a_host() -> None:
+    text = "services: {web: {image: web, ports: ['80:8000']}, worker: {image: worker, environment: [API=web:8000]}}"
+    found = converted(text, {}, ("a.example",))
+    web = parse(found.text, source="file", limits=SpecLimits()).require().services["web"]
+    assert [(one.protocol, one.port, one.expose) for one in web.endpoints] == [
+        ("https", 8000, "public"),
+        ("http", 8000, "internal"),
+    ]

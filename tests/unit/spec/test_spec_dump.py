@@ -513,3 +513,13 @@ def check_outcome(parsed: Parsed) -> None:
     check_served(parsed)
     if parsed.deployment is not None:
         assert read(dump(parsed.deployment)).deployment == parsed.deployment
+
+
+@pytest.mark.parametrize(("timeouts", "has_limit"), [("{}", False), ("{connect: 1s}", False), ("{idle: 75s}", True)])
+def test_a_written_idle_limit_differs_from_the_default_also_after_a_dump(timeouts: str, has_limit: bool) -> None:
+    db = f"{{image: {{name: db}}, endpoints: [{{name: sql, protocol: tcp, port: 5432, timeouts: {timeouts}}}]}}"
+    text = f"{{version: v1, deployment: shop, services: {{db: {db}}}}}"
+    for _ in range(2):
+        spec = parse(text, source="file", limits=SpecLimits()).require()
+        assert spec.services["db"].endpoints[0].timeouts.has_idle_limit == has_limit
+        text = dump(spec)

@@ -1,7 +1,8 @@
 """Applies what determines the traffic of this node's containers: isolation rules, and the routing of the data plane.
 
 One loop applies both, the rules first. They follow from the orders and from the attached containers. Containers can
-reach a public port of the node from when the data plane has bound it until just before it closes it.
+reach a public port of the node from when the data plane has bound it until just before it closes it. Private ports and
+direct paths change after the data plane, which must be ready for the connections that the kernel then leads to it.
 """
 
 import logging
@@ -10,11 +11,14 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from zlayer.agent.data_plane import Proxy
+from zlayer.agent.network.direct_connections import DirectConnections
 from zlayer.agent.network.dns import CHECK_EVERY_S, Attached, NodeDns
 from zlayer.agent.network.endpoint_logins import EndpointLogins
 from zlayer.agent.network.external_addresses import ExternalAddresses
 from zlayer.agent.network.loopback_core import use_loopback
 from zlayer.agent.network.machine_programs import machine_listeners, machine_ports
+from zlayer.agent.network.paths_core import direct_paths, published_ports
+from zlayer.agent.network.private_ports import PrivatePorts
 from zlayer.agent.network.reach_core import public_ports, unreachable_addresses
 from zlayer.agent.network.sign_in_gate import SignInGate
 from zlayer.agent.replica.replica import Replica
@@ -25,9 +29,19 @@ from zlayer.config import NodePolicy
 from zlayer.dispatch import NodeOrders
 from zlayer.model.allocation import Allocation
 from zlayer.model.certificates import NodeCertificates, SealedCertificates
+from zlayer.model.direct_path import direct_ports
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.names import NamedService, Names
-from zlayer.model.network import MachinePort, Policy, PolicyContainer, PolicyService, PublicPort
+from zlayer.model.network import (
+    DirectPath,
+    MachinePort,
+    Policy,
+    PolicyContainer,
+    PolicyService,
+    PrivatePort,
+    PublicPort,
+    PublishedPort,
+)
 from zlayer.model.routing import Backend, Listener, Routing, RoutingApplied
 from zlayer.network import NodeNetwork
 
@@ -77,6 +91,14 @@ class NodeRouting:
         self._gate = gate
         self._allowed = allowed
         self._machine: tuple[Listener, ...] = ()  # applied listeners for programs of the machine
+        self._ports = PrivatePorts()
+        self._is_resend_due = False  # the listeners have changed, though the routing has not
+        # For the policy; None: not known yet
+        self._private: tuple[PrivatePort, ...] | None = None
+        self._direct: tuple[DirectPath, ...] | None = None
+        self._published: dict[PublishedPort, AllocationId] | None = None
+        self._conditions: tuple[frozenset[AllocationId], bool] | None = None  # `_read_conditions`, as applied
+        self.connections = DirectConnections(network, clock)
         self.applied: RoutingApplied | None = None
         self.problem = ""  # why the newest routing is not applied; it is retried
 
@@ -87,6 +109,7 @@ class NodeRouting:
         )
         if self._routing is None or (orders.services, remote_containers) != (self._vips, self._remote_containers):
             self._vips, self._remote_containers = orders.services, remote_containers
+            self.connections.set_remote(remote_containers)
             self.update_policy_soon()
         networks = {
             name for item in orders.assignments if item.allocation.desired != "stopped" for name in item.networks
@@ -97,6 +120,16 @@ class NodeRouting:
             unreached=unreachable_addresses(orders.services, networks),
         )
         self._certificates = orders.certificates
+        contained = {item.allocation.id for item in orders.assignments if not item.service.network.host}
+        published = published_ports(self._routing.listeners, contained)
+        if published != self._published:
+            self._published = published
+            self.update_policy_soon()
+        addresses = {key: replica.attachment.address4 for key, replica in self._replicas.items() if replica.attachment}
+        self.connections.set_replicas(
+            ((item, addresses[item.allocation.id]) for item in orders.assignments if item.allocation.id in addresses),
+            orders.routing.revision,
+        )
         self._wake.notify()
 
     def update_policy_soon(self) -> None:
@@ -123,7 +156,8 @@ class NodeRouting:
         ]
         routes = [route for listener in virtual_listeners for route in listener.routes]
         return not virtual_listeners or any(
-            listener.holds or any(not backend.draining for backend in listener.backends) for listener in routes
+            (route.holds and not route.awaits_successor) or any(not backend.draining for backend in route.backends)
+            for route in routes
         )
 
     def find_other_backend(self, allocation: Allocation, endpoint: str) -> Backend | None:
@@ -154,6 +188,7 @@ class NodeRouting:
             self.applied is None
             or self.applied.revision < newest
             or self._proxy.open_requests().get(allocation, 0) > 0  # polled: counters in shared memory have no event
+            or self.connections.has_open(allocation)
         ):
             await self._clock.sleep(DRAIN_CHECK_S)
 
@@ -166,7 +201,9 @@ class NodeRouting:
             if await self._external.refresh():
                 self.update_policy_soon()
             self._refresh_bound_ports()
-            if self._lacks_logins():
+            if self.applied is not None and await self._ports.release_former():
+                self._is_resend_due = True
+            if self._lacks_logins() or self._is_resend_due or self._conditions not in (None, self._read_conditions()):
                 self._wake.notify()
             if await self._dns.refresh(self._attached()):
                 self._wake.notify()
@@ -184,30 +221,61 @@ class NodeRouting:
         names = self._dns.names(self._named, self._attached())
         machine = machine_listeners(self._dns.address, self._machine_ports())
         is_applied = self.applied is not None and routing.revision == self.applied.revision
-        if is_applied and (names, machine) == (self._names, self._machine) and not self._lacks_logins():
+        conditions = transparent, may_forward = self._read_conditions()
+        is_same = (names, machine, conditions) == (self._names, self._machine, self._conditions)
+        if is_applied and is_same and not self._lacks_logins() and not self._is_resend_due:
             return
         if self._logins is not None:
             routing = await self._logins.complete(routing)
         if self._public is not None:  # another program may bind a port as soon as the data plane closes it
             self._open_ports(self._public & public_ports(routing.listeners, (), ()))
             await self._apply_policy()
+        self._is_resend_due = False
         try:
-            complete = msgspec.structs.replace(routing, listeners=(*routing.listeners, *machine))
+            complete = await self._ports.translate(routing, self._network.private_ports)
+            complete = msgspec.structs.replace(
+                complete, listeners=(*complete.listeners, *machine), transparent=transparent
+            )
             certificates = self._unseal(self._certificates)
             if self._gate is not None:
                 complete = self._gate.complete(complete, certificates, self._dns.address)
-            self.applied = await self._proxy.apply(complete, certificates, names)
+            applied = await self._proxy.apply(complete, certificates, names)
+            if self._ports.avoid(applied.failed):
+                self._resend()
+                return
+            await self._apply_paths(routing, may_forward=may_forward)
         except BaseException as exc:
-            self.problem = str(exc)
+            self.problem, self._is_resend_due = str(exc), True
             self._wake.notify()  # retried after the pause of `supervise`, with the newest orders
             raise
-        self._names, self._machine, self.problem = names, machine, ""
+        self.applied, self._names, self._machine, self.problem = applied, names, machine, ""
+        self._conditions = conditions
         self._open_ports(public_ports(routing.listeners, self.applied.failed, self.applied.left_out))
         self._dns.note_applied()
         for address, port, reason in self.applied.failed:
             log.error("listener not bound", extra={"address": address, "port": port, "reason": reason})
+        self.connections.note_routing(self.applied.revision)
         self._on_applied(self.applied.revision)
         self._note_routed_replicas(routing)
+
+    def _read_conditions(self) -> tuple[frozenset[AllocationId], bool]:
+        """Return the replicas that can see their public clients' addresses, and whether the machine's firewall lets
+        containers connect to each other."""
+        replicas = (self._published or {}).values() if self._network.keeps_client_addresses else ()
+        return frozenset(replicas), not self._network.firewall_problem
+
+    def _resend(self) -> None:
+        self._is_resend_due = True
+        self._wake.notify()
+
+    async def _apply_paths(self, routing: Routing, *, may_forward: bool) -> None:
+        """Let the kernel lead to the data plane's private ports, and past it where the routing allows that."""
+        local = {assignment.allocation.id: attachment for assignment, attachment in self._attached()}
+        paths = self._ports.assigned, tuple(direct_paths(routing.listeners, local)) if may_forward else ()
+        if paths != (self._private, self._direct):
+            self._private, self._direct = paths
+            self._is_policy_stale = True
+        await self._apply_policy()
 
     def _lacks_logins(self) -> bool:
         """Whether endpoints refuse people who may enter, which may end with the next try."""
@@ -230,6 +298,8 @@ class NodeRouting:
         unbound = self._proxy.unbound()
         if self._routing is not None and self.applied is not None and unbound != self.applied.failed:
             self.applied = msgspec.structs.replace(self.applied, failed=unbound)
+            if self._ports.avoid(unbound):
+                self._resend()
             # Else a newer routing is not applied yet, and the next turn updates the ports
             if self._routing.revision == self.applied.revision:
                 self._open_ports(public_ports(self._routing.listeners, unbound, self.applied.left_out))
@@ -267,6 +337,7 @@ class NodeRouting:
                 address6=attachment.address6,
                 networks=assignment.networks,
                 is_offline=assignment.service.is_offline,
+                direct_ports=() if assignment.allocation.run else direct_ports(assignment.service),
             )
             for assignment, attachment in self._attached()
         ]
@@ -277,5 +348,8 @@ class NodeRouting:
             public=None if self._public is None else tuple(sorted(self._public)),
             fronts=self._external.addresses,
             machine=self._machine_ports(),
+            private=self._private,
+            direct=self._direct,
+            published=None if self._published is None else tuple(self._published),
             is_partial=self._routing is None,
         )

@@ -30,6 +30,11 @@ UNICAST, LOCAL = "1", "2"  # types of routes (rtnetlink(7)), as `ip -N` prints t
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 KERNEL_COMMAND_LINE = Path("/proc/cmdline")
 PI_COMMAND_LINE = Path("/boot/firmware/cmdline.txt")  # Raspberry Pi OS
+CONNTRACK = Path("/proc/sys/net/netfilter")
+FULL_CONNTRACK = 0.8
+NFTABLES_CONF = Path("/etc/nftables.conf")
+NFTABLES_ENABLED = Path("/etc/systemd/system/sysinit.target.wants/nftables.service")
+FLUSH_LINE = re.compile(r"^[ \t]*flush[ \t]+ruleset\b", re.MULTILINE)
 FORWARDING_SETTINGS = ("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding")
 VERSION_WORDS = {"ip": "-V", "mkfs.ext4": "-V", "restic": "version"}  # of programs without --version
 
@@ -56,6 +61,7 @@ def machine_findings(http_port: int, ranges: Sequence[str] = (RANGE4, RANGE6), o
         lambda: _firewalls(ranges),
         lambda: _addresses(ranges),
         _forwarding,
+        _connection_table,
         _descriptors,
         _dataplane,
         lambda: _port(http_port),
@@ -191,7 +197,28 @@ def _firewalls(ranges: Sequence[str]) -> Finding:
     has_own_chain = any(entry.get("chain", {}).get("name") == OWN_CHAIN for entry in ruleset)
     closed = [chain for chain in find_blocking_chains(ruleset, ranges) if chain.is_final or has_own_chain]
     text = f"{', '.join(map(str, closed))}: drop what containers send" if closed else "let containers' packets pass"
-    return _finding(name, not closed, text, suggest_commands(closed, ranges))
+    return _finding(name, not closed, text + _flush_note(), suggest_commands(closed, ranges))
+
+
+def _connection_table() -> Finding:
+    """Check that conntrack has room: the kernel drops new connections while its table is full."""
+    name = "connection table"
+    try:
+        count, limit = (int((CONNTRACK / f"nf_conntrack_{part}").read_text()) for part in ("count", "max"))
+    except (OSError, ValueError):
+        return Finding(name, True, "not in use")
+    fix = f"sysctl -w net.netfilter.nf_conntrack_max={2 * limit}, and add that to /etc/sysctl.conf"
+    return _finding(name, not limit or count < FULL_CONNTRACK * limit, f"{count} of {limit} entries", fix)
+
+
+def _flush_note() -> str:
+    """Return a remark if a reload of the enabled nftables.service removes all tables."""
+    try:
+        is_flushing = NFTABLES_ENABLED.is_symlink() and FLUSH_LINE.search(NFTABLES_CONF.read_text(errors="replace"))
+    except OSError:
+        return ""
+    text = f"; `flush ruleset` in {NFTABLES_CONF} resets busy connections between containers at each reload"
+    return f"{text}: flush only your own table there" if is_flushing else ""
 
 
 def _addresses(ranges: Sequence[str]) -> Finding:

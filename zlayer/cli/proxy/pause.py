@@ -13,7 +13,7 @@ from zlayer.model.api import PauseRequest, ServiceDetails
 @click.argument("service", type=SERVICE)
 @click.option("--hold", type=DURATION, default="1m", show_default=True, help="The longest time that a request waits.")
 def pause(service: Target, hold: float) -> None:
-    """Hold the requests of SERVICE in the proxy, for example during a migration.
+    """Hold the requests and new TCP connections of SERVICE in the proxy, for example during a migration.
 
     \b
     Example:

@@ -199,6 +199,8 @@ def _service_lines(description: _ServiceDescription) -> Iterator[str]:
         addresses = [one for one in (public_address(endpoint), endpoint.address, endpoint.cluster_address) if one]
         text = f"{endpoint.protocol} port {endpoint.port}, {endpoint.expose}, at {' and '.join(addresses) or '-'}"
         yield f"  endpoint {endpoint.name}: {text}"
+        if endpoint.connection:
+            yield f"    connection from containers: {endpoint.connection}"
     if not service.endpoints:
         yield "  endpoints: none, so connections to its name are refused"
     for replica in description.instances:

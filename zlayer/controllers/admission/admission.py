@@ -16,6 +16,7 @@ from zlayer.config import Config
 from zlayer.controllers.admission import operator_actions, revisions, upgraded_services
 from zlayer.controllers.admission.admission_core import (
     auth_service_warnings,
+    client_address_warnings,
     extra_host_warnings,
     host_network_warnings,
     trusted_proxy_warnings,
@@ -94,6 +95,7 @@ class Admission:
             *auth_service_warnings(asked, others),
             *extra_host_warnings(asked, others),
             *host_network_warnings(asked, others),
+            *client_address_warnings(asked, len(stored.cache.snapshot(stored.tables.nodes))),
         )
 
     def images(self) -> ReferencedImages:

@@ -15,6 +15,7 @@ from zlayer.errors import AddressesExhaustedError, ConflictError, InvalidError
 from zlayer.model.deployment import AdaptiveScale, Deployment, FixedScale, PerNodeScale, Service
 from zlayer.model.http_rules import ForwardAuth
 from zlayer.model.jobs import has_runs
+from zlayer.model.network import UNTRUSTED_ADDRESS
 from zlayer.model.records import DeploymentRecord, ScaleRecord, VirtualAddress
 from zlayer.spec import claims_of, conflict_fix, find_conflicts, find_mixed_headers
 
@@ -291,10 +292,10 @@ def host_network_warnings(spec: Deployment, others: Mapping[str, Deployment]) ->
     deployments = {**others, spec.key: spec}.values()
     services = [(deployment.name, service) for deployment in deployments for service in deployment.services.values()]
     taken = {
-        (endpoint.port, endpoint.protocol == "udp"): f"{deployment}/{service.name}/{endpoint.name}"
+        (endpoint.listen, endpoint.protocol == "udp"): f"{deployment}/{service.name}/{endpoint.name}"
         for deployment, service in services
         for endpoint in service.endpoints
-        if not service.network.host
+        if endpoint.is_public and not service.network.host
     }
     warnings = []
     for service in spec.services.values():
@@ -306,6 +307,19 @@ def host_network_warnings(spec: Deployment, others: Mapping[str, Deployment]) ->
                     "them listen on another port"
                 )
     return tuple(warnings)
+
+
+def client_address_warnings(spec: Deployment, nodes: int) -> tuple[str, ...]:
+    """Return a warning for each public endpoint whose server may not see its clients' addresses. `nodes`: how many the
+    cluster has."""
+    return tuple(
+        f"{spec.name}/{service.name}/{endpoint.name}: clients of nodes without a replica all appear as "
+        f"{UNTRUSTED_ADDRESS}: if the server limits or blocks by address, send them to the replica's node"
+        for service in spec.services.values()
+        for endpoint in service.endpoints
+        if nodes > 1 and not service.network.host and endpoint.is_public and not endpoint.is_http
+        if endpoint.proxy_protocol in ("none", "in") and not endpoint.listen_address
+    )
 
 
 def extra_host_warnings(spec: Deployment, others: Mapping[str, Deployment]) -> tuple[str, ...]:

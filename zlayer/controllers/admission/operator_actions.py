@@ -78,16 +78,14 @@ def start_service(stored: StoredState, deployment: str, service: str) -> Change[
 
 def pause_requests(stored: StoredState, deployment: str, service: str, hold_s: float) -> Change[PauseRecord]:
     """Let the proxy hold requests. Raises NotFoundError, ConflictError, InvalidError (the service has no http
-    endpoint)."""
+    or tcp endpoint)."""
     tables, record = stored.tables, stored.deployment(deployment)
     check_not_deleting(record.value)
     declared = require_service(record.value, service)
-    if not any(
-        endpoint.protocol not in ("tcp", "udp") and endpoint.tls != "passthrough" for endpoint in declared.endpoints
-    ):
+    if all(endpoint.protocol == "udp" for endpoint in declared.endpoints):
         raise InvalidError(
             f"{record.value.spec.name}/{service} cannot be paused",
-            why="the proxy can hold http requests, but not tcp or udp connections, or TLS that it passes through",
+            why="the proxy can hold http requests and tcp connections, and the service has no endpoint for either",
             fix=f"stop the service instead: zlayer stop {record.value.spec.name}/{service}",
         )
     current = stored.find(tables.pauses, *service_key(deployment, service))

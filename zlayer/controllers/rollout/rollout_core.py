@@ -10,7 +10,7 @@ with the same number) starts, whatever the strategy. Rolling then replaces `upda
 each when its successor is prepared.
 
 Where no other replica can take over, the time between the old replica's last new request and the successor's first is
-an outage. There the old replica yields first: it keeps serving until no request is open, at most for `stop.drain`, and
+a wait. There the old replica yields first: it keeps serving until no request is open, at most for `stop.drain`, and
 then drains for `handover_s` only. Replicas behind TCP and UDP do not yield: such connections end when their clients
 close them.
 
@@ -210,7 +210,7 @@ def _stop_actions(
         elif view.allocation.id not in yielding_ids:
             actions.append(Drain(view, why))
         elif not _has_requests(state):
-            actions.append(Drain(view, why, 0.0))
+            actions.append(Drain(view, why, limits.connections_handover_s))
         elif not _is_yielding(view, state):
             actions.append(Yield(view, why))
         elif has_yielded(view, state.stats, now, state.stop):

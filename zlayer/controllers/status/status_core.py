@@ -38,6 +38,7 @@ from zlayer.model.api import (
 )
 from zlayer.model.certificates import service_host
 from zlayer.model.deployment import Endpoint, Service
+from zlayer.model.direct_path import describe_path
 from zlayer.model.ids import NodeId, replica_name
 from zlayer.model.jobs import JobRecord, RunRecord, has_runs
 from zlayer.model.node import AllocationUsage, NodeRecord, NodeStats
@@ -173,7 +174,9 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
         image=service.image.name,
         rtype=service.rtype,
         endpoints=tuple(
-            _describe_endpoint(endpoint, host, observed.addresses.get(name), observed.host, config)
+            _describe_endpoint(
+                endpoint, host, observed.addresses.get(name), observed.host, config, describe_path(service, endpoint)
+            )
             for endpoint in service.endpoints
         ),
         metrics=_mean_metrics(service, views, measurements),
@@ -404,7 +407,7 @@ def _worst_state(record: DeploymentRecord, services: Sequence[ServiceDetails]) -
 
 
 def _describe_endpoint(
-    endpoint: Endpoint, host: str, address: VirtualAddress | None, outside: str, config: Config
+    endpoint: Endpoint, host: str, address: VirtualAddress | None, outside: str, config: Config, connection: str
 ) -> EndpointView:
     """`outside`: where people reach the nodes."""
     url, public_address, is_address_fixed = None, "", False
@@ -430,6 +433,7 @@ def _describe_endpoint(
         cluster_address=f"{host}:{endpoint.port}" if endpoint.for_cluster else "",
         public_address=public_address,
         is_address_fixed=is_address_fixed,
+        connection=connection,
     )
 
 

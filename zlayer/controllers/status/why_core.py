@@ -72,7 +72,7 @@ def explain_service(evidence: Evidence, service: str) -> WhyView:
         elif details.desired_replicas:
             text = "none yet"
             facts.append(WhyFact(name="replicas", state="waits", text=text, cause=f"{name} has no replicas yet"))
-        facts += _endpoint_facts(evidence, details)
+        facts += (*_endpoint_facts(evidence, details), *_timeout_facts(evidence, views))
     ready = f"{name} is ready: {details.replicas} of {details.desired_replicas} replicas get requests"
     answer = _make_view(name, facts, ready, view)
     failed_replica = _failed_replica(evidence, service)
@@ -257,6 +257,16 @@ def _declaration_facts(record: DeploymentRecord, service: str, evidence: Evidenc
     yield WhyFact(
         name="declared", state="note", text=text, cause=cause, fix=fix or "correct the file, then: zlayer deploy FILE"
     )
+
+
+def _timeout_facts(evidence: Evidence, views: Sequence[AllocationView]) -> Iterator[WhyFact]:
+    """Yield a note if the proxy gave up on responses of these replicas."""
+    ids = {view.allocation.id for view in views}
+    traffic = (node.traffic for node in evidence.context.stats if node.traffic is not None)
+    count = sum(each.timeouts for node in traffic for each in node.allocations if each.id in ids)
+    if count:
+        text = f"responses of its replicas that did not begin in time: {count}"
+        yield WhyFact(name="timeouts", state="note", text=f"{text}. If they need longer, raise `timeouts.request`")
 
 
 def _scale_facts(evidence: Evidence, service: str) -> Iterator[WhyFact]:

@@ -2,20 +2,30 @@
 it.
 """
 
+import logging
+import pwd
+import re
+import socket
 from pathlib import Path
 
 import msgspec
 
-from zlayer.errors import RecordUnreadableError
+from zlayer.errors import NetworkError, RecordUnreadableError
 from zlayer.files import make_folder, remove_with_temporaries, write_atomically
-from zlayer.model.network import Policy
+from zlayer.model.network import Policy, PrivatePort
 from zlayer.network.addressing.reservations import Addresses
 from zlayer.network.firewall import ruleset_core
 from zlayer.network.firewall.table import Table
 from zlayer.network.layout import Layout
+from zlayer.network.linux import conntrack, return_route
 from zlayer.network.linux.kernel_thread import KernelThread
 from zlayer.network.locks import CoalescedCall
 from zlayer.network.plan_core import ChangeElements, LoadTable
+
+log = logging.getLogger(__name__)
+
+_NOBODY = 65534
+_OTHER_BRIDGE = re.compile(r"br-(?![0-9a-f]{12}$)[\w.-]*", re.ASCII)  # Docker appends 12 digits of the network's ID
 
 
 class Isolation:
@@ -33,6 +43,21 @@ class Isolation:
         # The last computed elements, with the attachments and the policy that they follow from.
         self._cached_elements: tuple[object, ruleset_core.Elements] | None = None
         self._apply = CoalescedCall(self._apply_turn)
+        self._timeout_s = timeout_s
+        self._facts = ruleset_core.MachineFacts()
+        self._moved_udp: set[PrivatePort] = set()  # translations that conntrack entries from before them do not have
+        self._is_return_wanted: bool | None = None  # as last set in the kernel; None: not known
+        self._has_return_route = False
+
+    @property
+    def private_ports(self) -> tuple[PrivatePort, ...]:
+        """The private ports of the current policy."""
+        return (self._policy or Policy()).private or ()
+
+    @property
+    def keeps_client_addresses(self) -> bool:
+        """Whether answers of the policy's published ports return to the data plane."""
+        return self._has_return_route and self._table.marks_answers
 
     async def load(self) -> None:
         """Read the policy from disk at the first call. Raises RecordUnreadableError."""
@@ -50,6 +75,9 @@ class Isolation:
             policy = ruleset_core.complete_policy(policy, self._policy)
         ruleset_core.check_policy(policy)  # raises before anything changes
         if policy != self._policy:
+            if policy.private is not self.private_ports:
+                udp = {port for port in policy.private or () if port.protocol == "udp"}
+                self._moved_udp |= udp.difference(self.private_ports) if udp else udp
             self._policy = policy
             await self._thread.run(lambda: self._write(policy))
 
@@ -59,6 +87,8 @@ class Isolation:
 
     async def repair(self) -> list[LoadTable | ChangeElements]:
         """Read the table from the kernel, repair it if it differs, and return what was done."""
+        self._facts = await self._thread.run(_read_facts)
+        await self._update_return_route()
         return await self._table.ensure(self._elements())
 
     async def count_offline_packets(self) -> int:
@@ -66,8 +96,10 @@ class Isolation:
         return await self._table.read_counter("offline_refused")
 
     async def remove(self) -> None:
-        """Remove the nftables table, if it exists."""
+        """Remove the nftables table and the return route, if they exist."""
         await self._table.delete()
+        self._is_return_wanted, self._has_return_route = None, False
+        await self._thread.run(lambda: return_route.remove(self._layout, self._timeout_s))
 
     def forget(self) -> None:
         """Discard the cached policy, so that the next `load` reads it from disk."""
@@ -77,10 +109,28 @@ class Isolation:
         remove_with_temporaries(self._path)
 
     async def _apply_turn(self) -> None:
+        moved = frozenset(self._moved_udp)
         await self._table.apply(self._elements())
+        if bool((self._policy or Policy()).published) != self._is_return_wanted:
+            await self._update_return_route()
+        if moved:  # a client that keeps sending would keep its entry, and with it the former port
+            await self._thread.run(lambda: conntrack.delete_untranslated(moved, self._timeout_s))
+            self._moved_udp -= moved
+
+    async def _update_return_route(self) -> None:
+        """Add the return route while ports are published, else remove it. Servers work without it, so a failure is only
+        logged."""
+        is_wanted = self._is_return_wanted = bool((self._policy or Policy()).published)
+        change = return_route.add if is_wanted else return_route.remove
+        try:
+            await self._thread.run(lambda: change(self._layout, self._timeout_s))
+        except NetworkError as exc:
+            log.warning("servers do not see the addresses of public clients", extra={"why": str(exc)})
+            is_wanted = False
+        self._has_return_route = is_wanted
 
     def _elements(self) -> ruleset_core.Elements:
-        inputs = self._addresses.desired(), self._policy or Policy()
+        inputs = self._addresses.desired(), self._policy or Policy(), self._facts
         if self._cached_elements is None or self._cached_elements[0] != inputs:
             self._cached_elements = inputs, ruleset_core.compute_elements(self._layout, *inputs)
         return self._cached_elements[1]
@@ -102,3 +152,12 @@ class Isolation:
     def _write(self, policy: Policy) -> None:
         make_folder(self._path.parent)
         write_atomically(self._path, msgspec.json.encode(policy), is_durable=False)
+
+
+def _read_facts() -> ruleset_core.MachineFacts:
+    try:
+        user = pwd.getpwnam("zlayer").pw_uid  # as zl_privileges_find in csrc/proxy/worker/privileges.c
+    except KeyError:
+        user = _NOBODY
+    bridges = sorted(name for _, name in socket.if_nameindex() if _OTHER_BRIDGE.fullmatch(name))
+    return ruleset_core.MachineFacts(user, tuple(bridges))

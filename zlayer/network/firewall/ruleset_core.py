@@ -1,21 +1,5 @@
-"""The nftables table of one instance: its rules, its set elements, the text of changes, and parsing nft's listing.
-Pure.
-
-The number of rules does not grow with the containers: sets store who may reach whom. A packet's source address is
-mapped to its network (a number in the packet's mark, reset to 0 on acceptance), and `destination . network` must be in
-the set of members. That takes one element per container and network instead of one per pair of containers. A container
-is in at most two networks, its service's and its deployment's, hence the two maps `first` and `second`.
-
-A service's virtual address accepts connections only at its endpoints (`endpoint`). Otherwise the kernel would deliver
-packets for other ports to programs that listen on all addresses: another service's public endpoint, or a program of the
-machine.
-
-Containers reach the node's own addresses only on ports that the data plane has bound (`public`, `bound`). IPv4 and IPv6
-have separate sets: a program that uses a port of only one family stays unreachable. The address of a router in front of
-the node (`front`) leads to the last address of the service range, which no service gets.
-
-A container reaches programs of the machine at the address of the DNS service, on the ports that its service names and
-the node allows. `machine4` leads them to the data plane's ports.
+"""The nftables table of one instance: its sets and their elements, the text of changes, and parsing nft's listing.
+Pure. `chains_core.py` has the rules.
 
 Named counters show why packets were dropped. The name of an empty chain contains a digest of the rules, so that a table
 of another version, or a damaged one, is detected and replaced. A comment would not work: nft before 1.0.6 omits
@@ -26,17 +10,18 @@ import functools
 import hashlib
 from collections.abc import Iterable
 from ipaddress import IPv4Address, ip_address
-from socket import IPPROTO_ICMP, IPPROTO_ICMPV6, IPPROTO_TCP, IPPROTO_UDP
+from socket import IPPROTO_TCP, IPPROTO_UDP
 
 import msgspec
 
 from zlayer.errors import InvalidError, NetworkError
-from zlayer.model.network import FIRST_MACHINE_PORT, Attachment, Policy, PolicyService
+from zlayer.model.network import Attachment, Policy, PolicyService, PrivatePort
+from zlayer.network.firewall.chains_core import Modules, build_chains
 from zlayer.network.layout import Layout
 
 _ALL_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104
 
-Element = tuple[tuple[str, ...], int | None]  # key, and the value in a map
+Element = tuple[tuple[str, ...], int | str | None]  # key, and the value in a map
 Elements = dict[str, frozenset[Element]]  # by set name
 
 _SETS = {
@@ -61,6 +46,15 @@ _SETS = {
     "machine4": "map machine4 { type ipv4_addr . inet_service : inet_service; }",  # → port of the data plane
     "offline4": "set offline4 { type ipv4_addr; }",  # containers that may only answer the node
     "offline6": "set offline6 { type ipv6_addr; }",
+    "private4": "map private4 { type ipv4_addr . inet_proto . inet_service : inet_service; }",  # → the same
+    "private6": "map private6 { type ipv6_addr . inet_proto . inet_service : inet_service; }",
+    "direct4": "map direct4 { type ipv4_addr . inet_service : ipv4_addr; }",  # → the only replica
+    "own4": "set own4 { type ipv4_addr . ipv4_addr; }",  # such a replica, and its service's address
+    "open4": "set open4 { type ipv4_addr . inet_service; }",  # such replicas that every container may reach
+    "served4": "set served4 { type ipv4_addr . inet_service; }",  # such replicas on this node
+    "published4": "set published4 { type ipv4_addr . inet_proto . inet_service; }",
+    "proxy_user": "set proxy_user { type uid; }",
+    "bridges": "set bridges { type ifname; }",  # named br-…, but not Docker's
     "unlisted4": "set unlisted4 { type ipv4_addr; }",  # services whose endpoints are missing in the policy
     "unlisted6": "set unlisted6 { type ipv6_addr; }",
 }
@@ -75,7 +69,6 @@ _COUNTERS = (
 )
 _DIGEST_CHAIN = "rules_"
 _CACHE_SIZE = 16384  # consecutive policies mostly contain the same services
-Modules = frozenset[str]  # kernel modules
 MODULES: Modules = frozenset({"nft_socket", "nft_fib_inet"})
 # Combinations of modules that kernels have, in the order in which they are tried. WSL lacks nft_socket: there,
 # connections to an endpoint that is declared but not bound yet reach a program that listens on all addresses.
@@ -92,6 +85,13 @@ class TableState(msgspec.Struct, frozen=True):
     elements: Elements
 
 
+class MachineFacts(msgspec.Struct, frozen=True):
+    """What the rules need to know about the machine."""
+
+    proxy_user: int | None = None  # ID of the user that the data plane's worker runs as
+    bridges: tuple[str, ...] = ()  # links whose names start like those of Docker's networks, but that are none
+
+
 def check_policy(policy: Policy) -> None:
     """Raise InvalidError for a container in more than two networks."""
     for container in policy.containers:
@@ -102,7 +102,9 @@ def check_policy(policy: Policy) -> None:
             )
 
 
-def compute_elements(layout: Layout, attachments: Iterable[Attachment], policy: Policy) -> Elements:
+def compute_elements(
+    layout: Layout, attachments: Iterable[Attachment], policy: Policy, facts: MachineFacts = MachineFacts()
+) -> Elements:
     """Return all set elements for these containers under this policy. Raises InvalidError as `check_policy` does.
 
     A policy entry with an address of this node counts only while its container holds the address: an outdated policy
@@ -123,6 +125,8 @@ def compute_elements(layout: Layout, attachments: Iterable[Attachment], policy: 
         if container.is_offline:
             elements_by_set["offline4"].add(((container.address4,), None))
             elements_by_set["offline6"].add(((container.address6,), None))
+        for number in container.direct_ports:
+            elements_by_set["served4"].add(((container.address4, str(number)), None))
         for place, network in zip(("first", "second"), sorted(set(container.networks)), strict=False):
             elements_by_set[f"{place}4"].add(((container.address4,), numbers[network]))
             elements_by_set[f"{place}6"].add(((container.address6,), numbers[network]))
@@ -141,6 +145,10 @@ def compute_elements(layout: Layout, attachments: Iterable[Attachment], policy: 
         elements_by_set["machine4"].add(((machine.container4, str(machine.port)), machine.listen))
     for address in map(_canonical, policy.fronts or ()):
         elements_by_set["front6" if ":" in address else "front4"].add(((address,), None))
+    _add_translations(elements_by_set, layout, holders, policy)
+    elements_by_set["bridges"] = {((name,), None) for name in facts.bridges}
+    if facts.proxy_user is not None:
+        elements_by_set["proxy_user"].add(((str(facts.proxy_user),), None))
     return {name: frozenset(set_elements) for name, set_elements in elements_by_set.items()}
 
 
@@ -158,11 +166,8 @@ def complete_policy(policy: Policy, previous: Policy) -> Policy:
             services=tuple(services.values()),
             is_partial=False,
         )
-    return msgspec.structs.replace(
-        policy,
-        public=previous.public if policy.public is None else policy.public,
-        fronts=previous.fronts if policy.fronts is None else policy.fronts,
-    )
+    unknown = [name for name in ("public", "fronts", "private", "direct", "published") if getattr(policy, name) is None]
+    return msgspec.structs.replace(policy, **{name: getattr(previous, name) for name in unknown})
 
 
 def render_change(before: Elements, after: Elements, layout: Layout) -> str:
@@ -202,7 +207,7 @@ def is_intact(table: TableState, layout: Layout) -> bool:
     """Whether the rules equal those that `render_table` writes for any kernel. Elements are compared separately."""
     return any(
         table.digest == compute_digest(layout, modules)
-        and table.rules == {name: len(rules) for name, (_, rules) in _chains(layout, modules).items()}
+        and table.rules == {name: len(rules) for name, (_, rules) in build_chains(layout, modules).items()}
         for modules in KERNELS
     )
 
@@ -234,197 +239,11 @@ def read_listing(listing: bytes) -> TableState:
     return TableState(rules_digest, rules, elements_by_set)
 
 
-def _chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple[str, ...]]]:
-    ours = f'"{layout.link_prefix}*"'
-    elsewhere = f'iifname != "lo" iifname != {ours}'
-    established = "ct state established,related accept"
-    mesh = _mesh_rules(layout)
-    offline = ("ip saddr @offline4 goto offline", "ip6 saddr @offline6 goto offline")
-    # Without IPv6 on the machine, the kernel sends an ICMP error while connect(2) still holds the socket. TCP ignores
-    # it and retries after a second (tcp_v6_err in net/ipv6/tcp_ipv6.c). A reset ends the connection attempt at once.
-    unreachable = f"ip6 daddr != {layout.overlay6} tcp flags & (syn | ack) == syn fib daddr type unreachable"
-    no_route = {
-        "no_route": (
-            "type filter hook prerouting priority 0; policy accept;",
-            (f"iifname {ours} {unreachable} reject with tcp reset",),
-        )
-    }
-    fronts = tuple(
-        (f"iifname {ours}", f"{ip} daddr @front{v} meta l4proto . th dport @public{v}", ip, service)
-        for ip, v, service in (("ip", 4, layout.service4), ("ip6", 6, layout.service6))
-    )
-    return {
-        # before conntrack (priority raw, -300): a forged packet creates no entry there
-        "spoofing": (
-            "type filter hook prerouting priority -300; policy accept;",
-            (
-                f'iifname {ours} meta nfproto ipv4 iifname . ip saddr != @local4 counter name "spoofed" drop',
-                f"iifname {ours} ip6 saddr :: drop",  # multicast reports of links without an address yet
-                f'iifname {ours} meta nfproto ipv6 iifname . ip6 saddr != @local6 counter name "spoofed" drop',
-                *mesh.get("spoofing", ()),
-            ),
-        ),
-        "reach": (
-            "",
-            tuple(
-                f"meta mark set {ip} saddr map @{place}{v} {ip} daddr . meta mark @member{v} meta mark set 0x0 accept"
-                for place in ("first", "second")
-                for ip, v in (("ip", 4), ("ip6", 6))
-            ),
-        ),
-        # Runs before other tables change the destination (-100), as Docker does for each port that it publishes on all
-        # local addresses. The first destination counts, and this rule keeps the original one.
-        "straight_in": (
-            "type nat hook prerouting priority -110; policy accept;",
-            (
-                f"iifname {ours} ip daddr {layout.service4[0]} meta l4proto {IPPROTO_TCP} "
-                f"dnat ip to {layout.service4[0]} : ip saddr . tcp dport map @machine4",
-                *(f"{source} {to_front} dnat {ip} to {service[-1]}" for source, to_front, ip, service in fronts),
-                *_straight(layout),
-            ),
-        ),
-        "straight_out": ("type nat hook output priority -110; policy accept;", _straight(layout)),
-        **(no_route if "nft_fib_inet" in modules else {}),
-        # Before the filters of other tables (0, mangle -150): a packet that they drop causes a timeout, while this
-        # chain sends an error.
-        "to_node": (
-            "type filter hook input priority -160; policy accept;",
-            (
-                *offline,
-                f'{elsewhere} ip daddr {layout.service4} counter name "from_outside_refused" drop',
-                f'{elsewhere} ip6 daddr {layout.service6} counter name "from_outside_refused" drop',
-                *(f"{source} ct original {to_front} accept" for source, to_front, _, _ in fronts),
-                f"ip daddr {layout.service4} goto to_service",
-                f"ip6 daddr {layout.service6} goto to_service",
-                f"iifname {ours} jump container_to_node",
-                *mesh.get("to_node", ()),
-            ),
-        ),
-        "to_service": (
-            "",
-            (
-                "ct direction reply accept",  # answers to the node's own requests, whose source is in this range
-                "tcp flags & (syn | ack) != syn accept",  # belongs to an accepted connection, or to none
-                f"ct status dnat ip daddr {layout.service4[0]} tcp dport >= {FIRST_MACHINE_PORT} accept",
-                f"meta l4proto != {{ {IPPROTO_ICMP}, {IPPROTO_ICMPV6} }} jump to_endpoint",
-                'iifname "lo" accept',
-                "ct state related accept",
-                "ip daddr . meta l4proto . th dport @cluster4 accept",
-                "ip6 daddr . meta l4proto . th dport @cluster6 accept",
-                "jump reach",
-                'counter name "to_node_refused" goto refuse',
-            ),
-        ),
-        "to_endpoint": (
-            "",
-            (
-                "ip daddr . meta l4proto . th dport != @endpoint4 ip daddr != @unlisted4 goto no_endpoint",
-                "ip6 daddr . meta l4proto . th dport != @endpoint6 ip6 daddr != @unlisted6 goto no_endpoint",
-                # The endpoint is not bound yet, or cannot be: only a socket for all addresses would match.
-                *(("socket wildcard 1 goto no_endpoint",) if "nft_socket" in modules else ()),
-            ),
-        ),
-        "offline": ("", ("ct direction reply accept", 'counter name "offline_refused" goto refuse')),
-        "no_endpoint": ("", ('counter name "no_endpoint_refused" goto refuse',)),
-        "refuse": ("", ("meta mark set 0x0", f"meta l4proto {IPPROTO_TCP} reject with tcp reset", "reject")),
-        "container_to_node": (
-            "",
-            (
-                established,
-                "meta nfproto ipv4 meta l4proto . th dport @public4 accept",
-                "meta nfproto ipv6 meta l4proto . th dport @public6 accept",
-                "ip daddr . meta l4proto . th dport @bound4 accept",
-                "ip6 daddr . meta l4proto . th dport @bound6 accept",
-                'counter name "to_node_refused" drop',
-            ),
-        ),
-        "through": (
-            "type filter hook forward priority 0; policy accept;",
-            (
-                *offline,
-                *mesh.get("sizes", ()),
-                f"iifname {ours} jump container_to_any",
-                *mesh.get("through", ()),
-                f"oifname {ours} jump any_to_container",
-                f"ip daddr {layout.container4} jump any_to_container",  # also for unassigned addresses
-                f"ip6 daddr {layout.container6} jump any_to_container",
-            ),
-        ),
-        "container_to_any": (
-            "",
-            (
-                established,
-                f"oifname {ours} jump container_to_container",
-                *mesh.get("container_to_any", ()),
-                f'ip daddr {layout.overlay4} counter name "to_overlay_refused" drop',
-                f'ip6 daddr {layout.overlay6} counter name "to_overlay_refused" drop',
-                "tcp flags syn tcp option maxseg size set rt mtu",  # for routes with an MTU below the link's
-                "accept",
-            ),
-        ),
-        "container_to_container": ("", ("jump reach", 'counter name "to_container_refused" drop')),
-        "any_to_container": ("", (established, 'counter name "from_outside_refused" drop')),
-        "egress": (
-            "type nat hook postrouting priority 100; policy accept;",
-            (
-                f"iifname {ours} oifname != {ours} ip daddr != {layout.overlay4} masquerade",
-                f"iifname {ours} oifname != {ours} ip6 daddr != {layout.overlay6} masquerade",
-            ),
-        ),
-        **({"from_node": ("type filter hook output priority 0; policy accept;", mesh["from_node"])} if mesh else {}),
-    }
-
-
-def _mesh_rules(layout: Layout) -> dict[str, tuple[str, ...]]:
-    """Return additional rules for the link to other nodes, by chain; none if there is no such link.
-
-    WireGuard accepts only source addresses in the sending node's subnet. The first address there is the node's own,
-    used by its proxy; all others belong to containers and are checked by the same sets as local ones.
-    """
-    if not layout.mesh_link:
-        return {}
-    mesh = f'"{layout.mesh_link}"'
-    nodes = ("ip saddr & 0.0.0.255 == 0.0.0.1", "ip6 saddr & ::ffff:ffff:ffff:ffff == ::1")
-    own = ((4, "ip", layout.overlay4, layout.container4), (6, "ip6", layout.overlay6, layout.container6))
-    refused = 'counter name "from_outside_refused" drop'
-    return {
-        "spoofing": tuple(
-            f'iifname {mesh} meta nfproto ipv{v} {ip} saddr {source} counter name "spoofed" drop'
-            for v, ip, overlay, container in own
-            for source in (f"!= {overlay}", str(container))
-        ),
-        "to_node": (
-            f"iifname {mesh} ct state established,related accept",
-            *(f"iifname {mesh} {node} accept" for node in nodes),
-            f'iifname {mesh} counter name "to_node_refused" drop',
-        ),
-        # A container's link has a greater MTU than the mesh: TCP connections agree on smaller segments from the start.
-        "sizes": (f"oifname {mesh} tcp flags syn tcp option maxseg size set rt mtu",),
-        "through": (
-            f"oifname {mesh} {refused}",  # forwarded from outside: containers' packets were checked before
-            f"iifname {mesh} ct state established,related accept",
-            f'iifname {mesh} oifname != "{layout.link_prefix}*" {refused}',  # the mesh leads only to containers
-            *(f"iifname {mesh} {node} accept" for node in nodes),
-            f"iifname {mesh} jump container_to_container",
-        ),
-        "container_to_any": (f"oifname {mesh} jump container_to_container",),
-        # While the link is missing, the default route would send packets for other nodes unencrypted.
-        "from_node": tuple(
-            f'oifname != "lo" oifname != "{layout.link_prefix}*" oifname != {mesh} {ip} daddr {overlay} goto refuse'
-            for _, ip, overlay, _ in own
-        ),
-    }
-
-
-def _straight(layout: Layout) -> tuple[str, ...]:
-    return (f"ip daddr {layout.service4} dnat ip to ip daddr", f"ip6 daddr {layout.service6} dnat ip6 to ip6 daddr")
-
-
 def _body(layout: Layout, stamp: str, modules: Modules) -> str:
     lines = [f"table inet {layout.table} {{", f"chain {_DIGEST_CHAIN}{stamp} {{ }}"]
     lines += [f"counter {name} {{ }}" for name in _COUNTERS]
     lines += list(_SETS.values())
-    chains = _chains(layout, modules)
+    chains = build_chains(layout, modules)
     # A chain must exist before a rule jumps to it.
     lines += [f"chain {name} {{ {header}\n}}" for name, (header, _) in chains.items()]
     for name, (_, rules) in chains.items():
@@ -433,6 +252,35 @@ def _body(layout: Layout, stamp: str, modules: Modules) -> str:
         lines.append("}")
     lines.append("}\n")
     return "\n".join(lines)
+
+
+def _add_translations(
+    elements_by_set: dict[str, set[Element]], layout: Layout, holders: dict[str, str], policy: Policy
+) -> None:
+    """Add the elements for private ports, direct paths and published ports. The endpoints' are there already."""
+    for private in policy.private or ():
+        version, key, translated = _private_keys(private)
+        elements_by_set[f"private{version}"].add((key, private.listen))
+        if (key, None) in elements_by_set[f"cluster{version}"]:  # checked after the translation
+            elements_by_set[f"cluster{version}"].add((translated, None))
+    for path in policy.direct or ():
+        if holders.get(path.replica4) != path.container and IPv4Address(path.replica4) in layout.container4:
+            continue
+        elements_by_set["direct4"].add(((path.address4, str(path.port)), path.replica4))
+        elements_by_set["own4"].add(((path.replica4, path.address4), None))
+        if ((path.address4, _PROTOCOLS["tcp"], str(path.port)), None) in elements_by_set["cluster4"]:
+            elements_by_set["open4"].add(((path.replica4, str(path.port)), None))
+    for published in policy.published or ():
+        elements_by_set["published4"].add(
+            ((published.address4, _PROTOCOLS[published.protocol], str(published.port)), None)
+        )
+
+
+@functools.lru_cache(maxsize=2 * _CACHE_SIZE)
+def _private_keys(private: PrivatePort) -> tuple[int, tuple[str, ...], tuple[str, ...]]:
+    """Return the IP version, and address, protocol and port before and after the translation."""
+    place = _canonical(private.address), _PROTOCOLS[private.protocol]
+    return 6 if ":" in private.address else 4, (*place, str(private.port)), (*place, str(private.listen))
 
 
 def _network_numbers(policy: Policy) -> dict[str, int]:
@@ -484,20 +332,22 @@ def _service_elements(service: PolicyService, networks: tuple[int, ...]) -> tupl
     return tuple(elements)
 
 
-def _order(element: Element) -> tuple[tuple[str, ...], int]:
-    return element[0], element[1] or 0
+def _order(element: Element) -> tuple[str, ...]:
+    return element[0]
 
 
 def _text(name: str, element: Element, *, with_value: bool) -> str:
     key, value = element
-    key_text = f'"{key[0]}" . {key[1]}' if name.startswith("local") else " . ".join(key)
-    return f"{key_text} : {value:#x}" if with_value and value is not None else key_text
+    key_text = " . ".join((f'"{key[0]}"', *key[1:]) if name.startswith(("local", "bridges")) else key)
+    if not with_value or value is None:
+        return key_text
+    return f"{key_text} : {value:#x}" if isinstance(value, int) else f"{key_text} : {value}"
 
 
 def _element_of(raw: object, is_map: bool) -> Element:
-    value: int | None = None
+    value: int | str | None = None
     if is_map:
-        if not isinstance(raw, list) or len(raw) != 2 or not isinstance(raw[1], int):
+        if not isinstance(raw, list) or len(raw) != 2 or not isinstance(raw[1], int | str):
             raise ValueError(f"unexpected map element {raw!r}")
         raw, value = raw
     if isinstance(raw, dict) and "elem" in raw:

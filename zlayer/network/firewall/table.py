@@ -24,6 +24,7 @@ class Table:
         self._timeout_s = timeout_s
         self._loaded: ruleset_core.Elements | None = None  # None: unknown, must be read first
         self._intact_at: int | None = None  # nftables generation in which the table was as desired
+        self.marks_answers = False  # the kernel has the module for the rules that `return_route.py` depends on
 
     async def apply(self, desired: ruleset_core.Elements) -> None:
         """Change the elements to `desired`, assuming that the cached ones are loaded. Raises ProcessFailedError,
@@ -65,6 +66,7 @@ class Table:
             await self._load_whole(desired)
             done.append(LoadTable("missing" if state is None else "rules differ"))
         else:
+            self.marks_answers = "no_route" in state.rules
             text = ruleset_core.render_change(state.elements, desired, self._layout)
             if text:
                 await self._load(text)
@@ -101,6 +103,7 @@ class Table:
                     raise
                 log.info("nftables refused the rules, trying fewer", extra={"with": sorted(modules), "why": exc.why})
             else:
+                self.marks_answers = "nft_fib_inet" in modules
                 return
 
     async def _load(self, text: str) -> None:

@@ -211,12 +211,13 @@ class Kernel:
             if index is None:
                 raise NetworkError(f"the namespace has no link {INSIDE_LINK}", why="it was renamed or deleted inside")
             congestion = self._congestion.read()
-            prefixes = (*self._service_prefixes, *self._source_prefix()) if congestion else ()
+            prefixes = (*(self._service_prefixes if congestion else ()), *self._source_prefix())
             inside.apply(
                 [
                     route_requests.raise_link("lo"),
                     route_requests.raise_link(INSIDE_LINK, mac),
                     *(route_requests.add_address(index, address) for address in addresses),
+                    *_local_network_requests(index, self._layout.overlay4),
                     *_gateway_requests(index, prefixes, congestion),
                 ]
             )
@@ -307,6 +308,17 @@ def _gateway_requests(index: int, node_prefixes: tuple[str, ...], congestion: st
             route_requests.add_gateway_route(index, GATEWAY6 if ":" in prefix else GATEWAY4, prefix, congestion)
             for prefix in node_prefixes
         ),
+    )
+
+
+@functools.lru_cache(maxsize=8)
+def _local_network_requests(index: int, overlay: IPv4Network) -> tuple[Request, ...]:
+    """Return routes that show the address range as a local network, as a bridge would. VPN clients such as gluetun
+    block everything else, and send it into their tunnel. Packets follow the routes for the halves of the range.
+    """
+    return (
+        *(route_requests.add_gateway_route(index, GATEWAY4, str(half)) for half in overlay.subnets()),
+        route_requests.add_link_route(index, overlay),
     )
 
 

@@ -4,6 +4,7 @@ Fields: csrc/include/zl/netlink.h. Reasons for their values: csrc/netlink/messag
 """
 
 import socket
+from ipaddress import IPv4Network
 
 import msgspec
 
@@ -96,6 +97,13 @@ def add_gateway_route(index: int, gateway: str, prefix: str = "", congestion: st
         name=congestion.encode(),
     )
     return _request(entry, f"add the route to {prefix or 'default'} by", gateway)
+
+
+def add_link_route(index: int, network: IPv4Network) -> Request:
+    """Route a network to a link without a gateway."""
+    entry = _route(index, str(network.network_address))
+    entry = msgspec.structs.replace(entry, prefix_bits=network.prefixlen, protocol=_PROTOCOL_BOOT)
+    return _request(entry, "add the route to", str(network))
 
 
 def add_route(index: int, address: str, source: str = "", congestion: str = "") -> Request:

@@ -1,0 +1,53 @@
+"""Decides what happens to requests and connections while a service has no healthy replica. Pure.
+
+While a replica is replaced on purpose, they wait for its successor: in an update, a restart, a move or a restore. At
+other times, containers reach the replicas that run, as with Docker: servers that form a cluster are healthy only when
+they have found each other. Public clients never reach a replica that is not healthy.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from zlayer.model.allocation import WAITS_FOR_VOLUME, AllocationView
+from zlayer.model.deployment import Service
+
+SUCCESSOR_WAIT_S = 120.0  # for each request: the old replica's grace period, and the start of a slow app
+
+
+def is_running(view: AllocationView) -> bool:
+    """Return whether the replica's program runs and could answer, healthy or not."""
+    allocation, status = view.allocation, view.status
+    if status is None or allocation.run or allocation.is_leaving or allocation.asleep_since is not None:
+        return False
+    if allocation.desired != "running" or view.silent_since is not None:
+        return False
+    return status.attempt == allocation.attempt and status.phase == "running" and not status.frozen
+
+
+def is_being_replaced(views: Sequence[AllocationView]) -> bool:
+    """Return whether a replica was told to stop, and its successor is expected. For a service that wants replicas.
+
+    Stopped allocations stay for their logs, which distinguishes a successor from the replica of a first deploy.
+    """
+    replicas = [view for view in views if not view.allocation.run]
+    staying = [view for view in replicas if view.allocation.desired != "stopped" and not view.allocation.draining_since]
+    return len(staying) < len(replicas) and (not staying or any(map(_is_coming, staying)))
+
+
+def has_peers(service: Service, services: Iterable[Service]) -> bool:
+    """Return whether another of the deployment's `services` looks like a member of the same cluster: one with the same
+    image and ports. If both are replaced, each would wait for the other to become healthy."""
+    return any(other.name != service.name and _kind_of(other) == _kind_of(service) for other in services)
+
+
+def _kind_of(service: Service) -> tuple[str, frozenset[int]]:
+    return service.image.name, frozenset(endpoint.port for endpoint in service.endpoints)
+
+
+def _is_coming(view: AllocationView) -> bool:
+    """Return whether the replica is on its way to its first healthy state, and nothing has failed so far."""
+    allocation, status = view.allocation, view.status
+    if allocation.attempt > 1 or allocation.desired == "frozen" or view.silent_since is not None:
+        return False
+    if allocation.unplaced and not allocation.unplaced.startswith(WAITS_FOR_VOLUME):
+        return False
+    return status is None or (status.phase not in ("stopping", "stopped") and status.health in ("unknown", "starting"))
