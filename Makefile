@@ -102,7 +102,7 @@ fmt: setup-test ## format Python and C in place
 	$(PYTHON) -m ruff check --fix .
 	.venv/bin/clang-format -i $$(git ls-files 'csrc/*.c' 'csrc/*.h')
 
-bench: bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-dns bench-api bench-scheduler ## all benchmarks; `make bench-proxy` and so on run a single one
+bench: bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-connections bench-dns bench-api bench-scheduler ## all benchmarks; `make bench-proxy` and so on run a single one
 BENCH = @packaging/bootstrap.sh node build example test bench && $(PYTHON) -m benchmarks
 bench-proxy: need-root
 	@packaging/bootstrap.sh bench && packaging/debian13.sh nginx haproxy
@@ -120,6 +120,9 @@ bench-lifecycle-ship: need-root setup-test
 	$(PYTHON) -m benchmarks lifecycle-ship $(BENCH_ARGS)
 bench-netlink: need-root
 	$(BENCH) netlink $(BENCH_ARGS)
+.PHONY: bench-connections
+bench-connections: need-root setup-test setup-long
+	$(PYTHON) -m benchmarks connections $(BENCH_ARGS)
 bench-dns: need-root
 	$(BENCH) dns $(BENCH_ARGS)
 bench-api: need-root

@@ -56,6 +56,18 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "beside-writing-build": {"no-build": Goal(1 / 1.1)},
     },
     "lifecycle-ship": {f"ship-{store}": {"limit-15s": Goal(1.0, 15 / 8)} for store in ("classic", "containerd")},
+    # at most this many times the CPU time of Docker's bridge; stretch: the same
+    "connections": {
+        case: {"docker": Goal(1 / most, 1.0)}
+        for case, most in (
+            ("pgbench-1", 1.3),
+            ("pgbench-16", 1.15),
+            ("redis-1", 1.5),
+            ("redis-16", 1.5),
+            ("new-connection", 1.4),
+            ("bulk-1m", 1.1),
+        )
+    },
     "dns": {
         "a-1000": {"unbound": Goal(1.0), "knot": Goal(0.95), "udp-floor": Goal(0.9)},
         "srv-1000": {"unbound": Goal(1.0), "knot": Goal(0.95), "dnsmasq": Goal(6.0)},
