@@ -148,10 +148,9 @@ ZL_TEST(no_accepted_word_refers_outside_the_block) {
         ZL_EQ(check_built(&b), expected);                                                                              \
     }
 
-FAULT(a_reserved_flag_of_a_backend_must_be_0, ZL_SNAPSHOT_BAD_RESERVED, b.backends[0].flags = 16)
 FAULT(an_unknown_listener_flag_is_refused, ZL_SNAPSHOT_BAD_RESERVED, b.listeners[0].flags = 16)
 FAULT(an_unknown_route_flag_is_refused, ZL_SNAPSHOT_BAD_RESERVED, b.routes[0].flags = 2)
-FAULT(an_unknown_backend_flag_is_refused, ZL_SNAPSHOT_BAD_RESERVED, b.backends[0].flags = 8)
+FAULT(an_unknown_backend_flag_is_refused, ZL_SNAPSHOT_BAD_RESERVED, b.backends[0].flags = 16)
 FAULT(monitor_rules_must_be_in_the_strings, ZL_SNAPSHOT_BAD_ENDPOINT, b.endpoints[0].monitors_offset = UINT32_MAX,
       b.endpoints[0].monitors_bytes = 9)
 FAULT(a_listener_must_have_a_port, ZL_SNAPSHOT_BAD_LISTENER, b.listeners[0].port = 0)

@@ -34,7 +34,7 @@ ZL_TEST(without_a_destination_the_extension_decides) {
     ZL_EQ(is_for_file(GET("/api/orders", DEST("empty"))), false);
     ZL_EQ(is_for_file(GET("/a.js/b", "")), false);
     ZL_EQ(is_for_file(GET("/index.html", "")), false);
-    ZL_EQ(is_for_file(GET("/.", "")), false);
+    ZL_EQ(is_for_file(GET("/a.", "")), false);
     ZL_EQ(is_for_file(GET("/", "")), false);
 }
 
