@@ -60,7 +60,7 @@ def test_an_init_step_waits_for_a_page_over_https(shared: Instance) -> None:
     page = step("page", "wait_http", url="https://db.service:8443/")
     db = service("web:v1", endpoints=safe, command=start, health=check)
     shared.deploy(deployment("shop", web=service(init={"steps": [page]}), db=db))
-    assert started_at(shared, "web")[0] >= healthy_at(shared, "db")[0]
+    assert started_at(shared, "web")[0] >= started_at(shared, "db")[0] + 1.5  # the page answers before a check sees it
     assert any("answered 200" in one["message"] for one in events(shared, "web", "init"))
 
 
