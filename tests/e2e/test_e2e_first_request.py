@@ -160,3 +160,47 @@ def test_turning_the_request_off_frees_a_replica_that_waits(shared: Instance) ->
     [before] = shared.replicas("shop/web")
     shared.deploy(app(load_s=600, health={"first_request": False}))
     assert [one["pid"] for one in shared.replicas("shop/web")] == [before["pid"]]
+
+
+@pytest.mark.long
+def test_a_server_error_fails_each_deploy_until_the_app_recovers(shared: Instance) -> None:
+    program = LATER_PROGRAM.replace("if next(numbers):", "if not os.path.exists('/tmp/well'):")
+    command = {"entrypoint": ["python3", "-c", program.format(statement="status = 500")], "args": []}
+    spec = app(command=command, health={"interval": "1s", "retries": 1})
+    for _ in range(2):
+        failed = shared.deploy(spec, check=False)
+        assert (failed.returncode, "web answers with an error" in failed.stderr) == (1, True), failed
+    assert shared.zlayer("rollout", "status", "shop", check=False).returncode == 1
+    assert "but answers with an error" in shared.zlayer("why", "shop", check=False).stdout
+    shared.zlayer("exec", "shop/web", "--", "python3", "-c", "open('/tmp/well', 'w')")
+    shared.wait(lambda: not shared.replicas("shop/web")[0]["answer_error"], "the recovery", 20)
+    shared.deploy(spec)
+    assert "500" not in shared.zlayer("why", "shop").stdout.partition("health")[2].splitlines()[0]
+
+
+@pytest.mark.long
+def test_answers_are_remembered_across_a_restart_of_the_node(node: Instance) -> None:
+    volumes = [{"name": "media", "target": "/media"}]
+    node.deploy(app(200, volumes=volumes))
+    for words in ("answered 500, unlike revision 1", "answered 500"):
+        node.kill_server()
+        node.start()
+        failed = node.deploy(app(500, volumes=volumes), check=False)
+        assert (failed.returncode, words in failed.stderr) == (1, True), failed
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("failure", ["status = 500", "os._exit(3)"])
+def test_a_first_deploy_that_answers_only_at_first_fails(shared: Instance, failure: str) -> None:
+    failed = shared.deploy(later(failure), check=False)
+    assert (failed.returncode, "but web " in failed.stderr) == (1, True), failed
+
+
+@pytest.mark.long
+def test_an_update_with_a_volume_that_answers_only_at_first_fails(shared: Instance) -> None:
+    volumes = [{"name": "media", "target": "/media"}]
+    shared.deploy(app(200, volumes=volumes))
+    spec = json.loads(later("status = 500", deadline="60s"))
+    spec["services"]["web"]["volumes"] = volumes
+    failed = shared.deploy(json.dumps(spec), check=False)
+    assert (failed.returncode, "web answers with an error" in failed.stderr) == (1, True), failed

@@ -17,6 +17,7 @@ from zlayer.agent.container.service_secrets import ServiceSecrets
 from zlayer.agent.data_plane import Proxy
 from zlayer.agent.events import NodeEvents
 from zlayer.agent.fence import Fence
+from zlayer.agent.health.first_request import recall_answers
 from zlayer.agent.image_collector import ImageCollector, ImageUse
 from zlayer.agent.machine_meter import MachineMeter
 from zlayer.agent.network.dns import NodeDns
@@ -323,6 +324,7 @@ class Agent:
                 attachment = next((one for one in attachments.values() if one.address4 == state.address4), None)
             replica.adopt(containers.get(name), attachment)
             self._replicas[allocation] = replica
+        recall_answers(states.values(), services)
         self._is_adopted = True
         await self._orphans.remove((containers.keys() | attachments.keys()) - owned)
         log.info("adopted", extra={"allocations": len(states), "containers": len(containers)})

@@ -81,5 +81,5 @@ class NodeServices(msgspec.Struct, frozen=True, kw_only=True):
     dns: NodeDns
     routing: ReplicaRouting
     replicas: NodeReplicas
-    # By deployment and service: the revision whose first request was last answered here below 500, and that status
+    # By deployment and service: the revision that last answered here, and the status. A 5xx: it fails deploys
     answered_revisions: dict[tuple[str, str], tuple[int, int]] = {}

@@ -19,6 +19,7 @@ __all__ = [
     "Allocation",
     "AllocationStatus",
     "AllocationView",
+    "Answer",
     "Assignment",
     "Desired",
     "EndCause",
@@ -121,6 +122,19 @@ class Allocation(msgspec.Struct, frozen=True, kw_only=True):
         return self.draining_since is not None or self.desired == "frozen"
 
 
+class Answer(msgspec.Struct, frozen=True, kw_only=True):
+    """How a replica that serves last answered the request of `health.first_request`."""
+
+    status: int  # 0: it did not answer
+    text: str  # for users
+    is_failure: bool = False  # a deploy fails because of it
+
+    @property
+    def is_error(self) -> bool:
+        """Whether it is reported, and the request is repeated. A server without GET answers 501."""
+        return self.is_failure or (self.status >= 500 and self.status != 501)
+
+
 class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     """`status/ID`: what the node observed. Only the allocation's node writes it, through dispatch."""
 
@@ -151,6 +165,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     # the image declares volumes, so the replica must stop before the next one with its number starts
     keeps_data: bool = False
     is_unconfirmed: bool = False  # it must answer its first request again before an old replica stops
+    error: Answer | None = None  # the last answer of a healthy replica, if it is an error
     # the node admits and counts connections that do not pass the proxy (model.direct_path); earlier releases do not
     takes_direct: bool = False
 

@@ -207,6 +207,8 @@ class ReplicaView(msgspec.Struct, frozen=True, kw_only=True):
     io_pressure: float | None = None
     is_asleep: bool = False  # the replica's processes are paused until the next request
     isolated: str = ""  # container of a crashed attempt, kept for `zlayer cp --isolated`
+    is_unconfirmed: bool = False  # its first request is yet to be repeated, after `min_healthy_time`
+    answer_error: str = ""  # it serves, but its last answer to that request fails a deploy
 
 
 class LogUse(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,6 +1,7 @@
 """Sends the request that a new replica must answer before it is healthy; `first_request_core` says which one."""
 
 import asyncio
+from collections.abc import Iterable
 from http import HTTPStatus
 
 import httptools
@@ -22,18 +23,27 @@ from zlayer.agent.health.health_tls import any_certificate
 from zlayer.agent.replica.state import ReplicaState
 from zlayer.agent.services import NodeServices
 from zlayer.aio import cancel_and_wait
+from zlayer.model.allocation import Answer
 from zlayer.model.deployment import Endpoint
 from zlayer.model.records import decided
-from zlayer.probes import Outcome, Response, request_response
+from zlayer.probes import Response, request_response
 
 ANSWER_S = 60.0  # an app may load for long after it has opened its port; then the request is sent again
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    """The result of one request."""
+
+    ok: bool  # the answer counts
+    message: str
+    answer: Answer | None = None  # what to report if the replica serves; None: nothing new
 
 
 class FirstRequestProbe:
     """The first request to one attempt. The request stays open across probes, so that a slow app gets only one."""
 
     def __init__(self) -> None:
-        self.task: asyncio.Task[Outcome] | None = None  # None: no request is open
+        self.task: asyncio.Task[Verdict] | None = None  # None: no request is open
         self.text = ""  # the open request, for users
         self.sent_at = 0.0
         self.is_repeat = False  # the replica has answered before, and gets requests since
@@ -44,7 +54,7 @@ class FirstRequestProbe:
         """Start the request; `task` gets its outcome."""
         request = make_request(state.assignment.service.name, endpoint, address)
         self.text, self.sent_at, self.is_repeat = request.text, services.clock.now(), is_repeat
-        judged = _judge(state, services, endpoint, request, is_repeat=is_repeat)
+        judged = (_judge_again if is_repeat else _judge)(state, services, endpoint, request)
         self.task = asyncio.create_task(judged, name=f"first request {address}")
 
     async def close(self) -> None:
@@ -54,44 +64,93 @@ class FirstRequestProbe:
             await cancel_and_wait(task)
 
 
-async def _judge(
-    state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request, *, is_repeat: bool
-) -> Outcome:
+def recall_answers(states: Iterable[ReplicaState], services: NodeServices) -> None:
+    """Fill `answered_revisions` from the states that an earlier process saved."""
+    for state in sorted(states, key=lambda state: state.assignment.allocation.created_at):
+        if state.answer is not None:
+            _remember(state, services, state.answer)
+
+
+def _key_of(state: ReplicaState) -> tuple[str, str]:
+    return state.assignment.allocation.deployment.lower(), state.assignment.allocation.service
+
+
+def _remember(state: ReplicaState, services: NodeServices, answer: Answer) -> None:
+    if answer.is_failure or (answer.status and not is_server_error(answer.status)):
+        status = HTTPStatus.INTERNAL_SERVER_ERROR if answer.is_failure else answer.status
+        services.answered_revisions[_key_of(state)] = state.assignment.allocation.revision, status
+    else:
+        services.answered_revisions.pop(_key_of(state), None)
+
+
+async def _judge_again(state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request) -> Verdict:
+    """Send the request to a replica that has answered before, and return whether its answer counts."""
+    response, text = await _browse(request, endpoint, state.assignment.service.health.timeout_s)
+    before = state.answer or Answer(status=HTTPStatus.OK, text="")
+    has_worked = not before.is_failure and not is_server_error(before.status)
+    if response is None:
+        is_failure = has_worked and endpoint.is_public
+        return Verdict(False, text, Answer(status=0, text=text, is_failure=True) if is_failure else None)
+    status = response.status
+    is_failure = (before.is_failure and is_server_error(status)) or (
+        has_worked and is_broken_site(endpoint, status, response.headers)
+    )
+    answer = Answer(status=status, text=text, is_failure=is_failure)
+    is_settled = state.health == "healthy" and not state.is_unconfirmed
+    if not is_settled and await _is_worse(state, services, endpoint, request, status):
+        return Verdict(False, f"{text}, unlike the replicas that serve", answer)
+    revision = state.assignment.allocation.revision
+    if services.answered_revisions.get(_key_of(state), (revision, status))[0] == revision:
+        _remember(state, services, answer)
+    return Verdict(True, text, answer)
+
+
+async def _is_worse(
+    state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request, status: int
+) -> bool:
+    """Return whether the status is an error that the replicas that serve do not have."""
+    # Apps answer 400 to a host that is missing in their settings
+    is_error = is_server_error(status) or status == HTTPStatus.BAD_REQUEST
+    return is_error and await _has_better_replica(state, services, endpoint, request, status)
+
+
+async def _judge(state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request) -> Verdict:
     """Send the request, and return whether its answer counts."""
     allocation, health = state.assignment.allocation, state.assignment.service.health
     response, text = await _browse(request, endpoint, health.timeout_s)
     if response is None:
-        return Outcome(False, text)
+        return Verdict(False, text)
     status = response.status
-    # Apps answer 400 to a host that is missing in their settings
-    if (is_server_error(status) or status == HTTPStatus.BAD_REQUEST) and await _has_better_replica(
-        state, services, endpoint, request, status
-    ):
-        return Outcome(False, f"{text}, unlike the replicas that serve")
-    if is_repeat:
-        return Outcome(True, text)
-    key, now = (allocation.deployment.lower(), allocation.service), services.clock.now()
+    if await _is_worse(state, services, endpoint, request, status):
+        return Verdict(False, f"{text}, unlike the replicas that serve")
+    now = services.clock.now()
     advice = f"Try: zlayer logs {allocation.deployment}/{allocation.service}"
     if not is_server_error(status):
         if status in MISSING_STATUSES and await _has_lost_page(state, services, endpoint, request, status):
             message = f"{text}, unlike the revision before. {advice}"
             services.events.note(decided(allocation, "page-missing", message, at=now, level="warning"))
-        services.answered_revisions[key] = allocation.revision, status
-        return Outcome(True, text)
+        answer = Answer(status=status, text=text)
+        _remember(state, services, answer)
+        return Verdict(True, text, answer)
     is_broken = is_broken_site(endpoint, status, response.headers)
     running_s = now - (state.started_at or now)
     if may_be_starting(status, running_s, health) or (
         is_broken and allocation.revision == 1 and may_await_database(running_s, state.assignment.service)
     ):
-        return Outcome(False, text)
+        return Verdict(False, text)
     # The earlier revision had stopped first, for its volume or in its sleep. Other pages may work, so this one serves.
-    good_revision, _ = services.answered_revisions.pop(key, (allocation.revision, status))
-    if good_revision < allocation.revision and services.routing.find_other_backend(allocation, endpoint.name) is None:
-        kind, message = "new-server-error", f"{text}, unlike revision {good_revision}"
+    revision, earlier_status = services.answered_revisions.get(_key_of(state), (allocation.revision, 0))
+    has_failed = is_server_error(earlier_status)
+    is_alone = services.routing.find_other_backend(allocation, endpoint.name) is None
+    if revision < allocation.revision and not has_failed and is_alone:
+        kind, message, is_failure = "new-server-error", f"{text}, unlike revision {revision}", True
     else:
+        is_failure = is_broken and (allocation.revision == 1 or has_failed)
         kind, message = "site-error" if is_broken else "server-error", f"{text}. {advice}"
     services.events.note(decided(allocation, kind, message, at=now, level="warning"))
-    return Outcome(True, text)
+    answer = Answer(status=status, text=text, is_failure=is_failure)
+    _remember(state, services, answer)
+    return Verdict(True, text, answer)
 
 
 async def _has_lost_page(
@@ -99,7 +158,7 @@ async def _has_lost_page(
 ) -> bool:
     """Return whether an earlier revision answered the request below 400. That revision may have stopped already."""
     allocation = state.assignment.allocation
-    earlier = services.answered_revisions.get((allocation.deployment.lower(), allocation.service))
+    earlier = services.answered_revisions.get(_key_of(state))
     if earlier is None:
         return allocation.revision > 1 and await _has_better_replica(state, services, endpoint, request, status)
     revision, earlier_status = earlier

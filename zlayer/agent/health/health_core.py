@@ -9,7 +9,7 @@ unhealthy, and one success makes it healthy again. Probing never stops.
 import msgspec
 
 from zlayer.config import HealthLimits
-from zlayer.model.allocation import HealthState
+from zlayer.model.allocation import Answer, HealthState
 from zlayer.model.deployment import Health
 
 REQUEST_PAUSE_S = 0.3  # least pause between two first requests: an app may log each one as an error
@@ -27,6 +27,7 @@ class HealthProgress(msgspec.Struct, frozen=True):
     healthy_since: float | None = None
     message: str = ""
     is_unconfirmed: bool = False  # the first request is sent again after `min_healthy_time`
+    answer: Answer | None = None
 
 
 def start_progress(now: float, limits: HealthLimits) -> HealthProgress:

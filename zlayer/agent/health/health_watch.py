@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import msgspec
 
 from zlayer.agent.health import health_core
-from zlayer.agent.health.first_request import FirstRequestProbe
+from zlayer.agent.health.first_request import FirstRequestProbe, Verdict
 from zlayer.agent.health.first_request_core import choose_endpoint
 from zlayer.agent.health.health_core import HealthProgress
 from zlayer.agent.health.health_tls import connect_tls
@@ -17,6 +17,7 @@ from zlayer.agent.replica.tasks import wait_for_wake_or_task
 from zlayer.agent.services import NodeServices
 from zlayer.aio import Wakeup
 from zlayer.clock import round_to_second
+from zlayer.model.allocation import Answer
 from zlayer.model.deployment import CommandCheck, Endpoint, Health, HttpCheck, TcpCheck
 from zlayer.model.ids import ContainerId
 from zlayer.model.records import decided
@@ -58,13 +59,24 @@ class HealthWatch:
         is notified first. Cancelling it also ends the running probe."""
         is_asked = self.progress.successes == 0 or self.progress.is_unconfirmed
         endpoint = choose_endpoint(self._state.assignment.service) if is_asked else None
-        if endpoint is None:
+        failing = None if is_asked else self._failing_endpoint()
+        if failing is not None:
+            if (task := self._first_request.task) is not None and task.done():
+                await self._first_request.close()
+                await self._confirm(note, task.result().answer)
+                return
+        elif endpoint is None:
             await self._first_request.close()  # a new revision may no longer ask for it
+            if self.progress.answer is not None and self.progress.answer.is_error and not is_asked:
+                await self._confirm(note, Answer(status=0, text=""))
+                return
             if self.progress.is_unconfirmed:
                 await self._confirm(note)
         elif (task := self._first_request.task) is not None:
-            await_answer = self._await_repeat if self.progress.is_unconfirmed else self._await_answer
-            await await_answer(task, endpoint, note, changed)
+            if self.progress.is_unconfirmed:
+                await self._await_repeat(task, endpoint, note, changed)
+            else:
+                await self._await_answer(task, note, changed)
             return
         clock = self._services.clock
         due_in_s = self.progress.next_probe_at - clock.now()
@@ -77,10 +89,13 @@ class HealthWatch:
             wait_s = round_to_second(wait_s)
         # Without a check, a container is healthy while its process runs
         is_settled = self._health.check is None and self.progress.state == "healthy" and endpoint is None
+        is_settled = is_settled and failing is None
         is_changed = await changed.wait(LOG_CHECK_S if is_settled else wait_s)
         self._report_log_end()
         if is_changed or is_settled:
             return
+        if failing is not None and self._first_request.task is None:
+            self._first_request.send(self._state, self._services, failing, self._address, is_repeat=True)
         outcome = await self._probe()
         if outcome.ok and self.progress.successes == 0:
             outcome = await check_protocols(self._address, self._endpoints, outcome, timeout_s=self._health.timeout_s)
@@ -89,10 +104,15 @@ class HealthWatch:
             return
         self.progress = health_core.apply_probe(self.progress, outcome.ok, outcome.message, clock.now(), self._health)
         await note(self)
+        if failing is not None and (task := self._first_request.task) is not None:
+            await asyncio.wait({task}, timeout=SLOW_ANSWER_S)  # a slower answer is noted after the next probe
 
-    async def _await_answer(
-        self, task: "asyncio.Task[Outcome]", endpoint: Endpoint, note: NoteHealth, changed: Wakeup
-    ) -> None:
+    def _failing_endpoint(self) -> Endpoint | None:
+        """Return the endpoint that is asked with each probe, because its last answer was an error."""
+        answer = self.progress.answer
+        return choose_endpoint(self._state.assignment.service) if answer is not None and answer.is_error else None
+
+    async def _await_answer(self, task: "asyncio.Task[Verdict]", note: NoteHealth, changed: Wakeup) -> None:
         """Call `note` with the outcome of the first request, or with the fact that the request is slow."""
         clock = self._services.clock
         await wait_for_wake_or_task(changed, task, timeout_s=SLOW_ANSWER_S)
@@ -101,19 +121,19 @@ class HealthWatch:
             outcome = task.result()
             await self._first_request.close()
         elif not self.progress.message.startswith(self._first_request.text):
-            outcome = Outcome(False, f"{self._first_request.text}: the port is open, but there is no answer yet")
+            outcome = Verdict(False, f"{self._first_request.text}: the port is open, but there is no answer yet")
         else:
             return
         if outcome.ok:
             healthy = health_core.apply_probe(self.progress, True, outcome.message, clock.now(), self._health)
-            is_unconfirmed = not self._first_request.is_repeat and self._may_replace_another(endpoint)
-            self.progress = msgspec.structs.replace(healthy, is_unconfirmed=is_unconfirmed)
+            is_unconfirmed = not self._first_request.is_repeat and self._min_healthy_s > 0
+            self.progress = msgspec.structs.replace(healthy, is_unconfirmed=is_unconfirmed, answer=outcome.answer)
         else:
             self.progress = health_core.keep_waiting(self.progress, outcome.message, clock.now(), self._health)
         await note(self)
 
     async def _await_repeat(
-        self, task: "asyncio.Task[Outcome]", endpoint: Endpoint, note: NoteHealth, changed: Wakeup
+        self, task: "asyncio.Task[Verdict]", endpoint: Endpoint, note: NoteHealth, changed: Wakeup
     ) -> None:
         """Confirm the replica, or take it out of the routing if the repeated request fails or is slow. A slow request
         stays open, and its answer confirms the replica."""
@@ -123,18 +143,21 @@ class HealthWatch:
             outcome = task.result()
             await request.close()
         elif clock.now() >= request.sent_at + timeout_s:
-            outcome = Outcome(False, f"{request.text}: no answer in {timeout_s:g} s")
+            outcome = Verdict(False, f"{request.text}: no answer in {timeout_s:g} s")
         else:
             return
         if outcome.ok or not self._may_replace_another(endpoint):
-            await self._confirm(note)
+            await request.close()
+            await self._confirm(note, outcome.answer)
             return
         message = f"{outcome.message}, after it had answered its first request"
         self.progress = health_core.withdraw(self.progress, message, clock.now(), self._health)
         await note(self)
 
-    async def _confirm(self, note: NoteHealth) -> None:
+    async def _confirm(self, note: NoteHealth, answer: Answer | None = None) -> None:
         self.progress = msgspec.structs.replace(self.progress, is_unconfirmed=False)
+        if answer is not None:
+            self.progress = msgspec.structs.replace(self.progress, answer=answer, message=answer.text)
         await note(self)
 
     def _may_replace_another(self, endpoint: Endpoint) -> bool:
@@ -190,4 +213,5 @@ def _progress_of(state: ReplicaState, services: NodeServices) -> HealthProgress:
         healthy_since=state.healthy_since,
         message=state.message,
         is_unconfirmed=state.health == "healthy" and state.is_unconfirmed,
+        answer=state.answer if state.health == "healthy" else None,
     )

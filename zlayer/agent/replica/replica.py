@@ -457,9 +457,9 @@ class Replica:
 
     async def _note_health(self, health: HealthWatch) -> None:
         progress, before = health.progress, self.state
-        self._health = progress
+        self._health, answer = progress, progress.answer if progress.state == "healthy" else before.answer
         is_same = (progress.state, progress.healthy_since) == (before.health, before.healthy_since)
-        is_same = is_same and progress.is_unconfirmed == before.is_unconfirmed
+        is_same = is_same and (progress.is_unconfirmed, answer) == (before.is_unconfirmed, before.answer)
         # Probably the program does not listen yet
         is_new = progress.state == "starting" and progress.wait_s < REPORT_FAILURES_FROM_S
         if is_same and (progress.state == "healthy" or progress.message == before.message or is_new):
@@ -474,6 +474,7 @@ class Replica:
                 health=progress.state,
                 healthy_since=progress.healthy_since,
                 is_unconfirmed=progress.is_unconfirmed,
+                answer=answer,
                 message=progress.message,
             )
         except NodeStateError as exc:  # the status was reported; probing continues, and the next process probes again

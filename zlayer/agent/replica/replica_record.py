@@ -115,6 +115,7 @@ class ReplicaRecord:
             isolated=container_id(self.id, state.isolated) if state.isolated else "",
             keeps_data=self.keeps_data,
             is_unconfirmed=state.health == "healthy" and state.is_unconfirmed,
+            error=state.answer if state.health == "healthy" and state.answer and state.answer.is_error else None,
             takes_direct=True,
         )
 

@@ -21,7 +21,7 @@ from zlayer.aio import in_thread
 from zlayer.errors import NodeStateError
 from zlayer.files import make_folder, remove_quietly, write_atomically
 from zlayer.formats import FileFormat
-from zlayer.model.allocation import Allocation, Assignment, ExitRecord, HealthState, Phase
+from zlayer.model.allocation import Allocation, Answer, Assignment, ExitRecord, HealthState, Phase
 from zlayer.model.ids import AllocationId
 
 log = logging.getLogger(__name__)
@@ -40,6 +40,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     health: HealthState = "unknown"
     healthy_since: float | None = None
     is_unconfirmed: bool = False  # see AllocationStatus
+    answer: Answer | None = None  # it outlasts the attempt: the next revision is compared with it
     started_at: float | None = None
     address4: str = ""
     address6: str = ""

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import click
 
+from zlayer.cli.app.answers import check_answers
 from zlayer.cli.app.certificate_warnings import warn_of_certificates
 from zlayer.cli.app.deploy_request import print_mistakes, read_request
 from zlayer.cli.app.plan import PLAN_FORMAT, print_plan, request_plan
@@ -103,8 +104,9 @@ def follow_deploy(client: ApiClient, accepted: DeploymentDetails, *, timeout_s: 
     started_at = time.monotonic()
     with continues_after_interrupt(accepted.name, f"zlayer status {accepted.name}"):
         state = wait_for_revision(client, accepted.name, accepted.revision, timeout_s=timeout_s, is_erased=True)
-    if accepted.is_changed:
-        print_late_warnings(client, accepted)
+        if accepted.is_changed:
+            print_late_warnings(client, accepted)
+        check_answers(client, state, timeout_s=None if timeout_s is None else started_at + timeout_s - time.monotonic())
     if state.deployment.status == "stopped":
         click.echo(f"{accepted.name} revision {accepted.revision} is deployed, with no replicas: see zlayer scale")
         return

@@ -1,9 +1,11 @@
 """`zlayer rollout`: follows, lists, pauses and undoes the revisions of a deployment."""
 
+import time
 from collections.abc import Iterator, Sequence
 
 import click
 
+from zlayer.cli.app.answers import check_answers, raise_answer_error
 from zlayer.cli.app.deploy import follow_deploy
 from zlayer.cli.app.plan import short_digests, sign_of
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
@@ -65,7 +67,7 @@ def status(deployment: str, wait: bool, timeout: float | None, output: str) -> i
       zlayer rollout status shop
       zlayer rollout status shop --no-wait -o json
     """
-    client = connect()
+    client, started_at = connect(), time.monotonic()
     if wait:
         timeout_s = NO_TIMEOUT_S if timeout is None else timeout
         message = f"{deployment} is not ready"
@@ -79,6 +81,10 @@ def status(deployment: str, wait: bool, timeout: float | None, output: str) -> i
     if not print_for_programs(raw, output, lambda: [final.deployment.name]):
         click.echo("\n".join(map(printable, _status_lines(final))))
     status_word = final.deployment.status
+    if status_word in SUCCEEDED and wait:
+        check_answers(client, final, timeout_s=None if timeout is None else started_at + timeout - time.monotonic())
+    elif status_word in SUCCEEDED:
+        raise_answer_error(final)
     return 0 if status_word in SUCCEEDED or (status_word in IN_PROGRESS and not wait) else 1
 
 

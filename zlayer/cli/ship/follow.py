@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import click
 
+from zlayer.cli.app.answers import check_answers
 from zlayer.cli.app.certificate_warnings import wait_for_certificates, warn_of_certificates
 from zlayer.cli.app.deploy import print_late_warnings, wait_for_revision
 from zlayer.cli.app.progress import continues_after_interrupt
@@ -39,6 +40,8 @@ def follow(client: ApiClient, accepted: DeploymentDetails, started_at: float) ->
         new_sites = [service for service in state.services if service.name not in handover.served_before]
         for warning in site_warnings(client, new_sites):
             click.echo(f"warning: {printable(warning)}", err=True)
+    with continues_after_interrupt(name, f"zlayer status {name}"):
+        check_answers(client, state)
 
 
 class _Handover:

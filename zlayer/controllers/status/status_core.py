@@ -151,6 +151,8 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
     measurements = observed.measurements or read_measurements(observed.stats, observed.nodes)
     host = service_host(record.spec.name, name)
     replicas = [describe_replica(view, observed.stats, measurements.usage.get(view.allocation.id)) for view in views]
+    if not service.health.first_request:  # the nodes may not know yet that it was turned off
+        replicas = [msgspec.structs.replace(replica, answer_error="") for replica in replicas]
     wanted = observed.scales[name].wanted if name in observed.scales else 0
     if has_runs(service):
         state, message = job_status_core.job_state(
@@ -226,6 +228,8 @@ def describe_replica(view: AllocationView, stats: Sequence[NodeStats], usage: Al
         io_pressure=usage.io_pressure if usage is not None else None,
         is_asleep=status is not None and status.asleep,
         isolated=status.isolated if status is not None else "",
+        is_unconfirmed=status is not None and status.is_unconfirmed,
+        answer_error=status.error.text if status is not None and status.error and status.error.is_failure else "",
     )
 
 

@@ -188,6 +188,9 @@ def _health_fact(view: AllocationView, service: Service, context: Context) -> Wh
     status, name, check = _status_of(view), name_of(view), service.health.check
     running_for = format_duration(context.now - (status.started_at or context.now))
     message = status.message or f"no check has passed yet, {running_for} after its start"
+    if status.health == "healthy" and (error := status.error) is not None:
+        cause = f"{name} gets requests, but answers with an error: {error.text}"
+        return _make_fact("health", "wrong" if error.is_failure else "note", error.text, cause, f"zlayer logs {name}")
     if status.health == "healthy":
         return _make_fact("health", "ok", status.message or "healthy")
     port = _port_of(check)
