@@ -13,6 +13,7 @@ from zlayer.files import unescape_mount_path
 
 MOUNTS, PLANNED = Path("/proc/self/mountinfo"), Path("/etc/fstab")
 WAITS_FOR = "waiting for the disk of"  # other modules recognize this error by these words in a replica's message
+OVERLAY_FIX = "put the data folder on ext4, XFS or Btrfs: `--data-dir`, or a volume if zlayer runs in a container"
 ANSWER_S = 5.0  # a working file server answers within milliseconds
 KILL_S = 1.0
 # File systems that another program or machine serves. When that one is gone, accessing them blocks.
@@ -47,6 +48,14 @@ def find_mount(path: Path, mounts: Sequence[MountEntry]) -> MountEntry:
     several have the same mount point."""
     containing = [mount for mount in mounts if path.is_relative_to(mount.place)]
     return max(reversed(containing), key=lambda mount: len(mount.place.parts), default=MountEntry(Path("/"), "rootfs"))
+
+
+def describe_overlay_folder(folder: Path) -> str:
+    """Return why containers cannot write below the folder, if it is on overlayfs: the kernel refuses that as the upper
+    layer of another overlay. Empty for other file systems."""
+    real = folder.resolve()
+    is_overlay = find_mount(real, read_mounts()).kind == "overlay"
+    return f"the folder {real} is on overlayfs, which cannot hold the files that containers write" if is_overlay else ""
 
 
 def find_unmounted_disk(path: Path, mounts: Sequence[MountEntry], table: Path = PLANNED) -> Path | None:

@@ -8,7 +8,15 @@ from zlayer.cli.doctor.machine import Finding
 from zlayer.disk_space import describe_full_disk
 from zlayer.errors import DiskMissingError
 from zlayer.model.disks import DiskRecord
-from zlayer.mounts import check_file_server, check_fstab_disk, find_mount, is_disk_missing, read_mounts
+from zlayer.mounts import (
+    OVERLAY_FIX,
+    check_file_server,
+    check_fstab_disk,
+    describe_overlay_folder,
+    find_mount,
+    is_disk_missing,
+    read_mounts,
+)
 from zlayer.paths import Paths
 
 
@@ -19,6 +27,8 @@ def find_disks(paths: Paths) -> Finding:
     count = 0
     try:
         check_fstab_disk(paths.data, read_mounts())
+        if problem := describe_overlay_folder(paths.writable):
+            return Finding("disks", False, problem, OVERLAY_FIX)
         for file in sorted(paths.disks.glob("*.json")):
             note = msgspec.json.decode(file.read_bytes(), type=DiskRecord)
             problem = _problem(note)

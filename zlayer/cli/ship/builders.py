@@ -73,19 +73,23 @@ class Builder(Protocol):
 
 def choose_program(client: ApiClient, name: str = "") -> Builder:
     """Return the program called `name`, else the first one that answers. Raises MissingToolError."""
-    silent = []
+    silent: dict[str, str] = {}
     for program in (name,) if name else PROGRAMS:
         answer = answer_of([program, "version"])
         if answer is None:
             continue
         if answer.code == 0:
+            for other, why in silent.items():
+                click.echo(f"warning: {other} does not answer, so {program} builds: {printable(why)}", err=True)
             # Debian's package podman-docker calls podman `docker`
             is_podman = program == "docker" and b"podman" in answer.output.lower()
             return ProgramBuilder("podman" if is_podman else program, answer.output, KnownLayers(client))
-        silent.append(f"{program}: {' '.join(last_lines(answer.output, 1))}")
+        silent[program] = " ".join(last_lines(answer.output, 1))
     if silent:
         raise MissingToolError(
-            "no program that builds images answers", why="; ".join(silent), fix="start it, and check: docker version"
+            "no program that builds images answers",
+            why="; ".join(f"{program}: {why}" for program, why in silent.items()),
+            fix="start it, and check: docker version",
         )
     raise MissingToolError(
         f"{name} is not installed" if name else "this machine has no program that builds images",

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from zlayer.errors import RuntimeFailedError
+from zlayer.mounts import OVERLAY_FIX, describe_overlay_folder
 from zlayer.runtime.bundle.bundle import Bundle
 from zlayer.runtime.bundle.user_namespace import UserNamespace
 
@@ -124,6 +125,8 @@ def _mount(root: Path, links: Path, options: str) -> None:
     try:
         if _libc.mount(b"overlay", os.fsencode(root), b"overlay", 0, options.encode()) != 0:
             code = ctypes.get_errno()
+            if code == errno.EINVAL and "upperdir=" in options and (why := describe_overlay_folder(links / "u")):
+                raise RuntimeFailedError("cannot mount the root", where=str(root), why=why, fix=OVERLAY_FIX)
             raise RuntimeFailedError("cannot mount the root", where=str(root), why=os.strerror(code))
     finally:
         os.chdir("/")  # otherwise the thread would keep the folder's file system busy
