@@ -524,7 +524,7 @@ UPDATE = Table(
             "min_healthy_time",
             duration(or_zero=True),
             "How long a new replica must be healthy before the next old one is replaced. Without a health check, "
-            "the deploy waits this long as well.",
+            "or with `health.first_request`, the deploy waits this long as well.",
             "min_healthy_time_s",
         ),
         Field(
