@@ -83,6 +83,16 @@ def remove_entry(name: str, folder: int) -> None:
         shutil.rmtree(name, dir_fd=folder)
 
 
+def find_folders_with(folder: Path, name: str, *, depth: int) -> Iterator[int]:
+    """Yield the folders of a volume that have a file with this name, up to `depth` levels below its root."""
+    with open_folder(folder) as root:
+        for path, folders, files, descriptor in os.fwalk(".", dir_fd=root):
+            if name in files:
+                yield descriptor
+            if path.count("/") >= depth:
+                folders.clear()
+
+
 def list_volume(folder: Path) -> list[str]:
     """Return the names at the top of a volume."""
     with open_folder(folder) as root:

@@ -126,7 +126,11 @@ def test_the_standby_takes_over_from_a_lost_node_and_gets_a_new_standby(tmp_path
         server.wait(lambda: standby_state(cluster) == "streaming", "the new standby", 90)
         assert sql(cluster, "select count(*) from orders", COPY) == "1001"
         folders = worker.data / "volumes/shop"
-        server.wait(lambda: [path.name for path in folders.iterdir()] == [".data.former"], "the former data", 30)
+        server.wait(
+            lambda: [path.name.partition("-")[0] for path in folders.iterdir()] == [".data.former"],
+            "the former data",
+            30,
+        )
 
 
 @pytest.mark.long

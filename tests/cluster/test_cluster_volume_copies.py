@@ -22,7 +22,8 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(240)]
 
 QUICK = (
     "import zlayer.scheduler.standby_copies_core as core, zlayer.scheduler.volume_moves as moves; "
-    "core.RETRY_S, moves.KEPT_S, moves.TIDY_S = 1.0, 4.0, 0.5"
+    "import zlayer.model.deletion_core as deletion, zlayer.store.former_copies as formers; "
+    "core.RETRY_S, deletion.KEPT_S, formers.COUNT_S, moves.TIDY_S = 1.0, 20.0, 0.5, 0.5"
 )
 OFTEN = (
     "import zlayer.scheduler.standby_copies_core as core, zlayer.spec.rules_standby as rules; "
@@ -91,11 +92,10 @@ def test_a_service_stays_when_the_disk_of_its_new_node_becomes_full(cluster: Clu
 
 
 def list_files(machine: Machine, deployment: str) -> list[str]:
-    """Return what is in the deployment's folder of volumes."""
+    """Return what is in the deployment's folder of volumes, without the IDs of former copies."""
     folder = str(machine.data / "volumes" / deployment)
-    return subprocess.run(
-        machine.space.enter(["ls", "-A", folder]), check=False, capture_output=True, text=True
-    ).stdout.split()
+    listed = subprocess.run(machine.space.enter(["ls", "-A", folder]), check=False, capture_output=True, text=True)
+    return [name.partition("-")[0] for name in listed.stdout.split()]
 
 
 def test_data_that_only_the_image_declares_moves(cluster: Cluster, tmp_path: Path) -> None:
@@ -134,19 +134,45 @@ def test_a_former_copy_is_removed_later_unless_it_is_the_only_one(cluster: Clust
         server.zlayer("volume", "move", "kept/data", there.name)
     server.zlayer("volume", "move", "kept/data", worker.name)
     worker.kill_server()
-    server.wait(lambda: "former copy kept" in server.log.read_text(), "the server to keep the copy", 60)
+    server.wait(lambda: kept_s(server) > 25, "the time of the former copy to end", 90)
     assert list_files(server, "kept") == [".data.former"]
     worker.start()
     server.wait(lambda: list_files(server, "kept") == [], "the copy to be removed", 60)
 
     server.zlayer("volume", "move", "kept/data", server.name)
     worker.kill_server()
-    server.wait(lambda: "copy of a volume not handled" in server.log.read_text(), "the first try to remove it", 60)
+    server.wait(lambda: server.node_states()[worker.name] != "ready", "the node to be lost", 60)
     assert list_files(worker, "kept") == [".data.former"]
     worker.start()
     server.wait(lambda: list_files(worker, "kept") == [], "the copy to be removed", 60)
     assert list_files(server, "kept") == ["data"]
     server.zlayer("down", "kept")
+
+
+def test_a_former_copy_comes_back_by_the_listed_command(cluster: Cluster) -> None:
+    server = cluster.server
+    here, there = start(cluster, "back", "trap exit TERM; echo start >>/data/starts; sleep 1000 & wait")
+
+    def starts() -> int:
+        return len(server.zlayer("exec", "back/app", "--", "cat", "/data/starts").stdout.split())
+
+    server.zlayer("volume", "move", "back/data", there.name)
+    server.zlayer("exec", "back/app", "--", "sh", "-c", "seq 10 >>/data/starts")
+    for node, count in ((here, 2), (there, 13)):  # the data that it replaces can come back, too
+        (former,) = server.json("volume", "describe", "back/data")["formers"]
+        assert former["command"] in server.zlayer("volume", "ls").stderr
+        server.zlayer(*former["command"].split()[1:], "--yes")
+        assert (server.replicas("back/app")[0]["node"], starts()) == (node.name, count)
+    (former,) = server.json("volume", "describe", "back/data")["formers"]
+    server.zlayer("volume", "rm", "back/data", "--former", former["id"], "--yes")
+    server.wait(lambda: list_files(here, "back") == [], "the former copy to be removed", 20)
+    assert starts() == 13
+    server.zlayer("down", "back")
+
+
+def kept_s(server: Machine) -> float:
+    """Return for how long the newest former copy of `kept/data` has existed."""
+    return time.time() - float(server.json("volume", "describe", "kept/data")["formers"][0]["at"])
 
 
 def test_a_service_starts_from_its_regular_copy_when_its_node_is_lost(cluster: Cluster) -> None:

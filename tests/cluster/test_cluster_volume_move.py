@@ -140,7 +140,8 @@ def test_a_volume_moves_with_its_service_and_loses_nothing(cluster: Cluster) -> 
     cluster.server.wait(lambda: len(writer.confirmed) > count + 20, "more rows", 20)
     assert_complete(cluster, writer)
     folders = {machine.name: machine.data / "volumes/shop" for machine in cluster.machines}
-    assert [path.name for path in folders[here].iterdir()] == [".data.former"]
+    (former,) = cluster.server.json("volume", "describe", "shop/data")["formers"]
+    assert [path.name for path in folders[here].iterdir()] == [f".data.former-{former['id']}"]
     assert [path.name for path in folders[there].iterdir()] == ["data"]
     refused = cluster.server.zlayer("volume", "move", "shop/data", there, check=False)
     assert f"already on {there}" in refused.stderr

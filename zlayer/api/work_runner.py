@@ -104,6 +104,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._copies.take_over(volume, standby)
             case w.FinishCopy(volume=volume, step=step):
                 await self._copies.finish(volume, step)
+            case w.ShiftFormer(volume=volume, former=former, step=step, standby=standby):
+                yield msgspec.json.encode(await self._copies.shift_former(volume, former, step, standby))
             case w.HoldReplicas(replicas=replicas, most_s=most_s):
                 async with self._volumes.held(replicas):
                     yield b"held"

@@ -27,6 +27,7 @@ from zlayer.model.data import (
     RestoreRecord,
 )
 from zlayer.model.data_summary import DataProblem
+from zlayer.model.deletion_core import DataCopy, decide_deletion
 from zlayer.model.deployment import BackupKeep, BackupPolicy, Deployment, Service, Volume
 from zlayer.model.host_folders import data_folders, data_volume_names, folder_key, folder_name
 from zlayer.model.volumes import VolumeKey, has_replica
@@ -316,12 +317,14 @@ def expired_backups(backups: Sequence[DataBackup], keep: BackupKeep, now: float)
     newest_first = sort_backups(backups, now)
     proven = [backup for backup in newest_first if backup.proof is not None and not backup.proof.problem]
     healthy = [backup for backup in proven if backup.proof is not None and backup.proof.is_healthy]
-    kept = {backup.id for backup in (*newest_first[:1], *proven[:1], *healthy[:1])} | {
-        backup.id for backup in newest_first if backup.made_at > now - DAY_S
-    }
+    newest = {backup.id for backup in (*newest_first[:1], *proven[:1], *healthy[:1])}
+    kept = {backup.id for backup in newest_first if backup.made_at > now - DAY_S}
     for count, period in ((keep.daily, "%Y-%j"), (keep.weekly, "%G-%V"), (keep.monthly, "%Y-%m")):
         kept |= _newest_of_periods(newest_first, count, period)
-    return [backup for backup in newest_first if backup.id not in kept]
+    copies = [
+        DataCopy(kind="backup", is_only_copy=one.id in newest, is_superseded=one.id not in kept) for one in newest_first
+    ]
+    return [backup for backup, copy in zip(newest_first, copies, strict=True) if decide_deletion(copy) == "delete"]
 
 
 def _newest_of_periods(newest_first: Iterable[DataBackup], count: int, period: str) -> set[str]:

@@ -8,7 +8,6 @@ replica until the leader has repaired what a killed process or a lost node has l
 import asyncio
 import contextlib
 import logging
-import time
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
 import msgspec
@@ -19,20 +18,19 @@ from zlayer.backup.restored_copies import RestoredCopies, Services, VolumeLocks
 from zlayer.clock import Clock
 from zlayer.errors import ConflictError, DataBackupError, NotFoundError, NotServedError, TimedOutError, ZlayerError
 from zlayer.model.data import ExchangedVolume, RestoreRecord
+from zlayer.model.deletion_core import KEPT_S, DataCopy, decide_deletion
 from zlayer.model.deployment import BackupMethod, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.volumes import VolumeKey
-from zlayer.store import Tables, VolumeClaims, WatchCache, replica_views, service_key
+from zlayer.store import RunningTime, Tables, VolumeClaims, WatchCache, read_original, replica_views, service_key
 
 log = logging.getLogger(__name__)
 
-KEPT_S = 7 * 86400.0  # how long the former data is kept
-TRUSTED_CLOCK_S = 6 * 3600.0  # former data is removed only after so long a run: the clock may be wrong at a start
 HEALTHY_S = 60.0  # time for a service to become healthy after the exchange of its data
 ABANDONED_S = 120.0  # an exchange by another server whose locks have ended was interrupted
 LOADING_S = 86400.0  # a restore that another server began so long ago was interrupted
 RETRY_S = 5.0  # pause between two attempts to repair an exchange, for example until a node answers
-TIDY_S = 3600.0
+TIDY_S = 600.0
 RESTORING = "is being restored"  # what locked volumes are reported to do
 
 
@@ -62,7 +60,7 @@ class DataExchanges:
         self._copies = copies
         self._server = server
         self._claims = VolumeClaims(tables, cache, clock, server)
-        self._started_at = time.monotonic()
+        self._running = RunningTime(clock)
         self._active: set[tuple[str, ...]] = set()  # services whose data this process replaces
         self._loading: set[str] = set()  # copies into which this process restores backups
         self._changed = cache.changed(tables.data_restores)
@@ -227,7 +225,7 @@ class DataExchanges:
                 raise
             await self._put(deployment, service, switching)
         # Not before the locks have ended: after a kill, `turn` ends the locks of unsettled restores
-        await self._put(deployment, service, msgspec.structs.replace(record, at=started_at))
+        await self._put(deployment, service, msgspec.structs.replace(record, at=started_at, kept_s=0.0))
         await self._services.start(deployment, service)
         return used
 
@@ -274,13 +272,14 @@ class DataExchanges:
     async def turn(self) -> None:
         """End interrupted restores, and remove former data after some days."""
         await self._claims.drop_abandoned()
+        passed_s = self._running.take()
         for (deployment, service, _), record in self._records().items():
             try:
-                await self._tidy_up(deployment, service, record)
+                await self._tidy_up(deployment, service, record, passed_s)
             except ZlayerError as exc:  # for example, the service was deleted, or its node does not answer
                 log.warning("restore not tidied up", extra={"service": f"{deployment}/{service}", "why": str(exc)})
 
-    async def _tidy_up(self, deployment: str, service: str, record: RestoreRecord) -> None:
+    async def _tidy_up(self, deployment: str, service: str, record: RestoreRecord, passed_s: float) -> None:
         now, is_own = self._clock.now(), record.server == self._server
         if (deployment, service) in self._active or record.kept[0] in self._loading:
             return
@@ -294,9 +293,25 @@ class DataExchanges:
         elif record.is_switching:
             if is_own or now > record.at + ABANDONED_S:
                 await self._repair(deployment, service, record)
-        elif now > record.at + KEPT_S and time.monotonic() > self._started_at + TRUSTED_CLOCK_S:
+        elif await self._may_delete(record):
             event = f"former data of {deployment}/{service} was removed"
             await self._remove_copy(deployment, service, record, event)
+        elif passed_s:
+            key, restores = (*service_key(deployment, service), record.kept[0]), self._tables.data_restores
+            stored, counted = (
+                self._cache.find(restores, *key),
+                msgspec.structs.replace(record, kept_s=record.kept_s + passed_s),
+            )
+            if stored.value == record:
+                await self._cache.write(self._tables, (restores.compare(stored),), (restores.op_put(key, counted),))
+
+    async def _may_delete(self, record: RestoreRecord) -> bool:
+        copy = DataCopy(kind="former", original="has data", kept_s=record.kept_s)
+        for one in record.exchanges:
+            if decide_deletion(copy) == "delete":  # only then its node is asked
+                original = await read_original(self._cache, self._tables, self._nodes.measure_volume, one.volume)
+                copy = msgspec.structs.replace(copy, original=original)
+        return decide_deletion(copy) == "delete"
 
     async def _repair(self, deployment: str, service: str, record: RestoreRecord) -> None:
         """End an interrupted exchange: all volumes get data of the same time."""
@@ -348,7 +363,7 @@ class DataExchanges:
         async with contextlib.AsyncExitStack() as stack:
             for one in self._present(record):
                 used = await stack.enter_async_context(
-                    self._volumes.lock(one.volume, RESTORING, may_be_used=may_be_used)
+                    self._volumes.lock(one.volume, RESTORING, may_be_used=may_be_used, replaces=True)
                 )
                 used.event = f"volume {'/'.join(one.volume)} got other data by `zlayer restore`"
                 await stack.enter_async_context(self._volumes.lock(one.kept, RESTORING))

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from zlayer.backup.data_backups import DataBackups
-from zlayer.backup.data_exchanges import KEPT_S, DataExchanges
+from zlayer.backup.data_exchanges import DataExchanges
 from zlayer.backup.major_upgrades_core import (
     SHOW_LIBRARIES,
     VersionChange,
@@ -31,6 +31,7 @@ from zlayer.backup.upgrade_switches import Author, UpgradeParts, UpgradeSwitch
 from zlayer.errors import ConflictError, UpgradeFailedError, ZlayerError
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.data import ExchangedVolume, RestoreRecord
+from zlayer.model.deletion_core import KEPT_S
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.major_upgrades import UPGRADING, Transferred, UpgradeRecord

@@ -33,10 +33,16 @@ class VolumeLocks(Protocol):
     """Locks volumes, as zlayer.scheduler does."""
 
     def lock(
-        self, key: VolumeKey, activity: str, node: NodeId | None = None, *, may_be_used: bool = False
+        self,
+        key: VolumeKey,
+        activity: str,
+        node: NodeId | None = None,
+        *,
+        may_be_used: bool = False,
+        replaces: bool = False,
     ) -> AbstractAsyncContextManager[LockedVolume]:
         """Let no replica start that uses the volume; with a `node`, create it there. `may_be_used`: replicas that use
-        it now are stopped later."""
+        it now are stopped later. `replaces`: it may get other data."""
 
     async def unlock(self, keys: Sequence[VolumeKey], activity: str) -> None:
         """End the locks of a killed process whose activity starts like this."""

@@ -8,14 +8,16 @@ import msgspec
 
 from zlayer.clock import Clock
 from zlayer.config import NodeLimits
-from zlayer.errors import ConflictError, ZlayerError
+from zlayer.errors import ConflictError, NotServedError
 from zlayer.model.allocation import AllocationStatus
+from zlayer.model.deletion_core import DataCopy, decide_deletion
 from zlayer.model.deployment import Deployment
+from zlayer.model.former_data import FormerRecord, former_id
 from zlayer.model.ids import NodeId
 from zlayer.model.secrets import SecretRequest
 from zlayer.model.standbys import StandbyRecord
-from zlayer.model.volumes import VolumeKey, VolumeUse
-from zlayer.store import Tables, WatchCache
+from zlayer.model.volumes import VolumeKey, VolumeRecord, VolumeUse, is_image_volume
+from zlayer.store import Tables, WatchCache, read_original
 
 
 class LockedVolume(Protocol):
@@ -62,6 +64,9 @@ class StandbyNodes(Protocol):
     async def take_over(self, node: NodeId, volume: VolumeKey, standby: VolumeKey) -> None:
         """Make the volume `standby` of a node the volume `volume`. Can be repeated."""
 
+    async def keep_standby(self, node: NodeId, volume: VolumeKey, former: str, standby: VolumeKey) -> bool:
+        """Make the volume `standby` a former copy of `volume`, and return whether it has data. Can be repeated."""
+
     async def measure_volume(self, node: NodeId, volume: VolumeKey) -> VolumeUse:
         """Return the size of a volume."""
 
@@ -84,46 +89,64 @@ class StandbyParts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def remove_copy(parts: StandbyParts, record: StandbyRecord, deployment: str) -> bool:
-    """Remove a standby of `deployment` with its volumes. Return False while it still stops.
+    """Remove a standby of `deployment`; its data becomes a former copy. Return False while it still stops.
 
-    Raises ConflictError while it may have the last copy of the database.
+    Raises ConflictError while it could take over, and may have the last copy of the database.
     """
     if not record.copy:
         return True
-    if record.has_data:
-        await _check_original(parts, record, deployment)
+    volumes, nodes = parts.cache.snapshot(parts.tables.volumes), parts.cache.snapshot(parts.tables.nodes)
+    copies = {key: (deployment.lower(), *key[1:]) for key in volumes if key[0] == record.copy.lower()}
     deployed = parts.cache.snapshot(parts.tables.deployments).get((record.copy.lower(),))
     if deployed is not None:
         if not deployed.value.deleting:
+            for key, volume in copies.items():
+                is_usable = record.has_data and bool(record.build) and (volumes[key].value.node,) in nodes
+                await _check_original(parts, volume, is_usable=is_usable)
             await parts.services.delete(record.copy)
         return False
-    volumes = parts.cache.snapshot(parts.tables.volumes)
-    for volume in [volume for volume in volumes if volume[0] == record.copy.lower()]:
-        node = volumes[volume].value.node
-        async with parts.volumes.lock(volume, "is being removed") as lock:
-            if node is not None and (node,) in parts.cache.snapshot(parts.tables.nodes):
-                await parts.nodes.remove_volume(node, volume)
+    for key, volume in copies.items():
+        stored = volumes[key].value
+        async with parts.volumes.lock(key, "is being removed") as lock:
+            if stored.node is not None and (stored.node,) in nodes:
+                await _put_aside(parts, record, stored, key, volume)
             lock.is_removed = True
     return True
 
 
-async def _check_original(parts: StandbyParts, record: StandbyRecord, deployment: str) -> None:
-    """Raise ConflictError unless the database's node confirms that it has data. The records of a node that lost its
-    power a moment ago still look good."""
-    volumes, nodes = parts.cache.snapshot(parts.tables.volumes), parts.cache.snapshot(parts.tables.nodes)
-    for copy, stored in volumes.items():
-        key = (deployment.lower(), *copy[1:])
-        if copy[0] != record.copy.lower() or (stored.value.node,) not in nodes or key not in volumes:
-            continue  # an operator has removed the standby's node, or the database's volume
-        name, node = "/".join(key), volumes[key].value.node
-        why = f"volume {name} has no data"
-        try:
-            if node is not None and not (await parts.nodes.measure_volume(node, key)).is_empty:
-                continue
-        except ZlayerError:
-            why = f"the node of volume {name} does not answer"
+async def _check_original(parts: StandbyParts, volume: VolumeKey, *, is_usable: bool) -> None:
+    original = await read_original(parts.cache, parts.tables, parts.nodes.measure_volume, volume)
+    if decide_deletion(DataCopy(kind="standby", original=original, is_usable=is_usable)) == "keep":
+        name = "/".join(volume)
         raise ConflictError(
             "the standby is kept, because it may have the last copy of the database",
-            why=why,
+            why=f"volume {name} has no data" if original == "empty" else f"the node of volume {name} does not answer",
             fix="start that node again, or deploy the service with `standby: {}` to let the standby take over",
         )
+
+
+async def _put_aside(
+    parts: StandbyParts, record: StandbyRecord, copy: VolumeRecord, key: VolumeKey, volume: VolumeKey
+) -> None:
+    """Make the standby's volume `key` a former copy of the service's `volume`."""
+    assert copy.node is not None  # noqa: S101 - checked by the caller
+    former = FormerRecord(
+        volume=volume,
+        node=copy.node,
+        id=former_id(copy.at),
+        at=parts.clock.now(),
+        why="the end of its standby",
+        contained_in=None if record.is_only_copy else record.replaced_at,
+    )
+    if is_image_volume(key):  # the database is in the named volume
+        await parts.nodes.remove_volume(copy.node, key)
+        return
+    try:
+        has_data = await parts.nodes.keep_standby(copy.node, volume, former.id, key)
+    except NotServedError:  # an older node keeps no former copy of a standby
+        await _check_original(parts, volume, is_usable=record.has_data)
+        await parts.nodes.remove_volume(copy.node, key)
+        return
+    is_removed = volume not in parts.cache.snapshot(parts.tables.volumes)
+    former = msgspec.structs.replace(former, is_ordered=is_removed or not has_data)
+    await parts.cache.write(parts.tables, (), (parts.tables.volume_formers.op_put(former.key, former),))

@@ -9,7 +9,7 @@ the next leader can repeat:
 3. Its node makes its data that of the volume, and one transaction binds the volume to that node. The scheduler then
    starts the service there.
 
-So at most one database accepts clients. The former data is put aside by `zlayer.scheduler.volume_moves`.
+So at most one database accepts clients. The former data is put aside by `zlayer.store.former_copies`.
 """
 
 import secrets
@@ -30,9 +30,10 @@ from zlayer.backup.standby_core import (
     watch_command,
 )
 from zlayer.backup.standby_parts import StandbyParts, remove_copy
-from zlayer.errors import ConflictError
+from zlayer.errors import ConflictError, NotFoundError
 from zlayer.model.allocation import AllocationStatus, AllocationView
 from zlayer.model.deployment import Service
+from zlayer.model.former_data import FormerRecord, former_id
 from zlayer.model.ids import NodeId
 from zlayer.model.node import OutageRecord, describe_mismatch
 from zlayer.model.records import Decision, Level
@@ -40,7 +41,18 @@ from zlayer.model.secrets import SecretRequest
 from zlayer.model.standbys import TAKING_OVER, StandbyRecord
 from zlayer.model.volume_moves import MoveRecord
 from zlayer.model.volumes import TAKEN_OVER, VolumeKey, VolumeRecord
-from zlayer.store import Compare, Found, Operation, Record, absent, check_unclaimed, replica_views, service_key
+from zlayer.store import (
+    Compare,
+    Found,
+    Operation,
+    Record,
+    absent,
+    check_unclaimed,
+    find_way_back,
+    read_original,
+    replica_views,
+    service_key,
+)
 
 COMMAND_S = 90.0  # limit for a command in a container
 WATCH_S = 10.0  # the same for the regular check
@@ -93,10 +105,14 @@ class StandbyStep:
         elif self._record.copy and not self._record.build:
             if await remove_copy(self._parts, self._record, self._deployment):
                 await self._change(state="waiting", copy="", node=None)
-        elif self._record.copy and self._restored_at() > self._record.restored_at:
+        elif self._record.copy and self._is_outdated(home.value):
             await self._build_again("the database was restored")
         elif self._record.copy and self._record.node is not None and not self._is_known(self._record.node):
             await self._build_again("its node was removed")
+        elif self._record.has_data and self._find_running_copy() is None and await self._is_empty(self._copy_volume):
+            await self._build_again("its folder is missing")
+        elif self._record.has_data and not self._find_ready(node) and await self._is_empty(self._volume):
+            await self._build_again("the database's folder is missing, so the standby's data is kept as a former copy")
         elif self._record.has_data and await self._is_lost(home, node):
             return
         elif self._record.copy:
@@ -114,6 +130,9 @@ class StandbyStep:
             service.follows != self._name for service in existing.value.spec.services.values()
         ):
             raise ConflictError(f"there is another deployment {name}", fix="rename it: the standby needs this name")
+        restored_at = self._restored_at()
+        replaced_at = self._cache.snapshot(self._tables.volumes)[self._volume].value.replaced_at
+        self._check_secret(name)
         self._find_nodes(home)
         replica = self._find_replica(home)
         password, salt = secrets.token_urlsafe(32), secrets.token_bytes(16)
@@ -146,12 +165,19 @@ class StandbyStep:
             node=None,
             system_id="",
             is_only_copy=False,
-            restored_at=self._restored_at(),
+            restored_at=restored_at,
+            replaced_at=replaced_at,
             problem="",
             fix="",
         )
         if record is not None:
             await self._deploy(home)
+
+    def _check_secret(self, name: str) -> None:
+        """Raise ConflictError if a user's secret has the name that the standby needs for its password."""
+        secret = self._cache.find(self._tables.secrets, name).value
+        if secret is not None and secret.may_use != (name.lower(),):
+            raise ConflictError(f"there is another secret {name}", fix="rename it: the standby needs this name")
 
     async def _deploy(self, home: NodeId) -> None:
         """Deploy the standby, or change it as the service has changed."""
@@ -225,6 +251,13 @@ class StandbyStep:
         if await self._change(state=state, build="", problem="it is built again", fix=""):
             await self._note_event(f"the standby is built again: {reason}", "warning")
 
+    def _is_outdated(self, home: VolumeRecord) -> bool:
+        """Return whether the service's data was replaced after the standby was built."""
+        return home.replaced_at != self._record.replaced_at or self._restored_at() > self._record.restored_at
+
+    async def _is_empty(self, volume: VolumeKey) -> bool:
+        return await read_original(self._cache, self._tables, self._nodes.measure_volume, volume) == "empty"
+
     def _restored_at(self) -> float:
         """Return when a restore, or its undo, last replaced the service's data; 0: not in the last days."""
         restores = self._cache.snapshot(self._tables.data_restores).items()
@@ -257,9 +290,15 @@ class StandbyStep:
         if problem := self._find_operation(home.value, move.value):
             await self.note_problem(f"the standby takes over later: {problem}", "zlayer volume ls")
             return True
-        copy = self._find_copy()
-        if copy is None or copy.status is None or copy.status.phase != "running" or copy.silent_since is not None:
-            await self.note_problem("the nodes of the database and of its standby are both lost", "zlayer get node")
+        copy = self._find_running_copy()
+        if copy is None and self._find_copy() is None:
+            await self._deploy(node)
+            return True
+        if copy is None:
+            fix = (
+                f"start one of them; to give up the standby: zlayer node rm {self._name_of(self._record.node)} --force"
+            )
+            await self.note_problem("the nodes of the database and of its standby are both lost", fix)
             return True
         behind_s = outage.since - self._record.current_at
         if behind_s > MAX_BEHIND_S and not outage.is_confirmed:
@@ -307,28 +346,34 @@ class StandbyStep:
 
     async def _promote(self, lost: NodeId) -> None:
         """Make the standby a primary, which no client knows yet."""
-        copy = self._find_copy()
-        is_ready = copy is not None and copy.status is not None and copy.status.phase == "running"
-        if copy is None or copy.status is None or not is_ready or copy.silent_since is not None:
-            await self._give_up(lost)
+        copy = self._find_running_copy()
+        if copy is None or copy.status is None:
+            await self._give_up(lost, is_final=await self._is_empty(self._copy_volume))
             return
         output = await self._nodes.run(copy.status, promote_command(), {}, COMMAND_S)
         await self._change(state="switching", transaction_at=float(output.split()[0]), node=copy.allocation.node)
 
-    async def _give_up(self, lost: NodeId) -> None:
+    async def _give_up(self, lost: NodeId, *, is_final: bool = False) -> None:
         """Let the database start on its node if that is back, because the standby does not answer. No client has
-        written to the standby until then. Raises ConflictError while both nodes are lost."""
-        if not self._reports(lost):
-            raise ConflictError("neither the database's node nor the standby answers", fix="zlayer get node")
+        written to the standby until then. `is_final`: the standby has no data. Raises ConflictError while both
+        nodes are lost."""
+        node = self._record.node
+        if not (self._reports(lost) or is_final) and node is not None and self._is_known(node):
+            fix = f"start one of the two nodes; to give up the standby: zlayer node rm {self._name_of(node)} --force"
+            raise ConflictError("neither the database's node nor the standby answers", fix=fix)
         home = self._cache.find(self._tables.volumes, *self._volume)
         record = msgspec.structs.replace(
             self._record, state="interrupted", since=self._now(), lost_node=None, build="", problem="it is built again"
         )
-        writes = (
-            self._tables.volumes.op_put(self._volume, VolumeRecord(node=lost, at=self._now())),
+        free = VolumeRecord(node=lost, at=self._now(), replaced_at=self._record.replaced_at)
+        state = "is back and continues" if self._reports(lost) else "keeps the volume"
+        writes = [
+            self._tables.volumes.op_put(self._volume, free),
             self._tables.standbys.op_put(self._key, record),
-            self._event(f"{self._name_of(lost)} is back and continues, because the standby's node is lost", "warning"),
-        )
+            self._event(f"{self._name_of(lost)} {state}, because the standby's node is lost", "warning"),
+        ]
+        if self._record.state == "switching" and node is not None:  # its folder may have the volume's name already
+            writes.append(self._leave_behind(node, "a failed takeover"))
         guards = (self._tables.volumes.compare(home), self._tables.standbys.compare(self._stored))
         await self._cache.write(self._tables, guards, writes)
 
@@ -343,7 +388,14 @@ class StandbyStep:
             if not deployed.value.deleting:
                 await self._parts.services.delete(record.copy)
             return
-        await self._nodes.take_over(record.node, self._volume, self._copy_volume)
+        formers = [stored.value for stored in self._cache.snapshot(tables.volume_formers).values()]
+        if any(one.pending and (one.volume, one.node) == (self._volume, record.node) for one in formers):
+            return  # the node first puts aside what it has of this volume
+        try:
+            await self._nodes.take_over(record.node, self._volume, self._copy_volume)
+        except NotFoundError:
+            await self._give_up(lost, is_final=True)
+            return
         moves = self._cache.find(tables.volume_moves, *self._volume)
         outage = self._cache.snapshot(tables.outages).get((lost,))
         moved = MoveRecord(
@@ -354,7 +406,6 @@ class StandbyStep:
             started_at=record.since,
             state="starting",
             stopped_at=outage.value.since if outage is not None else record.since,
-            has_original=True,
             formers=moves.value.formers if moves.value is not None else (),
         )
         fresh = StandbyRecord(since=now, transaction_at=record.transaction_at)
@@ -371,13 +422,20 @@ class StandbyStep:
             tables.standbys.compare(self._stored),
         )
         writes = (
-            tables.volumes.op_put(self._volume, VolumeRecord(node=record.node, at=now)),
+            tables.volumes.op_put(self._volume, VolumeRecord(node=record.node, at=now, replaced_at=now)),
+            self._leave_behind(lost, "a takeover"),
             tables.volumes.op_delete(self._copy_volume),
             tables.volume_moves.op_put(self._volume, moved),
             tables.standbys.op_put(self._key, fresh),
             self._event(text, "warning"),
         )
         await self._cache.write(tables, guards, writes)
+
+    def _leave_behind(self, node: NodeId, why: str) -> Operation:
+        """Return the write that makes the volume's folder on a node a former copy."""
+        now = self._now()
+        former = FormerRecord(volume=self._volume, node=node, id=former_id(now), at=now, why=why, pending="keep volume")
+        return self._tables.volume_formers.op_put(former.key, former)
 
     async def _lock_again(self, home: Record[VolumeRecord], node: NodeId) -> None:
         """Lock the volume again, because another operation has unlocked it. If the database was started on its node
@@ -407,11 +465,24 @@ class StandbyStep:
 
     def _find_replica(self, home: NodeId) -> AllocationStatus:
         """Return the running database. Raises ConflictError."""
+        if status := self._find_ready(home):
+            return status
+        way_back = find_way_back(self._cache, self._tables, self._volume)
+        fix = f"zlayer why {self._name}{f'; if its data is lost: {way_back}' if way_back else ''}"
+        raise ConflictError(f"{self._name} is not ready", fix=fix)
+
+    def _find_ready(self, home: NodeId) -> AllocationStatus | None:
         for view in replica_views(self._cache, self._tables).get(self._key, ()):
             status = view.status
             if status is not None and status.is_ready and status.node == home and view.silent_since is None:
                 return status
-        raise ConflictError(f"{self._name} is not ready", fix=f"zlayer why {self._name}")
+        return None
+
+    def _find_running_copy(self) -> AllocationView | None:
+        """Return the standby's replica if it runs, and its node reports."""
+        copy = self._find_copy()
+        is_running = copy is not None and copy.status is not None and copy.status.phase == "running"
+        return copy if copy is not None and is_running and copy.silent_since is None else None
 
     def _find_copy(self) -> AllocationView | None:
         """Return the standby's replica."""

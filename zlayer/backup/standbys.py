@@ -121,8 +121,11 @@ class Standbys:
                 for view in replica_views(self._cache, self._tables).get((key[0], key[1]), ()):
                     if stored.value.folder and view.status is not None and view.status.is_ready:
                         await self._parts.nodes.run(view.status, forget_command(), {}, WATCH_S)
-                with contextlib.suppress(NotFoundError):
-                    await self._parts.secrets.remove(stored.value.copy or standby_name(key[0], key[1]))
+                name = stored.value.copy or standby_name(key[0], key[1])
+                secret = self._cache.find(self._tables.secrets, name).value
+                if secret is not None and secret.may_use == (name.lower(),):  # else a user has made it
+                    with contextlib.suppress(NotFoundError):
+                        await self._parts.secrets.remove(name)
                 guards = (self._tables.standbys.compare(stored),)
                 await self._cache.write(self._tables, guards, (self._tables.standbys.op_delete(key),))
         except ConflictError as exc:

@@ -305,6 +305,7 @@ class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True):
     is_loading: bool = False  # the backup is still being restored into the kept volumes
     is_mixed: bool = False  # some volumes may have the former data, and some that of the backup: no replica may start
     version: KeptVersion | None = None  # None: the same image reads both
+    kept_s: float = 0.0  # the leaders' running time since the last exchange
 
     @property
     def exchanges(self) -> tuple[ExchangedVolume, ...]:

@@ -34,6 +34,7 @@ class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
     system_id: str = ""  # PostgreSQL's identifier of the database that the standby has
     is_only_copy: bool = False  # the service has another database now, and no restore explains that
     restored_at: float = 0.0  # of the service's last restore before the standby was built
+    replaced_at: float = 0.0  # of the service's volume, when the standby was built
 
     @property
     def has_data(self) -> bool:

@@ -34,6 +34,8 @@ class CopyRecord(msgspec.Struct, frozen=True, kw_only=True):
     is_complete: bool = False  # the next copy is complete, and has to become the standby
     is_taken: bool = False  # the standby may have become the volume, for `zlayer volume move --from-standby`
     leftovers: tuple[NodeId, ...] = ()  # nodes with earlier copies, which have to be removed
+    replaced_at: float = 0.0  # of the first volume, when it was copied
+    had_data: bool = True  # False: the volumes were empty then
 
     @property
     def has_problem(self) -> bool:

@@ -43,7 +43,7 @@ class MoveRecord(msgspec.Struct, frozen=True, kw_only=True):
     has_copy: bool = False  # the copy on `target` has to be removed
     has_original: bool = False  # the data on `source` has to be put aside
     retired_at: float = 0.0  # when that was done: later than `ended_at` if the node was down
-    formers: tuple[NodeId, ...] = ()  # nodes that still have a former copy
+    formers: tuple[NodeId, ...] = ()  # nodes with a former copy that an earlier release has put aside
 
     @property
     def has_ended(self) -> bool:
@@ -51,11 +51,12 @@ class MoveRecord(msgspec.Struct, frozen=True, kw_only=True):
         return self.state in ENDED
 
 
-class MoveRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class MoveRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Move a volume to another node."""
 
     node: str  # name or ID
     from_standby: bool = False  # its present node is lost: use the copy that `standby: {every: …}` has made there
+    former: str = ""  # use the former copy with this ID there; the present data becomes a former copy
 
 
 class MoveView(msgspec.Struct, frozen=True, kw_only=True):

@@ -48,6 +48,7 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     busy: str = ""  # an operation on the volume that prevents the placement of replicas
     # Unix seconds; extended while the operation runs, so that a killed server blocks nothing for long
     busy_until: float = 0.0
+    replaced_at: float = 0.0  # when it last got other data, by a restore, a release or a takeover
 
     def is_busy(self, now: float) -> bool:
         """Return whether no replica may be placed. A lock that ends days ahead was written with a wrong clock."""
@@ -81,6 +82,18 @@ class VolumeStandbyView(msgspec.Struct, frozen=True, kw_only=True):
     fix: str = ""
 
 
+class FormerView(msgspec.Struct, frozen=True, kw_only=True):
+    """Data that a volume had earlier, and that is kept for a while."""
+
+    id: str  # after a restore: the name of the volume that has it
+    node: str  # name
+    at: float  # Unix seconds: when it was given up
+    why: str  # completes "from before …"
+    left_s: float | None  # running time of the cluster until it may be deleted; None: it stays
+    is_pending: bool = False  # its node has not put it aside yet
+    command: str  # brings it back
+
+
 class VolumeView(msgspec.Struct, frozen=True, kw_only=True):
     """A named volume, as shown by the API and the command line."""
 
@@ -91,6 +104,7 @@ class VolumeView(msgspec.Struct, frozen=True, kw_only=True):
     services: tuple[str, ...] = ()  # deployed services that mount the volume, even if they do not run
     use: VolumeUse | None = None  # None: not requested, or the node does not answer
     standby: VolumeStandbyView | None = None
+    formers: tuple[FormerView, ...] = ()  # the newest first
 
 
 class VolumeRelease(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -17,6 +17,7 @@ from zlayer.errors import NotServedError, UnreachableError, ZlayerError
 from zlayer.images import Credential
 from zlayer.model.data import DataPart, Repository, RestoreRequest, SaveRequest
 from zlayer.model.deployment import BackupMethod, ImageSpec
+from zlayer.model.former_data import FormerStep
 from zlayer.model.ids import AllocationId
 from zlayer.model.volumes import CopyStep, VolumeKey
 from zlayer.nodelink.wire_core import decode_error, encode_error
@@ -207,6 +208,15 @@ class FinishCopy(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     standby: VolumeKey | None = None  # for `take over`: the volume that becomes this one
 
 
+class ShiftFormer(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Do a step with a former copy of a volume. Answered by whether that has data."""
+
+    volume: VolumeKey
+    former: str  # ID
+    step: FormerStep
+    standby: VolumeKey | None = None  # for `keep volume`: the volume of a PostgreSQL standby, in place of `volume`
+
+
 class HoldReplicas(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Pause replicas until the caller closes the call, at most for `most_s`. A first chunk reports the pause."""
 
@@ -395,6 +405,7 @@ Work: TypeAlias = (
     | WriteChanges
     | SummarizeVolume
     | FinishCopy
+    | ShiftFormer
     | HoldReplicas
     | PullImage
     | BuildImage

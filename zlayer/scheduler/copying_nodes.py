@@ -8,6 +8,7 @@ from typing import Protocol
 from zlayer.errors import ZlayerError
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.deployment import ImageSpec
+from zlayer.model.former_data import FormerStep
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.volume_moves import FolderSummary, PassStart
 from zlayer.model.volumes import CopyStep, VolumeKey, VolumeUse
@@ -48,6 +49,9 @@ class VolumeNodes(Protocol):
 
     async def finish(self, node: NodeId, volume: VolumeKey, step: CopyStep) -> None:
         """Do one of the last steps."""
+
+    async def shift_former(self, node: NodeId, volume: VolumeKey, former: str, step: FormerStep) -> bool:
+        """Do a step with a former copy, and return whether that has data."""
 
     async def pull(self, node: NodeId, image: ImageSpec) -> None:
         """Pull an image."""

@@ -41,10 +41,14 @@ class MovePlans:
         self._volumes = volumes
         self._occupancy = Occupancy(tables, cache, config.scheduler)
 
-    def find(self, volume: VolumeKey, target: NodeId) -> MovePlan:
-        """Return what has to move. Raises NotFoundError, InvalidError, ConflictError when that is not possible."""
-        name, source = "/".join(volume), self._volumes.node_of(volume)
-        if source == target:
+    def find(self, volume: VolumeKey, target: NodeId, *, is_return: bool = False) -> MovePlan:
+        """Return what has to move. Raises NotFoundError, InvalidError, ConflictError when that is not possible.
+
+        `is_return`: a former copy is used, so the volume may be on the target already, or on no node.
+        """
+        name, home = "/".join(volume), self._cache.find(self._tables.volumes, *volume).value
+        source = target if is_return and home is not None and home.node is None else self._volumes.node_of(volume)
+        if source == target and not is_return:
             raise ConflictError(f"volume {name} is already on {self._name_of(target)}")
         deployed = self._cache.snapshot(self._tables.deployments).get((volume[0],))
         volumes: tuple[VolumeKey, ...] = (volume,)
@@ -56,7 +60,7 @@ class MovePlans:
             )
             replicas = tuple((spec.services[service], number) for service, number in members)
         for service, _ in replicas:
-            if isinstance(service.scale, PerNodeScale):
+            if isinstance(service.scale, PerNodeScale) and source != target:
                 raise InvalidError(
                     f"volume {name} cannot move",
                     why=f"{volume[0]}/{service.name} has a replica on every node (scale.mode is per_node)",
@@ -76,7 +80,8 @@ class MovePlans:
             record = self._cache.snapshot(self._tables.volumes)[key].value
             if record.is_busy(self._clock.now()) and not record.busy.startswith("is being moved"):
                 raise ConflictError(f"volume {'/'.join(key)} {record.busy}", fix="wait until this has finished")
-        self._check_placement(volume[0], replicas, known, target)
+        if source != target:
+            self._check_placement(volume[0], replicas, known, target)
         name = deployed.value.spec.name if deployed is not None else volume[0]
         return MovePlan(volumes=tuple(known), deployment=name, replicas=replicas, source=source)
 

@@ -199,4 +199,6 @@ class Scheduler:
         guard = volumes.compare(record or Found(key, None, 0))
         if record is not None and record.value.node == node:
             return guard, None
-        return guard, volumes.op_put(key, VolumeRecord(node=node, at=now))
+        return guard, volumes.op_put(
+            key, VolumeRecord(node=node, at=now, replaced_at=record.value.replaced_at if record else 0.0)
+        )

@@ -14,6 +14,8 @@ import msgspec
 from zlayer.clock import Clock
 from zlayer.config import Config
 from zlayer.errors import ConflictError, HostError, InvalidError, NotFoundError, ZlayerError
+from zlayer.model.deletion_core import DataCopy, decide_deletion
+from zlayer.model.former_data import FormerRecord, former_id
 from zlayer.model.ids import NodeId
 from zlayer.model.volume_copies import CopyRecord
 from zlayer.model.volumes import CopyStep, VolumeKey
@@ -23,7 +25,7 @@ from zlayer.scheduler.standby_copies_core import CopyGroup, find_copy_groups, ne
 from zlayer.scheduler.volume_moves import UNEXPECTED
 from zlayer.scheduler.volume_moves_core import needs_another_pass
 from zlayer.scheduler.volumes import Volumes
-from zlayer.store import Record, Tables, WatchCache
+from zlayer.store import FormerCopies, Record, Tables, WatchCache, find_way_back, read_original
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +48,7 @@ class StandbyCopies:
         self._volumes = volumes
         self._nodes = nodes
         self._plans = MovePlans(tables, cache, clock, config, volumes)
+        self._formers = FormerCopies(tables, cache, clock, nodes)
         self._slots = asyncio.Semaphore(PARALLEL)
         self._changed = cache.changed(tables.deployments, tables.volume_copies, tables.volume_moves, tables.volumes)
 
@@ -65,14 +68,16 @@ class StandbyCopies:
                     if group.volumes in running:
                         continue
                     record = self._find_record(group.volumes)
-                    left_s = next_copy_at(record, group.every_s) - self._clock.now() if record is not None else 0.0
+                    left_s = 0.0
+                    if record is not None and (record.failures or not self._is_outdated(record)):
+                        left_s = next_copy_at(record, group.every_s) - self._clock.now()
                     if left_s > 0:
                         pause_s = min(pause_s, left_s)
                     elif self._reports(self._volumes.node_of(group.volumes[0])):
                         name = f"copy of volume {'/'.join(group.volumes[0])}"
                         running[group.volumes] = tasks.create_task(self._copy(group), name=name)
                         running[group.volumes].add_done_callback(lambda _: self._changed.notify())
-                await self._remove_others(groups)
+                await self._remove_others([*(group.volumes for group in groups), *running])
                 await self._changed.wait(timeout_s=pause_s)
 
     # -- which volumes -------------------------------------------------------------------------------------------------
@@ -93,25 +98,64 @@ class StandbyCopies:
         records = self._records().values()
         return next((record.value for record in records if {*volumes} & {*record.value.volumes}), None)
 
+    def _is_outdated(self, record: CopyRecord) -> bool:
+        """Return whether the volume got other data since the copy, or is now on the copy's node."""
+        home = self._cache.find(self._tables.volumes, *record.volumes[0]).value
+        if home is None or home.is_busy(self._clock.now()):
+            return False
+        return home.node == record.target or home.replaced_at != record.replaced_at
+
     def _is_moving(self, volumes: Sequence[VolumeKey]) -> bool:
         moves = self._cache.snapshot(self._tables.volume_moves).values()
         return any({*volumes} & {*move.value.volumes} for move in moves if not move.value.has_ended)
 
-    async def _remove_others(self, groups: Sequence[CopyGroup]) -> None:
-        """Remove the copies of removed volumes, and those whose services have no `standby` now. The copies of released
-        volumes stay, and those of volumes that `zlayer down` has kept."""
-        wanted = {volume for group in groups for volume in group.volumes}
+    async def _remove_others(self, in_use: Sequence[Sequence[VolumeKey]]) -> None:
+        """Give up the copies of removed volumes, and those whose services have no `standby` now. The copies of
+        released volumes stay, and those of volumes that `zlayer down` has kept."""
+        wanted = {volume for volumes in in_use for volume in volumes}
         deployments = self._cache.snapshot(self._tables.deployments)
-        for key, stored in self._records().items():
-            deployed = deployments.get((key[0],))
+        for key, stored in list(self._records().items()):
+            deployed, record = deployments.get((key[0],)), stored.value
             is_down = deployed is None or deployed.value.deleting
             volume = self._cache.snapshot(self._tables.volumes).get(key)
             is_kept = volume is not None and (is_down or volume.value.node is None)
-            if is_kept or wanted & {*stored.value.volumes} or self._is_moving(stored.value.volumes):
+            if is_kept or wanted & {*record.volumes} or self._is_moving(record.volumes):
                 continue
-            nodes = {*stored.value.leftovers, stored.value.target} - {None}
-            if not await self._remove_copies(nodes, stored.value.volumes):
+            if record.target is not None:
+                original = await read_original(self._cache, self._tables, self._nodes.measure, key)
+                copy = DataCopy(kind="standby", original=original, is_usable=record.copied_at > 0)
+                if decide_deletion(copy) == "keep":
+                    continue
+                record = await self._put_aside(record, "the end of its copies", is_ordered=original == "removed")
+            if not await self._remove_copies({*record.leftovers}, record.volumes):
                 await self._cache.write(self._tables, (), (self._tables.volume_copies.op_delete(key),))
+
+    async def _put_aside(self, record: CopyRecord, why: str, *, is_ordered: bool = False) -> CopyRecord:
+        """Make the complete copy a former one. Return the record, which has no target then."""
+        assert record.target is not None  # noqa: S101 - checked by the callers
+        if record.is_taken and self._reports(record.target):
+            await self._finish(record.target, record.volumes, "return standby")
+        leftovers = tuple(sorted({*record.leftovers, record.target}))
+        fresh = CopyRecord(volumes=record.volumes, source=record.source, every_s=record.every_s, leftovers=leftovers)
+        writes = [self._tables.volume_copies.op_put(record.volumes[0], fresh)]
+        for volume in record.volumes if record.copied_at else ():
+            former = FormerRecord(
+                volume=volume,
+                node=record.target,
+                id=former_id(record.copied_at),
+                at=record.copied_at,
+                why=why,
+                pending="keep copy",
+                contained_in=record.replaced_at,
+                is_ordered=is_ordered,
+            )
+            writes.append(self._tables.volume_formers.op_put(former.key, former))
+        stored = self._cache.find(self._tables.volume_copies, *record.volumes[0])
+        if stored.value != record or not await self._cache.write(
+            self._tables, (self._tables.volume_copies.compare(stored),), writes
+        ):
+            raise ConflictError(f"the copy of volume {'/'.join(record.volumes[0])} has just changed")
+        return fresh
 
     async def _remove_copies(self, nodes: Nodes, volumes: Sequence[VolumeKey]) -> tuple[NodeId, ...]:
         """Remove copies; return the nodes that still have some."""
@@ -119,6 +163,7 @@ class StandbyCopies:
         known = [record.value.id for record in self._cache.snapshot(self._tables.nodes).values()]
         for node in [node for node in known if node in nodes]:
             try:
+                await self._formers.clear(node, volumes)
                 await self._finish(node, volumes, "drop copy")
                 await self._finish(node, volumes, "drop standby")
             except ZlayerError as exc:
@@ -156,17 +201,31 @@ class StandbyCopies:
             known = await self._change(known, is_taken=False)
         if known is not None and known.is_complete:  # the former leader was killed
             known = await self._publish(known)
-        target, services = self._choose_node(group, known, source)
         uses = [await self._nodes.measure(source, volume) for volume in group.volumes]
+        replaced_at = self._cache.snapshot(self._tables.volumes)[group.volumes[0]].value.replaced_at
+        if known is not None and known.copied_at:
+            if known.replaced_at != replaced_at:
+                known = await self._put_aside(known, "the volume got other data")
+            elif known.had_data and all(use.is_empty for use in uses):
+                known = await self._put_aside(known, "the volume was found empty")
+        is_missing = all(use.is_empty for use in uses) and not self._volumes.running_users(group.volumes)
+        if is_missing and (way_back := find_way_back(self._cache, self._tables, group.volumes[0])):
+            raise ConflictError(f"volume {'/'.join(group.volumes[0])} is empty", fix=way_back)
+        target, services = self._choose_node(group, known, source)
+        if known is not None and known.target is not None and (known.volumes, known.target) != (group.volumes, target):
+            known = await self._put_aside(known, "its copy got another place")
+        await self._formers.clear(target, group.volumes)
         total_bytes = sum(use.used_bytes or 0 for use in uses)
         for volume, use in zip(group.volumes, uses, strict=True):
             await self._nodes.prepare(target, volume, total_bytes, use.size_bytes)
         record = known or CopyRecord(volumes=group.volumes, source=source, every_s=group.every_s)
         changes: dict[str, object] = {"services": services, "every_s": group.every_s, "tried_at": self._clock.now()}
-        if (record.volumes, record.source, record.target) != (group.volumes, source, target):
-            leftovers = {*record.leftovers, record.target} - {None, target}
+        changes |= {"replaced_at": replaced_at, "had_data": not all(use.is_empty for use in uses), "source": source}
+        if (record.volumes, record.target) != (group.volumes, target):
+            changes["leftovers"] = tuple(sorted({*record.leftovers} - {target}))
             record = CopyRecord(volumes=group.volumes, source=source, target=target, every_s=group.every_s)
-            changes["leftovers"] = tuple(sorted(leftovers, key=str))
+        elif record.source != source:
+            changes |= {"since": (), "standby_since": ()}
         moves = self._cache.snapshot(self._tables.volume_moves).values()
         if any(move.value.started_at > record.tried_at for move in moves if {*record.volumes} & {*move.value.volumes}):
             changes["since"] = ()  # the move may have left another folder there
@@ -220,6 +279,8 @@ class StandbyCopies:
                     f"the copy of volume {'/'.join(volume)} differs from it",
                     why="a program outside of zlayer may write to it",
                 )
+        if self._cache.snapshot(self._tables.volumes)[record.volumes[0]].value.replaced_at != record.replaced_at:
+            raise ConflictError(f"volume {'/'.join(record.volumes[0])} got other data during the copy")
         return await self._change(record, is_complete=True, next_at=held_at, held_s=held_s)
 
     async def _copy_live(self, record: CopyRecord) -> tuple[CopyRecord, bool]:

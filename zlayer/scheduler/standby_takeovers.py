@@ -4,10 +4,13 @@ One transaction binds the volumes to the copy's node, and stops the replicas of 
 start them when it is back; its data is then put aside, as after a move.
 """
 
+from collections.abc import Sequence
+
 import msgspec
 
 from zlayer.clock import Clock
 from zlayer.errors import ConflictError, NotFoundError
+from zlayer.model.former_data import FormerRecord, former_id
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision
 from zlayer.model.volume_copies import CopyRecord
@@ -16,7 +19,7 @@ from zlayer.model.volumes import VolumeKey, VolumeRecord
 from zlayer.scheduler.copying_nodes import VolumeNodes
 from zlayer.scheduler.move_plans import MovePlan, MovePlans
 from zlayer.scheduler.volumes import Volumes
-from zlayer.store import Compare, Tables, WatchCache, absent, unchanged
+from zlayer.store import Compare, FormerCopies, Operation, Tables, WatchCache, absent, unchanged
 
 
 class StandbyTakeovers:
@@ -57,18 +60,13 @@ class StandbyTakeovers:
                 fix=f"zlayer volume move {name} {self._name_of(node)}",
             )
         plan, outage = self._plans.find(volume, node), self._cache.find(self._tables.outages, source).value
-        for service, _ in plan.replicas:
-            if service.placement.singleton and (outage is None or outage.state != "gone"):
-                raise ConflictError(
-                    f"{self._name_of(source)} may still run {plan.deployment}/{service.name}",
-                    why="that service must never run twice (placement.singleton)",
-                    fix=f"wait 2 minutes, or switch the node off and type: zlayer node lost {self._name_of(source)}",
-                )
+        check_stopped(self._cache, self._tables, self._volumes, plan)
         if missing := {*plan.volumes} - {*stored.value.volumes}:
             raise ConflictError(f"the copy lacks volume {'/'.join(min(missing))}", why="it is newer than the copy")
         moves = self._cache.snapshot(self._tables.volume_moves).values()
         if any({*plan.volumes} & {*move.value.volumes} for move in moves if not move.value.has_ended):
             raise ConflictError(f"volume {name} is being moved", fix=f"zlayer volume move --cancel {name}")
+        await FormerCopies(self._tables, self._cache, self._clock, self._nodes).clear(node, stored.value.volumes)
         taken = msgspec.structs.replace(stored.value, is_taken=True)
         revision = await self._cache.write(
             self._tables, (copies.compare(stored),), (copies.op_put(taken.volumes[0], taken),)
@@ -77,10 +75,16 @@ class StandbyTakeovers:
             raise ConflictError(f"the copy of volume {name} has just changed", fix="try again")
         # After an error the data stays where it is, because the transaction may have succeeded all the same.
         # Otherwise `is_taken` lets an operator repeat the command, or the leader undo these steps before the next copy.
-        for step in ("keep as standby", "use standby") if taken.is_complete else ("use standby",):
-            for key in taken.volumes:
-                await self._nodes.finish(node, key, step)
         guard = unchanged(copies.store_key(taken.volumes[0]), revision)
+        try:
+            for step in ("keep as standby", "use standby") if taken.is_complete else ("use standby",):
+                for key in taken.volumes:
+                    await self._nodes.finish(node, key, step)
+        except NotFoundError as exc:
+            missing_copy = msgspec.structs.replace(taken, copied_at=0.0, is_complete=False)
+            await self._cache.write(self._tables, (guard,), (copies.op_put(taken.volumes[0], missing_copy),))
+            fix = f"if its node does not come back: zlayer volume release {name}, then restore a backup"
+            raise NotFoundError(f"the copy of volume {name} is missing", where=exc.where, fix=fix) from exc
         await self._bind(volume, plan, taken, guard, outage.since if outage is not None else 0.0)
 
     async def _bind(
@@ -101,7 +105,6 @@ class StandbyTakeovers:
             started_at=now,
             state="starting",
             stopped_at=lost_at or now,
-            has_original=True,
             formers=stored.value.formers if stored.value is not None else (),
         )
         name = self._name_of(copy.target)
@@ -122,15 +125,42 @@ class StandbyTakeovers:
         ]
         for key in copy.volumes:
             guards.append(tables.volumes.compare(self._cache.find(tables.volumes, *key)))
-            writes.append(tables.volumes.op_put(key, VolumeRecord(node=copy.target, at=now)))
-        allocations = self._cache.snapshot(tables.allocations)
-        for user in {user.id: user for key in copy.volumes for user in self._volumes.users(key)}.values():
-            guards.append(tables.allocations.compare(allocations[user.id,]))
-            stopped = msgspec.structs.replace(allocations[user.id,].value, desired="stopped", stopped_at=now)
-            writes.append(tables.allocations.op_put(user.id, stopped))
+            left = FormerRecord(
+                volume=key, node=plan.source, id=former_id(now), at=now, why="a takeover", pending="keep volume"
+            )
+            writes.append(tables.volumes.op_put(key, VolumeRecord(node=copy.target, at=now, replaced_at=now)))
+            writes.append(tables.volume_formers.op_put(left.key, left))
+        more_guards, stops = stop_lost_users(self._cache, tables, self._volumes, copy.volumes, now)
+        guards, writes = [*guards, *more_guards], [*writes, *stops]
         if not await self._cache.write(tables, guards, writes):
             raise ConflictError(f"volume {'/'.join(volume)} was changed by others at the same time", fix="try again")
 
     def _name_of(self, node: NodeId) -> str:
         record = self._cache.snapshot(self._tables.nodes).get((node,))
         return record.value.name if record is not None else node
+
+
+def check_stopped(cache: WatchCache, tables: Tables, volumes: Volumes, plan: MovePlan) -> None:
+    """Raise ConflictError while a node that does not report may still run a singleton of the plan."""
+    singletons = {service.name for service, _ in plan.replicas if service.placement.singleton}
+    for user in (user for key in plan.volumes for user in volumes.users(key)):
+        node, outage = (
+            cache.find(tables.nodes, user.node or "").value,
+            cache.find(tables.outages, user.node or "").value,
+        )
+        if user.service in singletons and node is not None and (outage is None or outage.state != "gone"):
+            raise ConflictError(
+                f"{node.name} may still run {plan.deployment}/{user.service}",
+                why="that service must never run twice (placement.singleton)",
+                fix=f"wait 2 minutes, or switch the node off and type: zlayer node lost {node.name}",
+            )
+
+
+def stop_lost_users(
+    cache: WatchCache, tables: Tables, volumes: Volumes, keys: Sequence[VolumeKey], now: float
+) -> tuple[list[Compare], list[Operation]]:
+    """Return the guards and writes that stop the replicas which use these volumes, without waiting for their node."""
+    allocations = cache.snapshot(tables.allocations)
+    users = [allocations[name,] for name in sorted({user.id for key in keys for user in volumes.users(key)})]
+    stopped = [msgspec.structs.replace(user.value, desired="stopped", stopped_at=now) for user in users]
+    return list(map(tables.allocations.compare, users)), [tables.allocations.op_put(one.id, one) for one in stopped]

@@ -24,16 +24,20 @@ from zlayer.errors import (
     UnreachableError,
     ZlayerError,
 )
+from zlayer.model.deletion_core import KEPT_S
+from zlayer.model.former_data import FormerRecord, former_id
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision, Level, PauseRecord
 from zlayer.model.volume_moves import CopyPass, MoveRecord, MoveView, PassStart
 from zlayer.model.volumes import CopyStep, VolumeKey
 from zlayer.scheduler.copying_nodes import VolumeNodes, write_checkpoints
+from zlayer.scheduler.former_returns import FormerReturns
 from zlayer.scheduler.move_plans import MovePlan, MovePlans
 from zlayer.scheduler.standby_takeovers import StandbyTakeovers
 from zlayer.scheduler.volume_moves_core import needs_another_pass
 from zlayer.scheduler.volumes import Volumes
 from zlayer.store import (
+    FormerCopies,
     Operation,
     Record,
     Tables,
@@ -46,8 +50,7 @@ from zlayer.store import (
 log = logging.getLogger(__name__)
 
 WAIT_S = 600.0  # time for a service to start
-KEPT_S = 7 * 86400.0  # how long the former copy is kept
-TIDY_S = 600.0  # pause before the next try to remove a copy
+TIDY_S = 600.0  # pause between two checks of the former copies
 MAX_FAILURES = 3
 MAX_UNREACHABLE = 24  # tries in two minutes
 RETRY_S = 5.0
@@ -71,7 +74,10 @@ class VolumeMoves:
         self._nodes = nodes
         self._plans = MovePlans(tables, cache, clock, config, volumes)
         self._takeovers = StandbyTakeovers(tables, cache, clock, volumes, self._plans, nodes)
-        self._changed = cache.changed(tables.volume_moves, tables.outages)  # a node that is back has former data
+        self._formers = FormerCopies(tables, cache, clock, nodes)
+        self._returns = FormerReturns(tables, cache, clock, volumes, self._plans, nodes)
+        self._changed = cache.changed(tables.volume_moves, tables.outages)  # a node that is back has a copy
+        self._formers_changed = cache.changed(tables.volume_formers, tables.outages, tables.volumes, tables.nodes)
 
     # -- for the API ---------------------------------------------------------------------------------------------------
 
@@ -104,15 +110,15 @@ class VolumeMoves:
             if restore.value.is_switching and any(one.volume in plan.volumes for one in restore.value.exchanges):
                 raise ConflictError(f"{deployment}/{service} is being restored", fix="wait until this has finished")
         stored = self._cache.find(self._tables.volume_moves, *volume)
-        if stored.value is not None and stored.value.has_original:
-            await self._retire(volume, stored.value)
+        if stored.value is not None:
+            await self._note_formers(volume, stored.value)
+        await self._formers.clear(node, plan.volumes)
         uses = [await self._nodes.measure(plan.source, key) for key in plan.volumes]
         total_bytes = sum(use.used_bytes or 0 for use in uses)
         for key, use in zip(plan.volumes, uses, strict=True):
             await self._nodes.prepare(node, key, total_bytes, use.size_bytes)
         stored = self._cache.find(self._tables.volume_moves, *volume)
         now = self._clock.now()
-        has_formers = stored.value is not None and all(self._is_bound_since(stored.value, key) for key in plan.volumes)
         record = MoveRecord(
             volumes=(volume, *(key for key in plan.volumes if key != volume)),
             services=plan.services,
@@ -121,8 +127,6 @@ class VolumeMoves:
             started_at=now,
             since=(0.0,) * len(plan.volumes),
             has_copy=True,
-            # A copy from before a release of the volume may be the only one of that data: it stays for the operator
-            formers=stored.value.formers if stored.value is not None and has_formers else (),
         )
         text = f"volume {'/'.join(volume)} is being moved from {self._name_of(plan.source)} to {self._name_of(node)}"
         writes = (self._tables.volume_moves.op_put(volume, record), self._event(record, text))
@@ -135,6 +139,14 @@ class VolumeMoves:
         volumes = next((copy.volumes for copy in self._volumes.copies() if volume in copy.volumes), ())
         async with self._volumes.claims.hold(volumes, "is being taken over by its copy"):
             await self._takeovers.start(volume, node)
+        return self.get(volume)
+
+    async def start_from_former(self, volume: VolumeKey, node: NodeId, former: str) -> MoveView:
+        """Start the services of a volume from one of its former copies. Raises as `start`."""
+        stored = self._cache.find(self._tables.volume_moves, *volume).value
+        if stored is not None:
+            await self._note_formers(volume, stored)
+        await self._returns.start(volume, node, former)
         return self.get(volume)
 
     async def cancel(self, volume: VolumeKey) -> MoveView:
@@ -155,6 +167,7 @@ class VolumeMoves:
         await self._cache.reached(1)
         running: dict[VolumeKey, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._keep_formers(), name="former copies")
             while True:
                 running = {key: task for key, task in running.items() if not task.done()}
                 for key, record in self._records().items():
@@ -166,6 +179,11 @@ class VolumeMoves:
                     elif record.value.is_cancelled and not running[key].cancelling():
                         running[key].cancel()
                 await self._changed.wait(timeout_s=TIDY_S)
+
+    async def _keep_formers(self) -> None:
+        while True:
+            is_waiting = await self._returns.finish() | await self._formers.tidy_up()
+            await self._formers_changed.wait(timeout_s=RETRY_S if is_waiting else TIDY_S)
 
     async def _run(self, key: VolumeKey) -> None:
         """Do what is left of one move. Raises nothing but CancelledError."""
@@ -279,7 +297,19 @@ class VolumeMoves:
             if stored.value.is_cancelled:
                 raise ConflictError("an operator cancelled it")
             moved = msgspec.structs.replace(stored.value, state="starting", has_copy=False)
-            await self._volumes.rebind(locks, record.target, self._tables.volume_moves.op_put(key, moved))
+            writes = [self._tables.volume_moves.op_put(key, moved)]
+            for lock in locks:
+                left = FormerRecord(
+                    volume=lock.key,
+                    node=record.source,
+                    id=former_id(record.started_at),
+                    at=self._clock.now(),
+                    why="a move",
+                    pending="keep volume",
+                    contained_in=lock.record.replaced_at,
+                )
+                writes.append(self._tables.volume_formers.op_put(left.key, left))
+            await self._volumes.rebind(locks, record.target, *writes)
 
     async def _hold_requests(self, plan: MovePlan, now: float) -> None:
         """Let requests to http endpoints wait while the services are stopped."""
@@ -300,8 +330,8 @@ class VolumeMoves:
                 await self._cache.write(self._tables, (pauses.compare(stored),), (pauses.op_delete(stored.key),))
 
     async def _complete(self, key: VolumeKey) -> None:
-        """Wait until the services run on the new node, and put the former copy aside."""
-        record = self._find(key).value
+        """Wait until the services run on the new node."""
+        record = await self._note_formers(key, self._find(key).value)
         problem = fix = ""
         if record.stopped_at:
             try:
@@ -311,21 +341,10 @@ class VolumeMoves:
         await self._forward_requests(record)
         now = self._clock.now()
         stopped_s = now - record.stopped_at if record.stopped_at else 0.0
-        formers = tuple(dict.fromkeys((*record.formers, record.source)))
-        record = await self._change(
-            key,
-            state="done",
-            stopped_s=stopped_s,
-            ended_at=now,
-            problem=problem,
-            fix=fix,
-            formers=formers,
-            has_original=True,
-        )
+        record = await self._change(key, state="done", stopped_s=stopped_s, ended_at=now, problem=problem, fix=fix)
         stopped = f"; it was stopped for {stopped_s:.0f} s" if stopped_s else ""
         text = f"volume {'/'.join(key)} is on {self._name_of(record.target)}{stopped}"
         await self._write((self._event(record, text),))
-        await self._retire(key, record)
 
     async def _wait_until_running(self, record: MoveRecord, replica: int | None) -> None:
         """`replica`: the only one that moved. Raises TimedOutError."""
@@ -381,51 +400,30 @@ class VolumeMoves:
                 and await self._finish_all(record.target, record.volumes, "drop copy")
             ):
                 record = await self._change(key, has_copy=False)
-        if record.has_original:
-            record = await self._retire(key, record)
+        record = await self._note_formers(key, record)
         is_removed = not {*record.volumes} & self._cache.snapshot(self._tables.volumes).keys()
-        kept_until = max(record.ended_at, record.retired_at) + KEPT_S
-        if not is_removed and (self._clock.now() < kept_until or not await self._is_spare(record)):
-            return
-        formers = [
-            node
-            for node in record.formers
-            if (node,) in known and not await self._finish_all(node, record.volumes, "drop former")
-        ]
-        if not (formers or record.has_copy or record.has_original):
+        if not record.has_copy and (is_removed or self._clock.now() > record.ended_at + KEPT_S):
             await self._write((self._tables.volume_moves.op_delete(key),))
 
-    async def _is_spare(self, record: MoveRecord) -> bool:
-        """Return whether the volumes have their data, so that no former copy is the only one."""
-        existing = self._cache.snapshot(self._tables.volumes).keys() & record.volumes if record.formers else ()
-        for volume in existing:
-            home = self._home_of(volume)
-            if home is None or not self._is_bound_since(record, volume):
-                return False
-            try:
-                if (await self._nodes.measure(home, volume)).is_empty:
-                    return False
-            except ZlayerError as exc:
-                log.warning("former copy kept", extra={"volume": "/".join(volume), "node": home, "why": str(exc)})
-                return False
-        return True
-
-    def _is_bound_since(self, record: MoveRecord, volume: VolumeKey) -> bool:
-        """Return whether the volume is where this move or a later one left it. If not, an operator released it."""
-        later = (other.value for other in self._records().values() if other.value.started_at > record.started_at)
-        moves = [record, *(other for other in later if volume in other.volumes)]
-        return self._home_of(volume) in [move.target if move.state == "done" else move.source for move in moves]
-
-    async def _retire(self, key: VolumeKey, record: MoveRecord) -> MoveRecord:
-        """Put the data on the former node aside, so that nothing takes it for the volume."""
-        for node in record.formers:
-            if node != record.source and await self._finish_all(node, record.volumes, "drop former"):
-                record = await self._change(key, formers=tuple(other for other in record.formers if other != node))
-        moved = [volume for volume in record.volumes if self._home_of(volume) != record.source]
-        is_gone = (record.source,) not in self._cache.snapshot(self._tables.nodes)
-        if is_gone or await self._finish_all(record.source, moved, "retire"):
-            record = await self._change(key, has_original=False, retired_at=self._clock.now())
-        return record
+    async def _note_formers(self, key: VolumeKey, record: MoveRecord) -> MoveRecord:
+        """Record the former copies of a move that an earlier release has made, which kept them in its own record."""
+        if not (record.formers or record.has_original):
+            return record
+        for node in {*record.formers, *([record.source] if record.has_original else [])}:
+            is_pending = record.has_original and node == record.source
+            for volume in record.volumes:
+                former = FormerRecord(
+                    volume=volume,
+                    node=node,
+                    id=former_id(record.started_at),
+                    at=record.started_at,
+                    why="a move",
+                    pending="keep volume" if is_pending else "",
+                    has_plain_name=not is_pending,
+                    is_only_copy=self._home_of(volume) not in (record.source, record.target),
+                )
+                await self._write((self._tables.volume_formers.op_put(former.key, former),))
+        return await self._change(key, formers=(), has_original=False)
 
     def _home_of(self, volume: VolumeKey) -> NodeId | None:
         """Return the node that has the volume's data. None: the volume was removed or released."""

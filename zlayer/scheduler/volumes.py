@@ -12,12 +12,15 @@ from zlayer.clock import Clock
 from zlayer.config import Config
 from zlayer.errors import ConflictError, NotFoundError, StoreError, TimedOutError
 from zlayer.model.allocation import Allocation, AllocationStatus
+from zlayer.model.former_data import FormerRecord, former_id
+from zlayer.model.host_folders import is_host_folder
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision, decided
 from zlayer.model.standbys import StandbyRecord, StandbyView
 from zlayer.model.volume_copies import CopyRecord
 from zlayer.model.volumes import (
     NODE_REMOVED,
+    FormerView,
     VolumeKey,
     VolumeRecord,
     VolumeStandbyView,
@@ -25,6 +28,7 @@ from zlayer.model.volumes import (
     bound_volumes,
     image_volume_key,
 )
+from zlayer.scheduler.former_views_core import describe_formers
 from zlayer.store import (
     Operation,
     Record,
@@ -108,21 +112,28 @@ class Volumes:
 
     @contextlib.asynccontextmanager
     async def lock(
-        self, key: VolumeKey, activity: str, node: NodeId | None = None, *, may_be_used: bool = False
+        self,
+        key: VolumeKey,
+        activity: str,
+        node: NodeId | None = None,
+        *,
+        may_be_used: bool = False,
+        replaces: bool = False,
     ) -> AsyncIterator[VolumeLock]:
         """Let no replica that uses the volume be placed until the context ends. `activity`: "is being removed".
 
         With a `node`, a volume that does not exist or was released is created there; it stays when the context ends
         without an error. `may_be_used`: replicas that use the volume now may stop later; call `rebind` at the end.
+        `replaces`: the volume may get other data, so that its standby is outdated.
         Raises NotFoundError, and ConflictError while a replica or another operation uses the volume.
         Also raises ConflictError at the end when a replica used the volume meanwhile: the lock lapses when the store
         does not answer for `LOCK_S`.
         """
-        before, record = await self._lock_record(key, activity, node, may_be_used=may_be_used)
+        before, record = await self._lock_record(key, activity, node, may_be_used=may_be_used, replaces=replaces)
         assert record.node is not None  # noqa: S101 - narrowing
         lock = VolumeLock(record.node, key, record)
         renewing = asyncio.create_task(self._keep_renewing(lock), name=f"volume {_volume_name(key)}")
-        final = before
+        final = before and msgspec.structs.replace(before, replaced_at=record.replaced_at)
         try:
             yield lock
             final = None if lock.is_removed else msgspec.structs.replace(record, busy="", busy_until=0.0)
@@ -138,9 +149,11 @@ class Volumes:
             )
 
     @contextlib.asynccontextmanager
-    async def claim(self, key: VolumeKey, activity: str, node: NodeId | None = None) -> AsyncIterator[VolumeLock]:
+    async def claim(
+        self, key: VolumeKey, activity: str, node: NodeId | None = None, *, replaces: bool = False
+    ) -> AsyncIterator[VolumeLock]:
         """Like `lock`, for an operation that consists of nothing else: it is refused while another one runs."""
-        async with self.claims.hold([key], activity), self.lock(key, activity, node) as lock:
+        async with self.claims.hold([key], activity), self.lock(key, activity, node, replaces=replaces) as lock:
             yield lock
 
     async def rebind(self, locks: Sequence[VolumeLock], node: NodeId, *writes: Operation) -> None:
@@ -154,7 +167,11 @@ class Volumes:
                 if revision is None or self.users(lock.key):
                     raise _conflict_error(_volume_name(lock.key))
                 guards.append(unchanged(volumes.store_key(lock.key), revision))
-                puts.append(volumes.op_put(lock.key, VolumeRecord(node=node, at=self._clock.now())))
+                puts.append(
+                    volumes.op_put(
+                        lock.key, VolumeRecord(node=node, at=self._clock.now(), replaced_at=lock.record.replaced_at)
+                    )
+                )
             if await self._cache.write(self._tables, guards, puts):
                 for lock in locks:
                     lock.is_released = True
@@ -204,7 +221,7 @@ class Volumes:
         await self._cache.write(self._tables, (self._tables.allocations.compare(record),), writes)
 
     async def _lock_record(
-        self, key: VolumeKey, activity: str, node: NodeId | None, *, may_be_used: bool
+        self, key: VolumeKey, activity: str, node: NodeId | None, *, may_be_used: bool, replaces: bool
     ) -> tuple[VolumeRecord | None, VolumeRecord]:
         """Lock the volume's record; return the record as it was, and as it is now."""
         volumes = self._tables.volumes
@@ -220,7 +237,11 @@ class Volumes:
             if home is None:
                 raise ConflictError(f"volume {_volume_name(key)} is bound to no node", fix="name the node: --node NAME")
             now = self._clock.now()
-            record = VolumeRecord(node=home, at=before.at if before else now, busy=activity, busy_until=now + LOCK_S)
+            record = msgspec.structs.replace(
+                before or VolumeRecord(node=home, at=now), node=home, busy=activity, busy_until=now + LOCK_S
+            )
+            if replaces:
+                record = msgspec.structs.replace(record, replaced_at=now)
             revision = await self._cache.write(self._tables, (volumes.compare(stored),), (volumes.op_put(key, record),))
             if not revision:
                 continue
@@ -337,22 +358,27 @@ class Volumes:
                     why=f"{', '.join(view.users)} on {view.node} may write to it",
                     fix=_STOP_USERS,
                 )
-            if view.problem and view.standby is not None and view.standby.copied_at:
+            if (
+                view.problem
+                and view.standby is not None
+                and view.standby.copied_at
+                and view.standby.node not in ("", view.node)
+            ):
                 raise ConflictError(
                     f"volume {name} has a copy on {view.standby.node}",
                     why="its services would start without data",
-                    fix=f"zlayer volume move {name} {view.standby.node} --from-standby; to give up the copy as well, "
-                    "remove `standby` from the deployment file first",
+                    fix=f"zlayer volume move {name} {view.standby.node} --from-standby; if that node is lost, too: "
+                    f"zlayer node rm {view.standby.node} --force",
                 )
             if view.problem and (standby := self._find_streaming_standby(key)):
                 raise ConflictError(
                     f"volume {name} has a standby on {self._name_of(standby.node)}",
                     why="its service would start without data",
-                    fix=f"let the standby take over: zlayer node lost {view.node}; if its node is lost, too: zlayer "
-                    f"node rm {self._name_of(standby.node)} --force",
+                    fix=f"let the standby take over, with `standby: {{}}` in the deployed file: zlayer node lost "
+                    f"{view.node}; if its node is lost, too: zlayer node rm {self._name_of(standby.node)} --force",
                 )
             now = self._clock.now()
-            released = VolumeRecord(node=None, at=now)
+            released = VolumeRecord(node=None, at=now, replaced_at=now)
             event = Decision(
                 at=now,
                 kind="volume-released",
@@ -360,10 +386,41 @@ class Volumes:
                 message=f"volume {name} was released from {view.node}; its data is still there",
                 level="warning",
             )
-            writes = (self._tables.volumes.op_put(key, released), self._tables.op_put_decision(event))
+            left = FormerRecord(
+                volume=key, node=record.value.node, id=former_id(now), at=now, why="its release", pending="keep volume"
+            )
+            writes = [self._tables.volumes.op_put(key, released), self._tables.op_put_decision(event)]
+            for former in [] if is_host_folder(key) else [left, *self._formers_of(key)]:
+                only = msgspec.structs.replace(former, is_only_copy=True)
+                writes.append(self._tables.volume_formers.op_put(only.key, only))
             if await self._cache.write(self._tables, (self._tables.volumes.compare(record),), writes):
                 return VolumeView(name=view.name, node="")
         raise _conflict_error(name)
+
+    async def remove_formers(self, key: VolumeKey, former: str = "") -> None:
+        """Order the deletion of a volume's former copy with this ID; empty: of all. Raises NotFoundError."""
+        found = [one for one in self._formers_of(key) if former in ("", one.id) and not one.is_returning]
+        if former and not found:
+            raise NotFoundError(f"volume {_volume_name(key)} has no former copy {former}", fix="zlayer volume ls")
+        for one in found:
+            ordered = self._tables.volume_formers.op_put(one.key, msgspec.structs.replace(one, is_ordered=True))
+            await self._cache.write(self._tables, (), (ordered,))
+
+    def _formers_of(self, key: VolumeKey) -> Sequence[FormerRecord]:
+        formers = [record.value for record in self._cache.snapshot(self._tables.volume_formers).values()]
+        return [former for former in formers if former.volume == key and not former.is_ordered]
+
+    def _describe_formers(self) -> Mapping[VolumeKey, Sequence[FormerView]]:
+        tables, snapshot = self._tables, self._cache.snapshot
+        return self._cache.memoize(
+            "former copies",
+            (tables.volume_formers, tables.data_restores, tables.nodes),
+            lambda _: describe_formers(
+                (record.value for record in snapshot(tables.volume_formers).values()),
+                {key: record.value for key, record in snapshot(tables.data_restores).items()},
+                {node.value.id: node.value.name for node in snapshot(tables.nodes).values()},
+            ),
+        )
 
     async def adopt(self, node: NodeId, list_folders: Callable[[Collection[VolumeKey]], Sequence[VolumeKey]]) -> None:
         """Write the missing records of volumes whose data is on the node's disk: the first release wrote none.
@@ -415,6 +472,7 @@ class Volumes:
             problem=problem,
             services=tuple(services.get((record.key[0], record.key[1]), ())),
             standby=self._describe_standby(record.key),
+            formers=tuple(self._describe_formers().get(record.key, ())),
         )
 
     def copies(self) -> Sequence[CopyRecord]:

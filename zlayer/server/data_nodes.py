@@ -39,6 +39,7 @@ from zlayer.nodelink.work import (
     RunCommand,
     SaveData,
     SaveState,
+    ShiftFormer,
     Work,
 )
 from zlayer.runtime import ExecResult
@@ -164,6 +165,11 @@ class ClusterData:
     async def take_over(self, node: NodeId, volume: VolumeKey, standby: VolumeKey) -> None:
         """Make the volume `standby` of a node the volume `volume`. Can be repeated."""
         await self._answer(node, FinishCopy(volume=volume, step="take over", standby=standby))
+
+    async def keep_standby(self, node: NodeId, volume: VolumeKey, former: str, standby: VolumeKey) -> bool:
+        """Make the volume `standby` a former copy of `volume`, and return whether it has data. Can be repeated."""
+        work = ShiftFormer(volume=volume, former=former, step="keep volume", standby=standby)
+        return msgspec.json.decode(await self._answer(node, work), type=bool)
 
     async def remove_volume(self, node: NodeId, volume: VolumeKey) -> None:
         """Delete a volume's data."""

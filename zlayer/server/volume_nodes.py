@@ -12,6 +12,7 @@ from zlayer.images import Credential
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.database_logins import POSTGRES_LOGIN
 from zlayer.model.deployment import ImageSpec
+from zlayer.model.former_data import FormerStep
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.volume_moves import FolderSummary, PassStart
 from zlayer.model.volumes import CopyStep, VolumeKey, VolumeUse
@@ -27,6 +28,7 @@ from zlayer.nodelink.work import (
     PullImage,
     ReadChanges,
     RunCommand,
+    ShiftFormer,
     SummarizeVolume,
     Work,
     WriteChanges,
@@ -144,6 +146,11 @@ class ClusterVolumes:
     async def finish(self, node: NodeId, volume: VolumeKey, step: CopyStep) -> None:
         """Do one of the last steps."""
         await self._answer(node, FinishCopy(volume=volume, step=step))
+
+    async def shift_former(self, node: NodeId, volume: VolumeKey, former: str, step: FormerStep) -> bool:
+        """Do a step with a former copy, and return whether that has data."""
+        encoded = await self._answer(node, ShiftFormer(volume=volume, former=former, step=step))
+        return msgspec.json.decode(encoded, type=bool)
 
     async def pull(self, node: NodeId, image: ImageSpec) -> None:
         """Pull an image."""

@@ -38,6 +38,7 @@ from zlayer.model.data import DataBackup, DataPlan, RepositoryRecord, RestoreRec
 from zlayer.model.dns_zones import AddressReport, DnsHostRecord
 from zlayer.model.editions import EditionRecord
 from zlayer.model.election import LeaderRecord
+from zlayer.model.former_data import FormerRecord
 from zlayer.model.jobs import JobRecord, RunRecord
 from zlayer.model.major_upgrades import UpgradeRecord
 from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
@@ -140,6 +141,7 @@ class Tables:
         self.standbys = Records(store, "data/standbys", StandbyRecord)
         self.volume_copies = Records(store, "data/copies", CopyRecord)
         self.volume_claims = Records(store, "data/claims", ClaimRecord)
+        self.volume_formers = Records(store, "data/formers", FormerRecord)
         self.notice_targets = Records(store, "notices/targets", NoticeTarget)
         self.notice_problems = Records(store, "notices/open", OpenProblem)
         self.notice_deliveries = Records(store, "notices/deliveries", DeliveryRecord)
@@ -205,6 +207,7 @@ class Tables:
             self.standbys,
             self.volume_copies,
             self.volume_claims,
+            self.volume_formers,
             self.notice_targets,
             self.notice_problems,
             self.notice_deliveries,

@@ -70,6 +70,11 @@ class Databases:
 
         await self._do(node, rename)
 
+    async def keep_standby(self, node: NodeId, volume: VolumeKey, former: str, standby: VolumeKey) -> bool:
+        kept = (node, (*volume, former))
+        await self._do(node, lambda: self.rows.setdefault(kept, self.rows.pop((node, standby), set())))
+        return True
+
     async def measure_volume(self, node: NodeId, volume: VolumeKey) -> VolumeUse:
         await self._do(node, lambda: None)
         return VolumeUse(folder="", is_empty=(node, volume) not in self.rows)

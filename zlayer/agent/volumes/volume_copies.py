@@ -1,13 +1,14 @@
 """Copies of volumes on this node, for `zlayer volume move`.
 
 The copy grows in `.NAME.moving` beside the place of the volume, which it takes when it is complete. The former volume
-stays as `.NAME.former` until the servers order its removal. With `standby: {every: …}`, the complete copy becomes
+stays as `.NAME.former-ID` until the servers order its removal. With `standby: {every: …}`, the complete copy becomes
 `.NAME.standby`.
 """
 
 import contextlib
 import os
 from collections.abc import AsyncGenerator, AsyncIterator
+from functools import partial
 from pathlib import Path
 
 from zlayer.agent.volumes.disk_notes import forget_disk
@@ -38,16 +39,18 @@ from zlayer.agent.volumes.volume_passes import (
 from zlayer.changed_blocks import DigestCache
 from zlayer.errors import ConflictError, HostError, InvalidError, NotFoundError
 from zlayer.files import make_folder, remove_quietly, remove_tree, sync_folder
+from zlayer.model.former_data import FormerStep
 from zlayer.model.volume_moves import FolderSummary
 from zlayer.model.volumes import CopyStep, VolumeKey
 from zlayer.paths import Paths
-from zlayer.volume_paths import list_volume, used_bytes
+from zlayer.volume_paths import find_folders_with, list_volume, remove_entry, used_bytes
 
 # Free space that a copy leaves to the services of its node: a share of the disk, but at most so many bytes
 RESERVE = 0.05
 MAX_RESERVE_BYTES = 1 << 30
 
 
+STANDBY_MARKER = "zlayer-standby"  # the last file that a standby writes when it copies the database
 EARLIER = "earlier"  # purpose of the folder with the last standby but one
 
 
@@ -152,6 +155,49 @@ class VolumeCopies:
         folder, new = volume_folder(self._paths, volume), volume_folder(self._paths, standby)
         with disk_errors(volume):
             await run_in_volume_thread(self._take_over, folder, new)
+
+    async def shift_former(self, volume: VolumeKey, former: str, step: FormerStep, standby: VolumeKey | None) -> bool:
+        """Do a step with the former copy that has this ID, and return whether it has data. Each can be repeated.
+
+        `standby`: the volume of a PostgreSQL standby that is kept. Raises ConflictError, InvalidError.
+        """
+        if former and not former.isalnum():
+            raise InvalidError(f"{former!r} is not the ID of a former copy", fix="zlayer volume ls")
+        await find_folder(self._paths, volume, self._find_image_volume)  # after it, a stopped replica has no data
+        folder = volume_folder(self._paths, volume)
+        place = sibling_folder(folder, f"former-{former}" if former else "former")
+        source = sibling_folder(folder, "standby") if step == "keep copy" else folder
+        with disk_errors(volume):
+            if step in ("keep volume", "keep copy"):
+                source = source if standby is None else volume_folder(self._paths, standby)
+                await run_in_volume_thread(partial(self._keep_former, source, place, is_standby=standby is not None))
+            elif step == "use":
+                await run_in_volume_thread(self._use_former, place, folder)
+            elif step == "drop":
+                await run_in_volume_thread(self._remove, place, folder)
+            return await run_in_volume_thread(_has_data, place)
+
+    def _keep_former(self, source: Path, former: Path, *, is_standby: bool) -> None:
+        """Put a folder aside. The former copy exists afterwards, so that a late repetition takes no later data."""
+        if former.exists() or disk_image_path(former).exists():
+            return
+        if is_standby and open_volume(source) and not _end_standby(source):
+            _drop(source)
+        make_folder(former.parent, mode=0o755)
+        self._rename(source, former)
+        if not disk_image_path(former).exists():
+            make_folder(former, mode=0o755)
+        if is_standby:
+            remove_empty_parents(source, self._paths)
+
+    def _use_former(self, former: Path, folder: Path) -> None:
+        if not former.exists() and not disk_image_path(former).exists():
+            return
+        if _has_data(folder):
+            raise ConflictError(
+                "the node has other data of this volume", where=str(folder), fix="rename or delete the folder there"
+            )
+        self._rename(former, folder)
 
     def _take_over(self, folder: Path, new: Path) -> None:
         if new.exists() or disk_image_path(new).exists():
@@ -286,6 +332,19 @@ def _check_space(volume: VolumeKey, copy: Path) -> None:
 
 def _reserved_bytes(status: os.statvfs_result) -> int:
     return min(int(RESERVE * status.f_blocks * status.f_frsize), MAX_RESERVE_BYTES)
+
+
+def _end_standby(volume: Path) -> bool:
+    """Let PostgreSQL start from a standby's files as after a crash. Return False if they were never complete."""
+    is_complete = False
+    for folder in find_folders_with(volume, STANDBY_MARKER, depth=4):
+        remove_entry("standby.signal", folder)
+        is_complete = True
+    return is_complete
+
+
+def _has_data(folder: Path) -> bool:
+    return disk_image_path(folder).exists() or (folder.is_dir() and bool(list_volume(folder)))
 
 
 def _drop(folder: Path) -> None:

@@ -40,10 +40,13 @@ async def move_volume(
 
     The data is copied while the services run. Then they stop, the rest is copied, and they start on the other node.
     409 when the node cannot run them or lacks space: then nothing was changed. With `from_standby`, the services of a
-    lost node start from the last regular copy; 409 while that node answers.
+    lost node start from the last regular copy; 409 while that node answers. With `former`, they start
+    from that former copy, and the present data becomes one.
     """
     key = volume_key(deployment, volume, replica, may_be_of_image=True)
     log_write(request, "move-volume", key[0], volume="/".join(key), node=data.node)
+    if data.former:
+        return await deps.volume_moves.start_from_former(key, find_node(data.node, deps), data.former)
     start = deps.volume_moves.start_from_standby if data.from_standby else deps.volume_moves.start
     return await start(key, find_node(data.node, deps))
 

@@ -62,24 +62,30 @@ async def remove_volume(
     request: Caller,
     replica: Replica = 0,
     force: FromQuery[bool] = False,
+    former: Name = "",
 ) -> None:
-    """Remove a volume with its data.
+    """Remove a volume with its data and its former copies; with `former`, only the former copy with that ID.
 
     409 while a replica uses it. Without `force`, also 409 while it belongs to a deployed service.
     """
-    volumes, key = deps.volumes, volume_key(deployment, volume, replica)
+    volumes, key = deps.volumes, volume_key(deployment, volume, replica, may_be_of_image=bool(former))
     volume_view = volumes.get(key)
     log_write(request, "remove-volume", key[0], volume=volume_view.name)
+    if former:
+        async with volumes.claims.hold([key], "loses a former copy"):
+            await volumes.remove_formers(key, former)
+        return
     if volume_view.services and not volume_view.users and not force:
         raise ConflictError(
             f"volume {volume_view.name} belongs to a deployed service",
             why=f"{', '.join(volume_view.services)} would start with an empty volume",
             fix=f"zlayer volume rm --force {volume_view.name}",
         )
-    # A released volume has no data here; what is left is on its former node.
+    # A released volume has no data here; what is left is a former copy
     async with volumes.claim(key, "is being removed", None if volume_view.node else find_node("", deps)) as lock:
         if volume_view.node:
             await read_all(deps.work_at(lock.node, RemoveVolume(volume=key)))
+        await volumes.remove_formers(key)
         lock.is_removed, lock.event = True, f"volume {volume_view.name} was removed with its data"
 
 
@@ -140,7 +146,7 @@ async def restore_volume(
     volumes, key = deps.volumes, volume_key(deployment, volume, replica)
     log_write(request, "restore-volume", key[0], volume="/".join(key))
     target = find_node(node, deps)
-    async with volumes.claim(key, "is being restored", target) as lock:
+    async with volumes.claim(key, "is being restored", target, replaces=True) as lock:
         if node and lock.node != target:
             raise ConflictError(
                 f"volume {'/'.join(key)} is on another node",

@@ -1,5 +1,6 @@
 """`zlayer volume`: lists, backs up, restores, moves and removes named volumes."""
 
+import math
 import os
 import re
 import sys
@@ -26,9 +27,9 @@ from zlayer.cli.output import (
 )
 from zlayer.cli.storage.download import save_download
 from zlayer.cli.storage.volume_move import follow_move
-from zlayer.errors import NotFoundError, UnreachableError
+from zlayer.errors import InvalidError, NotFoundError, UnreachableError
 from zlayer.model.volume_moves import MoveRequest, MoveView
-from zlayer.model.volumes import VolumeRelease, VolumeView
+from zlayer.model.volumes import FormerView, VolumeRelease, VolumeView
 
 PATH = "/api/v1/volumes"
 CHUNK_BYTES = 1 << 18
@@ -54,14 +55,18 @@ def volume() -> None:
 def list_volumes(output: str) -> None:
     """List volumes with their size. A volume's name is DEPLOYMENT/NAME, with /REPLICA if each replica has its own.
 
+    Former copies follow on standard error, each with the command that brings it back.
+
     \b
     Examples:
       zlayer volume ls
       zlayer volume ls -o name
     """
-    print_response(
-        connect().raw("GET", PATH, query={"usage": output != "name"}), output, list[VolumeView], _table, names_of
-    )
+    raw = connect().raw("GET", PATH, query={"usage": output != "name"})
+    print_response(raw, output, list[VolumeView], _table, names_of)
+    volumes = read_response(raw, list[VolumeView]) if output == "table" else []
+    if any(volume.formers for volume in volumes):
+        click.echo(f"\n{format_table(*_formers_table(volumes))}", nl=False, err=True)
 
 
 @volume.command()
@@ -86,8 +91,9 @@ def describe(name: str, output: str) -> None:
     "-f", "--force", is_flag=True, help="Even if a deployed service uses the volume, as long as the service is stopped."
 )
 @click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask.")
-def remove(names: tuple[str, ...], force: bool, yes: bool) -> None:
-    """Delete volumes with their data. Refused while a replica uses one.
+@click.option("--former", metavar="ID", default="", help="Delete only this former copy, to free its space.")
+def remove(names: tuple[str, ...], force: bool, yes: bool, former: str) -> None:
+    """Delete volumes with their data and former copies. Refused while a replica uses one.
 
     \b
     Examples:
@@ -95,6 +101,9 @@ def remove(names: tuple[str, ...], force: bool, yes: bool) -> None:
       zlayer volume rm --force shop/data      the service then starts with an empty volume
     """
     targets = [_parse_name(name) for name in names]
+    if former:
+        _remove_former(names, former, yes=yes)
+        return
     confirm(f"Delete {', '.join(names)} with all data?", yes=yes)
     for name, (path, query) in zip(names, targets, strict=True):
         connect().raw("DELETE", path, query={**query, "force": force}, timeout_s=None)
@@ -191,16 +200,18 @@ def release(name: str, yes: bool) -> None:
 @click.argument("node", required=False)
 @click.option("--cancel", is_flag=True, help="Cancel the move; the services stay on their node.")
 @click.option("--from-standby", is_flag=True, help="The volume's node is lost: use its regular copy on NODE.")
+@click.option("--former", metavar="ID", default="", help="Use this former copy on NODE; `zlayer volume ls` lists them.")
 @click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask.")
 @click.option("--no-wait", is_flag=True, help="Return once the move has started.")
-def move(name: str, node: str | None, cancel: bool, from_standby: bool, yes: bool, no_wait: bool) -> None:
+def move(name: str, node: str | None, cancel: bool, from_standby: bool, former: str, yes: bool, no_wait: bool) -> None:
     """Move a volume to NODE, with the services that use it.
 
     The data is copied while the services run. Then they stop for some seconds, the rest is copied, and they start on
     NODE. If anything fails before that, they start again on the former node. The former copy is kept for 7 days.
 
     With --from-standby, the services start from the last regular copy (`standby: {every: 15m}`). Changes since then are
-    lost, so the command shows the copy's age and asks.
+    lost, so the command shows the copy's age and asks. With --former, they start from a former copy, and the present
+    data becomes one.
 
     \b
     Examples:
@@ -210,19 +221,48 @@ def move(name: str, node: str | None, cancel: bool, from_standby: bool, yes: boo
     """
     path, query = _parse_name(name)
     path = f"{path}/move"
-    if cancel == (node is not None) or (cancel and from_standby):
+    if cancel == (node is not None) or cancel + from_standby + bool(former) > 1:
         raise click.UsageError("name the volume and its new node, or --cancel and the volume")
     if cancel:
         connect().raw("DELETE", path, query=query)
     else:
         if from_standby:
             _confirm_age(name, path.removesuffix("/move"), query, yes=yes)
-        asked = MoveRequest(node=node or "", from_standby=from_standby)
+        if former:
+            found = _find_former(name, former)
+            click.echo(f"The former copy is from before {found.why}, {format_age(found.at)} ago.", err=True)
+            confirm("Stop the services, and start them from this copy? Their present data is kept.", yes=yes)
+        asked = MoveRequest(node=node or "", from_standby=from_standby, former=former)
         connect().send("POST", f"{path}?{urlencode(query)}", asked, MoveView)
     if no_wait:
         click.echo(f"the move of volume {name} {'is being cancelled' if cancel else 'has started'}")
     else:
         follow_move(name, path, query)
+
+
+def _find_former(name: str, former: str) -> FormerView:
+    """Return a former copy of a volume. Raises NotFoundError, and InvalidError for the former data of a restore."""
+    _parse_name(name)
+    volumes = read_response(connect().raw("GET", PATH), list[VolumeView])
+    found = [
+        one for volume in volumes if volume.name.lower() == name.lower() for one in volume.formers if one.id == former
+    ]
+    if not found:
+        raise NotFoundError(f"volume {name} has no former copy {former}", fix="zlayer volume ls")
+    if "/" in former:
+        fix = f"to use it: {found[0].command}; to delete it: zlayer volume rm {former}"
+        raise InvalidError(f"{former} is a volume of its own", fix=fix)
+    return found[0]
+
+
+def _remove_former(names: tuple[str, ...], former: str, *, yes: bool) -> None:
+    for name in names:
+        _find_former(name, former)  # an older server has none, and would remove the volume itself
+    confirm(f"Delete the former copy {former} of {', '.join(names)}?", yes=yes)
+    for name in names:
+        path, query = _parse_name(name)
+        connect().raw("DELETE", path, query={**query, "former": former})
+        click.echo(f"the former copy {former} of {name} is being removed")
 
 
 def _confirm_age(name: str, path: str, query: dict[str, Any], *, yes: bool) -> None:
@@ -290,6 +330,20 @@ def _table(data: list[VolumeView]) -> Rows:
     ]
 
 
+def _formers_table(data: list[VolumeView]) -> Rows:
+    return ("FORMER COPY OF", "NODE", "FROM BEFORE", "AGE", "KEPT", "TO BRING IT BACK"), [
+        (volume.name, former.node, former.why, format_age(former.at), _kept_for(former), former.command)
+        for volume in data
+        for former in volume.formers
+    ]
+
+
+def _kept_for(former: FormerView) -> str:
+    if former.left_s is None:
+        return "until removed"
+    return f"{math.ceil(former.left_s / 86400)}d more" if former.left_s else "while it may be the last"
+
+
 def _describe_standby(volume: VolumeView) -> str:
     """Return the node of the volume's regular copy, and the copy's age."""
     if volume.standby is None:
@@ -319,5 +373,6 @@ def _details_table(volume: VolumeView) -> Rows:
         ("used by", ", ".join(map(slashed_name, volume.users)) or "-"),
         *([("standby", _describe_standby(volume))] if volume.standby is not None else []),
         *([("last copy", volume.standby.problem)] if volume.standby is not None and volume.standby.problem else []),
+        *(("former copy", f"from before {one.why}, {format_age(one.at)} ago: {one.command}") for one in volume.formers),
     ]
     return ("VOLUME", volume.name), [*rows, *([("problem", volume.problem)] if volume.problem else [])]

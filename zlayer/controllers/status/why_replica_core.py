@@ -17,6 +17,7 @@ from zlayer.model.deployment import HealthCheck, HttpCheck, Service, TcpCheck
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.records import Decision
+from zlayer.model.volumes import volume_keys
 from zlayer.model.why import Listening, WhyFact
 from zlayer.redact import hide_options
 
@@ -88,13 +89,10 @@ def _node_fact(view: AllocationView, service: Service, context: Context) -> WhyF
         return _make_fact("node", "wrong", f"none fits: {why}", f"{name} has no node: {why}", fix)
     if all(node.node != allocation.node for node in context.stats):
         text = f"{view.node}, which does not report"
-        return _make_fact(
-            "node",
-            "wrong",
-            text,
-            f"{name} is on {text}",
-            "on that node, run `zlayer doctor`, then read the log of `zlayer serve`",
-        )
+        fix = "on that node, run `zlayer doctor`, then read the log of `zlayer serve`"
+        for volume in volume_keys(service, allocation.deployment, allocation.replica)[:1]:
+            fix += f"; if it does not come back: zlayer volume release {'/'.join(volume)}, then restore a backup"
+        return _make_fact("node", "wrong", text, f"{name} is on {text}", fix)
     placed = _newest_decision(context, view, "placed")
     return _make_fact("node", "ok", placed.message.removeprefix("on ") if placed is not None else view.node)
 

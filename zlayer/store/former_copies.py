@@ -1,0 +1,190 @@
+"""Puts data aside as former copies, and deletes those when `decide_deletion` allows it."""
+
+import logging
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from typing import Protocol
+
+import msgspec
+
+from zlayer.clock import Clock
+from zlayer.errors import NotServedError, ZlayerError
+from zlayer.model.deletion_core import DataCopy, Original, decide_deletion
+from zlayer.model.former_data import FormerRecord, FormerStep
+from zlayer.model.ids import NodeId
+from zlayer.model.records import Decision
+from zlayer.model.volumes import CopyStep, VolumeKey, VolumeUse
+from zlayer.store.cache import WatchCache
+from zlayer.store.protocol import Operation
+from zlayer.store.records import Record
+from zlayer.store.tables import Tables
+
+log = logging.getLogger(__name__)
+
+COUNT_S = 600.0  # the running time is recorded in steps of this length
+Measure = Callable[[NodeId, VolumeKey], Awaitable[VolumeUse]]
+
+
+class FormerNodes(Protocol):
+    """The nodes of the cluster, which have the folders."""
+
+    async def measure(self, node: NodeId, volume: VolumeKey) -> VolumeUse:
+        """Return the disk usage of a volume."""
+
+    async def finish(self, node: NodeId, volume: VolumeKey, step: CopyStep) -> None:
+        """Do one of the last steps of a move."""
+
+    async def shift_former(self, node: NodeId, volume: VolumeKey, former: str, step: FormerStep) -> bool:
+        """Do a step with a former copy, and return whether that has data. Can be repeated."""
+
+
+async def read_original(cache: WatchCache, tables: Tables, measure: Measure, volume: VolumeKey) -> Original:
+    """Return the state of a volume. Its node is asked: the records of a node that lost its power a moment ago still
+    look good."""
+    record = cache.find(tables.volumes, *volume).value
+    if record is None:
+        return "removed"
+    if record.node is None or (record.node,) not in cache.snapshot(tables.stats):
+        return "unknown"
+    try:
+        return "empty" if (await measure(record.node, volume)).is_empty else "has data"
+    except ZlayerError:
+        return "unknown"
+
+
+def find_way_back(cache: WatchCache, tables: Tables, volume: VolumeKey) -> str:
+    """Return the command that brings back the newest former copy on a node that reports; empty: there is none."""
+    formers = [
+        former
+        for former in (stored.value for stored in cache.snapshot(tables.volume_formers).values())
+        if former.volume == volume and not former.is_ordered and (former.node,) in cache.snapshot(tables.stats)
+    ]
+    newest = max(formers, key=lambda former: former.at, default=None)
+    node = cache.find(tables.nodes, newest.node).value if newest is not None else None
+    return newest.command(node.name) if newest is not None and node is not None else ""
+
+
+class RunningTime:
+    """Measures how long this process has been the leader, in steps. A jump of the clock counts as one step."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._counted_at: float | None = None
+
+    def take(self) -> float:
+        """Return the seconds since the last step, or 0 if the next step has not ended yet."""
+        now = self._clock.now()
+        if self._counted_at is None or now < self._counted_at:
+            self._counted_at = now
+        passed_s = now - self._counted_at
+        if passed_s < COUNT_S:
+            return 0.0
+        self._counted_at = now
+        return min(passed_s, 2 * COUNT_S)
+
+
+class FormerCopies:
+    """The former copies of all volumes."""
+
+    def __init__(self, tables: Tables, cache: WatchCache, clock: Clock, nodes: FormerNodes) -> None:
+        self._tables = tables
+        self._cache = cache
+        self._clock = clock
+        self._nodes = nodes
+        self._running = RunningTime(clock)
+
+    async def clear(self, node: NodeId, volumes: Collection[VolumeKey]) -> None:
+        """Let a node put aside what it still has in the folders of these volumes. Call this before anything else is
+        written there. Raises UnreachableError, HostError."""
+        for stored in self._records():
+            if stored.value.pending and stored.value.node == node and stored.value.volume in volumes:
+                await self._put_aside(stored)
+
+    async def tidy_up(self) -> bool:
+        """Do what is due for each former copy. Return whether something has to be tried again soon."""
+        passed_s, is_waiting = self._running.take(), False
+        for key in [stored.key for stored in self._records()]:
+            stored = self._cache.snapshot(self._tables.volume_formers).get(key)
+            try:
+                if stored is not None and not stored.value.is_returning:
+                    await self._tidy_up(stored, passed_s)
+            except ZlayerError as exc:
+                log.warning("former copy not handled", extra={"former": "/".join(key), "why": str(exc)})
+                is_waiting = True
+        return is_waiting
+
+    async def _tidy_up(self, stored: Record[FormerRecord], passed_s: float) -> None:
+        former = stored.value
+        if (former.node,) not in self._cache.snapshot(self._tables.nodes):
+            await self._write(stored, None)
+        elif (former.node,) not in self._cache.snapshot(self._tables.stats):
+            return
+        elif former.pending:
+            home = self._cache.find(self._tables.volumes, *former.volume).value
+            # The next replica of a released volume may be placed on this node, and then continues with the data
+            if home is None or home.node is not None or former.pending == "keep copy" or former.is_ordered:
+                await self._put_aside(stored)
+        elif await self._may_delete(former):
+            await self._drop(stored)
+        elif passed_s:
+            await self._write(stored, msgspec.structs.replace(former, kept_s=former.kept_s + passed_s))
+
+    async def _put_aside(self, stored: Record[FormerRecord]) -> None:
+        former = stored.value
+        home = self._cache.find(self._tables.volumes, *former.volume).value
+        if former.pending == "keep volume" and home is not None and home.node == former.node and not former.is_replaced:
+            await self._write(stored, None)  # it is the volume again
+            return
+        assert former.pending  # noqa: S101 - checked by the callers
+        aside = msgspec.structs.replace(former, pending="")
+        try:
+            has_data = await self._nodes.shift_former(former.node, former.volume, former.id, former.pending)
+        except NotServedError:  # an older node has one folder for former data, and none for a regular copy
+            if former.pending == "keep copy":
+                return
+            await self._nodes.finish(former.node, former.volume, "retire")
+            has_data, aside = True, msgspec.structs.replace(aside, has_plain_name=True)
+        await self._write(stored, aside if has_data else msgspec.structs.replace(aside, is_ordered=True))
+
+    async def _may_delete(self, former: FormerRecord) -> bool:
+        is_superseded = former.contained_in is not None and any(
+            (other.volume, other.node, other.contained_in) == (former.volume, former.node, former.contained_in)
+            and other.id > former.id
+            and not (other.pending or other.is_ordered or other.is_returning)
+            for other in (stored.value for stored in self._records())
+        )
+        copy = DataCopy(
+            kind="former",
+            original="has data",
+            is_ordered=former.is_ordered,
+            is_only_copy=former.is_only_copy,
+            is_superseded=is_superseded,
+            kept_s=former.kept_s,
+        )
+        if decide_deletion(copy) != "delete":  # even if the volume has data: its node need not be asked
+            return False
+        original = await read_original(self._cache, self._tables, self._nodes.measure, former.volume)
+        return decide_deletion(msgspec.structs.replace(copy, original=original)) == "delete"
+
+    async def _drop(self, stored: Record[FormerRecord]) -> None:
+        former = stored.value
+        if not former.is_ordered:  # first in the store, so that nobody can bring back what is being deleted
+            text = f"the former copy {former.id} of volume {'/'.join(former.volume)} was removed"
+            event = Decision(at=self._clock.now(), kind="volume", deployment=former.volume[0], message=text)
+            await self._write(
+                stored, msgspec.structs.replace(former, is_ordered=True), self._tables.op_put_decision(event)
+            )
+            return
+        others = [other.value for other in self._records() if other.key != stored.key and other.value.has_plain_name]
+        if not former.has_plain_name:
+            await self._nodes.shift_former(former.node, former.volume, former.id, "drop")
+        elif not any((other.volume, other.node) == (former.volume, former.node) for other in others):
+            await self._nodes.finish(former.node, former.volume, "drop former")
+        await self._write(stored, None)
+
+    async def _write(self, stored: Record[FormerRecord], former: FormerRecord | None, *more: Operation) -> None:
+        formers = self._tables.volume_formers
+        write = formers.op_delete(stored.key) if former is None else formers.op_put(stored.key, former)
+        await self._cache.write(self._tables, (formers.compare(stored),), (write, *more))
+
+    def _records(self) -> Sequence[Record[FormerRecord]]:
+        return list(self._cache.snapshot(self._tables.volume_formers).values())
