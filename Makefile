@@ -86,6 +86,11 @@ test-cluster: need-root setup-test ## three servers with random faults; SECONDS=
 	CLUSTER_SECONDS=$(SECONDS) CLUSTER_SEED=$(SEED) CLUSTER_FAILOVERS=$(FAILOVERS) \
 	    $(PYTEST) -q -s tests/linearizability tests/cluster/test_cluster_chaos.py tests/cluster/test_cluster_lost_servers.py
 
+.PHONY: test-histories
+test-histories: need-root setup-test ## random operations and faults on a database; SIMULATED=5000 REAL=50 FIRST=0 change the run
+	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(SIMULATED),5000)
+	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(REAL),50) --real
+
 lint: setup-test ## formatters, linters, types, import layers
 	$(PYTHON) -m ruff format --check .
 	$(PYTHON) -m ruff check .

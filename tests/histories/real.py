@@ -1,0 +1,239 @@
+"""A world for histories on real nodes: a server and three workers with PostgreSQL, driven by the command line.
+
+Each row is a marked text, so the rows of a copy can be read from its files without starting a server on it.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import json
+import re
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from rig.cluster import Cluster, Machine, cluster_of
+from rig.postgres import BINARIES, write_postgres_image
+from rig.specs import deployment
+
+from histories.rules import WORKERS, Answer, Run, ViolationError
+from histories.steps import Step
+
+STANDBY = {"plain": {}, "streaming": {"standby": {}}, "copied": {"standby": {"every": "1m"}}}
+ASKING = ("restore", "down", "volume release", "volume move", "node lost", "node rm")
+QUIET_S = 200.0
+WRITE_S = 1.0
+# Faults that only the simulation has: all nodes here share one disk and one clock
+SIMULATED_ONLY = ("fill disk", "clock ahead")
+_ROW = re.compile(rb"row-(\d+)-end")
+
+
+class RealWorld:
+    """Implements `histories.rules.World`."""
+
+    def __init__(self, cluster: Cluster, folder: Path, method: str) -> None:
+        self.acknowledged: set[int] = set()
+        self.written_twice: list[str] = []
+        self._server, self._folder, self._method = cluster.server, folder, method
+        self._machines = {machine.name: machine for machine in cluster.machines}
+        self._image = write_postgres_image(folder / "image")
+        self._rows = itertools.count(1)
+        self._cut: set[str] = set()
+        self._backups: dict[str, set[int]] = {}  # by ID: the rows that the service had before and after it was made
+        self._server.zlayer("backup", "target", "add", "nas", str(folder / "nas"))
+
+    async def keep_writing(self) -> None:
+        """Write a row to each server that accepts it, also on a node that is cut off."""
+        while True:
+            written = []
+            for name, pid in self._find_servers():
+                row = next(self._rows)
+                text = f"create table if not exists orders (n text); insert into orders values ('row-{row}-end')"  # noqa: S608
+                if await self._ask(pid, text) is not None:
+                    self.acknowledged.add(row)
+                    written.append((name, pid))
+            if len(written) > 1 and set(written) <= set(self._find_servers()):
+                self.written_twice.append(str(written))
+            await asyncio.sleep(WRITE_S)
+
+    async def type(self, line: str) -> Answer:
+        words = [*line.split(), *(["--yes"] if line.startswith(ASKING) else [])]
+        if words[0] == "deploy":
+            words = ["deploy", str(self._write_file(words[1])), "--timeout", "60s"]
+        before = await self.read_service() if words[0] == "backup" else None
+        done = await asyncio.to_thread(self._server.zlayer, *words, timeout_s=1500, check=False)
+        assert done.returncode != 2, done.stderr
+        if words[0] == "backup":
+            for backup in await self._list("backup", "ls", "shop/db"):
+                self._backups.setdefault(backup["id"], before or set())
+        text = " ".join(done.stderr.split())
+        return Answer(done.returncode == 0, text, is_refused=bool(re.search("is being |is not lost|is in use", text)))
+
+    async def cause(self, fault: str, argument: str = "") -> None:
+        await asyncio.to_thread(self._cause, fault, argument)
+
+    def _cause(self, fault: str, argument: str) -> None:
+        machine, nas, away = self._machines.get(argument), self._folder / "nas", self._folder / "away"
+        if fault == "power off":
+            machine.kill_server()
+            machine.simulate_reboot()
+        elif fault == "cut":
+            machine.inside("ip", "link", "set", "lan0", "down")
+            self._cut.add(argument)
+        elif fault == "return":
+            machine.inside("ip", "link", "set", "lan0", "up")
+            self._cut.discard(argument)
+            if machine.server is None:
+                machine.start(ready=False)
+        elif fault == "lose folders":
+            shutil.rmtree(machine.data / "volumes", ignore_errors=True)
+        elif fault == "kill leader":
+            self._server.kill_server()
+            self._server.start()
+        elif fault == "target" and argument == "well" and away.exists():
+            nas.unlink()
+            away.rename(nas)
+        elif fault == "target" and argument != "well" and not away.exists():
+            nas.rename(away)
+            nas.touch()
+
+    async def sleep(self, seconds_s: float) -> None:
+        await asyncio.sleep(seconds_s)
+
+    async def settle(self) -> None:
+        deadline = time.monotonic() + QUIET_S
+        while await self.read_service() is None and time.monotonic() < deadline:
+            if "there is no deployment" in await self.read_advice():
+                return
+            await asyncio.sleep(5.0)
+
+    async def find_nodes(self) -> dict[str, str]:
+        homes = [volume for volume in await self._volumes() if volume["name"] == "shop/data"]
+        found = {"home": homes, "standby": await self._get("/api/v1/standbys")}
+        return {role: views[0]["node"] for role, views in found.items() if views and views[0].get("node")}
+
+    async def find_former(self) -> str:
+        commands = [former["command"] for volume in await self._volumes() for former in volume["formers"]]
+        return next((command.removeprefix("zlayer ") for command in commands if "--former" in command), "")
+
+    async def read_service(self) -> set[int] | None:
+        home = (await self.find_nodes()).get("home")
+        for name, pid in self._find_servers():
+            text = "create table if not exists orders (n text); select n from orders"
+            if name == home and name not in self._cut and (rows := await self._ask(pid, text)) is not None:
+                return set(map(int, _ROW.findall(rows)))
+        return None
+
+    async def read_shown(self, without: Sequence[str]) -> set[int]:
+        rows = set().union(*(self._backups.get(one["id"], ()) for one in await self._list("backup", "ls", "shop/db")))
+        for _ in range(2):  # a folder that is renamed while it is read is found the second time
+            places = []
+            for volume in await self._volumes():
+                parent, name = volume["name"].split("/")
+                places.append((volume["node"], parent, name))
+                if volume["standby"] and volume["standby"]["copied_at"]:
+                    places += [(volume["standby"]["node"], parent, one) for one in (f".{name}.standby", name)]
+                for former in volume["formers"]:
+                    names = (f".{name}.former-{former['id']}", *((name, f".{name}.standby") * former["is_pending"]))
+                    places += [(former["node"], parent, one) for one in names]
+            for node, parent, name in places:
+                if node in self._machines and node not in without:
+                    rows |= await _read_rows(self._machines[node].data / "volumes" / parent / name)
+            if self.acknowledged <= rows:
+                break
+        return rows
+
+    async def read_disk(self, node: str) -> set[int]:
+        return await _read_rows(self._machines[node].data / "volumes")
+
+    async def read_advice(self) -> str:
+        asked = [
+            asyncio.to_thread(self._server.zlayer, *words, check=False) for words in (["status"], ["why", "shop/db"])
+        ]
+        return " ".join(" ".join(done.stdout + done.stderr for done in await asyncio.gather(*asked)).split())
+
+    def _write_file(self, kind: str) -> Path:
+        service = {
+            "image": {"name": self._image},
+            "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
+            "volumes": [{"name": "data", "target": "/data"}],
+            "placement": {"nodes": WORKERS, "singleton": True},
+            "backup": {"schedule": "never", "method": self._method},
+        }
+        path = self._folder / f"{kind}.yaml"
+        path.write_text(deployment("shop", db=service | STANDBY[kind]))
+        return path
+
+    def _find_servers(self) -> Iterator[tuple[str, int]]:
+        """Yield the node and process of each PostgreSQL that runs on the service's volume."""
+        for name in WORKERS:
+            machine = self._machines[name]
+            with contextlib.suppress(OSError):  # a container is removed meanwhile
+                for pid in machine.container_pids():
+                    if _is_service(machine, pid):
+                        yield name, pid
+
+    async def _ask(self, pid: int, text: str) -> bytes | None:
+        """Return the result of SQL; None: the server has not acknowledged it."""
+        argv = ["timeout", "20", f"{BINARIES}/psql", "-h", f"/proc/{pid}/root/tmp", "-U", "postgres", "-qtAc", text]
+        done = await asyncio.to_thread(subprocess.run, argv, capture_output=True)
+        return done.stdout if done.returncode == 0 else None
+
+    async def _volumes(self) -> list[dict[str, Any]]:
+        return await self._get("/api/v1/volumes")
+
+    async def _get(self, path: str) -> Any:
+        """Ask the API, and wait while the server restarts."""
+        async with asyncio.timeout(60):
+            while True:
+                with contextlib.suppress(OSError):
+                    answer = await asyncio.to_thread(self._server.api, "GET", path)
+                    if answer.status == 200:
+                        return json.loads(answer.body)
+                await asyncio.sleep(0.5)
+
+    async def _list(self, *words: str) -> list[dict[str, Any]]:
+        done = await asyncio.to_thread(self._server.zlayer, *words, "-o", "json", check=False)
+        return json.loads(done.stdout) if done.returncode == 0 else []
+
+
+def _is_service(machine: Machine, pid: int) -> bool:
+    """Return whether a process is a PostgreSQL that was started for the service, and not for a copy of it."""
+    with contextlib.suppress(OSError):
+        argv = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+        if argv[0] == b"postgres" and b"-D" in argv:
+            return f"{machine.data.name}/volumes/shop/" in Path(f"/proc/{pid}/mountinfo").read_text()
+    return False
+
+
+async def _read_rows(folder: Path) -> set[int]:
+    argv = ["grep", "-rahoE", "row-[0-9]+-end", str(folder)]
+    done = await asyncio.to_thread(subprocess.run, argv, capture_output=True, env={"LC_ALL": "C"}, timeout=120)
+    return set(map(int, _ROW.findall(done.stdout)))
+
+
+def run_on_nodes(steps: Sequence[Step], method: str = "auto") -> tuple[str, list[str]]:
+    """Run a history. Return the violation (empty: none) and the log."""
+
+    async def play(world: RealWorld, run: Run) -> str:
+        writing = asyncio.create_task(world.keep_writing())
+        try:
+            await run.play([step for step in steps if step.action not in SIMULATED_ONLY])
+        except ViolationError as exc:
+            return str(exc)
+        finally:
+            if writing.done():
+                writing.result()
+            writing.cancel()
+        return "" if world.acknowledged else "no row was acknowledged"
+
+    with tempfile.TemporaryDirectory(prefix="zlayer-history-") as folder, cluster_of(1 + len(WORKERS)) as cluster:
+        Path(folder).chmod(0o755)
+        cluster.start()
+        world = RealWorld(cluster, Path(folder), method)
+        run = Run(world)
+        return asyncio.run(play(world, run)), run.log

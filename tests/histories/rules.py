@@ -1,0 +1,282 @@
+"""Runs a history, and checks after each step what zlayer promises about data.
+
+1. Each acknowledged row is in the service, or in a copy that `zlayer volume ls` or `zlayer backup ls` shows, unless its
+   only disk is gone. A node that is switched off may never return, so its disk does not count meanwhile.
+2. The service has the data that the last successful command reported.
+3. At most one server accepts writes.
+4. Nothing waits without advice that names a command, and that command works.
+"""
+
+import asyncio
+import re
+from collections.abc import Sequence
+from typing import NamedTuple, Protocol
+
+from histories.steps import Step
+
+WORKERS = ("node-2", "node-3", "node-4")
+MAX_COMMANDS = 7  # that an operator types until the service runs again
+_COMMAND = re.compile(
+    r"zlayer (node lost node-\d|node rm node-\d --force|volume release shop/data|restore(?: shop/db)?(?: --undo)?"
+    r"|volume move shop/data node-\d(?: --from-standby| --former \w+)?|volume move --cancel shop/data|start shop/db)"
+)
+
+
+class ViolationError(AssertionError):
+    """A rule does not hold."""
+
+
+class Answer(NamedTuple):
+    """How a command ended."""
+
+    is_done: bool
+    text: str = ""
+    is_refused: bool = False  # it is known to have changed nothing
+
+
+class World(Protocol):
+    """A server and three workers with the deployment `shop`, and a client that writes numbered rows all the time."""
+
+    acknowledged: set[int]
+    written_twice: list[str]  # moments at which two servers accepted writes
+
+    async def type(self, line: str) -> Answer:
+        """Run `zlayer LINE`, and answer its questions with yes. `deploy KIND` deploys the file of that kind."""
+
+    async def cause(self, fault: str, argument: str = "") -> None:
+        """Let a fault happen, or end it: `return NODE`, `target well`, `empty disks`."""
+
+    async def sleep(self, seconds_s: float) -> None:
+        """Let time pass."""
+
+    async def settle(self) -> None:
+        """Wait until the service runs, or until nothing more can be expected."""
+
+    async def find_nodes(self) -> dict[str, str]:
+        """Return the names of the nodes `home` and `standby`, where there are such."""
+
+    async def find_former(self) -> str:
+        """Return the command that brings the newest former copy back; empty: there is none."""
+
+    async def read_service(self) -> set[int] | None:
+        """Return the rows of the service; None: it does not run."""
+
+    async def read_shown(self, without: Sequence[str]) -> set[int]:
+        """Return the rows of all volumes, copies and backups that zlayer shows, except on these nodes."""
+
+    async def read_disk(self, node: str) -> set[int]:
+        """Return all rows on the disk of a node."""
+
+    async def read_advice(self) -> str:
+        """Return what `zlayer status` and `zlayer why shop/db` say."""
+
+
+class Run:
+    """One history in one world. `log` has what happened."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.log: list[str] = []
+        self._commands: set[asyncio.Task[None]] = set()
+        self._off: dict[str, set[int]] = {}  # nodes without power, with the rows that only they have
+        self._cut: set[str] = set()
+        self._removed: set[str] = set()
+        self._gone: set[int] = set()  # rows whose only disk is gone
+        self._backup: tuple[set[int], set[int]] | None = None  # the newest one has at least these, and at most those
+        self._former: set[int] | None = None  # what the service had before a restore that can be undone
+        self._required: set[int] = set()
+        self._forbidden: set[int] = set()
+        self._replacing = 0  # number of commands that run and may replace the data
+        self._kind = "plain"
+
+    async def play(self, steps: Sequence[Step]) -> None:
+        """Raises ViolationError."""
+        try:
+            for step in steps:
+                await self._begin(step)
+                await self.world.sleep(step.wait_s)
+                await self._check()
+            await self._finish()
+        finally:
+            for task in self._commands:
+                task.cancel()
+            await asyncio.gather(*self._commands, return_exceptions=True)
+
+    async def _begin(self, step: Step) -> None:
+        node = await self._find_node(step.argument)
+        if step.action in ("node lost", "node rm"):
+            await self._switch_off(node)  # as the command's question demands
+        match step.action:
+            case "deploy":
+                self._kind = step.argument
+                self._start(f"deploy {step.argument}")
+            case "rollout undo" | "down":
+                self._start(f"{step.action} shop")
+            case "backup":
+                self._start("backup create shop/db")
+            case "restore" | "restore --undo":
+                self._start(step.action.replace("restore", "restore shop/db"))
+            case "move" | "move --from-standby":
+                self._start(step.action.replace("move", f"volume move shop/data {node}"))
+            case "move --former":
+                if line := await self.world.find_former():
+                    self._start(line)
+            case "release":
+                self._start("volume release shop/data")
+            case "node lost":
+                self._start(f"node lost {node}")
+            case "node rm":
+                if not self._removed:  # two workers remain
+                    self._start(f"node rm {node} --force")
+            case _:
+                await self._cause(step, node)
+
+    async def _cause(self, step: Step, node: str) -> None:
+        match step.action:
+            case "power off":
+                await self._switch_off(node)
+            case "cut":
+                self.log.append(f"{node} is cut off")
+                self._cut.add(node)
+                await self.world.cause("cut", node)
+            case "return":
+                for name in sorted({*self._off, *self._cut}):
+                    await self._bring_back(name)
+            case "return without folder":
+                await self._switch_off(node)
+                self.log.append(f"{node} loses its volumes")
+                self._gone |= await self._only_on(node)
+                await self.world.cause("lose folders", node)
+                await self._bring_back(node)
+            case _:
+                argument = node if step.action == "fill disk" else step.argument
+                self.log.append(f"{step.action} {argument}")
+                await self.world.cause(step.action, argument)
+
+    async def _find_node(self, role: str) -> str:
+        nodes, present = await self.world.find_nodes(), [name for name in WORKERS if name not in self._removed]
+        others = [name for name in present if name not in nodes.values()] or present
+        return nodes[role] if nodes.get(role) in present else others[0]
+
+    async def _only_on(self, node: str) -> set[int]:
+        return await self.world.read_disk(node) - await self.world.read_shown([*self._off, node])
+
+    async def _switch_off(self, node: str) -> None:
+        if node not in self._off:
+            self.log.append(f"{node} loses its power")
+            await self.world.cause("power off", node)
+            self._off[node] = await self._only_on(node)
+
+    async def _bring_back(self, node: str) -> None:
+        if node not in self._removed:
+            self.log.append(f"{node} is back")
+            self._off.pop(node, None)
+            self._cut.discard(node)
+            await self.world.cause("return", node)
+
+    def _start(self, line: str) -> None:
+        self._commands.add(asyncio.create_task(self._type(line)))
+
+    async def _type(self, line: str) -> Answer:
+        replaces = line.startswith(("restore", "volume release")) or "--from-standby" in line or "--former" in line
+        is_alone, before = not self._replacing, await self.world.read_service()
+        if line.startswith("node rm"):
+            self._removed.add(line.split()[2])
+        self._replacing += replaces
+        self.log.append(f"$ zlayer {line}")
+        try:
+            answer = await self.world.type(line)
+            self.log.append(f"{line}: {'done' if answer.is_done else answer.text}")
+            if line.startswith("backup") and not answer.is_refused:
+                is_known = answer.is_done and before is not None and is_alone and not self._replacing
+                self._backup = (before or set(), set(self.world.acknowledged)) if is_known else None
+            elif replaces and not answer.is_refused:
+                await self._note_replacement(line, answer, before if is_alone else None)
+            elif line.startswith("node rm") and answer.is_refused:
+                self._removed.discard(line.split()[2])
+        finally:
+            self._replacing -= replaces
+        return answer
+
+    async def _note_replacement(self, line: str, answer: Answer, before: set[int] | None) -> None:
+        former, self._former = self._former, None
+        self._required, self._forbidden = set(), set()
+        if not answer.is_done or before is None or self._replacing > 1:
+            return
+        if line == "restore shop/db" and self._backup is not None and not self._is_typing("backup"):
+            self._required, self._forbidden, self._former = self._backup[0], before - self._backup[1], before
+        elif line == "restore shop/db --undo" and former is not None:
+            self._required = former
+
+    def _is_typing(self, word: str) -> bool:
+        begun = sum(entry.startswith(f"$ zlayer {word}") for entry in self.log)
+        return begun > sum(entry.startswith(word) for entry in self.log)
+
+    async def _check(self) -> None:
+        for task in [task for task in self._commands if task.done()]:
+            self._commands.discard(task)
+            task.result()
+        if self.world.written_twice:
+            raise ViolationError(f"3: two servers accepted writes: {self.world.written_twice[0]}")
+        if self._replacing:
+            return
+        expected = self.world.acknowledged - self._gone - {row for rows in self._off.values() for row in rows}
+        if lost := expected - await self.world.read_shown([*self._off]):
+            raise ViolationError(f"1: acknowledged rows are in no copy that zlayer shows: {_some(lost)}")
+        rows = await self.world.read_service()
+        if rows is not None and not self._replacing:
+            if lacking := self._required - rows:
+                raise ViolationError(f"2: the service lacks rows that a command has reported: {_some(lacking)}")
+            if extra := self._forbidden & rows:
+                raise ViolationError(f"2: the service has rows that a restore has replaced: {_some(extra)}")
+            if not self._required:  # no takeover may lose what the service had at the first quiet moment
+                self._required = set(sorted(rows)[:1])
+
+    async def _finish(self) -> None:
+        """End the faults, except that nodes without power stay off, and follow the advice until the service runs."""
+        await self.world.cause("target", "well")
+        await self.world.cause("empty disks")
+        for node in sorted(self._cut - self._off.keys()):
+            await self._bring_back(node)
+        if len(self._off) > 1:
+            await self._bring_back(min(self._off.keys() - self._removed))
+        await asyncio.gather(*self._commands)
+        await self.world.settle()
+        await self._check()
+        if "there is no deployment" in await self.world.read_advice():
+            await self._type(f"deploy {self._kind}")
+            await self.world.settle()
+        await self._follow_advice()
+        for node in sorted(self._off):
+            await self._bring_back(node)
+        await self.world.sleep(45.0)
+        await self.world.settle()
+        await self._check()
+        await self._follow_advice()
+
+    async def _follow_advice(self) -> None:
+        refusal, tried = "", set()
+        for _ in range(MAX_COMMANDS):
+            if await self.world.read_service() is not None:
+                return
+            advice = f"{refusal} {await self.world.read_advice()}"
+            self.log.append(f"advice: {advice}")
+            lines = ["restore shop/db" if line == "restore" else line for line in _COMMAND.findall(advice)]
+            lines[:0] = ["deploy streaming"] if "deploy the service with `standby: {}`" in advice else []
+            line = next((line for line in lines if line not in tried), None)
+            if line is None:
+                break
+            if line.startswith(("node lost", "node rm")):
+                await self._switch_off(line.split()[2])
+            answer = await self._type(line)
+            refusal, tried = answer.text if not answer.is_done else "", {line, *(() if answer.is_done else tried)}
+            tried -= {"volume release shop/data"} if "is missing" in refusal else set()
+            if answer.is_done:
+                await self.world.settle()
+            await self._check()
+        if await self.world.read_service() is None:
+            raise ViolationError("4: the service does not run, and no advice helps")
+
+
+def _some(rows: set[int]) -> str:
+    return f"{len(rows)} from {min(rows)} to {max(rows)}"

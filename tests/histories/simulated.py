@@ -1,0 +1,306 @@
+"""A world for histories in one process: the real control process, simulated nodes, and virtual time."""
+
+import asyncio
+import contextlib
+import itertools
+import logging
+from collections.abc import Sequence
+
+import msgspec
+
+from histories.memory_store import MemoryStore, Records
+from histories.rules import WORKERS, Answer, Run, ViolationError
+from histories.simulated_nodes import MISSING, Folder, Node, Replica, Target
+from histories.simulated_server import CONFIG, DATA, SERVER, Server
+from histories.steps import Step
+from histories.virtual_time import VirtualClock, VirtualLoop
+from zlayer.aio import Wakeup
+from zlayer.dispatch import StoreUpstream
+from zlayer.errors import NotFoundError
+from zlayer.model.allocation import Allocation, AllocationStatus, ExitRecord
+from zlayer.model.data import TargetRequest
+from zlayer.model.editions import KNOWN, EditionRecord
+from zlayer.model.node import NodeRecord, NodeStats
+from zlayer.store import CLUSTER, Tables, WatchCache, allocation_spec
+
+START_S = 0.5  # until a node follows its orders
+WRITE_S = 4.0  # the client writes so often, and also before each message to a node
+QUIET_S = 700.0
+LIMIT_S = 5 * 3600.0  # for a whole history
+
+
+class SimulatedWorld:
+    """Implements `histories.rules.World`."""
+
+    def __init__(self, method: str) -> None:
+        self.acknowledged: set[int] = set()
+        self.written_twice: list[str] = []
+        self._method = method
+        self._rows = itertools.count(1)
+        self._clock = VirtualClock()
+        self._records = Records()
+        self._store = MemoryStore(self._records)
+        self._tables = Tables(self._store)
+        self._cache = WatchCache(self._store, self._tables.watched, self._clock, CONFIG.store, CONFIG.loop)
+        self._upstream = StoreUpstream(self._store, self._tables, self._cache, CONFIG)
+        self._target = Target()
+        self._nodes = {name: Node(name, self._target, self._find_standbys) for name in (SERVER, *WORKERS)}
+        self._wakeups: dict[str, Wakeup] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def start(self) -> None:
+        await self._tables.edition.put(CLUSTER, EditionRecord(edition=KNOWN.newest))
+        for name in self._nodes:
+            role = "server" if name == SERVER else "worker"
+            sizes = {"cpu_millicores": 4000, "memory_bytes": 2**34}
+            record = NodeRecord(id=name, name=name, version="0", role=role, editions=KNOWN, started_at=1.0, **sizes)
+            await self._tables.nodes.put(name, record)
+            await self._report(name)
+        self._tasks = [asyncio.create_task(self._cache.run()), asyncio.create_task(self._keep_writing())]
+        await self._cache.reached(await self._store.revision())
+        self._tasks += [asyncio.create_task(self._follow_orders(self._nodes[name])) for name in WORKERS]
+        self._server = Server(self._records, self._cache, self._nodes, self._method)
+        await self._server.targets.put("nas", TargetRequest(address="/nas"))
+
+    async def stop(self) -> None:
+        await self._server.kill()
+        for task in self._tasks:
+            if task.done():
+                task.result()
+            task.cancel()
+
+    # -- what histories do ---------------------------------------------------------------------------------------------
+
+    async def type(self, line: str) -> Answer:
+        self._write()
+        return await self._server.type(line)
+
+    async def cause(self, fault: str, argument: str = "") -> None:
+        self._write()
+        node = self._nodes.get(argument)
+        match fault:
+            case "power off" | "cut":
+                node.is_on, node.is_cut = node.is_on and fault == "cut", node.is_cut or fault == "cut"
+                node.outages += 1
+                self._tasks.append(asyncio.create_task(self._lose_contact(node, node.outages)))
+                if not node.is_on:
+                    self._stop_processes(node)
+            case "return":
+                node.is_on, node.is_cut = True, False
+                node.outages += 1
+                await self._report(node.name)
+                self._wakeups[node.name].notify()
+            case "lose folders":
+                node.folders.clear()
+            case "fill disk":
+                node.is_full = True
+            case "empty disks":
+                for one in self._nodes.values():
+                    one.is_full = False
+            case "target":
+                self._target.state = argument
+            case "clock ahead":
+                await self._restart(20 * 86400.0)
+                await self.sleep(30.0)
+                await self._restart()
+            case "kill leader":
+                await self._restart()
+
+    async def sleep(self, seconds_s: float) -> None:
+        await asyncio.sleep(seconds_s)
+
+    async def settle(self) -> None:
+        deadline = self._clock.now() + QUIET_S
+        await self.sleep(20.0)
+        while await self.read_service() is None and self._clock.now() < deadline:
+            await self.sleep(20.0)
+
+    async def find_nodes(self) -> dict[str, str]:
+        standbys = (*self._server.standbys.list(), *self._server.volumes.standbys())
+        homes = [view for view in self._server.volumes.list() if view.name == "shop/data"]
+        found = {"home": homes, "standby": standbys}
+        return {role: views[0].node for role, views in found.items() if views and views[0].node}
+
+    async def find_former(self) -> str:
+        formers = [former for view in self._server.volumes.list() for former in getattr(view, "formers", ())]
+        commands = [former.command.removeprefix("zlayer ") for former in formers if "--former" in former.command]
+        return commands[0] if commands else ""
+
+    async def read_service(self) -> set[int] | None:
+        for node in self._nodes.values():
+            for replica in node.running("shop"):
+                stored = self._cache.find(self._tables.allocations, replica.allocation.id).value
+                if node.is_reached and stored is not None and stored.desired == "running":
+                    return None if replica.folder.is_standby else set(replica.folder.rows)
+        return None
+
+    async def read_shown(self, without: Sequence[str]) -> set[int]:
+        places = []
+        for view in self._server.volumes.list():
+            key = tuple(view.name.split("/"))
+            places += [(view.node, key, ""), *((name, key, "former") for name in WORKERS)]
+            if view.standby is not None and view.standby.copied_at:
+                # The last two only for the moment in which a new copy or a takeover is recorded
+                places += [(view.standby.node, key, purpose) for purpose in ("standby", "earlier", "")]
+            for former in getattr(view, "formers", ()):
+                purposes = (f"former-{former.id}", *(("", "standby") if former.is_pending else ()))
+                places += [(former.node, key, purpose) for purpose in purposes]
+        for view in self._server.standbys.list():
+            places += [(view.node, DATA, "")] if view.state == "switching" else []
+        nodes = {name: node for name, node in self._nodes.items() if name not in without}
+        folders = [nodes[name].folders.get((key, purpose)) for name, key, purpose in places if name in nodes]
+        with contextlib.suppress(NotFoundError):
+            folders += [self._target.snapshots[one.content][0] for one in self._server.backups.list("shop", "db")]
+        return set().union(*(folder.rows for folder in folders if folder is not None))
+
+    async def read_disk(self, node: str) -> set[int]:
+        return set().union(*(folder.rows for folder in self._nodes[node].folders.values()))
+
+    async def read_advice(self) -> str:
+        return await self._server.explain()
+
+    # -- the machines --------------------------------------------------------------------------------------------------
+
+    async def _restart(self, ahead_s: float = 0.0) -> None:
+        await self._server.kill()
+        self._server = Server(self._records, self._cache, self._nodes, self._method, ahead_s)
+
+    async def _report(self, name: str) -> None:
+        await self._tables.stats.put(name, NodeStats(node=name, at=self._clock.now(), routing_revision=10**9))
+
+    async def _lose_contact(self, node: Node, outage: int) -> None:
+        """Let the node's lease expire; later it stops its singletons."""
+        await self.sleep(CONFIG.nodes.lease_s)
+        if node.outages == outage or not node.is_reached:
+            await self._tables.stats.delete(node.name)
+        await self.sleep(CONFIG.nodes.fence_s - CONFIG.nodes.lease_s)
+        if not node.is_reached and self._cache.find(self._tables.stats, node.name).value is None:
+            self._stop_processes(node)
+
+    def _stop_processes(self, node: Node) -> None:
+        for replica in node.replicas.values():
+            if replica.folder is not None:
+                ended = ExitRecord(code=137, at=self._clock.now(), reason="the machine has stopped it")
+                replica.folder = None
+                replica.status = msgspec.structs.replace(replica.status, phase="stopped", exit=ended, health="unknown")
+
+    async def _follow_orders(self, node: Node) -> None:
+        changed = self._wakeups[node.name] = self._cache.changed(self._tables.allocations)
+        while True:
+            await changed.wait(5.0 if any(one.status.phase == "creating" for one in node.replicas.values()) else None)
+            await self.sleep(START_S)
+            if not node.is_reached:
+                continue
+            self._write()
+            records = self._cache.snapshot(self._tables.allocations).values()
+            orders = {record.value.id: record.value for record in records if record.value.node == node.name}
+            node.replicas = {name: replica for name, replica in node.replicas.items() if name in orders}
+            for allocation in orders.values():
+                self._obey(node, allocation)
+            stored = self._cache.snapshot(self._tables.status)
+            statuses = [replica.status for replica in node.replicas.values()]
+            await self._upstream.report_status(
+                [one for one in statuses if (one.id,) not in stored or stored[one.id,].value != one]
+            )
+
+    def _obey(self, node: Node, wanted: Allocation) -> None:
+        replica, now = node.replicas.get(wanted.id), self._clock.now()
+        fresh = AllocationStatus(id=wanted.id, node=node.name, attempt=wanted.attempt, phase="pulling", prepared=True)
+        if replica is None or replica.status.attempt != wanted.attempt:
+            service = allocation_spec(self._cache, self._tables, wanted)
+            replica = node.replicas[wanted.id] = Replica(wanted, service, fresh)
+        if wanted.desired == "stopped":
+            replica.folder, replica.status = None, msgspec.structs.replace(replica.status, phase="stopped")
+        elif wanted.desired == "running" and replica.status.phase in ("pulling", "creating"):
+            folder = node.open(replica.volume)
+            if folder is None or (replica.service.follows and not self._copy_primary(replica, folder)):
+                replica.status = msgspec.structs.replace(fresh, phase="creating", message="" if folder else MISSING)
+                return
+            node.initialize(folder)
+            running = {"health": "healthy", "healthy_since": now, "started_at": now, "address4": "10.200.1.7"}
+            replica.folder, replica.status = folder, msgspec.structs.replace(fresh, phase="running", **running)
+
+    def _copy_primary(self, replica: Replica, folder: Folder) -> bool:
+        """Do the init step of a standby. Return whether it has succeeded."""
+        build = replica.service.init.steps[0].action.argv[-1]
+        if folder.build != build:
+            folder.fill_from(Folder())
+            for primary in [one for node in self._nodes.values() if node.is_reached for one in node.running("shop")]:
+                folder.fill_from(primary.folder)
+                folder.build, folder.is_standby, folder.has_slot, primary.folder.has_slot = build, True, False, True
+        return folder.build == build
+
+    def _find_standbys(self, primary: Folder) -> list[Folder]:
+        """Return the standbys that can stream from a database."""
+        copies = [one for node in self._nodes.values() if node.is_reached for one in node.running("shop-db-standby")]
+        return [
+            copy.folder
+            for copy in copies
+            if primary.has_slot and copy.folder.is_standby and copy.folder.system_id == primary.system_id
+            if copy.folder.rows <= primary.rows
+        ]
+
+    async def _keep_writing(self) -> None:
+        while True:
+            self._write()
+            await self.sleep(WRITE_S)
+
+    def _write(self) -> None:
+        """Write a row to each server that accepts it, also on a node that is cut off."""
+        found = [(node, one) for node in self._nodes.values() for one in node.running("shop")]
+        found = [(node, one) for node, one in found if not one.folder.is_standby and one.allocation.id not in node.held]
+        if len(found) > 1:
+            self.written_twice.append(" and ".join(node.name for node, _ in found))
+        for node, replica in found:
+            if not node.is_full:
+                row = next(self._rows)
+                replica.folder.rows.add(row)
+                self.acknowledged.add(row)
+                for standby in self._find_standbys(replica.folder) if node.is_reached else ():
+                    standby.rows |= replica.folder.rows
+
+
+class _Crashes(logging.Handler):
+    """Collects the unexpected exceptions that the control process only logs."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.ERROR)
+        self.found: list[str] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if record.exc_info and "the process was killed" not in self.format(record):
+            self.found.append(self.format(record))
+
+
+def simulate(steps: Sequence[Step], method: str = "auto") -> tuple[str, list[str]]:
+    """Run a history. Return the violation (empty: none) and the log."""
+    crashes, logger, log = _Crashes(), logging.getLogger("zlayer"), []
+
+    async def play() -> str:
+        world = SimulatedWorld(method)
+        run = Run(world)
+        run.log = log
+        await world.start()
+        try:
+            async with asyncio.timeout(LIMIT_S):
+                await run.play(steps)
+        except ViolationError as exc:
+            return str(exc)
+        except TimeoutError:
+            return "4: a command does not end"
+        finally:
+            await world.stop()
+        return f"a loop has crashed: {crashes.found[0]}" if crashes.found else ""
+
+    logger.addHandler(crashes)
+    try:
+        with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+            runner.get_loop().set_exception_handler(lambda *_: None)  # tasks of killed processes end with errors
+            return runner.run(play()), log
+    finally:
+        logger.removeHandler(crashes)
+
+
+def method_of(seed: int) -> str:
+    """Return how the service of a seed's history is backed up."""
+    return ("auto", "files")[seed % 2]

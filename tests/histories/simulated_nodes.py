@@ -1,0 +1,277 @@
+"""Nodes that answer the servers' messages from memory. A folder is a set of rows, and a replica is a PostgreSQL."""
+
+import asyncio
+import dataclasses
+import itertools
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from typing import Any
+
+import msgspec
+
+from zlayer.backup.standby_core import prepare_command, promote_command, watch_command
+from zlayer.errors import BackupTargetError, ConflictError, HostError, NotFoundError, NotServedError, UnreachableError
+from zlayer.model.allocation import Allocation, AllocationStatus
+from zlayer.model.data import BackupContent, DataPart
+from zlayer.model.deployment import Service
+from zlayer.model.volume_moves import FolderSummary, PassStart
+from zlayer.model.volumes import VolumeKey, VolumeUse
+from zlayer.runtime.protocol import ExecResult
+
+STEP_S = 0.2  # the way to a node, and the way back
+LONG_S = 1.5  # what copies data takes so much longer
+MISSING = (
+    "the volume had data on this node, and its folder is missing. Try: put the folder back, or restore a backup: "
+    "zlayer restore; to start without data: mkdir -p"
+)
+_numbers = itertools.count(1)
+
+
+@dataclasses.dataclass
+class Folder:
+    """The files of a database."""
+
+    rows: set[int] = dataclasses.field(default_factory=set)
+    system_id: int = 0  # 0: the folder is empty
+    build: str = ""  # it was copied for this standby
+    is_standby: bool = False
+    has_slot: bool = False
+    inode: int = dataclasses.field(default_factory=lambda: next(_numbers))
+
+    def fill_from(self, other: "Folder") -> None:
+        self.rows, self.system_id, self.build = set(other.rows), other.system_id, other.build
+        self.is_standby, self.has_slot = other.is_standby, other.has_slot
+
+
+@dataclasses.dataclass
+class Replica:
+    """What a node knows of an allocation."""
+
+    allocation: Allocation
+    service: Service
+    status: AllocationStatus
+    folder: Folder | None = None  # None: no process runs
+
+    @property
+    def volume(self) -> VolumeKey:
+        return (self.allocation.deployment.lower(), "data")
+
+
+class Target:
+    """The backup target."""
+
+    def __init__(self) -> None:
+        self.state = "well"
+        self.snapshots: dict[str, tuple[Folder, BackupContent]] = {}
+
+    async def reach(self, *, is_written: bool = False) -> None:
+        await asyncio.sleep(100.0 if self.state == "slow" else LONG_S)
+        if self.state == "gone" or (is_written and self.state == "full"):
+            raise BackupTargetError(f"the target is {self.state}")
+
+
+class Node:
+    """One machine. `folders`: by volume and purpose; the volume itself has the purpose ""."""
+
+    def __init__(self, name: str, target: Target, find_standbys: Callable[[Folder], list[Folder]]) -> None:
+        self.name = name
+        self.folders: dict[tuple[VolumeKey, str], Folder] = {}
+        self.noted: set[VolumeKey] = set()  # volumes that had data here
+        self.replicas: dict[str, Replica] = {}
+        self.held: set[str] = set()
+        self.is_on = True
+        self.is_cut = False
+        self.is_full = False
+        self.outages = 0
+        self._target = target
+        self._find_standbys = find_standbys
+
+    @property
+    def is_reached(self) -> bool:
+        return self.is_on and not self.is_cut
+
+    def running(self, deployment: str) -> Iterator[Replica]:
+        for replica in self.replicas.values():
+            if replica.folder is not None and replica.allocation.deployment == deployment:
+                yield replica
+
+    def open(self, volume: VolumeKey) -> Folder | None:
+        """Return the folder for a replica; None: it is missing."""
+        if (volume, "") not in self.folders and volume in self.noted:
+            return None
+        self.noted.add(volume)
+        return self.folders.setdefault((volume, ""), Folder())
+
+    def initialize(self, folder: Folder) -> None:
+        folder.system_id = folder.system_id or next(_numbers)
+
+    async def work(self, work: Any, chunks: AsyncIterator[bytes] | None) -> AsyncGenerator[bytes, None]:
+        """Answer a message. The connection can break before and after the work is done."""
+        outages, kind = self.outages, type(work).__name__
+
+        async def travel(seconds_s: float = STEP_S) -> None:
+            await asyncio.sleep(seconds_s)
+            if not self.is_reached or outages != self.outages:
+                raise UnreachableError(f"{self.name} does not answer")
+
+        await travel(LONG_S if kind in ("ReadChanges", "WriteChanges") else STEP_S)
+        if hasattr(work, "repository") or hasattr(work, "request"):
+            await self._target.reach(is_written=kind == "SaveData")
+            await travel()
+        given = b"".join([chunk async for chunk in chunks]) if chunks is not None else b""
+        if kind == "HoldReplicas":
+            self.held = set(work.replicas)
+            try:
+                yield b"held"
+                await asyncio.sleep(work.most_s)
+            finally:
+                self.held = set()
+            return
+        answers = self._copy(kind, work, given) or self._restore(kind, work) or self._handle(kind, work)
+        await travel()
+        for answer in answers:
+            yield msgspec.json.encode(answer)
+
+    def _copy(self, kind: str, work: Any, given: bytes) -> list[object]:
+        match kind:
+            case "PrepareCopy":
+                if (work.volume, "moving") not in self.folders:
+                    self._rename((work.volume, "earlier"), (work.volume, "moving"))
+                if self.folders.get((work.volume, ""), Folder()).system_id:
+                    raise ConflictError("the node has other data of this volume", fix="rename or delete the folder")
+                self._check_space()
+                self.folders.setdefault((work.volume, "moving"), Folder())
+            case "ListCopy":
+                self._find(work.volume, "moving")
+            case "ReadChanges":
+                return [PassStart(started_at=1.0, files=1), self._find(work.volume)]
+            case "WriteChanges":
+                self._check_space()
+                self._find(work.volume, "moving").fill_from(msgspec.json.decode(given, type=Folder))
+            case "SummarizeVolume":
+                folder = self._find(work.volume, "moving" if work.is_copy else "")
+                return [FolderSummary(files=len(folder.rows), size_bytes=0, digest=str(sorted(folder.rows)))]
+            case "FinishCopy":
+                self._finish(work.volume, work.step, work.standby)
+            case "ShiftFormer":
+                return [self._shift(work.volume, f"former-{work.former}".rstrip("-"), work.step, work.standby)]
+            case _:
+                return []
+        return [None]
+
+    def _finish(self, volume: VolumeKey, step: str, standby: VolumeKey | None) -> None:
+        renames = {
+            "adopt": ("moving", ""),
+            "disown": ("", "moving"),
+            "retire": ("", "former"),
+            "return standby": ("", "standby"),
+        }
+        drops = {"drop copy": ("moving",), "drop former": ("former",), "drop standby": ("standby", "earlier")}
+        if step in renames:
+            self._rename((volume, renames[step][0]), (volume, renames[step][1]))
+        elif step in drops:
+            for purpose in drops[step]:
+                self.folders.pop((volume, purpose), None)
+        elif step == "keep as standby":
+            if (volume, "moving") in self.folders:
+                self._rename((volume, "standby"), (volume, "earlier"))
+                self._rename((volume, "moving"), (volume, "standby"))
+        elif (new := (standby, "") if standby else (volume, "standby")) in self.folders:
+            self._rename((volume, ""), (volume, "former"))
+            self._rename(new, (volume, ""))
+        elif (volume, "") not in self.folders:
+            raise NotFoundError("the standby's data is missing")
+
+    def _shift(self, volume: VolumeKey, purpose: str, step: str, standby: VolumeKey | None) -> bool:
+        former = (volume, purpose)
+        if step == "drop":
+            self.folders.pop(former, None)
+        elif step == "use":
+            if former in self.folders and self.folders.get((volume, ""), Folder()).system_id:
+                raise ConflictError("the node has other data of this volume")
+            self._rename(former, (volume, ""))
+            former = (volume, "")
+        elif step != "check" and former not in self.folders:
+            self._rename((standby or volume, "standby" if step == "keep copy" else ""), former)
+            self.folders.setdefault(former, Folder()).is_standby = False
+        return bool(self.folders.get(former, Folder()).system_id)
+
+    def _restore(self, kind: str, work: Any) -> list[object]:
+        snapshots = self._target.snapshots
+        match kind:
+            case "SaveData":
+                replica, request, saved = self._find_replica(work), work.request, Folder()
+                saved.fill_from(replica.folder)
+                name, method = str(saved.inode), "files" if request.backup.method == "files" else "postgres"
+                parts = (DataPart(name="data", file="data", snapshot=name),)
+                backup = msgspec.structs.replace(request.backup, method=method, parts=parts, content=name)
+                snapshots[name] = saved, BackupContent(backup=backup, spec=request.spec)
+                return [backup]
+            case "ReadBackup":
+                return [snapshots[work.snapshot][1]]
+            case "RestoreVolume":
+                self._check_space()
+                self.folders.setdefault((work.volume, ""), Folder()).fill_from(snapshots[work.part.snapshot][0])
+            case "RestoreData":
+                self._check_space()
+                self._find_replica(work).folder.rows = set(snapshots[work.request.backup.content][0].rows)
+                return ["1 table"]
+            case "ExchangeVolumes":
+                one, other = self.folders.get((work.one, ""), Folder()), self._find(work.other)
+                self.folders[work.one, ""], self.folders[work.other, ""] = other, one
+            case "IdentifyVolume":
+                return [str(self._find(work.volume).inode)]
+            case "FindDatabases":
+                return [[key for key in work.volumes if self.folders.get((key, ""), Folder()).system_id]]
+            case "CheckTarget":
+                return [0.1]
+            case _:
+                return []
+        return [None]
+
+    def _handle(self, kind: str, work: Any) -> list[object]:
+        match kind:
+            case "MeasureVolumes":
+                folders = [self.folders.get((key, ""), Folder()) for key in work.volumes]
+                return [[VolumeUse(folder="", used_bytes=1, is_empty=not folder.system_id) for folder in folders]]
+            case "RemoveVolume":
+                self.folders.pop((work.volume, ""), None)
+                self.noted.discard(work.volume)
+            case "RunCommand":
+                return [ExecResult(0, self._run(self._find_replica(work).folder, work.argv).encode(), b"")]
+            case "PullImage" | "CreateRepository" | "CopyFiles" | "AddFiles":
+                pass
+            case _:
+                raise NotServedError("the node cannot do this yet", why=kind)
+        return [None]
+
+    def _run(self, folder: Folder, argv: tuple[str, ...]) -> str:
+        if argv == prepare_command():
+            return "170002 5432 replica 0 /data/db"
+        if argv == watch_command():
+            state = "streaming" if self._find_standbys(folder) else "-"
+            words = (state, "0", "reserved" if folder.has_slot else "lost", str(folder.system_id))
+            return " ".join(words if "system_identifier" in argv[-1] else words[:3])
+        if argv == promote_command():
+            folder.is_standby = False
+        return "1800000000.5"
+
+    def _find(self, volume: VolumeKey, purpose: str = "") -> Folder:
+        if (volume, purpose) not in self.folders:
+            raise NotFoundError(f"volume {'/'.join(volume)} has no data yet")
+        return self.folders[volume, purpose]
+
+    def _find_replica(self, work: Any) -> Replica:
+        replica = self.replicas.get(work.place.allocation)
+        if replica is None or replica.folder is None:
+            raise HostError("the container does not run")
+        return replica
+
+    def _rename(self, old: tuple[VolumeKey, str], new: tuple[VolumeKey, str]) -> None:
+        if old in self.folders:
+            self.folders[new] = self.folders.pop(old)
+            if not old[1]:
+                self.noted.discard(old[0])
+
+    def _check_space(self) -> None:
+        if self.is_full:
+            raise ConflictError("the disk is too full for the volume", fix="free space there, or choose another node")

@@ -1,0 +1,179 @@
+"""The real control process on a store in memory: its deciding loops, and the commands of an operator."""
+
+import asyncio
+import contextlib
+import functools
+from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Mapping
+from typing import Any
+
+from histories.memory_store import MemoryStore, Records
+from histories.rules import WORKERS, Answer
+from histories.simulated_nodes import Node
+from histories.virtual_time import VirtualClock
+from zlayer.aio import supervise
+from zlayer.backup import DataBackups, DataRestores, DataTargets, StandbyParts, Standbys
+from zlayer.config import Config, SpecLimits
+from zlayer.controllers import Admission, Decisions, Deployments, Secrets
+from zlayer.controllers.nodes.cluster_nodes import ClusterNodes
+from zlayer.controllers.nodes.outages import OutageController
+from zlayer.controllers.replicas.restart import RestartController
+from zlayer.controllers.rollout.rollout import RolloutController
+from zlayer.controllers.status.why import Diagnostics
+from zlayer.errors import ConflictError, InvalidError, NotFoundError, UnreachableError, ZlayerError
+from zlayer.identity.seal import new_key, seal, unseal
+from zlayer.model.deployment import Deployment
+from zlayer.model.ids import NodeId
+from zlayer.scheduler import Scheduler, StandbyCopies, VolumeMoves, Volumes
+from zlayer.server.data_nodes import ClusterData
+from zlayer.server.volume_nodes import ClusterVolumes
+from zlayer.spec import parse
+from zlayer.store import Tables, WatchCache
+
+CONFIG = Config()
+SERVER = NodeId("node-1")
+DATA = ("shop", "data")
+KEY = new_key(0.0)
+STANDBY = {"plain": "", "streaming": "standby: {}", "copied": "standby: {every: 1m}"}
+
+
+@functools.cache
+def shop(kind: str, method: str) -> Deployment:
+    text = f"""\
+version: v1
+deployment: shop
+services:
+  db:
+    image: {{name: "postgres:17"}}
+    endpoints: [{{name: sql, protocol: tcp, port: 5432}}]
+    volumes: [{{name: data, target: /data}}]
+    placement: {{nodes: [{", ".join(WORKERS)}], singleton: true}}
+    backup: {{schedule: never, method: {method}}}
+    {STANDBY[kind]}
+"""
+    return parse(text, source="shop.yaml", limits=SpecLimits()).require()
+
+
+class _Sealer:
+    def seal(self, secret: bytes, place: str):
+        return seal(KEY, secret, place)
+
+    def unseal(self, sealed, place: str) -> bytes:
+        return unseal(KEY, sealed, place)
+
+
+class Server:
+    """One run of `zlayer serve`, until `kill`. `method`: of the service's backups."""
+
+    def __init__(
+        self, records: Records, cache: WatchCache, nodes: Mapping[str, Node], method: str, ahead_s: float = 0.0
+    ) -> None:
+        self._nodes, self._method, self._cache = nodes, method, cache
+        self._store = store = MemoryStore(records)
+        self._clock = clock = VirtualClock(ahead_s)
+        tables = Tables(store)
+        state = (tables, cache, clock, CONFIG)
+        self.admission = admission = Admission(store, *state)
+        self.volumes = volumes = Volumes(*state)
+        self.deployments = Deployments(*state)
+        do = functools.partial(self.work, SERVER)
+        data_nodes, volume_nodes = ClusterData(SERVER, do, self), ClusterVolumes(SERVER, do, self, None)
+        self.targets = DataTargets(tables, cache, _Sealer(), clock, self._recovery_keys, data_nodes.check)
+        self.backups = DataBackups(tables, cache, self.targets, clock, data_nodes)
+        self.restores = DataRestores(tables, cache, self.backups, clock, data_nodes, admission, volumes, SERVER)
+        self.moves = VolumeMoves(*state, volumes, volume_nodes)
+        secrets = Secrets(tables, cache, _Sealer(), clock)
+        parts = {"services": admission, "secrets": secrets, "volumes": volumes, "nodes": data_nodes}
+        self.standbys = Standbys(StandbyParts(tables=tables, cache=cache, clock=clock, limits=CONFIG.nodes, **parts))
+        self._cluster = ClusterNodes(*state, lambda *_: "")
+        decisions = Decisions(store, tables, clock, CONFIG.rollout, CONFIG.store)
+        self._why = Diagnostics(tables, cache, self.deployments, decisions, tuple, _nothing, clock, CONFIG, _nothing)
+        turns = (
+            Scheduler(store, *state).turn,
+            OutageController(*state).turn,
+            RolloutController(store, tables, cache, admission, clock, CONFIG).turn,
+            RestartController(store, *state).turn,
+            VolumeMoves(*state, volumes, volume_nodes).turn,
+            StandbyCopies(*state, volumes, volume_nodes).turn,
+            self.standbys.turn,
+            self.restores.watch,
+        )
+        self._tasks = {asyncio.create_task(supervise(turn.__qualname__, turn, clock, CONFIG.loop)) for turn in turns}
+
+    async def work(
+        self, node: str, work: object, chunks: AsyncIterator[bytes] | None = None
+    ) -> AsyncGenerator[bytes, None]:
+        """Send a message to a node, as `zlayer.nodelink.Relay` does."""
+        if self._store.is_killed:
+            raise UnreachableError("the process was killed")
+        async with contextlib.aclosing(self._nodes[node].work(work, chunks)) as answer:
+            async for chunk in answer:
+                yield chunk
+
+    async def kill(self) -> None:
+        self._store.is_killed = True
+        tasks = {*self._tasks, *self.restores._running, *self.backups._running}
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def type(self, line: str) -> Answer:
+        """Do what the API does for `zlayer LINE`."""
+        revision = self._changes()
+        task = asyncio.create_task(self._call(line.split()))
+        self._tasks.add(task)
+        await asyncio.wait([task])
+        if task.cancelled():
+            return Answer(False, "the server was killed")
+        try:
+            task.result()
+        except ZlayerError as exc:
+            is_refused = isinstance(exc, ConflictError | NotFoundError | InvalidError) and revision == self._changes()
+            return Answer(False, str(exc), is_refused)
+        return Answer(True)
+
+    async def explain(self) -> str:
+        standbys = [f"{view.problem} {view.fix}" for view in (*self.standbys.list(), *self.volumes.standbys())]
+        try:
+            why = await self._why.explain("shop/db")
+        except NotFoundError as exc:
+            return str(exc)
+        return f"{' '.join(standbys)} {why.cause} {why.fix}"
+
+    def _changes(self) -> object:
+        """Return what differs after a command that has begun its work."""
+        tables = Tables(self._store)
+        return [self._cache.newest_revision(table) for table in (tables.data_restores, tables.volume_moves)]
+
+    def _call(self, words: list[str]) -> Coroutine[Any, Any, object]:
+        calls = {
+            ("deploy",): lambda: self.admission.admit(shop(words[1], self._method)),
+            ("rollout", "undo"): lambda: self.admission.undo("shop"),
+            ("down",): lambda: self.admission.delete("shop"),
+            ("start",): lambda: self.admission.start("shop", "db"),
+            ("backup",): lambda: self.backups.create("shop", "db"),
+            ("restore", "shop/db", "--undo"): lambda: self.restores.undo("shop", "db"),
+            ("restore",): lambda: self.restores.restore("shop", "db", is_beside=False),
+            ("volume", "move", "--cancel"): lambda: self.moves.cancel(DATA),
+            ("volume", "move"): lambda: self._move(*words[3:]),
+            ("volume", "release"): lambda: self.volumes.release("shop/data"),
+            ("node", "lost"): lambda: self.admission.give_up_node(words[2]),
+            ("node", "rm"): lambda: self._cluster.remove(words[2], is_forced=True),
+        }
+        return next(call for start, call in calls.items() if tuple(words[: len(start)]) == start)()
+
+    async def _move(self, node: NodeId, flag: str = "", former: str = "") -> None:
+        if flag == "--former":
+            await self.moves.start_from_former(DATA, node, former)
+        else:
+            await (self.moves.start_from_standby if flag else self.moves.start)(DATA, node)
+        while (move := self.moves.get(DATA)).state not in ("done", "failed", "cancelled"):
+            await self._clock.sleep(2.0)
+        if move.problem:
+            raise ConflictError(move.problem, fix=move.fix)
+
+    async def _recovery_keys(self):
+        return (KEY,)
+
+
+async def _nothing(*_: object) -> None:
+    return None

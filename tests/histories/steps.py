@@ -1,0 +1,61 @@
+"""Makes histories from seeds, and shrinks those that fail. Pure."""
+
+import random
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+KINDS = ("plain", "streaming", "copied")  # no standby, `standby: {}`, `standby: {every: 1m}`
+
+
+class Step(NamedTuple):
+    """An operation or a fault. The next step follows after `wait_s`, also if a command still runs."""
+
+    action: str
+    # A kind of deployment, a state of the target, or a node: `home` has the volume, `standby` its copy, `other` neither
+    argument: str = ""
+    wait_s: float = 45.0
+
+
+_NODES = ("home", "home", "home", "standby", "other")
+_ACTIONS: Sequence[tuple[str, int, Sequence[str]]] = (  # with weight and arguments
+    ("deploy", 4, KINDS),
+    ("rollout undo", 1, ("",)),
+    ("down", 2, ("",)),
+    ("backup", 2, ("",)),
+    ("restore", 5, ("",)),
+    ("restore --undo", 3, ("",)),
+    ("move", 4, ("standby", "other")),
+    ("move --from-standby", 2, ("standby",)),
+    ("move --former", 2, ("",)),
+    ("release", 2, ("",)),
+    ("node lost", 3, _NODES),
+    ("node rm", 1, _NODES),
+    ("power off", 5, _NODES),
+    ("cut", 2, _NODES),
+    ("return", 4, ("",)),
+    ("return without folder", 2, _NODES),
+    ("kill leader", 3, ("",)),
+    ("clock ahead", 1, ("",)),
+    ("target", 1, ("slow", "full", "gone")),
+    ("fill disk", 1, _NODES),
+)
+_WAITS_S = (0.0, 0.3, 1.0, 2.5, 6.0, 17.0, 45.0, 45.0, 150.0)
+
+
+def make_history(seed: int) -> tuple[Step, ...]:
+    """Return the history of a seed: a deploy, a backup, and three to eight random steps."""
+    chance = random.Random(seed)
+    steps = [Step("deploy", chance.choice(("streaming", *KINDS))), Step("backup", "", 17.0)]
+    for action, _, arguments in chance.choices(_ACTIONS, [one[1] for one in _ACTIONS], k=chance.randint(3, 8)):
+        steps.append(Step(action, chance.choice(arguments), chance.choice(_WAITS_S)))
+    return tuple(steps)
+
+
+def shrink(steps: Sequence[Step], fails: Callable[[Sequence[Step]], bool]) -> tuple[Step, ...]:
+    """Return a history that still fails, and in which every step is needed for that."""
+    steps = tuple(steps)
+    for at in reversed(range(1, len(steps))):
+        shorter = (*steps[:at], *steps[at + 1 :])
+        if fails(shorter):
+            return shrink(shorter, fails)
+    return steps

@@ -1,0 +1,41 @@
+"""Simulated histories: some random ones, and those that once showed a fault."""
+
+import pytest
+
+from histories.simulated import method_of, simulate
+from histories.steps import Step, make_history, shrink
+
+STREAMING, COPIED = Step("deploy", "streaming"), Step("deploy", "copied")
+BACKUP, RESTORE, UNDO = Step("backup", "", 17.0), Step("restore"), Step("restore --undo")
+POWER_OFF = Step("power off", "home", 17.0)
+KEPT = {
+    "down after a power cut": (STREAMING, POWER_OFF, Step("down")),
+    "no standby after a power cut": (STREAMING, POWER_OFF, Step("deploy", "plain")),
+    "no copies after a power cut": (COPIED, POWER_OFF, Step("deploy", "plain")),
+    "a database without its folder": (STREAMING, BACKUP, Step("return without folder", "home", 150.0)),
+    "a takeover after an undo": (STREAMING, BACKUP, RESTORE, UNDO, POWER_OFF, Step("node lost", "home")),
+    "a move during a restore": (Step("deploy", "plain"), BACKUP, Step("move", "other", 0.0), RESTORE),
+    "a lost node without a copy": (Step("deploy", "plain"), BACKUP, POWER_OFF),
+    "a move to the node of the copy": (COPIED, Step("move", "standby", 17.0), POWER_OFF),
+    "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
+}
+
+
+@pytest.mark.parametrize("name", KEPT)
+def test_a_history_that_showed_a_fault_breaks_no_rule(name: str) -> None:
+    violation, log = simulate(KEPT[name])
+    assert not violation, "\n".join((violation, *log))
+
+
+@pytest.mark.parametrize("first", range(0, 100, 25))
+def test_random_histories_break_no_rule(first: int) -> None:
+    for seed in range(first, first + 25):
+        violation, log = simulate(make_history(seed), method_of(seed))
+        assert not violation, "\n".join((f"seed {seed}: {violation}", *log))
+
+
+def test_a_deletion_of_the_last_copy_is_found_and_shrunk(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("zlayer.backup.standby_parts", "zlayer.store.former_copies"):
+        monkeypatch.setattr(f"{module}.decide_deletion", lambda copy: "delete")
+    steps = (STREAMING, Step("kill leader"), POWER_OFF, Step("down"))
+    assert shrink(steps, lambda steps: simulate(steps)[0].startswith("1:")) == (STREAMING, POWER_OFF, Step("down"))
