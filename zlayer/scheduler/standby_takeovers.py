@@ -118,7 +118,7 @@ class StandbyTakeovers:
             moves.compare(stored),
             is_unchanged,
         ]
-        writes = [
+        writes: list[Operation] = [
             moves.op_put(volume, record),
             tables.volume_copies.op_put(copy.volumes[0], used),
             tables.op_put_decision(event),
