@@ -161,6 +161,7 @@ def lose_node(cluster: Cluster, number: int, chance: random.Random) -> None:
     lost.kill_server()
     lost.simulate_reboot()
     declare = ("node", "lost", lost.name, "--yes")
+    assert "shop/db: standby on " in server.zlayer(*declare[:-1], check=False).stderr
     server.wait(lambda: server.zlayer(*declare, check=False).returncode == 0, "the node to be lost", 30)
     time.sleep(chance.uniform(0, 4))
     state = standby_state(cluster)

@@ -14,7 +14,20 @@ KEPT = {
     "no copies after a power cut": (COPIED, POWER_OFF, Step("deploy", "plain")),
     "a database without its folder": (STREAMING, BACKUP, Step("return without folder", "home", 150.0)),
     "a takeover after an undo": (STREAMING, BACKUP, RESTORE, UNDO, POWER_OFF, Step("node lost", "home")),
-    "a move during a restore": (Step("deploy", "plain"), BACKUP, Step("move", "other", 0.0), RESTORE),
+    "a move during a restore": (
+        Step("deploy", "plain"),
+        BACKUP,
+        Step("target", "slow", 17.0),
+        Step("restore", "", 1.0),
+        Step("move", "other"),
+    ),
+    "a node that returns after a release": (
+        Step("deploy", "plain"),
+        BACKUP,
+        POWER_OFF,
+        Step("release", "", 1.0),
+        Step("return without folder", "other"),
+    ),
     "a lost node without a copy": (Step("deploy", "plain"), BACKUP, POWER_OFF),
     "a move to the node of the copy": (COPIED, Step("move", "standby", 17.0), POWER_OFF),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
@@ -23,7 +36,7 @@ KEPT = {
 
 @pytest.mark.parametrize("name", KEPT)
 def test_a_history_that_showed_a_fault_breaks_no_rule(name: str) -> None:
-    violation, log = simulate(KEPT[name])
+    violation, log = simulate(KEPT[name], "files")
     assert not violation, "\n".join((violation, *log))
 
 

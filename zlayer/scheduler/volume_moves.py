@@ -182,6 +182,7 @@ class VolumeMoves:
 
     async def _keep_formers(self) -> None:
         while True:
+            await self._volumes.bind_used()
             is_waiting = await self._returns.finish() | await self._formers.tidy_up()
             await self._formers_changed.wait(timeout_s=RETRY_S if is_waiting else TIDY_S)
 

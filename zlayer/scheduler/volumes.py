@@ -1,44 +1,34 @@
-"""Named volumes as operators see them: which node has the data, which replicas use it, and how the data is given up."""
+"""Locks and releases named volumes."""
 
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
-from types import MappingProxyType
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 
 import msgspec
 
 from zlayer.clock import Clock
 from zlayer.config import Config
 from zlayer.errors import ConflictError, NotFoundError, StoreError, TimedOutError
-from zlayer.model.allocation import Allocation, AllocationStatus
+from zlayer.model.allocation import Allocation
 from zlayer.model.former_data import FormerRecord, former_id
 from zlayer.model.host_folders import is_host_folder
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision, decided
-from zlayer.model.standbys import StandbyRecord, StandbyView
-from zlayer.model.volume_copies import CopyRecord
 from zlayer.model.volumes import (
-    NODE_REMOVED,
-    FormerView,
     VolumeKey,
     VolumeRecord,
-    VolumeStandbyView,
     VolumeView,
-    bound_volumes,
-    image_volume_key,
 )
-from zlayer.scheduler.former_views_core import describe_formers
+from zlayer.scheduler.volume_views import VolumeViews, volume_name
 from zlayer.store import (
     Operation,
-    Record,
     Revision,
     Tables,
     VolumeClaims,
     WatchCache,
     allocation_spec,
     unchanged,
-    views_of,
 )
 
 log = logging.getLogger(__name__)
@@ -62,53 +52,13 @@ class VolumeLock:
         self.event = ""  # recorded for `zlayer events` when the operation is done
 
 
-class Volumes:
+class Volumes(VolumeViews):
     """Lists, locks and releases volumes. The scheduler binds them to nodes when it places replicas."""
 
     def __init__(self, tables: Tables, cache: WatchCache, clock: Clock, config: Config) -> None:
-        self._tables = tables
-        self._cache = cache
-        self._clock = clock
+        super().__init__(tables, cache, clock)
         self._config = config
         self.claims = VolumeClaims(tables, cache, clock)
-
-    def list(self) -> Sequence[VolumeView]:
-        """Return every volume that ever had a replica, by name. Raises StoreUnavailableError."""
-        records = self._cache.snapshot(self._tables.volumes)
-        users, services = _users_of(self._cache, self._tables), _services_of(self._cache, self._tables)
-        return [self._describe_volume(record, users.get(key, ()), services) for key, record in sorted(records.items())]
-
-    def get(self, key: VolumeKey) -> VolumeView:
-        """Return one volume. Raises NotFoundError."""
-        return self._describe_volume(self._find_record(key), self.users(key), _services_of(self._cache, self._tables))
-
-    def node_of(self, key: VolumeKey) -> NodeId:
-        """Return the node that has the data. Raises NotFoundError, and ConflictError when the volume was released."""
-        node = self._find_record(key).value.node
-        if node is None:
-            raise ConflictError(
-                f"volume {_volume_name(key)} is bound to no node",
-                why="it was released, and no replica has used it since",
-            )
-        return node
-
-    def users(self, key: VolumeKey) -> Sequence[Allocation]:
-        """Return the replicas that may write to the volume."""
-        return _users_of(self._cache, self._tables).get(key, ())
-
-    def running_users(self, keys: Sequence[VolumeKey]) -> Sequence[AllocationStatus]:
-        """Return the running replicas that may write to any of the volumes."""
-        statuses = self._cache.snapshot(self._tables.status)
-        users = sorted({user.id for key in keys for user in self.users(key)})
-        found = [statuses[user,].value for user in users if (user,) in statuses]
-        return [status for status in found if status.phase == "running"]
-
-    def declared_bytes(self, key: VolumeKey) -> int | None:
-        """Return the largest size that deployed services declare for the volume; None: none declares one."""
-        record = self._cache.snapshot(self._tables.deployments).get((key[0],))
-        services = record.value.spec.services.values() if record is not None else ()
-        sizes = [volume.size_bytes for service in services for volume in service.volumes if volume.name == key[1]]
-        return max((size for size in sizes if size is not None), default=None)
 
     @contextlib.asynccontextmanager
     async def lock(
@@ -132,7 +82,7 @@ class Volumes:
         before, record = await self._lock_record(key, activity, node, may_be_used=may_be_used, replaces=replaces)
         assert record.node is not None  # noqa: S101 - narrowing
         lock = VolumeLock(record.node, key, record)
-        renewing = asyncio.create_task(self._keep_renewing(lock), name=f"volume {_volume_name(key)}")
+        renewing = asyncio.create_task(self._keep_renewing(lock), name=f"volume {volume_name(key)}")
         final = before and msgspec.structs.replace(before, replaced_at=record.replaced_at)
         try:
             yield lock
@@ -143,7 +93,7 @@ class Volumes:
             was_exclusive = await asyncio.shield(self._release_lock(lock, final))
         if not was_exclusive:
             raise ConflictError(
-                f"volume {_volume_name(key)} was used by others at the same time",
+                f"volume {volume_name(key)} was used by others at the same time",
                 why=f"while it {activity}, the store did not answer for {LOCK_S:g} s, so that replicas could start",
                 fix="check the data in it, then repeat the command if needed",
             )
@@ -165,7 +115,7 @@ class Volumes:
             for lock in locks:
                 revision = await self._extend_lock(lock)
                 if revision is None or self.users(lock.key):
-                    raise _conflict_error(_volume_name(lock.key))
+                    raise _conflict_error(volume_name(lock.key))
                 guards.append(unchanged(volumes.store_key(lock.key), revision))
                 puts.append(
                     volumes.op_put(
@@ -176,7 +126,7 @@ class Volumes:
                 for lock in locks:
                     lock.is_released = True
                 return
-        raise _conflict_error(_volume_name(locks[0].key))
+        raise _conflict_error(volume_name(locks[0].key))
 
     async def unlock(self, keys: Iterable[VolumeKey], activity: str) -> None:
         """End the locks of a killed process. `activity`: the start of what it told `lock`."""
@@ -235,7 +185,7 @@ class Volumes:
             self._check_free(key, before, may_be_used=may_be_used)
             home = before.node if before is not None and before.node is not None else node
             if home is None:
-                raise ConflictError(f"volume {_volume_name(key)} is bound to no node", fix="name the node: --node NAME")
+                raise ConflictError(f"volume {volume_name(key)} is bound to no node", fix="name the node: --node NAME")
             now = self._clock.now()
             record = msgspec.structs.replace(
                 before or VolumeRecord(node=home, at=now), node=home, busy=activity, busy_until=now + LOCK_S
@@ -253,7 +203,7 @@ class Volumes:
                 await self._put_record(key, before, revision)
                 raise
             return before, record
-        raise _conflict_error(_volume_name(key))
+        raise _conflict_error(volume_name(key))
 
     def _check_kind(self, key: VolumeKey) -> None:
         """Raise ConflictError when the key names one replica's volume where all replicas share it, or the reverse."""
@@ -269,12 +219,10 @@ class Volumes:
 
     def _check_free(self, key: VolumeKey, record: VolumeRecord | None, *, may_be_used: bool) -> None:
         if record is not None and record.is_busy(self._clock.now()):
-            raise ConflictError(f"volume {_volume_name(key)} {record.busy}", fix="wait until this has finished")
+            raise ConflictError(f"volume {volume_name(key)} {record.busy}", fix="wait until this has finished")
         if not may_be_used and (users := self.users(key)):
             names = ", ".join(user.name for user in users)
-            raise ConflictError(
-                f"volume {_volume_name(key)} is in use", why=f"{names} may write to it", fix=_STOP_USERS
-            )
+            raise ConflictError(f"volume {volume_name(key)} is in use", why=f"{names} may write to it", fix=_STOP_USERS)
 
     async def _keep_renewing(self, lock: VolumeLock) -> None:
         while True:
@@ -282,7 +230,7 @@ class Volumes:
             try:
                 await self._extend_lock(lock)
             except StoreError as exc:
-                log.warning("volume lock not renewed", extra={"volume": _volume_name(lock.key), "why": str(exc)})
+                log.warning("volume lock not renewed", extra={"volume": volume_name(lock.key), "why": str(exc)})
 
     async def _extend_lock(self, lock: VolumeLock) -> Revision | None:
         """Extend the lock and return the record's revision; None: another operation has the lock now."""
@@ -323,14 +271,6 @@ class Volumes:
             decision = Decision(at=self._clock.now(), kind="volume", deployment=key[0], message=event)
             writes.append(self._tables.op_put_decision(decision))
         await self._cache.write(self._tables, (unchanged(volumes.store_key(key), revision),), writes)
-
-    def _find_record(self, key: VolumeKey) -> Record[VolumeRecord]:
-        records = self._cache.snapshot(self._tables.volumes)
-        if key not in records:
-            similar = [other for other in sorted(records) if other[: len(key)] == key or other == key[:2]]
-            known = ", ".join(map(_volume_name, (similar or sorted(records))[:20]))
-            raise NotFoundError(f"there is no volume {_volume_name(key)}", why=f"known volumes: {known or 'none'}")
-        return records[key]
 
     async def release(self, name: str) -> VolumeView:
         """Unbind a volume from its node: the next replica that uses it may go to any node.
@@ -397,11 +337,22 @@ class Volumes:
                 return VolumeView(name=view.name, node="")
         raise _conflict_error(name)
 
+    async def bind_used(self) -> None:
+        """Bind released volumes again whose replica continues: its node came back before the replica was replaced."""
+        volumes, stats = self._tables.volumes, self._cache.snapshot(self._tables.stats)
+        for stored in [record for record in self._cache.snapshot(volumes).values() if record.value.node is None]:
+            for user in self.users(stored.key):
+                if user.desired == "running" and (user.node,) in stats:
+                    bound = msgspec.structs.replace(stored.value, node=user.node, at=self._clock.now())
+                    await self._cache.write(
+                        self._tables, (volumes.compare(stored),), (volumes.op_put(stored.key, bound),)
+                    )
+
     async def remove_formers(self, key: VolumeKey, former: str = "") -> None:
         """Order the deletion of a volume's former copy with this ID; empty: of all. Raises NotFoundError."""
         found = [one for one in self._formers_of(key) if former in ("", one.id) and not one.is_returning]
         if former and not found:
-            raise NotFoundError(f"volume {_volume_name(key)} has no former copy {former}", fix="zlayer volume ls")
+            raise NotFoundError(f"volume {volume_name(key)} has no former copy {former}", fix="zlayer volume ls")
         for one in found:
             ordered = self._tables.volume_formers.op_put(one.key, msgspec.structs.replace(one, is_ordered=True))
             await self._cache.write(self._tables, (), (ordered,))
@@ -409,18 +360,6 @@ class Volumes:
     def _formers_of(self, key: VolumeKey) -> Sequence[FormerRecord]:
         formers = [record.value for record in self._cache.snapshot(self._tables.volume_formers).values()]
         return [former for former in formers if former.volume == key and not former.is_ordered]
-
-    def _describe_formers(self) -> Mapping[VolumeKey, Sequence[FormerView]]:
-        tables, snapshot = self._tables, self._cache.snapshot
-        return self._cache.memoize(
-            "former copies",
-            (tables.volume_formers, tables.data_restores, tables.nodes),
-            lambda _: describe_formers(
-                (record.value for record in snapshot(tables.volume_formers).values()),
-                {key: record.value for key, record in snapshot(tables.data_restores).items()},
-                {node.value.id: node.value.name for node in snapshot(tables.nodes).values()},
-            ),
-        )
 
     async def adopt(self, node: NodeId, list_folders: Callable[[Collection[VolumeKey]], Sequence[VolumeKey]]) -> None:
         """Write the missing records of volumes whose data is on the node's disk: the first release wrote none.
@@ -449,112 +388,6 @@ class Volumes:
             writes: list[Operation] = [self._tables.volumes.op_put(key, record) for key in missing[at : at + size]]
             await self._tables.store.txn((), writes)
 
-    def _describe_volume(
-        self,
-        record: Record[VolumeRecord],
-        users: Sequence[Allocation],
-        services: Mapping[tuple[str, str], Sequence[str]] = MappingProxyType({}),
-    ) -> VolumeView:
-        node, name, problem = record.value.node, "", ""
-        if node is not None:
-            node_record = self._cache.snapshot(self._tables.nodes).get((node,))
-            name = node_record.value.name if node_record is not None else node
-            if node_record is None:
-                problem = NODE_REMOVED
-            elif (node,) not in self._cache.snapshot(self._tables.stats):
-                problem = "its node does not report"
-            elif record.value.is_busy(self._clock.now()):
-                problem = record.value.busy
-        return VolumeView(
-            name=_volume_name(record.key),
-            node=name,
-            users=tuple(user.name for user in users),
-            problem=problem,
-            services=tuple(services.get((record.key[0], record.key[1]), ())),
-            standby=self._describe_standby(record.key),
-            formers=tuple(self._describe_formers().get(record.key, ())),
-        )
-
-    def copies(self) -> Sequence[CopyRecord]:
-        """Return the records of the regular copies of volumes. Raises StoreUnavailableError."""
-        return [record.value for _, record in sorted(self._cache.snapshot(self._tables.volume_copies).items())]
-
-    def standbys(self) -> Sequence[StandbyView]:
-        """Return the regular copies of volumes, one for each service that uses them. Raises StoreUnavailableError."""
-        return [
-            StandbyView(
-                service=service,
-                state="copied" if copy.copied_at else "waiting",
-                since=copy.copied_at or copy.tried_at,
-                node=self._name_of(copy.target),
-                volumes=tuple(map(_volume_name, copy.volumes)),
-                problem=copy.problem,
-                fix=copy.fix,
-            )
-            for copy in self.copies()
-            for service in copy.services or (copy.volumes[0][0],)
-        ]
-
-    def _find_streaming_standby(self, key: VolumeKey) -> StandbyRecord | None:
-        """Return the PostgreSQL standby that has the volume's database on a node of the cluster."""
-        volumes = self._cache.snapshot(self._tables.volumes)
-        for (deployment, _), stored in self._cache.snapshot(self._tables.standbys).items():
-            standby = stored.value
-            has_volume = deployment == key[0] and (standby.copy.lower(), *key[1:]) in volumes
-            if has_volume and standby.has_data and standby.build and self._name_of(standby.node):
-                return standby
-        return None
-
-    def _name_of(self, node: NodeId | None) -> str:
-        record = self._cache.snapshot(self._tables.nodes).get((node or "",))
-        return record.value.name if record is not None else ""
-
-    def _describe_standby(self, key: VolumeKey) -> VolumeStandbyView | None:
-        copy = next((copy for copy in self.copies() if key in copy.volumes), None)
-        if copy is None:
-            return None
-        return VolumeStandbyView(
-            node=self._name_of(copy.target),
-            copied_at=copy.copied_at,
-            problem=copy.problem,
-            fix=copy.fix,
-        )
-
-
-def _volume_name(key: VolumeKey) -> str:
-    return "/".join(key)
-
 
 def _conflict_error(name: str) -> ConflictError:
     return ConflictError(f"volume {name} was changed by others at the same time", fix="try again")
-
-
-def _users_of(cache: WatchCache, tables: Tables) -> dict[VolumeKey, list[Allocation]]:
-    """Return, by volume, the replicas that may write to it."""
-    users: dict[VolumeKey, list[Allocation]] = {}
-    volumes, nodes = cache.snapshot(tables.volumes), cache.snapshot(tables.nodes)
-    for view in views_of(cache, tables).values():
-        allocation, status = view.allocation, view.status
-        has_stopped = allocation.desired == "stopped" and status is not None and status.phase == "stopped"
-        service = allocation_spec(cache, tables, allocation)
-        if allocation.node is None or has_stopped or service is None:
-            continue
-        for key in bound_volumes(service, allocation.deployment, allocation.replica, volumes):
-            # A lost node never reports that its replica has stopped, and cannot write to the volume on another node
-            is_elsewhere = key in volumes and volumes[key].value.node not in (None, allocation.node)
-            if allocation.desired != "stopped" or not (is_elsewhere or (allocation.node,) not in nodes):
-                users.setdefault(key, []).append(allocation)
-    return users
-
-
-def _services_of(cache: WatchCache, tables: Tables) -> dict[tuple[str, str], list[str]]:
-    """Return, by volume, the deployed services that mount it, whether they have replicas or not."""
-    services: dict[tuple[str, str], list[str]] = {}
-    for record in cache.snapshot(tables.deployments).values():
-        if not record.value.deleting:
-            spec = record.value.spec
-            for name, service in spec.services.items():
-                image_data = image_volume_key(spec.name, name, 1)[1]
-                for volume in {image_data, *(mount.name for mount in service.volumes if mount.name is not None)}:
-                    services.setdefault((spec.name.lower(), volume), []).append(f"{spec.name}/{name}")
-    return services

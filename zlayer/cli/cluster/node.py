@@ -12,9 +12,10 @@ from zlayer.cli.cluster.draining import drain as drain_node
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.lazy import AliasGroup
-from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response, slashed_name
+from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response, printable, slashed_name
 from zlayer.cli.parameters import DURATION
 from zlayer.cli.settings.installed import installed_config
+from zlayer.cli.status.standbys import describe_takeovers
 from zlayer.cli.tables import nodes_table
 from zlayer.client.api_client import node_path
 from zlayer.errors import TimedOutError
@@ -165,9 +166,16 @@ def lost(name: str, yes: bool) -> None:
     Example:
       zlayer node lost web-2
     """
+    _show_standbys(name)
     confirm(f"Is {name!r} switched off? Replicas that still run there would run twice.", yes=yes)
     node = connect().send("POST", node_path(name, "/lost"), {}, NodeDetails).node
     click.echo(f"{node.name} is declared lost until it reports again")
+
+
+def _show_standbys(node: str) -> None:
+    """Print how current the standbys are that replace the data of a node."""
+    for line in describe_takeovers(connect(), node):
+        click.echo(printable(line), err=True)
 
 
 @node.command("rm")
@@ -189,6 +197,7 @@ def remove(name: str, force: bool, timeout: float, yes: bool) -> None:
     """
     client = connect()
     node = client.get(node_path(name), NodeDetails).node
+    _show_standbys(node.name)
     confirm(f"Remove node {node.name!r} with {node.replicas} replicas from the cluster?", yes=yes)
     if node.state in ("ready", "behind") and node.role == "worker":
         drain_node(client, name, timeout, yes=True)

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from zlayer.cli.output import format_age
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.model.standbys import StandbyView
+from zlayer.model.volumes import VolumeView
 
 
 def read_standbys(client: ApiClient) -> Sequence[StandbyView]:
@@ -13,6 +14,14 @@ def read_standbys(client: ApiClient) -> Sequence[StandbyView]:
         return client.get("/api/v1/standbys", list[StandbyView])
     except ApiError:
         return ()
+
+
+def describe_takeovers(client: ApiClient, node: str) -> Sequence[str]:
+    """Return the state of each standby whose service has its data on a node."""
+    standbys = read_standbys(client)
+    volumes = client.get("/api/v1/volumes", list[VolumeView]) if standbys else ()
+    services = {service for volume in volumes if volume.node == node for service in volume.services}
+    return [f"{one.service}: {describe_standby(one)}" for one in standbys if one.service in services]
 
 
 def describe_standby(standby: StandbyView) -> str:
