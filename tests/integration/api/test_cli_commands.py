@@ -263,8 +263,11 @@ async def test_requests_of_a_service_are_paused_and_resumed(tmp_path: Path) -> N
         assert (await api.zlayer("proxy", "pause", "shop/nope")).code == 1
         tcp = shop("mail", expose="internal").replace("protocol: http", "protocol: tcp").replace(", path: /mail", "")
         assert (await api.deploy(tcp)).status == 201
-        refused = await api.zlayer("proxy", "pause", "mail/web")
-        assert (refused.code, "zlayer stop mail/web" in refused.err) == (1, True), refused.err
+        assert (await api.zlayer("proxy", "pause", "mail/web")).code == 0
+        udp = shop("names", expose="internal").replace("protocol: http", "protocol: udp").replace(", path: /names", "")
+        assert (await api.deploy(udp)).status == 201
+        refused = await api.zlayer("proxy", "pause", "names/web")
+        assert (refused.code, "zlayer stop names/web" in refused.err) == (1, True), refused.err
 
 
 async def test_a_replica_is_frozen_and_thawed_while_the_service_stays_ready(tmp_path: Path) -> None:
