@@ -73,7 +73,7 @@ async def ship(api: ControlPlane, project: Path, *words: str, **env: str) -> End
 @pytest.mark.parametrize(
     ("kind", "buildx", "calls"),
     [
-        ("docker", REFUSE, ["version", "buildx", "build", "save"]),
+        ("docker", REFUSE, ["version", "buildx", "build", "context", "save"]),
         ("oci", "cp {folder}/saved.tar image.tar", ["version", "buildx"]),
     ],
 )
