@@ -43,7 +43,7 @@ class RealWorld:
         self._image = write_postgres_image(folder / "image")
         self._rows = itertools.count(1)
         self._cut: set[str] = set()
-        self._backups: dict[str, set[int]] = {}  # by ID: the rows that the service had before and after it was made
+        self._backups: dict[str, set[int]] = {}  # by ID: the rows of the service before the backup
         self._server.zlayer("backup", "target", "add", "nas", str(folder / "nas"))
 
     async def keep_writing(self) -> None:

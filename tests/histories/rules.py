@@ -31,7 +31,7 @@ class Answer(NamedTuple):
 
     is_done: bool
     text: str = ""
-    is_refused: bool = False  # it is known to have changed nothing
+    is_refused: bool = False  # the command has certainly changed nothing
 
 
 class World(Protocol):
@@ -82,8 +82,8 @@ class Run:
         self._cut: set[str] = set()
         self._removed: set[str] = set()
         self._gone: set[int] = set()  # rows whose only disk is gone
-        self._backup: tuple[set[int], set[int]] | None = None  # the newest one has at least these, and at most those
-        self._former: set[int] | None = None  # what the service had before a restore that can be undone
+        self._backup: tuple[set[int], set[int]] | None = None  # lower and upper bound of the newest backup
+        self._former: set[int] | None = None  # rows of the service before the last restore
         self._required: set[int] = set()
         self._forbidden: set[int] = set()
         self._replacing = 0  # number of commands that run and may replace the data
