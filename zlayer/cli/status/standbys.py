@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from zlayer.cli.output import format_age
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.model.standbys import StandbyView
-from zlayer.model.volumes import VolumeView
 
 
 def read_standbys(client: ApiClient) -> Sequence[StandbyView]:
@@ -18,6 +17,8 @@ def read_standbys(client: ApiClient) -> Sequence[StandbyView]:
 
 def describe_takeovers(client: ApiClient, node: str) -> Sequence[str]:
     """Return the state of each standby whose service has its data on a node."""
+    from zlayer.model.volumes import VolumeView  # slow to import, and `zlayer status` does not need it
+
     standbys = read_standbys(client)
     volumes = client.get("/api/v1/volumes", list[VolumeView]) if standbys else ()
     services = {service for volume in volumes if volume.node == node for service in volume.services}
