@@ -51,7 +51,8 @@ services:
   web:
     image: {name: "shop:v1"}
     scale: {mode: fixed, replicas: 2}
-    endpoints: [{name: web, protocol: https, host: www.example.com, port: 8080, expose: public}]
+    endpoints:
+      - {name: web, protocol: https, host: www.example.com, port: 8080, expose: public, tls: manual, tls_secret: shop}
 """
 SIGNED = (
     "openssl req -x509 -newkey rsa:2048 -nodes -keyout privkey.pem -out fullchain.pem -days 30 -subj /CN=x "
