@@ -24,9 +24,9 @@ class FormerRecord(msgspec.Struct, frozen=True, kw_only=True):
     id: str  # equal for volumes whose data is of the same moment
     at: float  # Unix seconds: when the data was given up
     why: str  # completes "from before …"
-    pending: Literal["keep volume", "keep copy", ""] = ""  # what the node still has to do
+    pending: Literal["keep volume", "keep copy", ""] = ""  # the next step of the node
     has_plain_name: bool = False  # the folder is `.NAME.former`: an earlier release has named it
-    # `VolumeRecord.replaced_at` of the volume that has all its data; None: it may have changes that nothing else has
+    # `VolumeRecord.replaced_at` of the volume that contains this data; None: the copy may have unique changes
     contained_in: float | None = None
     is_only_copy: bool = False  # the volume was released, and has started again without this data
     is_ordered: bool = False  # an operator has asked for its deletion

@@ -85,7 +85,7 @@ class VolumeStandbyView(msgspec.Struct, frozen=True, kw_only=True):
 class FormerView(msgspec.Struct, frozen=True, kw_only=True):
     """Data that a volume had earlier, and that is kept for a while."""
 
-    id: str  # after a restore: the name of the volume that has it
+    id: str  # after a restore: the name of the volume with the former data
     node: str  # name
     at: float  # Unix seconds: when it was given up
     why: str  # completes "from before …"
