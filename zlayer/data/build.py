@@ -15,6 +15,7 @@ from zlayer.data.backups.state_uploads import StateUploads
 from zlayer.data.databases.major_upgrades import MajorUpgrades
 from zlayer.data.databases.upgrade_switches import UpgradeParts
 from zlayer.data.node_calls import NodeImages
+from zlayer.data.previews import Previews
 from zlayer.data.standby.standby_parts import StandbyParts
 from zlayer.data.standby.standbys import Standbys
 from zlayer.data.state.backups import Backups
@@ -63,7 +64,10 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
         parts, tables = self.parts, Tables(store)
         state = (tables, parts.cache, parts.clock, parts.config)
         volumes, moves, standbys = _build_volumes(tables, Admission(store, *state), parts)
+        previews = Previews(tables, parts.cache, parts.clock, Admission(store, *state), volumes, parts.nodes)
         return {
+            "ends of previews": previews.watch_ends,
+            "sleep of previews": previews.watch_sleep,
             "standbys": standbys.turn,
             "moves of volumes": moves.turn,
             "copies of volumes": StandbyCopies(*state, volumes, parts.nodes).turn,

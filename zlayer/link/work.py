@@ -245,6 +245,12 @@ class PullImage(Call[ImageConfig | None], frozen=True, kw_only=True):
     credential: Credential | None = None  # of its `pull_secret`
 
 
+class RemoveImages(Call[None], frozen=True, kw_only=True):
+    """Remove the names of the images that were built for a deployment. Their layers go with the next clean-up."""
+
+    deployment: str
+
+
 class BuildImage(Call[bytes], frozen=True, kw_only=True):
     """Build an image. Input and answer are frames; see zlayer.node.builds."""
 

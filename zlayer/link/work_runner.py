@@ -111,6 +111,9 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 if self.images is not None:
                     stored = await self.images.ensure(image.name, credential=credential, digest=image.digest)
                     yield msgspec.json.encode(stored.config)
+            case w.RemoveImages(deployment=deployment):
+                if self.images is not None:
+                    await self.images.remove_built(deployment)
             case w.SaveData(place=ref, request=request):
                 await self.wake_and_wait(ref.allocation)
                 yield msgspec.json.encode(await self._data.save(ref.container, request))

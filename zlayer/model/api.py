@@ -45,6 +45,7 @@ class DeployRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     upgrades_data: bool = False  # confirms that PostgreSQL is stopped for a dump if its image has a new major version
     environment: str = ""  # the entry of the file's `environments` to deploy; empty: the file itself
     images_from: str = ""  # an environment: deploy the digests that it runs. `note` must name the same git commit
+    branch: Annotated[str, msgspec.Meta(max_length=255)] = ""  # with the environment `preview`: what it previews
 
 
 class KnownNames(msgspec.Struct, frozen=True, kw_only=True):

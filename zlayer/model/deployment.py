@@ -19,6 +19,7 @@ import msgspec
 from zlayer.config import RuntimeLimits
 from zlayer.model.edge.http_rules import BasicAuth, HttpRules
 from zlayer.model.edge.static import Static
+from zlayer.model.previews import PREVIEW, PreviewPolicy
 from zlayer.model.text_references import find_references
 
 Rtype: TypeAlias = Literal["service", "job", "cron"]
@@ -323,7 +324,8 @@ class AdaptiveScale(msgspec.Struct, frozen=True, kw_only=True, tag_field="mode",
     cooldown_s: float = 30.0
     targets: Targets = Targets()
     idle_s: float | None = None  # set when min is 0: the service falls asleep after this time without requests
-    stop_after_s: float | None = None  # set when min is 0: a service that was asleep for this time is stopped
+    # set when min is 0: a service that was asleep for this time is stopped; 0, in previews: it is never frozen
+    stop_after_s: float | None = None
     monitors: Monitors = Monitors()  # used when min is 0
 
     @property
@@ -818,6 +820,13 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     base: str = ""
     environment: str = ""
     generated: tuple[str, ...] = ()  # the secrets that the file names by `$R:`; admission creates missing ones
+    previews: PreviewPolicy | None = None  # of production; None: it has none
+    branch: str = ""  # of a preview: the last part of its name
+
+    @property
+    def grantee(self) -> str:
+        """The name to which secrets are granted. All previews of an app have the same."""
+        return f"{self.base.lower()}-{PREVIEW}" if self.branch else self.key
 
     @property
     def key(self) -> str:

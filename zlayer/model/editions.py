@@ -56,6 +56,8 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Deployment.base": 3,
         "Deployment.environment": 3,
         "Deployment.generated": 3,
+        "Deployment.previews": 3,
+        "Deployment.branch": 3,
         "Endpoint.cache": 3,
         "Service.static": 3,
         "Endpoint.sticky": 3,

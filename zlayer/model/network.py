@@ -26,6 +26,7 @@ class PolicyContainer(msgspec.Struct, frozen=True, kw_only=True):
     address6: str
     networks: tuple[str, ...]
     is_offline: bool = False  # reaches nothing, not even DNS; only the node reaches the container
+    is_preview: bool = False  # does not reach the endpoints that other deployments open to the cluster
     direct_ports: tuple[int, ...] = ()  # of a local container: other nodes check who may connect to these TCP ports
     is_lost: bool = False  # of a remote container: its node was given up
 

@@ -41,6 +41,7 @@ class DeploymentRecord(msgspec.Struct, frozen=True, kw_only=True):
     created_at: float  # Unix seconds
     updated_at: float
     deleting: bool = False
+    is_cleared: bool = False  # of a preview that is being deleted: its volumes, secrets and images are gone
     rolled_back_from: int | None = None  # the failed revision that this one replaces automatically
     restores: int | None = None  # the earlier revision whose spec this one copies
     rolled_back_because: str = ""  # why the replaced revision failed

@@ -3,12 +3,20 @@
 from collections import abc
 from functools import partial
 from types import MappingProxyType
-from typing import cast
+from typing import NamedTuple, cast
 
 from zlayer.config import SpecLimits
 from zlayer.model.deployment import PRODUCTION, Deployment
+from zlayer.model.previews import PREVIEW, preview_name
 from zlayer.spec.document import Mapping, Node, Scalar, load
-from zlayer.spec.expand.environments import apply_environment, find_environments, report_unknown, written_indexes
+from zlayer.spec.expand.environments import (
+    apply_environment,
+    check_branch,
+    find_environments,
+    preview_policy,
+    report_unknown,
+    written_indexes,
+)
 from zlayer.spec.expand.file import check_expanded_size, expand_file, uses_references
 from zlayer.spec.expand.nodes import text_of
 from zlayer.spec.expand.release import written_path
@@ -28,6 +36,14 @@ from zlayer.spec.yaml_warnings import warn_of_doubts
 _COMPOSE_KEYS = frozenset(  # keys of services in compose files
     {"build", "ports", "environment", "depends_on", "restart", "container_name", "networks", "env_file"}
 )
+
+
+class _Asked(NamedTuple):
+    """Which of a file's deployments the caller asks for."""
+
+    environment: str
+    branch: str
+    preview_host: str
 
 
 class Parsed:
@@ -80,12 +96,15 @@ def parse(
     folder: str = "",
     error_pages: abc.Mapping[str, abc.Mapping[str, str]] = MappingProxyType({}),
     environment: str = "",
+    branch: str = "",
+    preview_host: str = "",
 ) -> Parsed:
     """Parse a deployment file. Mistakes are returned, not raised.
 
     `source`: its name in messages. `folder`: the absolute path at which relative paths in the file start; without it
     they are mistakes. `error_pages`: the pages in each folder that the file names in `error_pages`, by status.
     `environment`: the one whose deployment is returned; empty: production. The mistakes are those of all environments.
+    `branch`: that of the environment `preview`. `preview_host`: replaces that environment's `host`.
     """
     size = len(text)
     if not isinstance(text, str):
@@ -117,7 +136,8 @@ def parse(
     if isinstance(root, Scalar) and root.kind == "null":
         report.error(root.index, (), "the file is empty", "start with version: v1, deployment and services")
         return Parsed(None, report, None)
-    draft = _read_file(root, "" if environment == PRODUCTION else environment, report, limits, folder, error_pages)
+    asked = _Asked("" if environment == PRODUCTION else environment, branch, preview_host)
+    draft = _read_file(root, asked, report, limits, folder, error_pages)
     warn_of_doubts(text, root, report)
     deployment = None
     if draft is not None and not report.failed:
@@ -129,7 +149,7 @@ def parse(
 
 def _read_file(
     root: Node,
-    environment: str,
+    asked: _Asked,
     report: Report,
     limits: SpecLimits,
     folder: str,
@@ -158,14 +178,18 @@ def _read_file(
         return None
     selected = read(root, report)
     is_valid = not report.failed
-    if environment:
-        report_unknown(root, environment, report)
+    if asked.environment:
+        report_unknown(root, asked.environment, report)
+    check_branch(root, asked.environment, asked.branch, report)
+    if PREVIEW in names:
+        selected.filled["previews"] = preview_policy(root)
     for name in names:
         own = report.for_environment()
-        draft = read(apply_environment(root, name, DEPLOYMENT.field("services").shape, own), own)
+        shape = DEPLOYMENT.field("services").shape
+        draft = read(apply_environment(root, name, shape, own, asked.branch, asked.preview_host), own)
         report.add_environment(own, name, written_indexes(root, name), is_whole=is_valid)
-        if name == environment:
-            draft.filled |= {"base": app, "environment": name}
+        if name == asked.environment:
+            draft.filled |= {"base": app, "environment": name, "branch": asked.branch and preview_name(asked.branch)}
             selected = draft
     return selected
 

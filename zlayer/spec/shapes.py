@@ -377,7 +377,7 @@ class MapOf(Shape):
                 text = f"invalid name {show_text(key)}" + (f" ({error.why})" if error.why else "")
                 report.error(key_node.index, here, f"{text}, expected {self.key.allowed}", error.fix or self.key.fix)
                 name = key
-            found[name] = self.value.read(value_node, here, report, key_node.index)
+            found[name] = self.below(key).read(value_node, here, report, key_node.index)
         return found
 
     def schema(self) -> Schema:
@@ -393,13 +393,13 @@ class MapOf(Shape):
     def holds(self, key: str) -> bool:
         return True
 
-    def below(self, part: str | int) -> Shape | None:
+    def below(self, part: str | int) -> Shape:
         return self.value
 
     def inner(self, node: Node, value: object, path: Path) -> Iterator[tuple[Shape, Node, object, Path]]:
         if isinstance(node, Mapping) and isinstance(value, dict):
             for (key, (_, item_node)), item in zip(node.entries.items(), value.values(), strict=False):
-                yield self.value, item_node, item, (*path, key)
+                yield self.below(key), item_node, item, (*path, key)
 
 
 class OneOrMany(Shape):

@@ -229,3 +229,9 @@ def test_no_request_is_left_waiting_and_no_step_undoes_the_previous_one(
     if isinstance(found.action, Sleep):
         assert not any(asleep)
         assert quiet_s >= 60
+
+
+def test_a_service_of_a_preview_is_stopped_without_being_frozen() -> None:
+    spec = msgspec.structs.replace(SPEC, scale=msgspec.structs.replace(RULE, stop_after_s=0.0))
+    scale = next_sleep_step(state(spec=spec), quiet_for(60), NOW).action.scale
+    assert (scale.wanted, scale.by, scale.wakes_to) == (0, "demand", 1)

@@ -250,7 +250,10 @@ IN_STAGING = "environments.staging.services.web"
         (A + "release: [a]}\nweb-release: {image: {name: a}}", "", 4, "services.web.release", "has this name"),
         (A + "release: [a], env: {A: []}}", "", 4, "services.web.env.A", "found a list"),
         (A + "release: [a], depends: [{service: x}]}", "", 4, "services.web.depends[0].service", "no service"),
-        (PLAIN, "environments: {preview: {}}", 5, "environments.preview", "reserved for previews"),
+        (PLAIN, "environments: {preview-a: {}}", 5, "environments.preview-a", "reserved for the previews"),
+        (PLAIN, "environments: {preview: {host: a.io}}", 5, "environments.preview.host", "no wildcard"),
+        (PLAIN, "environments: {preview: {like: s}}", 5, "environments.preview.like", "no other environment"),
+        (PLAIN, "environments: {preview: {max: 0}}", 5, "environments.preview.max", "from 1 to 100"),
         (PLAIN, "environments: {production: {}}", 5, "environments.production", "the file itself"),
         (PLAIN, "environments: {s: {hots: a.io}}", 5, "environments.s.hots", "did you mean host?"),
         (PLAIN, "environments: {s: {host: '*.a.io'}}", 5, "environments.s.host", "write one name"),
@@ -279,7 +282,7 @@ def test_a_mistake_is_reported_once_with_its_line_and_a_fix(services, rest, line
     assert mistake.fix
 
 
-@pytest.mark.parametrize(("name", "fix"), [("stagign", "did you mean staging?"), ("preview", "has no previews")])
+@pytest.mark.parametrize(("name", "fix"), [("stagign", "did you mean staging?"), ("preview-a", "no environment can")])
 def test_an_unknown_environment_is_refused(name, fix):
     [mistake] = parsed(SHOP, name).errors
     assert (mistake.line, fix in mistake.fix) == (10, True)

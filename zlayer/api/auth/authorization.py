@@ -7,6 +7,7 @@ from typing import Any
 
 from litestar import Request
 
+from zlayer.api.auth.preview_access import may_deploy_preview, may_name_preview
 from zlayer.api.deps import DEPENDENCIES, ServerDeps
 from zlayer.data import restored_name
 from zlayer.errors import ForbiddenError, NotFoundError, UnauthorizedError
@@ -37,7 +38,10 @@ def authorize(request: Request[Any, Any, Any]) -> None:
         return
     if role not in ROLES:
         raise ForbiddenError("nobody may use this route", where=request.url.path, why="it declares no role")
-    if not principal.may(role):
+    if any("/" in entry for entry in principal.previews) and not has_preview(request, principal.deployments[0]):
+        why = f"this token is for a preview, and the deployment {principal.deployments[0]} is none"
+        raise ForbiddenError(f"{principal.name} may not do this", why=why, fix="give the branch another name")
+    if not principal.may(role) and not (principal.previews and opt.get("previews")):
         raise ForbiddenError(
             f"{principal.name} may not do this",
             why=f"it requires the role {role}, and this {principal.kind} has {', '.join(principal.roles) or 'none'}",
@@ -61,6 +65,31 @@ def check_deployment(request: Request[Any, Any, Any], name: str | None) -> None:
             why=f"this {principal.kind} is limited to {', '.join(principal.deployments)}",
             fix=f"{_command_for_rights(principal)}, without --deployment"
             + ("" if name is None else " or with another one"),
+        )
+
+
+def has_preview(request: Request[Any, Any, Any], name: str) -> bool:
+    """Return whether the name, in lower case, is that of one of the caller's previews, or is free for one."""
+    principal, deps = request.scope.get(PRINCIPAL), _deps_of(request)
+    return isinstance(principal, Principal) and deps is not None and may_name_preview(principal, name, deps.deployments)
+
+
+def is_own_preview(request: Request[Any, Any, Any], spec: Deployment) -> bool:
+    """Return whether `spec` is a preview that the caller may deploy, even if it does not exist yet."""
+    principal = request.scope.get(PRINCIPAL)
+    return isinstance(principal, Principal) and may_deploy_preview(principal, spec)
+
+
+def check_role(request: Request[Any, Any, Any], spec: Deployment) -> None:
+    """Raise ForbiddenError if the caller came to the route only by its previews, and `spec` is none of them."""
+    principal = request.scope.get(PRINCIPAL)
+    if not isinstance(principal, Principal) or principal.may(request.scope["route_handler"].opt["role"]):
+        return
+    if not may_deploy_preview(principal, spec):
+        raise ForbiddenError(
+            f"{principal.name} may not change {spec.name}",
+            why=f"this {principal.kind} may only change the previews of {', '.join(principal.previews)}",
+            fix="zlayer ship --preview",
         )
 
 
@@ -141,8 +170,13 @@ def check_image_name(request: Request[Any, Any, Any], reference: str) -> None:
 
     Raises ReferenceInvalidError.
     """
-    deployments = limits_of(request)
-    if deployments and parse_reference(reference).deployment not in deployments:
+    deployments, principal = limits_of(request), request.scope.get(PRINCIPAL)
+    if not deployments or has_preview(request, (owner := parse_reference(reference).deployment) or ""):
+        return
+    if isinstance(principal, Principal) and not principal.may("deployer"):
+        why = f"this {principal.kind} may only change the previews of {', '.join(principal.previews)}"
+        raise ForbiddenError("you may not send an image under this name", where=reference[:200], why=why)
+    if owner not in deployments:
         raise ForbiddenError(
             "you may not send an image under this name",
             where=reference[:200],
@@ -154,7 +188,11 @@ def check_image_name(request: Request[Any, Any, Any], reference: str) -> None:
 def check_image(request: Request[Any, Any, Any], reference: str) -> None:
     """Raise ForbiddenError when a remote caller names an image on this node's disk, or a limited caller an image that
     was sent for another deployment."""
-    if limits_of(request) and (deployment := parse_reference(reference).deployment):
+    if (
+        limits_of(request)
+        and (deployment := parse_reference(reference).deployment)
+        and not has_preview(request, deployment)
+    ):
         check_deployment(request, deployment)
     if is_remote(request) and reference.strip().startswith(("oci:", "oci-archive:")):
         raise ForbiddenError(

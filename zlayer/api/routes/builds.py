@@ -29,7 +29,7 @@ class BuildRoutes(Controller):
 
     path = "/api/v1/builds"
     tags = ["Images"]  # noqa: RUF012
-    opt = {"role": "deployer", "scope": "own"}  # noqa: RUF012
+    opt = {"role": "deployer", "scope": "own", "previews": True}  # noqa: RUF012
 
     @get("/builder", responses=problems(404, 409))
     async def get_builder(self, deps: Deps, builder: FromQuery[str] = "") -> BuilderView:

@@ -5,7 +5,7 @@ from typing import Any
 
 from litestar import Request
 
-from zlayer.api.auth.authorization import environments_of, limits_of
+from zlayer.api.auth.authorization import environments_of, is_own_preview, limits_of
 from zlayer.api.deps import ServerDeps
 from zlayer.api.routes.image_digests import ask_without_node_logins
 from zlayer.control import CallerLimits, repository_of
@@ -22,6 +22,10 @@ async def check_caller(
     limits = CallerLimits(limits_of(request), inherited=environments_of(request))
     if not limits.deployments:
         return limits
+    if is_own_preview(request, spec):  # it may keep the images of production; admission refuses all else of it
+        named = {spec.base.lower(), spec.key}
+        inherited = tuple(name for name in limits.inherited if name not in named)
+        limits = CallerLimits(tuple(sorted({*limits.deployments, *named})), inherited=inherited)
     deps.admission.check_limits(spec, limits)  # before a pull secret is sent anywhere
     known = deps.admission.repositories_of(limits.deployments)
     new = (service.image for service in spec.services.values() if repository_of(service.image.name) not in known)

@@ -16,6 +16,8 @@ from zlayer.api.auth.authorization import (
     check_deployment,
     check_environment,
     check_image,
+    check_role,
+    is_own_preview,
     is_remote,
     limits_of,
     visible_to,
@@ -88,7 +90,7 @@ class DeploymentRoutes(Controller):
     @post(
         status_code=201,
         responses={200: _UNCHANGED, **problems(400, 409, 412, 413, 415, 422)},
-        opt={"role": "deployer", "scope": "own"},
+        opt={"role": "deployer", "scope": "own", "previews": True},
     )
     async def create_deployment(
         self, data: JSONBody[DeployRequest], deps: Deps, limits: Limits, request: Caller
@@ -104,8 +106,8 @@ class DeploymentRoutes(Controller):
         If an image has a newer major version of PostgreSQL than the service's data, the answer is 409 with the code
         `upgrade-not-confirmed`. With `upgrades_data`, the data is upgraded first, and the answer comes after that.
 
-        `environment` deploys an entry of the file's `environments`. `images_from` takes the digests that another
-        environment runs; 409 if that is not ready, or has another commit or another `build`.
+        `environment` deploys an entry of the file's `environments`; `preview` needs `branch`. `images_from` takes the
+        digests that another environment runs; 409 if that is not ready, or has another commit or another `build`.
         """
         promotion = await find_promotion(request, data, deps)
         deployment, warnings = await parse_request(request, promotion.request, deps)
@@ -235,10 +237,14 @@ class DeploymentRoutes(Controller):
         "/{name:str}",
         status_code=204,
         responses=problems(400, 404, 409, 412),
-        opt={"role": "operator", "scope": "name"},
+        opt={"role": "operator", "scope": "name", "previews": True},
     )
     async def delete_deployment(self, name: FromPath[str], deps: Deps, request: Caller) -> None:
-        """Delete a deployment. Its replicas drain and stop first; watch it to see when that is done."""
+        """Delete a deployment. Its replicas drain and stop first; watch it to see when that is done.
+
+        A preview is deleted with its volumes, generated secrets and built images.
+        """
+        check_role(request, deps.deployments.record(name).spec)
         record = await deps.admission.delete(name, if_revision=if_match(request))
         log_write(request, "delete", record.spec.name, revision=record.revision)
 
@@ -251,15 +257,21 @@ async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) 
     if is_remote(request):  # a relative path would refer to the caller's machine
         data = msgspec.structs.replace(data, folder="")
     deployment, warnings = await asyncio.to_thread(parse_file, data, deps)
-    check_environment(request, deployment)
-    check_deployment(request, deployment.name)
+    check_role(request, deployment)
+    if not is_own_preview(request, deployment):
+        check_environment(request, deployment)
+        check_deployment(request, deployment.name)
+    if deployment.branch:  # only now is the app known, whose stored revision has the host
+        host = deps.admission.preview_policy(deployment.base).host
+        deployment, warnings = await asyncio.to_thread(parse_file, data, deps, host)
+        deployment = deps.admission.as_preview(deployment)
     for service in deployment.services.values():
         check_image(request, service.image.name)
     warnings += deps.admission.access_warnings(deployment, is_limited=bool(limits_of(request)))
     return deployment, warnings + deps.data.schedule.warnings(deployment) + deps.data.standbys.warnings(deployment)
 
 
-def parse_file(data: DeployRequest, deps: ServerDeps) -> tuple[Deployment, tuple[str, ...]]:
+def parse_file(data: DeployRequest, deps: ServerDeps, preview_host: str = "") -> tuple[Deployment, tuple[str, ...]]:
     """Parse a deployment file and return it with warnings. Raises InvalidError, such as SpecInvalidError."""
     parsed = parse(
         data.spec,
@@ -268,6 +280,8 @@ def parse_file(data: DeployRequest, deps: ServerDeps) -> tuple[Deployment, tuple
         folder=data.folder,
         error_pages=data.error_pages,
         environment=data.environment,
+        branch=data.branch,
+        preview_host=preview_host,
     )
     warnings = require_served(parsed)
     deployment = use_built_images(parsed, data.built)

@@ -206,7 +206,7 @@ class ImageRoutes(Controller):
             bytes_sent=pushed.bytes_sent,
         )
 
-    @get("/platforms", responses=problems(), opt={"role": "deployer", "scope": "own"})
+    @get("/platforms", responses=problems(), opt={"role": "deployer", "scope": "own", "previews": True})
     async def list_platforms(self, own_node: OwnNode, deps: OptionalDeps = None) -> list[str]:
         """List the platforms of the cluster's nodes, such as `linux/amd64`: first that of the node that answers."""
         own = own_node.view().platform
@@ -216,7 +216,12 @@ class ImageRoutes(Controller):
                 platforms.setdefault(architecture, f"linux/{architecture}")
         return list(platforms.values())
 
-    @post("/import", status_code=200, responses=problems(400, 404, 422), opt={"role": "deployer", "scope": "own"})
+    @post(
+        "/import",
+        status_code=200,
+        responses=problems(400, 404, 422),
+        opt={"role": "deployer", "scope": "own", "previews": True},
+    )
     async def import_image(
         self, own_node: OwnNode, data: JSONBody[ImportRequest], request: Caller, deps: OptionalDeps = None
     ) -> ImageView:
@@ -241,7 +246,7 @@ class ContentRoutes(Controller):
 
     path = "/api/v1/content"
     tags = ["Images"]  # noqa: RUF012
-    opt = {"role": "deployer", "scope": "own"}  # noqa: RUF012
+    opt = {"role": "deployer", "scope": "own", "previews": True}  # noqa: RUF012
 
     @head("/{digest:str}", responses=problems(404, 422))
     async def has_blob(self, deps: Deps, digest: FromPath[str], request: Caller) -> None:

@@ -23,7 +23,7 @@ from zlayer.model.plan import PlanView
     status_code=200,
     tags=["Deployments"],
     responses=problems(400, 409, 412, 413, 415, 422),
-    opt={"role": "deployer", "scope": "own"},
+    opt={"role": "deployer", "scope": "own", "previews": True},
 )
 async def make_plan(
     data: JSONBody[DeployRequest], deps: Deps, limits: Limits, request: Request[Any, Any, Any]

@@ -13,6 +13,7 @@ from zlayer.cli.families import see_also
 from zlayer.cli.parameters import DEPLOYMENT, DURATION
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.model.api import DeploymentDetails, KnownNames
+from zlayer.model.previews import PREVIEW
 
 
 def _refuse_volumes(ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
@@ -36,7 +37,7 @@ def _refuse_volumes(ctx: click.Context, _: click.Parameter, is_given: bool) -> N
 @click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask, as without a terminal.")
 def down(deployment: str, if_revision: int | None, wait: bool, timeout: float, yes: bool) -> None:
     """Delete DEPLOYMENT: drain and stop its replicas, then remove its containers, network and certificates' endpoints.
-    Its volumes stay. Asks at a terminal.
+    Its volumes stay, except those of a preview. Asks at a terminal.
 
     \b
     Examples:
@@ -59,9 +60,10 @@ def down(deployment: str, if_revision: int | None, wait: bool, timeout: float, y
 
 def _confirm_deletion(client: ApiClient, deployment: str) -> None:
     """Ask, and name what is deleted and which volumes stay."""
-    services = client.get(deployment_path(deployment), DeploymentDetails).services
-    click.echo(f"Deletes {deployment} with {', '.join(services)}.", err=True)
+    details = client.get(deployment_path(deployment), DeploymentDetails)
+    click.echo(f"Deletes {deployment} with {', '.join(details.services)}.", err=True)
     volumes = [name for name in client.get("/api/v1/names", KnownNames).volumes if name.startswith(f"{deployment}/")]
     if volumes:
-        click.echo(f"Its volumes stay: {', '.join(volumes)}.", err=True)
+        fate = "are deleted, too" if details.environment == PREVIEW else "stay"
+        click.echo(f"Its volumes {fate}: {', '.join(volumes)}.", err=True)
     confirm(f"Delete {deployment}?", yes=False)

@@ -121,7 +121,10 @@ def sign_in_again(name: str | None, provider: str) -> None:
     help="How long the invitation's key is valid; 0s: until it is removed.",
 )
 @click.option("--sign-in", "is_open", is_flag=True, help="Without a key: people sign in, see `zlayer sign-in`.")
-def invite(name: str | None, role: str, deployments: tuple[str, ...], ttl: float, is_open: bool) -> None:
+@click.option("--previews", is_flag=True, help="The key only reads its deployments, but deploys their previews.")
+def invite(
+    name: str | None, role: str, deployments: tuple[str, ...], ttl: float, is_open: bool, previews: bool
+) -> None:
     """Print a command that gives another machine access to this node. It is shown only once.
 
     NAME is the name of the new context. Only the command goes to standard output. It contains an API key, which `zlayer
@@ -132,7 +135,11 @@ def invite(name: str | None, role: str, deployments: tuple[str, ...], ttl: float
       zlayer ctx invite
       zlayer ctx invite prod --role deployer --deployment shop --ttl 30d
       zlayer ctx invite prod --sign-in
+      zlayer ctx invite agent --deployment shop --previews
     """
+    has_role = click.get_current_context().get_parameter_source("role") != click.core.ParameterSource.DEFAULT
+    if previews and (is_open or has_role or not deployments):
+        raise click.UsageError("--previews needs --deployment, and takes neither --role nor --sign-in")
     client = connect()
     context_name = name or client.get("/api/v1/node", NodeView).node.partition(".")[0]
     check_name(context_name)
@@ -146,6 +153,8 @@ def invite(name: str | None, role: str, deployments: tuple[str, ...], ttl: float
         click.echo(f"zlayer ctx add {context_name} {write_invitation(invitation)}")
         return
     request = ApiKeyRequest(name=f"ctx {context_name}", role=role, deployments=deployments, ttl_s=ttl)  # type: ignore[arg-type]
+    if previews:
+        request = msgspec.structs.replace(request, role="reader", previews=True)
     created = client.send("POST", "/api/v1/access/invitations", request, NewInvitation)
     view = created.key.view
     places = api_places_from_here(created.places, client.transport.where)

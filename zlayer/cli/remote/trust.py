@@ -49,6 +49,43 @@ deploy {deployment}:
   rules:
     - if: $CI_COMMIT_BRANCH == {branch}
 """
+_GITHUB_PREVIEWS = """\
+name: deploy {deployment}
+on:
+  push:
+    branches: ["**"]
+permissions: {{id-token: write, contents: read}}
+concurrency: deploy-{deployment}-${{{{ github.ref }}}}
+jobs:
+  deploy:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - uses: OWNER/zlayer@v{version}  # OWNER: where zlayer's repository is
+        env:
+          MAIN_BRANCH: {branch}
+        with:
+          server: {server}
+          deployment: {deployment}
+          run: |
+            if [ "$GITHUB_REF_NAME" = "$MAIN_BRANCH" ]; then
+              zlayer ship
+            else
+              zlayer ship --preview="$GITHUB_REF_NAME"
+            fi | tee -a "$GITHUB_STEP_SUMMARY"
+"""
+_GITLAB_PREVIEWS = (
+    _GITLAB
+    + """\
+preview {deployment}:
+  extends: deploy {deployment}
+  script:
+    - apk add pipx
+    - pipx run --spec CLIENT zlayer ship --preview="$CI_COMMIT_BRANCH"
+  rules:
+    - if: $CI_COMMIT_BRANCH && $CI_COMMIT_BRANCH != {branch}
+"""
+)
 _FILES = {"github": ".github/workflows/deploy.yml", "gitlab": ".gitlab-ci.yml"}
 
 
@@ -69,6 +106,7 @@ def trust() -> None:
 @click.option("--deployment", required=True, metavar="NAME", help="The deployment that the jobs may deploy.")
 @click.option("--branch", default="main", show_default=True, help="Only jobs of this branch. GitLab: a protected one.")
 @click.option("--workflow", default="", metavar="FILE", help="GitHub: only jobs of this file, such as deploy.yml.")
+@click.option("--previews", is_flag=True, help="Jobs of other branches may deploy the preview of their branch.")
 @click.option("--issuer", default="", metavar="URL", help="Your own GitLab or GitHub server. [the public one]")
 @click.option(
     "--issuer-ca",
@@ -76,7 +114,14 @@ def trust() -> None:
     help="The CA of that server in PEM, if the nodes do not trust it.",
 )
 def add(
-    provider: str, repository: str, deployment: str, branch: str, workflow: str, issuer: str, issuer_ca: Path | None
+    provider: str,
+    repository: str,
+    deployment: str,
+    branch: str,
+    workflow: str,
+    previews: bool,
+    issuer: str,
+    issuer_ca: Path | None,
 ) -> None:
     """Let the CI jobs of a repository's branch deploy, and print the job's definition.
 
@@ -94,6 +139,7 @@ def add(
         deployment=deployment,
         branch=branch,
         workflow=workflow,
+        previews=previews,
         issuer=issuer,
         issuer_ca=issuer_ca.read_text(errors="replace") if issuer_ca else "",
     )
@@ -116,7 +162,8 @@ def add(
 def job_definition(created: NewTrust) -> str:
     """Return the YAML text of the CI job for a new rule."""
     server = Invitation(hosts=created.places, ca_fingerprint=created.ca_fingerprint, token="", cluster=created.cluster)
-    return (_GITHUB if created.rule.provider == "github" else _GITLAB).format(
+    github, gitlab = (_GITHUB_PREVIEWS, _GITLAB_PREVIEWS) if created.rule.previews else (_GITHUB, _GITLAB)
+    return (github if created.rule.provider == "github" else gitlab).format(
         deployment=created.rule.deployment,
         branch=json.dumps(created.rule.branch, ensure_ascii=False),  # a YAML string, whatever the branch is called
         audience=json.dumps(ci_audience(created.cluster)),
@@ -160,7 +207,7 @@ def _table(data: list[TrustView]) -> Rows:
             rule.id,
             rule.issuer.removeprefix("https://"),
             rule.repository,
-            f"{rule.branch} ({rule.workflow})" if rule.workflow else rule.branch,
+            (f"{rule.branch} ({rule.workflow})" if rule.workflow else rule.branch) + ", previews" * rule.previews,
             rule.deployment,
             "yes" if rule.repository_id else "never",
             format_age(rule.made_at),

@@ -1,8 +1,19 @@
-"""Names the git commit that is shipped, for the history of revisions."""
+"""Names the git branch and commit that are shipped."""
 
 from pathlib import Path
 
 from zlayer.cli.ship.programs import answer_of
+from zlayer.errors import InvalidError
+
+
+def git_branch(folder: Path) -> str:
+    """Return the branch that is checked out. Raises InvalidError."""
+    answer = answer_of(["git", "-C", str(folder), "symbolic-ref", "--quiet", "HEAD"])
+    if answer is None or answer.code != 0:
+        raise InvalidError(
+            f"{folder.resolve()} is on no git branch", fix="name the preview: zlayer ship --preview NAME"
+        )
+    return answer.output.decode(errors="replace").strip().removeprefix("refs/heads/")
 
 
 def git_note(folder: Path) -> str:

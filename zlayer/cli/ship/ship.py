@@ -23,7 +23,7 @@ from zlayer.cli.ship.address_site import with_address_site
 from zlayer.cli.ship.compose_secrets import ComposeSecrets
 from zlayer.cli.ship.context_secrets import list_secret_files
 from zlayer.cli.ship.follow import follow
-from zlayer.cli.ship.git_note import git_note
+from zlayer.cli.ship.git_note import git_branch, git_note
 from zlayer.cli.ship.image_builds import ImageBuilds
 from zlayer.cli.ship.orders import image_name, shared_builds
 from zlayer.cli.ship.sites import Sites
@@ -33,8 +33,10 @@ from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
 from zlayer.model.api import DeploymentDetails, DeployRequest
 from zlayer.model.edge.address_hosts import url_host
+from zlayer.model.previews import PREVIEW
 from zlayer.spec.translate import WEB_PORTS
 
+CURRENT_BRANCH = "HEAD"  # git allows no branch of this name
 HOST_QUESTION = "Host name of the app (empty: the server's address)"
 NO_SECRETS = (
     "you may not store secrets, so {file} has passwords: keep it out of git. To avoid that, remove {file} and ship "
@@ -51,6 +53,13 @@ NO_SECRETS = (
     metavar="NAME",
     callback=check_environment,
     help="Build nothing: take the images that this environment runs.",
+)
+@click.option(
+    "--preview",
+    metavar="[NAME]",
+    is_flag=False,
+    flag_value=CURRENT_BRANCH,
+    help="Deploy a preview of the current git branch, or one with this name.",
 )
 @click.option("--host", help="Serve the app by HTTPS under this name or IP address.")
 @click.option("--port", type=click.IntRange(1, 65535), help="The port on which the program listens in its container.")
@@ -70,6 +79,7 @@ def ship(
     file: Path | None,
     environment: str,
     images_from: str,
+    preview: str | None,
     host: str | None,
     port: int | None,
     builder: str,
@@ -89,6 +99,7 @@ def ship(
       zlayer ship
       zlayer ship --env staging
       zlayer ship --from staging
+      zlayer ship --preview
       zlayer ship ./dist --host docs.example.com
       zlayer ship shop.yaml --builder podman
       zlayer ship --builder build-1
@@ -98,11 +109,16 @@ def ship(
     Exits as `zlayer deploy` does. When a build fails, nothing is deployed.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # a build stops, too
+    if preview is not None and (environment or images_from or not preview):
+        raise click.UsageError("--preview takes a name that is not empty, or none, and neither --env nor --from")
+    environment = environment if preview is None else PREVIEW
     client = connect()
     builds = ImageBuilds(client, builder)
-    source = _read(find_file(file), host, port, builds, environment, client)
+    path = find_file(file)
+    branch = git_branch(path.parent) if preview == CURRENT_BRANCH else preview or ""
+    source = _read(path, host, port, builds, (environment, branch), client)
     if source.made_from is not None and (environment or images_from):
-        fix = f"ship it once without --env and --from; then add `environments` to {source.path.name}"
+        fix = f"ship it once without --env, --from and --preview; then add `environments` to {source.path.name}"
         raise InvalidError(f"{source.made_from} has no environments", fix=fix)
     deployment = source.parse()
     secrets = ComposeSecrets(client, deployment.name, source.secrets)
@@ -195,13 +211,17 @@ def _make_request(client: ApiClient, source: Source, sites: Mapping[str, str]) -
         | dict(sites),
         note=git_note(source.folder),
         environment=source.environment,
+        branch=source.branch,
     )
 
 
 def _read(
-    file: Path, host: str | None, port: int | None, builds: ImageBuilds, environment: str, client: ApiClient
+    file: Path, host: str | None, port: int | None, builds: ImageBuilds, target: tuple[str, str], client: ApiClient
 ) -> Source:
-    """Return the deployment file. Asks for the host of a new one at a terminal. Raises InvalidError."""
+    """Return the deployment file. Asks for the host of a new one at a terminal. `target`: environment and branch.
+
+    Raises InvalidError.
+    """
 
     def find_host() -> str:
         if host is None and sys.stdin.isatty():
@@ -221,7 +241,7 @@ def _read(
 
     source = with_address_site(client, read_source(file, find_host, find_port, is_remote=client.is_remote))
     if source.made_from is None:
-        source = msgspec.structs.replace(source, environment=environment)
+        source = msgspec.structs.replace(source, environment=target[0], branch=target[1])
         _check_options(source, host, port)
     for remark in source.remarks:
         click.echo(remark, err=True)

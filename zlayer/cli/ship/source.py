@@ -46,6 +46,7 @@ class Source(msgspec.Struct, frozen=True):
     secrets: Mapping[str, str] = {}  # the passwords of a compose file, to which the text refers, by name
     with_passwords: "Source | None" = None  # the same file without references, for callers who may not store secrets
     environment: str = ""  # the entry of the file's `environments` to ship
+    branch: str = ""  # of a preview
 
     def parse(self) -> Deployment:
         """Return the parsed file. Raises SpecInvalidError."""
@@ -57,6 +58,7 @@ class Source(msgspec.Struct, frozen=True):
             folder=folder,
             error_pages=self.error_pages,
             environment=self.environment,
+            branch=self.branch,
         ).require()
 
     @property

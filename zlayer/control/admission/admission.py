@@ -30,6 +30,7 @@ from zlayer.control.admission.caller_limits_core import (
 from zlayer.control.admission.generated_secrets import Generate
 from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.control.admission.preview import preview_deploy
+from zlayer.control.admission.previews_core import as_preview, policy_of
 from zlayer.control.admission.revisions import AdmissionResult
 from zlayer.control.changes import ANY_REVISION, ChangeWriter
 from zlayer.control.rollout.images_core import ReferencedImages, referenced_images
@@ -38,6 +39,7 @@ from zlayer.model.edge.cache import PurgeRequest
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.ids import NodeId
 from zlayer.model.plan import PlanView
+from zlayer.model.previews import PreviewPolicy
 from zlayer.model.records import DeploymentRecord, PauseRecord, RevisionRecord, ScaleRecord
 from zlayer.store import CLUSTER, Compare, Operation, Record, Store, Tables, WatchCache
 
@@ -97,6 +99,16 @@ class Admission:
     def check_limits(self, asked: Deployment, limits: CallerLimits) -> None:
         """Raise ForbiddenError if `asked` names something outside the caller's deployments that it may not add."""
         revisions.check_limits(self._changes.read(), asked, limits)
+
+    def preview_policy(self, base: str) -> PreviewPolicy:
+        """Return what the deployed revision of `base` decides for its previews. Raises ConflictError."""
+        stored = self._changes.read()
+        return policy_of(base, stored.find(stored.tables.deployments, base.lower()).value)
+
+    def as_preview(self, asked: Deployment) -> Deployment:
+        """Return a preview's spec with the limits that production sets. Raises ConflictError."""
+        policy = self.preview_policy(asked.base)
+        return as_preview(asked, self._changes.read().deployment(asked.base).value.spec, policy)
 
     def check_service_limits(self, deployment: str, service: Service, limits: CallerLimits) -> None:
         """Like `check_limits`, for what `switch_service` would deploy. Raises NotFoundError, too."""
@@ -240,12 +252,12 @@ class Admission:
         change = revisions.roll_back_revision(stored, record.value, kept, why, more)
         return change.answer and await self._changes.write(change)
 
-    async def delete(self, deployment: str, *, if_revision: int | None = None) -> DeploymentRecord:
+    async def delete(self, deployment: str, *, if_revision: int | None = None, why: str = "") -> DeploymentRecord:
         """Mark a deployment for deletion: its replicas drain and stop, then its records are removed. Repeated calls are
         harmless."""
         return await self._change(
             f"deployment {deployment}",
-            lambda stored: operator_actions.delete_deployment(stored, deployment, if_revision),
+            lambda stored: operator_actions.delete_deployment(stored, deployment, if_revision, why),
         )
 
     async def scale(

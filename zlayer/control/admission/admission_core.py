@@ -244,7 +244,8 @@ def _check_name_and_state(record: DeploymentRecord, spec: Deployment) -> None:
             if had.base
             else f"there is a deployment {had.name} that is no environment of {spec.base}",
             why="this file would replace its services and take its volumes",
-            fix=f"choose another name, or deploy the file of {had.base} with --env {had.environment}"
+            fix=f"choose another name, or deploy the file of {had.base} with "
+            + (f"--preview {had.branch}" if had.branch else f"--env {had.environment}")
             if had.base
             else f"give the environment another name, or remove that deployment first: zlayer down {had.name}",
         )

@@ -15,6 +15,7 @@ from zlayer.control.status.why_url_core import normalize_path
 from zlayer.errors import ForbiddenError
 from zlayer.model.cluster import IMAGES_PORT, JOIN_PORT, LINK_PORT, MESH_PORT, PEER_PORT, STORE_PORT
 from zlayer.model.deployment import Deployment, needs_plain_http
+from zlayer.model.previews import PREVIEW
 from zlayer.spec import ANY_HOST, claims_of
 
 _MAX_SHOWN = 5
@@ -123,6 +124,9 @@ def _refuse_new_environment(
     is_new = all(one.key != spec.key for one in own)
     if is_new and (spec.key in limits.inherited or (spec.base and not {spec.key, spec.base.lower()} <= named)):
         yield f"{spec.name} is new", f"environments.{spec.environment}" if spec.base else "deployment"
+    hosts = {one.previews.host for one in own if one.key == spec.key and one.previews is not None}
+    if spec.previews is not None and spec.previews.host not in hosts:
+        yield f"previews at {spec.previews.host or 'no host'} are new", f"environments.{PREVIEW}"
 
 
 def _refuse_ports(spec: Deployment, own: Sequence[Deployment], config: Config) -> Iterator[tuple[str, str]]:

@@ -43,6 +43,12 @@ def scale_service(
             fix=f"zlayer scale {other} {replicas}",
         )
     check_scale(declared, replicas, record.value.spec.name)
+    if record.value.spec.branch and replicas > 1:
+        raise InvalidError(
+            f"cannot scale {record.value.spec.name}/{service} to {replicas}",
+            why="it is a preview",
+            fix="ask for 0 or 1",
+        )
     current = stored.find(tables.scale, *service_key(deployment, service))
     is_same = current.value is not None and current.value.wanted == replicas
     if current.value is not None and is_same and (replicas == 0 or not has_targets(declared.scale)):
@@ -338,7 +344,9 @@ def give_up_node(stored: StoredState, node: NodeId) -> Change[None]:
     )
 
 
-def delete_deployment(stored: StoredState, deployment: str, if_revision: int | None) -> Change[DeploymentRecord]:
+def delete_deployment(
+    stored: StoredState, deployment: str, if_revision: int | None, why: str = ""
+) -> Change[DeploymentRecord]:
     """Mark a deployment for deletion. Raises NotFoundError, PreconditionFailedError, and ConflictError while an
     operation works on one of its volumes."""
     record = stored.deployment(deployment, if_revision)
@@ -351,7 +359,7 @@ def delete_deployment(stored: StoredState, deployment: str, if_revision: int | N
         answer=deleted,
         guards=[stored.tables.deployments.compare(record)],
         writes=[stored.tables.deployments.op_put(record.key, deleted)],
-        decisions=[_event(deleted, "", "deleting", "by an operator", stored.now)],
+        decisions=[_event(deleted, "", "deleting", why or "by an operator", stored.now)],
     )
 
 

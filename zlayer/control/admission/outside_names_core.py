@@ -27,6 +27,8 @@ OUTSIDE: Mapping[str, Kind | Literal["app", "host", "secret"]] = MappingProxyTyp
     {
         "Deployment.base": "app",
         "Deployment.environment": "app",
+        "Deployment.previews": "app",
+        "Deployment.branch": "app",
         "ImageSpec.name": "image",
         "ImageSpec.pull_secret": "login",
         "Service.env": "variable",  # and secrets

@@ -19,6 +19,7 @@ from zlayer.control.admission.admission_core import (
 )
 from zlayer.control.admission.caller_limits_core import UNLIMITED, CallerLimits, check_caller_limits
 from zlayer.control.admission.generated_secrets import Generate, find_new_secrets, write_secrets
+from zlayer.control.admission.previews_core import check_preview
 from zlayer.control.changes import Change, StoredState, check_not_deleting, check_revision, require_service
 from zlayer.control.rollout.deployment_core import before_current, why_no_undo
 from zlayer.control.secrets.secrets_core import (
@@ -44,6 +45,7 @@ from zlayer.model.records import (
     PauseRecord,
     RevisionRecord,
 )
+from zlayer.model.security.secrets import generated_prefix
 from zlayer.model.security.sign_in import api_hosts
 from zlayer.model.trace import TraceContext, read_traceparent, span_id_of, trace_id_of
 from zlayer.store import (
@@ -127,7 +129,19 @@ def check_limits(stored: StoredState, spec: Deployment, limits: CallerLimits) ->
     """Raise ForbiddenError if the caller may not deploy `spec`. The `admission` record guards the decision."""
     deployed = (record.value.spec for record in stored.cache.snapshot(stored.tables.deployments).values())
     providers = stored.cache.snapshot(stored.tables.access_providers, partial=True).values()
-    check_caller_limits(spec, deployed, limits, stored.config, api_hosts(record.value for record in providers))
+    own_hosts = api_hosts(record.value for record in providers)
+    if spec.branch:
+        records = {key[0]: record.value for key, record in stored.cache.snapshot(stored.tables.deployments).items()}
+        check_preview(spec, records, own_hosts, has_leftovers=_has_leftovers(stored, spec.key))
+    check_caller_limits(spec, deployed, limits, stored.config, own_hosts)
+
+
+def _has_leftovers(stored: StoredState, deployment: str) -> bool:
+    """Return whether there are volumes or generated secrets of a deployment with this key."""
+    prefix = generated_prefix(deployment)
+    return any(key[0] == deployment for key in stored.cache.snapshot(stored.tables.volumes)) or any(
+        key[0].startswith(prefix) for key in stored.cache.snapshot(stored.tables.secrets)
+    )
 
 
 def check_edition(stored: StoredState, asked: Deployment | PauseRecord, where: str) -> None:

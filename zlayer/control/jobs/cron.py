@@ -49,6 +49,8 @@ class CronController:
                 job = jobs.get(service_key(record.value.spec.name, name)) if service.rtype == "cron" else None
                 if job is None or record.value.deleting or job.value.revision != record.value.revision:
                     continue  # jobs.py has to process the new revision first; its write wakes this loop
+                if record.value.spec.branch:
+                    continue  # previews follow no schedule
                 if not job.value.is_enabled or schedule_problem(service):
                     continue  # status and `zlayer cron ls` report the problem
                 check = check_schedule(service, job.value.scheduled_at, self._wall.now())

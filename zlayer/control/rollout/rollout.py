@@ -409,6 +409,8 @@ class RolloutController:
             removals = [part for view in batch for part in _delete_allocation(tables, view.allocation.id)]
             if not await self._cache.write(tables, [own, *guards], removals):
                 return  # another writer changed one of the records: the next turn tries again
+        if snapshot.record.value.spec.branch and not snapshot.record.value.is_cleared:
+            return  # zlayer.data.previews removes its data first
         event = Decision(
             at=self._clock.now(),
             kind="deleted",

@@ -103,9 +103,11 @@ def next_sleep_step(state: SleepState, before: TrafficHistory | None, now: float
     at = history.idle_since + rule.idle_s
     if now < at:
         return SleepStep(history=history, wake_at=at)
-    return SleepStep(
-        history=history, action=Sleep(tuple(current), f"no request for {format_short_duration(rule.idle_s)}")
-    )
+    why = f"no request for {format_short_duration(rule.idle_s)}"
+    if rule.stop_after_s == 0:
+        stop = ScaleRecord(wanted=0, by="demand", reason=f"{why}; a request starts it again", at=now, wakes_to=1)
+        return SleepStep(history=history, action=Scale(stop))
+    return SleepStep(history=history, action=Sleep(tuple(current), why))
 
 
 def _start_for_requests(state: SleepState, scale: ScaleRecord, now: float) -> Scale | None:

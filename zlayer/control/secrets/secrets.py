@@ -148,7 +148,8 @@ class Secrets:
         """
         for name, service in login_secrets(spec).items():
             record = (await self._tables.secrets.get(name)).value
-            value = await self._open_newest(record) if record is not None and record.lets(spec.key) else None
+            may_use = record is not None and record.lets_use(spec.key, spec.grantee)
+            value = await self._open_newest(record) if record is not None and may_use else None
             if value is not None and (problem := parse_logins(value).problem):
                 raise SecretRefusedError(
                     f"{spec.name}/{service} cannot use {name} for logins",
@@ -204,7 +205,7 @@ class Secrets:
                 place = service.secret_places.get(after.name)
                 if place is None:
                     continue
-                if before.lets(spec.key) and not after.lets(spec.key):
+                if before.lets_use(spec.key, spec.grantee) and not after.lets_use(spec.key, spec.grantee):
                     raise ConflictError(
                         f"{after.name} cannot be revoked from {spec.name}",
                         why=f"{spec.name}/{service.name} uses it",

@@ -54,7 +54,8 @@ def check_secrets(spec: Deployment, secrets: Mapping[str, SecretRecord]) -> None
             record = secrets.get(secret)
             source = service.copy_of or service.follows.partition("/")[0]  # a copy may use what its original may use
             user = source if source and record is not None and record.lets(source.lower()) else spec.name
-            problem = _find_problem(secret, record, user, in_text=secret in service.text_secrets)
+            grantee = spec.grantee if spec.branch else user
+            problem = _find_problem(secret, record, user, grantee, in_text=secret in service.text_secrets)
             if problem is not None:
                 problems.setdefault(secret, (f"{problem[0]} (services.{name}.{place})", problem[1]))
     if problems:
@@ -65,11 +66,13 @@ def check_secrets(spec: Deployment, secrets: Mapping[str, SecretRecord]) -> None
         )
 
 
-def _find_problem(name: str, secret: SecretRecord | None, deployment: str, *, in_text: bool) -> tuple[str, str] | None:
+def _find_problem(
+    name: str, secret: SecretRecord | None, deployment: str, grantee: str, *, in_text: bool
+) -> tuple[str, str] | None:
     if secret is None:
-        return f"there is no secret {name}", f"zlayer secret set {name} --grant {deployment}"
-    if not secret.lets(deployment.lower()):
-        return f"{name} is not granted to {deployment}", f"zlayer secret grant {name} {deployment}"
+        return f"there is no secret {name}", f"zlayer secret set {name} --grant {grantee}"
+    if not secret.lets_use(deployment.lower(), grantee.lower()):
+        return f"{name} is not granted to {grantee}", f"zlayer secret grant {name} {grantee}"
     if in_text and not secret.is_text:
         return f"{name} is not text, and a text cannot contain it", f"use {name} in `files`, as `secret: {name}`"
     return None

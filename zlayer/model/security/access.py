@@ -23,6 +23,7 @@ class ApiKeyRecord(msgspec.Struct, frozen=True, kw_only=True):
     made_at: float = 0.0
     expires_at: float = 0.0  # 0: the key never expires
     by: str = ""
+    previews: bool = False  # it may also deploy and remove the previews of its deployments
 
 
 class RevokedRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -57,6 +58,7 @@ class TrustRecord(msgspec.Struct, frozen=True, kw_only=True):
     issuer_ca: str = ""  # PEM of the CA of the issuer's server; empty: the CAs of the servers' machines
     workflow: str = ""  # GitHub: name of the only file in .github/workflows whose jobs may deploy; empty: all
     repository_id: str = ""  # number of the repository, stored at its first login; empty: none yet
+    previews: bool = False  # jobs of other branches may deploy the preview of their branch
     made_at: float = 0.0
     by: str = ""
 
@@ -116,6 +118,7 @@ class ApiKeyRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     role: Role = "reader"
     deployments: tuple[str, ...] = ()
     ttl_s: float = 0.0  # 0: the key never expires
+    previews: bool | msgspec.UnsetType = msgspec.UNSET  # true: it may deploy and remove the previews of `deployments`
 
 
 class ApiKeyView(msgspec.Struct, frozen=True, kw_only=True):
@@ -128,6 +131,7 @@ class ApiKeyView(msgspec.Struct, frozen=True, kw_only=True):
     made_at: float
     expires_at: float  # 0: the key never expires
     by: str = ""
+    previews: bool = False
 
 
 class NewApiKey(msgspec.Struct, frozen=True, kw_only=True):
@@ -222,6 +226,7 @@ class TrustRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     issuer: str = ""  # URL; empty: github.com or gitlab.com
     issuer_ca: str = ""  # PEM of the CA of the issuer's server; empty: the CAs of the servers' machines
     workflow: str = ""  # GitHub: name of the only file in .github/workflows whose jobs may deploy; empty: all
+    previews: bool = False  # jobs of other branches may deploy the preview of their branch
 
 
 class TrustView(msgspec.Struct, frozen=True, kw_only=True):
@@ -237,6 +242,7 @@ class TrustView(msgspec.Struct, frozen=True, kw_only=True):
     made_at: float
     by: str = ""
     workflow: str = ""  # empty: all
+    previews: bool = False
 
 
 def ci_audience(cluster: str) -> str:

@@ -35,6 +35,14 @@ class SecretRecord(msgspec.Struct, frozen=True, kw_only=True):
         """Whether a deployment may use the secret. `deployment` is its name in lower case."""
         return EVERYONE in self.may_use or deployment in self.may_use
 
+    def lets_use(self, deployment: str, grantee: str) -> bool:
+        """Like `lets`, also for a preview, whose `Deployment.grantee` is not its key. A preview has only the secrets of
+        all previews, and its generated ones."""
+        if grantee == deployment:
+            return self.lets(deployment)
+        is_own = self.name.startswith(generated_prefix(deployment)) and deployment in self.may_use
+        return is_own or grantee in self.may_use
+
 
 class SecretValue(msgspec.Struct, frozen=True, kw_only=True):
     """`secrets/values/NAME/N`: one version of a secret. `value` is sealed for this record."""

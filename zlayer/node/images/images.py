@@ -425,6 +425,12 @@ class Images:
         await self.open()
         return await in_thread(partial(self._references.remove, key))
 
+    async def remove_built(self, deployment: str) -> None:
+        """Remove the references of all images that were built for a deployment, whose name is in lower case."""
+        for record in await self.list():
+            if parse_key(record.reference)[0].deployment == deployment:
+                await in_thread(partial(self._references.remove, record.reference))
+
     async def collect_garbage(self, in_use: Collection[str]) -> Collected:
         """Remove all content that no stored reference, no running pull and no container needs.
 

@@ -205,7 +205,7 @@ class NoticeLoop:
     def _read_status(self) -> ClusterStatus:
         cache, tables, sources = self._cache, self._tables, self._sources
         deployed = [record.value.spec for record in cache.snapshot(tables.deployments).values()]
-        names = [deployment.name for deployment in deployed if not is_proof(deployment)]
+        names = [deployment.name for deployment in deployed if not (is_proof(deployment) or deployment.branch)]
         deployments = [sources.deployments.progress(name) for name in sorted(names)]
         plans = {key: record.value for key, record in cache.snapshot(tables.data_plans).items()}
         return ClusterStatus(

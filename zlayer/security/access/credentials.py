@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from zlayer.base.clock import Clock
 from zlayer.errors import InvalidError, NotFoundError, UnauthorizedError
+from zlayer.model.previews import preview_deployment, preview_name
 from zlayer.model.security.access import (
     MAX_TOKEN_LIFE_S,
     AccessSigningRecord,
@@ -87,7 +88,12 @@ class Access:
         if credentials.api_key not in (principal.id, principal.name):
             raise UnauthorizedError("this API key has another id", fix="zlayer access key ls")
         token = await self._issue_token(
-            principal.name, principal.roles, principal.deployments, LOGIN_S, key=principal.id
+            principal.name,
+            principal.roles,
+            principal.deployments,
+            LOGIN_S,
+            key=principal.id,
+            previews=principal.previews,
         )
         return BearerToken(access_token=token.token, expires_in=LOGIN_S)
 
@@ -96,9 +102,13 @@ class Access:
 
         Raises UnauthorizedError, UnreachableError.
         """
-        rule, _ = await self.trust.find(credentials.id_token, credentials.deployment)
+        rule, _, branch = await self.trust.find(credentials.id_token, credentials.deployment)
         name = f"{rule.provider}:{rule.repository}"[:MAX_NAME_CHARS]
-        token = await self._issue_token(name, ("deployer",), (rule.deployment,), CI_LOGIN_S, trust=rule.id)
+        if branch:
+            own, previews = preview_deployment(rule.deployment, branch), (f"{rule.deployment}/{preview_name(branch)}",)
+            token = await self._issue_token(name, ("reader",), (own,), CI_LOGIN_S, trust=rule.id, previews=previews)
+        else:
+            token = await self._issue_token(name, ("deployer",), (rule.deployment,), CI_LOGIN_S, trust=rule.id)
         return BearerToken(access_token=token.token, expires_in=CI_LOGIN_S), rule
 
     async def sign_out(self, token: str) -> bool:
@@ -153,6 +163,10 @@ class Access:
             raise InvalidError(
                 f"a key cannot be valid for {request.ttl_s:g} s", fix="leave it out: then it never expires"
             )
+        if request.previews and (request.role != "reader" or not request.deployments):
+            raise InvalidError(
+                "a key for previews is a reader of named deployments", fix="--deployment NAME, no --role"
+            )
         if len(self.list_keys()) >= MAX_API_KEYS:
             raise InvalidError(f"there are {MAX_API_KEYS} API keys", fix="remove unused ones: zlayer access key ls")
         secret_text, now = API_KEY_PREFIX + secrets.token_urlsafe(32), self._clock.now()
@@ -165,6 +179,7 @@ class Access:
             made_at=now,
             expires_at=now + request.ttl_s if request.ttl_s else 0.0,
             by=by,
+            previews=request.previews is True,
         )
         put = self._tables.access_keys.op_put(record.id, record)
         # Return the key even if the cache is late, because its text cannot be requested again.
@@ -202,6 +217,7 @@ class Access:
         trust: str = "",
         session: str = "",
         grants: tuple[str, ...] = (),
+        previews: tuple[str, ...] = (),
     ) -> AccessToken:
         """`session`: the ID of the token; empty: a new one. For the others see `Claims`."""
         record, now = await self._signing_key(), self._clock.now()
@@ -218,6 +234,7 @@ class Access:
             key=key,
             trust=trust,
             grants=grants,
+            previews=previews,
         )
         secret = self._sealer.unseal(record.key, self._seal_place(record.id))
         algorithm: Algorithm = "EdDSA" if record.algorithm == "EdDSA" else "HS256"

@@ -39,6 +39,7 @@ class _Provider(NamedTuple):
     # Events that need write access to the repository. Others, such as `issue_comment` and `workflow_run`, have the ref
     # of the default branch although anyone can cause them.
     trusted_events: Sequence[str]
+    preview_events: Sequence[str]  # those of them that may deploy a preview
 
 
 # docs.github.com/en/actions/reference/security/oidc, docs.gitlab.com/ci/secrets/id_token_authentication
@@ -50,6 +51,7 @@ PROVIDERS: Final[Mapping[CiProvider, _Provider]] = {
         "event_name",
         ("pull_request", "pull_request_target"),
         ("push", "workflow_dispatch", "schedule", "repository_dispatch"),
+        ("push", "workflow_dispatch"),
     ),
     "gitlab": _Provider(
         "https://gitlab.com",
@@ -58,6 +60,7 @@ PROVIDERS: Final[Mapping[CiProvider, _Provider]] = {
         "pipeline_source",
         ("merge_request_event", "external_pull_request_event"),
         ("push", "web", "schedule", "api", "trigger", "pipeline", "parent_pipeline"),
+        ("push", "web"),
     ),
 }
 
@@ -74,6 +77,7 @@ class TrustedJob(NamedTuple):
 
     rule: TrustRecord
     repository_id: str
+    preview: str = ""  # its branch, if it may only deploy the preview of that
 
 
 def read_id_token(token: str, max_chars: int = MAX_TOKEN_CHARS) -> IdToken:
@@ -105,7 +109,7 @@ def check_id_token(
     mismatches: list[UnauthorizedError] = []
     for rule in rules:
         try:
-            matching.append(TrustedJob(rule, _check_rule(claims, rule)))
+            matching.append(TrustedJob(rule, _check_rule(claims, rule), _previewed_branch(claims, rule)))
         except UnauthorizedError as exc:
             mismatches.append(exc)
     if not matching:
@@ -117,7 +121,7 @@ def check_id_token(
         raise _refused(f"the job may deploy {names}, not {_shown(deployment)}", _RULES)
     if len({job.rule.deployment for job in chosen}) > 1:
         raise _refused(f"the job may deploy {names}", "set ZLAYER_DEPLOYMENT to one of them")
-    return chosen[0]
+    return min(chosen, key=lambda job: job.preview)  # a rule for the branch itself comes first
 
 
 def check_person_token(
@@ -245,21 +249,34 @@ def _check_rule(claims: Mapping[str, Any], rule: TrustRecord) -> str:
             "another repository had this name when it logged in first",
             f"if that is right, on a server: zlayer access trust rm {rule.id}, and add it again",
         )
-    for name, expected in _expected_claims(rule).items():
+    preview = _previewed_branch(claims, rule)
+    for name, expected in () if preview else _expected_claims(rule).items():
         if _text(claims, name) != expected:
             raise _mismatch(claims, name, f"the rule expects {expected}", "deploy from there, or add another rule")
     if not _text(claims, provider.trigger):
         raise _refused(f"its claim {provider.trigger} is missing")
     if _text(claims, provider.trigger) in provider.pull_requests:
         raise _mismatch(claims, provider.trigger, "a pull request may not deploy", "deploy after the merge")
-    if _text(claims, provider.trigger) not in provider.trusted_events:
-        events = ", ".join(provider.trusted_events)
+    trusted = provider.preview_events if preview else provider.trusted_events
+    if _text(claims, provider.trigger) not in trusted:
+        events = ", ".join(trusted)
         raise _mismatch(claims, provider.trigger, f"only these may deploy: {events}", "start the job by one of them")
-    workflow = f"{_text(claims, provider.repository)}/.github/workflows/{rule.workflow}@refs/heads/{rule.branch}"
+    ref = f"refs/heads/{preview or rule.branch}"
+    workflow = f"{_text(claims, provider.repository)}/.github/workflows/{rule.workflow}@{ref}"
     if rule.workflow and _text(claims, "workflow_ref") != workflow:
         why = f"the rule expects the workflow {rule.workflow}"
         raise _mismatch(claims, "workflow_ref", why, "deploy from there, or add another rule")
     return repository_id
+
+
+def _previewed_branch(claims: Mapping[str, Any], rule: TrustRecord) -> str:
+    """Return the job's branch if the rule has previews, and is for another branch; else nothing."""
+    ref = _text(claims, "ref")
+    if rule.provider == "github":
+        branch = ref.removeprefix("refs/heads/") if ref.startswith("refs/heads/") else ""
+    else:
+        branch = ref if _text(claims, "ref_type") == "branch" else ""
+    return branch if rule.previews and branch != rule.branch else ""
 
 
 def _expected_claims(rule: TrustRecord) -> Mapping[str, str]:

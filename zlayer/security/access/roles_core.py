@@ -24,6 +24,7 @@ class Principal(msgspec.Struct, frozen=True):
     deployments: tuple[str, ...] = ()  # in lower case; empty: all
     id: str = ""  # id of the token or API key
     is_person: bool = False  # has signed in with an identity provider
+    previews: tuple[str, ...] = ()  # those that it may deploy and remove despite its role: APP for all, or APP/BRANCH
 
     def may(self, role: str) -> bool:
         """Return whether one of the roles includes `role`."""

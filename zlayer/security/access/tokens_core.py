@@ -51,6 +51,7 @@ class Claims(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     jti: str = ""
     roles: tuple[str, ...] = ()
     deployments: tuple[str, ...] = ()
+    previews: tuple[str, ...] = ()
     key: str = ""  # id of the API key that the token was issued for; removing it invalidates the token
     trust: str = ""  # id of the rule for the CI job that has the token; removing it invalidates the token
     grants: tuple[str, ...] = ()  # ids of the grants of the person who signed in; removing one invalidates the token

@@ -66,6 +66,7 @@ class TrustRules:
             branch=request.branch,
             deployment=deployment,
             workflow=workflow,
+            previews=request.previews,
             issuer_ca=request.issuer_ca,
             made_at=self._clock.now(),
             by=by,
@@ -116,15 +117,23 @@ class TrustRules:
         if found.value == job.rule:
             pinned = msgspec.structs.replace(job.rule, repository_id=job.repository_id)
             if await self._cache.write(self._tables, (table.compare(found),), (table.op_put(pinned.id, pinned),)):
-                return TrustedJob(pinned, job.repository_id)
+                return job._replace(rule=pinned)
         return await self.find(id_token, deployment)  # another login was faster, or the rule was changed
 
     def _rules(self) -> Sequence[TrustRecord]:
         return [record.value for record in self._cache.snapshot(self._tables.access_trust, partial=True).values()]
 
 
-def _subject(rule: TrustRecord) -> tuple[str, ...]:
-    return rule.provider, rule.issuer, rule.repository.lower(), rule.branch, rule.deployment, rule.workflow
+def _subject(rule: TrustRecord) -> tuple[object, ...]:
+    return (
+        rule.provider,
+        rule.issuer,
+        rule.repository.lower(),
+        rule.branch,
+        rule.deployment,
+        rule.workflow,
+        rule.previews,
+    )
 
 
 def _view(rule: TrustRecord) -> TrustView:

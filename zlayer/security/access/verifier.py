@@ -153,6 +153,7 @@ class TokenVerifier:
             normalize_deployments(claims.deployments),
             revocation_id(claims, token),
             is_person=bool(claims.grants),
+            previews=claims.previews,
         )
         return _VerifiedToken(principal, claims.exp)
 
@@ -204,5 +205,6 @@ def _verify_api_key(record: ApiKeyRecord | None, now: float) -> _VerifiedToken:
         )
     if record.expires_at and record.expires_at <= now:
         raise UnauthorizedError("the API key has expired", where=record.name, fix="zlayer access key create NAME")
-    principal = Principal("key", record.name, record.roles, record.deployments, record.id)
+    previews = record.deployments if record.previews else ()
+    principal = Principal("key", record.name, record.roles, record.deployments, record.id, previews=previews)
     return _VerifiedToken(principal, record.expires_at or float("inf"))

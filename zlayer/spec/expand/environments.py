@@ -6,19 +6,22 @@ from collections.abc import Iterator
 import msgspec
 
 from zlayer.model.deployment import PRODUCTION, environment_deployment
+from zlayer.model.previews import PREVIEW, PreviewLogin, PreviewPolicy, preview_deployment, preview_name
 from zlayer.model.security.certificates import service_host
 from zlayer.spec.document import Mapping, Node, Scalar, Sequence
 from zlayer.spec.expand.nodes import child, items_of, key_index, make_node, maps_of, text_of, value_of, with_entries
 from zlayer.spec.expand.references import hosts_of, is_public_http
 from zlayer.spec.fields_image import BUILD
 from zlayer.spec.mistakes import Path, Report, did_you_mean, show_text
+from zlayer.spec.scalar_shapes import NETWORK, SECRET_NAME, duration
 from zlayer.spec.scalars import ScalarError, parse_host
-from zlayer.spec.shapes import INVALID, MAX_HINTED_ERRORS, MapOf, ParsedScalar, Schema, Shape
+from zlayer.spec.shapes import INVALID, MAX_HINTED_ERRORS, Integer, MapOf, OneOrMany, ParsedScalar, Schema, Shape
 from zlayer.spec.static.fields import STATIC
-from zlayer.spec.tables import Field, Table, Variant
+from zlayer.spec.tables import Draft, Field, Table, Variant
 
 MAX_ENVIRONMENTS = 20  # each is checked like a file of its own
 _MAX_DEPLOYMENT_CHARS = 63
+_ANY_BRANCH = "branch"  # with it, files are checked for their previews
 _OF_ZLAYER = re.compile(r"restored|proof-.*|.*-standby")  # zlayer gives its own copies of a deployment these endings
 _KEY_OF_TEXT: dict[Shape | None, str] = {BUILD: "context", STATIC: "folder"}  # maps that may be written as a text
 _WITHOUT_PROXY_HEADER = {"in": None, "both": "out", "both_v1": "out_v1"}  # only public endpoints receive one
@@ -31,11 +34,18 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     services: object = None
 
 
+class Previews(PreviewPolicy, frozen=True, kw_only=True):
+    """The entry `preview` of `environments`."""
+
+    like: str = ""
+    services: object = None
+
+
 def _check_name(name: str) -> str:
     if name == PRODUCTION:
         raise ScalarError("the file itself is production", "write its values in services at the top of the file")
-    if name.partition("-")[0] == "preview":
-        raise ScalarError("reserved for previews of branches, which this version does not have", "choose another name")
+    if name.startswith(f"{PREVIEW}-"):
+        raise ScalarError("reserved for the previews of branches", "choose another name")
     if _OF_ZLAYER.fullmatch(name):
         raise ScalarError("reserved for zlayer's own copies of a deployment", "choose another name")
     return name
@@ -44,6 +54,12 @@ def _check_name(name: str) -> str:
 def _check_host(text: str) -> str:
     if text.startswith("*"):
         raise ScalarError("a wildcard", "write one name, e.g. `staging.example.com`")
+    return parse_host(text)
+
+
+def _check_wildcard(text: str) -> str:
+    if not text.startswith("*."):
+        raise ScalarError("no wildcard", 'write `*.` for the branch, in quotes, e.g. `"*.preview.example.net"`')
     return parse_host(text)
 
 
@@ -89,10 +105,62 @@ ENVIRONMENT = Table(
         ),
     ),
 )
+_NETWORKS = OneOrMany(NETWORK, "IP addresses or networks", "write e.g. `[203.0.113.7, 10.0.0.0/8]`")
+_LOGIN = Table(
+    PreviewLogin,
+    "PreviewLogin",
+    "The login of all previews.",
+    (
+        Field(
+            "basic",
+            SECRET_NAME,
+            "A secret with lines USER:PASSWORD that is granted to DEPLOYMENT-preview.",
+            required=True,
+            example="preview-users",
+        ),
+    ),
+)
+PREVIEWS = Table(
+    Previews,
+    "Previews",
+    "A deployment for each branch, DEPLOYMENT-preview-BRANCH. Only `like` and `services` come from the branch's file; "
+    "the other keys come from the deployed revision of production.",
+    (
+        Field(
+            "host",
+            ParsedScalar("a wildcard host", 'write e.g. `"*.preview.example.net"`', _check_wildcard),
+            "The branch replaces the `*`. Other hosts become SERVICE-BRANCH in its place.",
+            default_text="none; required if an endpoint for HTTP is public",
+        ),
+        Field("like", ENVIRONMENT_NAME, "An environment whose `services` apply first.", default_text="none"),
+        ENVIRONMENT.field("services"),
+        Field("keep", duration(), "A preview is removed with its data so long after its last change.", "keep_s"),
+        Field("max", Integer(1, 100), "How many previews may exist."),
+        Field("auth", _LOGIN, "Replaces `auth` of all public endpoints.", default_text="none"),
+        Field("allow", _NETWORKS, "Replaces `allow` of all public endpoints.", default_text="none"),
+    ),
+)
+
+
+class _Environments(MapOf):
+    """Environments by name. The entry `preview` has keys of its own."""
+
+    def __init__(self) -> None:
+        super().__init__(ENVIRONMENT_NAME, ENVIRONMENT)
+
+    def below(self, part: str | int) -> Shape:
+        return PREVIEWS if part == PREVIEW else ENVIRONMENT
+
+    def schema(self) -> Schema:
+        return {**super().schema(), "patternProperties": {f"^{PREVIEW}$": PREVIEWS.schema()}}
+
+
+_ENVIRONMENTS = _Environments()
 ENVIRONMENTS_FIELD = Field(
     "environments",
-    MapOf(ENVIRONMENT_NAME, ENVIRONMENT),
-    "Further deployments of this file by name, such as `staging`, for `--env`. The file itself is production.",
+    _ENVIRONMENTS,
+    "Further deployments of this file by name, such as `staging`, for `--env`. The file itself is production. The "
+    "entry `preview` is for `--preview`; see previews.md.",
     default_text="none",
     is_short_form=True,
 )
@@ -110,14 +178,58 @@ def find_environments(root: Mapping, report: Report) -> list[str]:
     names = []
     for name, (key, node) in declared.entries.items():
         trial = with_entries(node, {}, node.index) if isinstance(node, Mapping) else node  # a check renames keys
-        if value_of(ENVIRONMENT_NAME, key) is INVALID or value_of(ENVIRONMENT, trial) is INVALID:
+        if value_of(ENVIRONMENT_NAME, key) is INVALID or value_of(_ENVIRONMENTS.below(name), trial) is INVALID:
             continue
-        if len(environment_deployment(app, name)) > _MAX_DEPLOYMENT_CHARS >= len(app):
+        if name == PREVIEW and not _check_like(declared, report):
+            continue
+        if len(_deployment_of(app, name, _ANY_BRANCH)) > _MAX_DEPLOYMENT_CHARS >= len(app):
             text = f"the name of its deployment would have more than {_MAX_DEPLOYMENT_CHARS} characters"
             report.error(key.index, ("environments", name), text, "shorten this name")
         else:
             names.append(name)
     return names
+
+
+def _check_like(declared: Mapping, report: Report) -> bool:
+    """Report a `like` that names no other environment. Return whether it is valid."""
+    like, others = child(declared, PREVIEW, "like"), tuple(name for name in declared.entries if name != PREVIEW)
+    if like is None or text_of(like) in others:
+        return True
+    close = did_you_mean(text_of(like), others)
+    fix = f"did you mean {close}?" if close else "add that environment, or remove like"
+    text = f"there is no other environment {show_text(text_of(like))}"
+    report.error(like.index, ("environments", PREVIEW, "like"), text, fix)
+    return False
+
+
+def _deployment_of(app: str, name: str, branch: str) -> str:
+    return preview_deployment(app, branch) if name == PREVIEW else environment_deployment(app, name)
+
+
+def _layers(root: Mapping, name: str) -> list[Node]:
+    """Return the `services` that are merged over the file's, in their order."""
+    names = (text_of(root, "environments", name, "like"), name)
+    return [layer for one in names if (layer := child(root, "environments", one, "services")) is not None]
+
+
+def preview_policy(root: Mapping) -> PreviewPolicy:
+    """Return the policy in a file whose entry `preview` is valid."""
+    draft = value_of(PREVIEWS, child(root, "environments", PREVIEW))
+    assert isinstance(draft, Draft)  # noqa: S101  # `find_environments` has checked it
+    entry = draft.build()
+    return PreviewPolicy(**{name: getattr(entry, name) for name in PreviewPolicy.__struct_fields__})
+
+
+def check_branch(root: Mapping, name: str, branch: str, report: Report) -> None:
+    """Report a preview without a branch, the reverse, and a name that is too long."""
+    at, path = root.index, ("environments", PREVIEW)
+    if name == PREVIEW and not branch:
+        report.error(at, path, "each preview belongs to a branch", "type `zlayer ship --preview`")
+    elif branch and name != PREVIEW:
+        report.error(at, path, "only previews belong to a branch", f"name the environment {PREVIEW}, or no branch")
+    elif branch and len(preview_deployment(text_of(root, "deployment"), branch)) > _MAX_DEPLOYMENT_CHARS:
+        text = f"the name of its deployment would have more than {_MAX_DEPLOYMENT_CHARS} characters"
+        report.error(at, path, text, "choose a shorter one: zlayer ship --preview NAME")
 
 
 def report_unknown(root: Mapping, name: str, report: Report) -> None:
@@ -128,7 +240,7 @@ def report_unknown(root: Mapping, name: str, report: Report) -> None:
         return
     fix = "add it below environments, with its host"
     if value_of(ENVIRONMENT_NAME, make_node(name, 0)) is INVALID:
-        fix = "this version has no previews" if name == "preview" else "no environment can have this name"
+        fix = "no environment can have this name"
     fix = f"did you mean {close}?" if (close := did_you_mean(name, known)) else fix
     text = f"there is no environment {show_text(name)}" + (f", only {' '.join(known[:MAX_ENVIRONMENTS])}" * bool(known))
     report.error(key_index(root, "environments") if declared else root.index, ("environments",), text, fix)
@@ -136,34 +248,53 @@ def report_unknown(root: Mapping, name: str, report: Report) -> None:
 
 def written_indexes(root: Mapping, name: str) -> set[int]:
     """Return the positions of all keys and values in an environment's `services`."""
-    found, waiting = set[int](), [child(root, "environments", name, "services")]
+    found, waiting = set[int](), _layers(root, name)
     while waiting:
-        if (node := waiting.pop()) is not None:
-            found.add(node.index)
-            waiting += items_of(node)
-            waiting += [part for entry in node.entries.values() for part in entry] if isinstance(node, Mapping) else []
+        node = waiting.pop()
+        found.add(node.index)
+        waiting += items_of(node)
+        waiting += [part for entry in node.entries.values() for part in entry] if isinstance(node, Mapping) else []
     return found
 
 
-def apply_environment(root: Mapping, name: str, shape: Shape, report: Report) -> Mapping:
-    """Return the file of the environment, without `environments`. `shape`: that of `services`."""
+def apply_environment(
+    root: Mapping, name: str, shape: Shape, report: Report, branch: str = "", preview_host: str = ""
+) -> Mapping:
+    """Return the file of the environment, without `environments`. `shape`: that of `services`. `branch` and
+    `preview_host` are for previews; the latter replaces the file's wildcard."""
     app, environments = text_of(root, "deployment"), maps_of(root).get("environments", root)
-    index, overrides = key_index(environments, name), child(environments, name, "services") or Mapping(0)
-    services = child(root, "services") or Mapping(index)
-    merged = _merge(services, overrides, shape, ("services",), report) if isinstance(services, Mapping) else services
+    index, host, overrides = key_index(environments, name), child(environments, name, "host"), Mapping(0)
+    services = merged = child(root, "services") or Mapping(index)
+    for layer in _layers(root, name) if isinstance(services, Mapping) else ():
+        merged = _merge(merged, layer, shape, ("services",), report)
+        overrides = _join(overrides, layer)
+    branch = preview_name(branch or _ANY_BRANCH)
+    deployment, example = _deployment_of(app, name, branch), f"{name}.example.com"
+    if name == PREVIEW:
+        wildcard, example = preview_host or text_of(host), '"*.preview.example.net"'
+        host = make_node(branch + wildcard[1:], host.index if host else index) if wildcard else None
     if isinstance(merged, Mapping):
-        hosts = _Hosts(app, name, child(environments, name, "host"), services)
+        hosts = _Hosts(app, deployment, host, services)
         separate = {
             key: _separate(key, service, child(overrides, key), hosts) for key, service in maps_of(merged).items()
         }
         merged = with_entries(merged, separate, index)
         if hosts.missing:
             text = f"the key host is missing; {hosts.missing} is public, and cannot have the host of production"
-            report.error(index, ("environments", name, "host"), text, f"add e.g. `host: {name}.example.com`")
+            report.error(index, ("environments", name, "host"), text, f"add e.g. `host: {example}`")
         for key, service in separate.items():
             _check_folders(key, service, child(overrides, key), (name, index), report)
-    values = {"deployment": environment_deployment(app, name), "services": merged, "environments": None}
+    values = {"deployment": deployment, "services": merged, "environments": None}
     return with_entries(root, values, index)
+
+
+def _join(first: Mapping, second: Node) -> Mapping:
+    """Return the keys that either layer writes, by service."""
+    joined = maps_of(first)
+    for name, service in maps_of(second).items():
+        values = {key: value for key, (_, value) in service.entries.items()}
+        joined[name] = with_entries(joined.get(name, service), values, service.index)
+    return with_entries(first, joined, first.index)
 
 
 def _merge(base: Node | None, override: Node, shape: Shape | None, path: Path, report: Report) -> Node:
@@ -211,11 +342,11 @@ class _Hosts:
     A counterpart differs from the environment's host in its first label only, so one wildcard certificate covers all.
     """
 
-    def __init__(self, app: str, name: str, host: Node | None, services: Node) -> None:
+    def __init__(self, app: str, deployment: str, host: Node | None, services: Node) -> None:
         self.app = app
-        self.deployment = environment_deployment(app, name)
+        self.deployment = deployment
         self.missing = ""  # the first service that needs the environment's host, if there is none
-        self._host = text_of(host).lower() or f"{name}.invalid"
+        self._host = text_of(host).lower() or "environment.invalid"
         self._index = host.index if host is not None else None
         self._counterparts: dict[str, str] = {}  # "": of endpoints without a host
         self._first: dict[str, str] = {}  # by service

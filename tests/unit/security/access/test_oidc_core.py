@@ -82,7 +82,7 @@ def refusal(text: str, *rules: TrustRecord, deployment: str = "") -> str:
 
 @pytest.mark.parametrize("rule", [GITHUB, GITLAB])
 def test_a_job_of_the_branch_is_accepted(rule: TrustRecord) -> None:
-    assert check_id_token(token(rule), KEYS, (rule,), AUDIENCE, "", NOW) == (rule, "42")
+    assert check_id_token(token(rule), KEYS, (rule,), AUDIENCE, "", NOW) == (rule, "42", "")
     signed = token(rule, EC, "ES256", "ec")
     assert check_id_token(signed, KEYS, (rule,), AUDIENCE, "Shop", NOW).rule == rule
 
@@ -216,3 +216,19 @@ def test_a_rule_with_a_workflow_accepts_only_jobs_of_that_file() -> None:
     for other in (own.replace("deploy", "lint"), own.replace("deploy.yml", "deploy.yml@x.yml"), None):
         with pytest.raises(UnauthorizedError, match="expects the workflow deploy"):
             check_id_token(token(workflow_ref=other), KEYS, rules, AUDIENCE, "", NOW)
+
+
+@pytest.mark.parametrize(
+    ("rule", "prefix", "event"), [(GITHUB, "refs/heads/", "event_name"), (GITLAB, "", "pipeline_source")]
+)
+def test_with_previews_a_push_to_another_branch_gets_only_that_preview(rule, prefix, event):
+    branch, previews = (
+        {"ref": f"{prefix}fix/cart", "ref_protected": "false"},
+        msgspec.structs.replace(rule, previews=True),
+    )
+    jobs = [check_id_token(token(rule, **claims), KEYS, [previews], AUDIENCE, "", NOW) for claims in ({}, branch)]
+    assert [job.preview for job in jobs] == ["", "fix/cart"]
+    assert "its claim ref" in refusal(token(rule, **branch), rule)
+    assert "its claim ref" in refusal(token(rule, ref="refs/tags/v1", ref_type="tag"), previews)
+    for name in ("schedule", "pull_request_target", "merge_request_event"):
+        assert f"its claim {event}" in refusal(token(rule, **branch, **{event: name}), previews)

@@ -29,6 +29,7 @@ from zlayer.model.network import (
     PublishedPort,
 )
 from zlayer.model.orders import NodeOrders
+from zlayer.model.previews import PREVIEW
 from zlayer.model.security.certificates import NodeCertificates, SealedCertificates
 from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.network.direct_connections import DirectConnections
@@ -339,6 +340,7 @@ class NodeRouting:
                 address6=attachment.address6,
                 networks=assignment.networks,
                 is_offline=assignment.service.is_offline,
+                is_preview=assignment.environment == PREVIEW,
                 direct_ports=() if assignment.allocation.run else direct_ports(assignment.service),
             )
             for assignment, attachment in self._attached()

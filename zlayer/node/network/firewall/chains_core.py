@@ -133,12 +133,14 @@ def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple
                 f"meta l4proto != {{ {IPPROTO_ICMP}, {IPPROTO_ICMPV6} }} jump to_endpoint",
                 'iifname "lo" accept',
                 "ct state related accept",
+                f"ip saddr @preview4 ip daddr != {layout.service4[0]} goto to_own_service",  # except for DNS
+                f"ip6 saddr @preview6 ip6 daddr != {layout.service6[0]} goto to_own_service",
                 "ip daddr . meta l4proto . th dport @cluster4 accept",
                 "ip6 daddr . meta l4proto . th dport @cluster6 accept",
-                "jump reach",
-                'counter name "to_node_refused" goto refuse',
+                "goto to_own_service",
             ),
         ),
+        "to_own_service": ("", ("jump reach", 'counter name "to_node_refused" goto refuse')),
         "to_endpoint": (
             "",
             (
@@ -195,7 +197,7 @@ def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple
         "container_to_container": (
             "",
             (
-                "ct status dnat ip daddr . tcp dport @open4 accept",
+                "ct status dnat ip saddr != @preview4 ip daddr . tcp dport @open4 accept",
                 "jump reach",
                 f'ct original ip daddr {layout.service4} counter name "to_container_refused" goto refuse',
                 'counter name "to_container_refused" drop',

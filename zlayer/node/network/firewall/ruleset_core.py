@@ -46,6 +46,8 @@ _SETS = {
     "machine4": "map machine4 { type ipv4_addr . inet_service : inet_service; }",  # → port of the data plane
     "offline4": "set offline4 { type ipv4_addr; }",  # containers that may only answer the node
     "offline6": "set offline6 { type ipv6_addr; }",
+    "preview4": "set preview4 { type ipv4_addr; }",  # containers for which `cluster` and `open` do not count
+    "preview6": "set preview6 { type ipv6_addr; }",
     "private4": "map private4 { type ipv4_addr . inet_proto . inet_service : inet_service; }",  # → the same
     "private6": "map private6 { type ipv6_addr . inet_proto . inet_service : inet_service; }",
     "direct4": "set direct4 { type ipv4_addr . inet_service . ipv4_addr; }",  # endpoint, and its only replica
@@ -127,6 +129,9 @@ def compute_elements(
         if container.is_offline:
             elements_by_set["offline4"].add(((container.address4,), None))
             elements_by_set["offline6"].add(((container.address6,), None))
+        if container.is_preview:
+            elements_by_set["preview4"].add(((container.address4,), None))
+            elements_by_set["preview6"].add(((container.address6,), None))
         for number in container.direct_ports:
             elements_by_set["served4"].add(((container.address4, str(number)), None))
         for place, network in zip(("first", "second"), sorted(set(container.networks)), strict=False):

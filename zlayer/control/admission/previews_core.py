@@ -1,0 +1,208 @@
+"""Limits the preview of a branch to what production's revision allows. Pure.
+
+The file of a branch is not trusted, whoever deploys it. `as_preview` replaces what has an obvious substitute, and
+`check_preview` refuses the rest.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+
+import msgspec
+
+from zlayer.control.admission.outside_names_core import find_outside_names, repository_of
+from zlayer.errors import ConflictError, ForbiddenError
+from zlayer.model.deployment import (
+    AdaptiveScale,
+    BackupPolicy,
+    Deployment,
+    Endpoint,
+    FixedScale,
+    Reserve,
+    Resources,
+    Scale,
+    Service,
+)
+from zlayer.model.edge.http_rules import BasicAuth
+from zlayer.model.previews import PREVIEW, PreviewPolicy
+from zlayer.model.records import DeploymentRecord
+from zlayer.model.security.certificates import service_host
+
+_IDLE_S = 900.0
+_MEMORY_BYTES = 512 << 20
+_CPU_WEIGHT = 20
+_MAX_SHOWN = 5
+
+
+def policy_of(base: str, production: DeploymentRecord | None) -> PreviewPolicy:
+    """Return the policy for the previews of the deployment `base`. Raises ConflictError if it allows none."""
+    if production is None or production.deleting or production.spec.previews is None:
+        raise ConflictError(
+            f"{base} has no previews yet",
+            why=f"their host and limits come from the deployed revision of {base}, not from the file of a branch",
+            fix=f"ship production once with `environments.{PREVIEW}` in its file: zlayer ship",
+        )
+    return production.spec.previews
+
+
+def as_preview(spec: Deployment, production: Deployment, policy: PreviewPolicy) -> Deployment:
+    """Return the spec with the scale, limits and login of a preview, and without backups."""
+    services = {
+        name: msgspec.structs.replace(
+            service,
+            resources=_limit_resources(service.resources, production.services.get(name)),
+            endpoints=tuple(_guard_endpoint(endpoint, policy) for endpoint in service.endpoints),
+            scale=_scale_of(service),
+            backup=BackupPolicy(schedule="never") if service.volumes or service.backup else None,
+            standby=None,
+        )
+        for name, service in spec.services.items()
+    }
+    return msgspec.structs.replace(spec, services=services)
+
+
+def _limit_resources(asked: Resources, in_production: Service | None) -> Resources:
+    most = in_production.resources if in_production is not None else Resources()
+    memory_bytes = most.memory_bytes or _MEMORY_BYTES
+    return msgspec.structs.replace(
+        asked,
+        memory_bytes=min(asked.memory_bytes or memory_bytes, memory_bytes),
+        cpu_millicores=min(filter(None, (asked.cpu_millicores, most.cpu_millicores)), default=None),
+        pids=min(asked.pids, most.pids),
+        cpu_weight=_CPU_WEIGHT,
+        reserve=Reserve(),
+    )
+
+
+def _guard_endpoint(endpoint: Endpoint, policy: PreviewPolicy) -> Endpoint:
+    if not endpoint.has_http_rules:
+        return msgspec.structs.replace(endpoint, for_cluster=False, dns=None)
+    return msgspec.structs.replace(
+        endpoint,
+        robots=endpoint.robots if "noindex" in endpoint.robots else ("noindex", *endpoint.robots),
+        auth=BasicAuth(secret=policy.auth.basic) if policy.auth is not None else endpoint.auth,
+        allow=policy.allow or endpoint.allow,
+        dns=None,
+    )
+
+
+def _scale_of(service: Service) -> Scale:
+    if service.rtype != "service" or service.initial_replicas == 0:
+        return service.scale
+    protocols = {endpoint.protocol for endpoint in service.endpoints}
+    if not protocols or "udp" in protocols or not service.network.has_own:  # no request could wake it
+        return FixedScale(replicas=1)
+    return AdaptiveScale(min=0, max=1, idle_s=_IDLE_S, stop_after_s=0.0)
+
+
+def check_preview(
+    spec: Deployment, records: Mapping[str, DeploymentRecord], api_hosts: Collection[str], *, has_leftovers: bool
+) -> None:
+    """Raise ForbiddenError if a preview reaches beyond itself, and ConflictError if it cannot be created.
+
+    `records`: all deployments by key. `has_leftovers`: there are volumes or generated secrets with the preview's name.
+    """
+    production = records.get(spec.base.lower())
+    policy = policy_of(spec.base, production)
+    assert production is not None  # noqa: S101  # it has a policy
+    if spec.key not in records:
+        _check_new(spec, policy, records, has_leftovers=has_leftovers)
+    others = (record.spec for key, record in records.items() if key != spec.key)
+    taken = {*api_hosts, *(host for other in others for _, endpoint in _endpoints(other) for host in endpoint.hosts)}
+    refusals = dict(_refuse_names(spec, production.spec))
+    for service, endpoint in _endpoints(spec):
+        if why := _refuse_endpoint(endpoint, production.spec, policy) or _refuse_hosts(
+            spec, service, endpoint, policy, taken
+        ):
+            refusals[f"services.{service}.endpoints.{endpoint.name}"] = why
+    if shown := list(refusals)[:_MAX_SHOWN]:
+        raise ForbiddenError(
+            f"{spec.name} is a preview, and this reaches beyond it",
+            where=", ".join(shown),
+            why="; ".join(dict.fromkeys(refusals[where] for where in shown)),
+            fix=f"remove or replace it in environments.{PREVIEW}.services; `null` removes a key",
+        )
+
+
+def _check_new(
+    spec: Deployment, policy: PreviewPolicy, records: Mapping[str, DeploymentRecord], *, has_leftovers: bool
+) -> None:
+    if spec.grantee in records:
+        raise ConflictError(
+            f"there is a deployment {spec.grantee}",
+            why=f"the previews of {spec.base} would get the secrets that are granted to it",
+            fix="give that deployment another name",
+        )
+    if has_leftovers:
+        raise ConflictError(
+            f"an earlier deployment {spec.name} has left volumes or secrets",
+            why="the preview would use them, and delete them at its end",
+            fix="give the preview another name: zlayer ship --preview NAME",
+        )
+    siblings = [one for one in records.values() if one.spec.grantee == spec.grantee and not one.deleting]
+    if len(siblings) >= policy.max:
+        oldest = min(siblings, key=lambda record: record.updated_at)
+        raise ConflictError(
+            f"{spec.base} has {len(siblings)} previews, at most {policy.max} are allowed",
+            fix=f"remove the oldest: zlayer down {oldest.spec.name}; or raise `max` and ship production",
+        )
+
+
+def _endpoints(spec: Deployment) -> Iterator[tuple[str, Endpoint]]:
+    return ((name, endpoint) for name, service in spec.services.items() for endpoint in service.endpoints)
+
+
+def _refuse_names(spec: Deployment, production: Deployment) -> Iterator[tuple[str, str]]:
+    """Yield place and reason for everything of nodes and of other deployments."""
+    certificates = {name.name for name, _ in find_outside_names(production) if name.kind == "certificate"}
+    for name, where in find_outside_names(spec):
+        match name.kind:
+            case "image" | "dns" | "login":  # checked by the caller's limits, with the endpoints, and below
+                pass
+            case "certificate":
+                if name.name not in certificates:
+                    yield where, f"production does not use the certificate {name.name}"
+            case "service":
+                if name.name.partition(".")[2].lower() != spec.key:
+                    yield where, f"it cannot reach {name.name}"
+            case "provider":
+                yield where, f"it cannot use the identity provider {name.name}"
+            case "variable":
+                yield where, f"it gets no variable of the node, such as {name.name}"
+            case "node":
+                yield where, f"it cannot keep other services from a node by `mode: {name.name}`"
+            case "machine":
+                yield where, f"it gets nothing of the node, such as {name.name}"
+    logins = {(one.image.pull_secret, repository_of(one.image.name)) for one in production.services.values()}
+    for service in spec.services.values():
+        at, login = f"services.{service.name}", service.image.pull_secret
+        if login is not None and (login, repository_of(service.image.name)) not in logins:
+            yield f"{at}.image.pull_secret", f"production does not pull this image with {login}"
+        for host in service.extra_hosts:
+            if host.deployment not in ("", spec.key):
+                yield f"{at}.extra_hosts", f"it cannot reach the services of {host.deployment}"
+
+
+def _refuse_endpoint(endpoint: Endpoint, production: Deployment, policy: PreviewPolicy) -> str:
+    if endpoint.is_public and not endpoint.has_http_rules:
+        return "only endpoints whose requests the proxy reads can be public"
+    ports = {(one.listen, one.listen_address) for _, one in _endpoints(production) if one.has_http_rules}
+    if endpoint.is_public and (endpoint.listen, endpoint.listen_address) not in {(None, ""), *ports}:
+        return f"production does not listen on port {endpoint.listen}"
+    if _guard_endpoint(endpoint, policy) != endpoint:
+        return "production requires another `auth` or `allow` by now"
+    return ""
+
+
+def _refuse_hosts(
+    spec: Deployment, service: str, endpoint: Endpoint, policy: PreviewPolicy, taken: Collection[str]
+) -> str:
+    own = spec.branch + policy.host.removeprefix("*")
+    if endpoint.is_public and not (policy.host and endpoint.hosts):
+        return f"the revision of production has no environments.{PREVIEW}.host"
+    for host in endpoint.hosts:
+        name = host.removeprefix("*.")
+        is_own = bool(policy.host) and (name == own or (name.endswith(f"-{own}") and name.count(".") == own.count(".")))
+        if not is_own and (endpoint.is_public or host != service_host(spec.name, service)):
+            return f"it cannot have the host {host}"
+        if host in taken:
+            return f"{host} is in use"
+    return ""

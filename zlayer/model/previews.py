@@ -1,0 +1,41 @@
+"""Previews: one short-lived deployment of an app for each branch."""
+
+import hashlib
+import re
+
+import msgspec
+
+PREVIEW = "preview"  # as an environment's name
+MAX_NAME_CHARS = 30
+NAME_PATTERN = rf"[a-z0-9](?:[a-z0-9-]{{0,{MAX_NAME_CHARS - 2}}}[a-z0-9])?"
+_HASH_CHARS = 4
+
+
+class PreviewLogin(msgspec.Struct, frozen=True, kw_only=True):
+    """The login of all previews."""
+
+    basic: str  # the secret with the users
+
+
+class PreviewPolicy(msgspec.Struct, frozen=True, kw_only=True):
+    """What production's revision decides for all its previews. The file of a branch cannot change it."""
+
+    host: str = ""  # a wildcard; empty: no endpoint may be public
+    keep_s: float = 7 * 86_400.0
+    max: int = 10
+    auth: PreviewLogin | None = None
+    allow: tuple[str, ...] = ()
+
+
+def preview_name(branch: str) -> str:
+    """Return the branch as a part of names and hosts. A hash distinguishes branches that had to be changed."""
+    if re.fullmatch(NAME_PATTERN, branch):
+        return branch
+    start = re.sub(r"[^a-z0-9]+", "-", branch.lower()).strip("-")[: MAX_NAME_CHARS - _HASH_CHARS - 1].rstrip("-")
+    digest = hashlib.sha256(branch.encode(errors="backslashreplace")).hexdigest()[:_HASH_CHARS]
+    return f"{start}-{digest}" if start else digest
+
+
+def preview_deployment(base: str, branch: str) -> str:
+    """Return the name of the deployment that previews a branch. `base`: that of production."""
+    return f"{base}-{PREVIEW}-{preview_name(branch)}"
