@@ -10,6 +10,10 @@ inputs:
   run:
     description: The commands to run.
     default: zlayer ship
+outputs:
+  url:
+    description: What the commands have written to $GITHUB_OUTPUT as `url`.
+    value: ${{ steps.run.outputs.url }}
 runs:
   using: composite
   steps:
@@ -19,6 +23,7 @@ runs:
         python3 "$GITHUB_ACTION_PATH/packaging/client.py" "$RUNNER_TEMP/zlayer"
         pipx install --force "$RUNNER_TEMP"/zlayer/zlayer_client-*.whl
     - name: Run
+      id: run
       shell: bash
       run: bash -euo pipefail -c "$ZLAYER_RUN"
       env:

@@ -1,23 +1,23 @@
 """The leader's loops for previews: their workers follow their sleep, and nothing stays after their end.
 
-The record of a deleted preview stays until its volumes, images and secrets are gone, so an interrupted removal
-continues. Names alone would not do: an unrelated deployment may be called like a preview.
+The record of a deleted preview stays until its volumes, images, certificates and secrets are gone, so an interrupted
+removal continues. Names alone would not do: an unrelated deployment may be called like a preview.
 """
 
 import contextlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.control import Admission
+from zlayer.control.certificates.secret_sealer import ACME
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import ConflictError, NotFoundError, PreconditionFailedError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import RemoveImages, RemoveVolume
 from zlayer.model.deployment import AdaptiveScale, Deployment, FixedScale
-from zlayer.model.previews import PreviewPolicy
 from zlayer.model.records import DeploymentRecord
 from zlayer.model.security.secrets import generated_prefix
 from zlayer.model.storage.volumes import is_image_volume
@@ -28,6 +28,11 @@ log = logging.getLogger(__name__)
 
 _CHECK_S = 60.0  # between two checks for expired previews, and two tries of a removal
 _ASLEEP = "the preview is asleep; a request starts it again"
+
+
+def _hosts_of(specs: Iterable[Deployment]) -> set[str]:
+    services = (service for spec in specs for service in spec.services.values())
+    return {host for service in services for endpoint in service.endpoints for host in endpoint.hosts}
 
 
 class Previews:
@@ -78,8 +83,7 @@ class Previews:
 
     def _is_expired(self, preview: DeploymentRecord) -> bool:
         production = self._cache.find(self._tables.deployments, preview.spec.base.lower()).value
-        policy = (production.spec.previews if production is not None else None) or PreviewPolicy()
-        return self._clock.now() >= preview.updated_at + policy.keep_s
+        return self._clock.now() >= preview.expires_at(production)
 
     async def _follow_sleep(self, spec: Deployment) -> None:
         """Run the services that no request can wake only while one of the others runs."""
@@ -104,6 +108,7 @@ class Previews:
             return
         await self._remove_volumes(key)
         await self._remove_images(key)
+        await self._remove_certificates(record.value.spec)
         unchanged = tables.deployments.compare(record)
         for (name,), secret in self._cache.snapshot(tables.secrets).items():
             if name.startswith(generated_prefix(key)) and set(secret.value.may_use) <= {key}:
@@ -124,6 +129,15 @@ class Previews:
                     await self._nodes.ask(node, RemoveVolume(volume=key))
                 await self._volumes.remove_formers(key)
                 lock.is_removed = True
+
+    async def _remove_certificates(self, preview: Deployment) -> None:
+        """The issuer would keep those of ACME until they expire. One for a wildcard stays."""
+        revisions = self._cache.snapshot(self._tables.revisions).items()
+        own = _hosts_of([preview, *(one.value.spec for key, one in revisions if key[0] == preview.key)])
+        specs = (one.value.spec for one in self._cache.snapshot(self._tables.deployments).values())
+        for host in own - _hosts_of(spec for spec in specs if spec.key != preview.key):
+            if self._cache.find(self._tables.certificates, ACME, host).value is not None:
+                await self._cache.write(self._tables, (), (self._tables.certificates.op_delete((ACME, host)),))
 
     async def _remove_images(self, deployment: str) -> None:
         """Nodes that do not answer keep their copies, until they prune unused images."""

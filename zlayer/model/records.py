@@ -10,6 +10,7 @@ from zlayer.model.decision import Decision, Level, StepTime
 from zlayer.model.deployment import Deployment
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.edge.traffic import AllocationLatency, AllocationTraffic
+from zlayer.model.previews import PreviewPolicy
 from zlayer.model.trace import TraceContext
 
 __all__ = [
@@ -48,6 +49,11 @@ class DeploymentRecord(msgspec.Struct, frozen=True, kw_only=True):
     # By service and endpoint with `auth: {oidc: …}`: when its provider or users last changed. Sessions depend on this
     # time, which is not in the spec, so that no roll-back restores ended ones.
     users_since: dict[str, dict[str, float]] = {}
+
+    def expires_at(self, production: "DeploymentRecord | None") -> float:
+        """Return when this preview is removed. `production`: the record of its app, if that exists."""
+        policy = (production.spec.previews if production is not None else None) or PreviewPolicy()
+        return self.updated_at + policy.keep_s
 
 
 class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):

@@ -31,7 +31,7 @@ def explain(path: str) -> str:
         if isinstance(shape, MapOf) and not any(
             part == one.name for table in _tables(shape.value) for one in table.fields
         ):
-            shape, field = shape.value, None  # a free key, such as a service's name
+            shape, field = shape.below(part), None  # a free key, such as a service's name
             done.append(part)
             continue
         found = _find(shape, part)
@@ -142,6 +142,9 @@ def walk_tables() -> list[tuple[str, Table]]:
             found.append((path, table))
             for field in table.fields:
                 waiting.append((_path_of(path, field), field.shape))
+                if isinstance(field.shape, MapOf):
+                    here = _path_of(path, field).removesuffix(".NAME")
+                    waiting += [(f"{here}.{key}", special) for key, special in field.shape.special.items()]
     return found
 
 

@@ -354,7 +354,10 @@ class MapOf(Shape):
         fix: str = "write each entry on its own line below, as NAME: VALUE",
         *,
         convert_value: Converter | None = None,
+        special: dict[str, Shape] | None = None,
     ) -> None:
+        """`special`: the keys whose values have another shape."""
+        self.special = special or {}
         self.key = key
         self.value = value
         self.convert_value = convert_value
@@ -384,6 +387,8 @@ class MapOf(Shape):
         found: Schema = {"type": "object", "additionalProperties": self.value.schema()}
         if pattern := self.key.schema().get("pattern"):
             found["propertyNames"] = {"pattern": pattern}
+        if self.special:
+            found["patternProperties"] = {f"^{key}$": shape.schema() for key, shape in self.special.items()}
         return found
 
     def write(self, value: object) -> object:
@@ -394,7 +399,7 @@ class MapOf(Shape):
         return True
 
     def below(self, part: str | int) -> Shape:
-        return self.value
+        return self.special.get(str(part), self.value)
 
     def inner(self, node: Node, value: object, path: Path) -> Iterator[tuple[Shape, Node, object, Path]]:
         if isinstance(node, Mapping) and isinstance(value, dict):

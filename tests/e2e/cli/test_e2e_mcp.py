@@ -11,7 +11,7 @@ from rig.namespaces import Namespaces
 from rig.remote_machine import HERE, Laptop
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
 PACKAGES = Path(__file__).parents[3] / "build" / "long-packages"  # from packaging/long.lock
 # Arguments: the project's folder, a context, and the calls as JSON. Prints the tools and the results.
@@ -32,12 +32,25 @@ asyncio.run(main(*sys.argv[1:]))
 CRASH = "exit('SMTP_HOST is not set')"
 
 
-def test_an_agent_finds_the_cause_in_staging_and_cannot_change_production(instance: Instance, tmp_path: Path) -> None:
+def with_previews(web: dict) -> str:
+    return json.dumps(
+        {
+            "version": "v1",
+            "deployment": "shop",
+            "services": {"web": web},
+            "environments": {"preview": {"host": "*.preview.example.net"}},
+        }
+    )
+
+
+def test_an_agent_finds_the_cause_in_staging_or_a_preview_and_cannot_change_production(
+    instance: Instance, tmp_path: Path
+) -> None:
     assert (PACKAGES / "mcp").exists(), "the SDK is missing: make setup-long"
     broken = service(command={"entrypoint": ["python3", "-c", CRASH]}, endpoints=[], health={})
     broken["update"] = {"min_healthy_time": "2s", "healthy_deadline": "8s"}
     (tmp_path / "zlayer.yaml").write_text(deployment("shop-staging", web=broken))
-    (tmp_path / "shop.yaml").write_text(deployment("shop", web=broken))
+    (tmp_path / "shop.yaml").write_text(with_previews(broken))
     (tmp_path / "outside").symlink_to("/etc")
     space = Namespaces()
     try:
@@ -45,8 +58,9 @@ def test_an_agent_finds_the_cause_in_staging_and_cannot_change_production(instan
         laptop.env = {"PYTHONPATH": str(PACKAGES)}
         instance.extra = ["--api-listen", HERE]
         instance.start()
-        instance.deploy(deployment("shop", web=service("web:v1")))
-        for words in ("root", "viewer --role reader", "agent --role deployer --deployment shop-staging"):
+        instance.deploy(with_previews(service("web:v1")))
+        previewer = "previewer --deployment shop --previews"
+        for words in ("root", "viewer --role reader", "agent --role deployer --deployment shop-staging", previewer):
             assert (
                 laptop.zlayer(*shlex.split(instance.zlayer("ctx", "invite", *words.split()).stdout)[1:]).returncode == 0
             )
@@ -79,6 +93,16 @@ def test_an_agent_finds_the_cause_in_staging_and_cannot_change_production(instan
         tools, results = session("agent", *(call for call, _, _ in steps))
         assert set(tools) == {"status", "why", "logs", "explain", "plan", "ship", "undo"}
         assert "--dry-run" in tools["ship"]
+        for (call, is_error, text), result in zip(steps, results, strict=True):
+            assert (result[0], text in result[1]) == (is_error, True), (call, result)
+
+        steps = [
+            (("ship", {"path": "shop.yaml", "options": ["--preview", "mail"]}), True, "exit code 1"),
+            (("why", {"target": "shop-preview-mail"}), False, "SMTP_HOST is not set"),
+            (("ship", {"path": "shop.yaml", "options": ["--yes"]}), True, "may only change the previews of shop"),
+        ]
+        tools, results = session("previewer", *(call for call, _, _ in steps))
+        assert (set(tools), "only previews" in tools["ship"]) == ({"status", "why", "logs", "explain", "ship"}, True)
         for (call, is_error, text), result in zip(steps, results, strict=True):
             assert (result[0], text in result[1]) == (is_error, True), (call, result)
         assert len(instance.json("rollout", "history", "shop")) == 1

@@ -2,6 +2,8 @@
 
 import asyncio
 import functools
+import os
+import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -95,6 +97,77 @@ async def test_a_job_of_the_main_branch_pushes_and_deploys(ci: Ci, tmp_path: Pat
     assert (other.code != 0, "is limited to shop" in other.err) == (True, True), other
     token = await ci.log_in()
     assert (await ci.remote.request("POST", "/api/v1/deployments", {"spec": shop("blog")}, token=token)).status == 403
+
+
+async def run_script(script: str, folder: Path, **variables: str) -> str:
+    """Run the script of a job as GitHub's action does, and return its output."""
+    env = {"PATH": os.environ["PATH"], "HOME": str(folder), "RUNNER_TEMP": str(folder), **variables}
+    pipe = asyncio.subprocess.PIPE
+    child = await asyncio.create_subprocess_exec(
+        "bash",
+        "-euo",
+        "pipefail",
+        "-c",
+        script,
+        cwd=folder,
+        env=env,
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=pipe,
+        stderr=pipe,
+    )
+    out, err = await child.communicate()
+    assert child.returncode == 0, (out, err)
+    return out.decode()
+
+
+@pytest.mark.long
+async def test_the_workflow_previews_a_branch_and_removes_it_with_the_branch(ci: Ci, tmp_path: Path) -> None:
+    plane, folder = ci.remote.plane, tmp_path / "app"
+    folder.mkdir()
+    text = yaml.safe_dump({**yaml.safe_load(shop(expose="internal")), "environments": {"preview": {}}})
+    (folder / "zlayer.yaml").write_text(text)
+    await plane.use_newest_edition()
+    await plane.deploy(text)
+    argv = ["access", "trust", "add", "github", "acme/shop", "--deployment", "shop", "--previews"]
+    added = await plane.zlayer(*argv, "--issuer", ci.issuer.url, "--issuer-ca", str(ci.issuer.ca))
+    deploy, remove = (job["steps"][-1]["with"] for job in yaml.safe_load(added.out)["jobs"].values())
+    real, main = f'zlayer() {{ {sys.executable} -m zlayer "$@"; }}\n', ci.issuer.job
+    run = functools.partial(
+        run_script,
+        folder=folder,
+        ACTIONS_ID_TOKEN_REQUEST_URL=f"{ci.issuer.url}/token?api-version=2.0",
+        ACTIONS_ID_TOKEN_REQUEST_TOKEN=REQUEST_SECRET,
+        SSL_CERT_FILE=str(ci.issuer.ca),
+        ZLAYER_SERVER=deploy["server"],
+        GITHUB_OUTPUT=str(output := tmp_path / "output"),
+        GITHUB_REF_NAME="fix/cart",
+        MAIN_BRANCH="main",
+        BRANCH="fix/cart",
+    )
+    ci.issuer.job = {**main, "ref": "refs/heads/fix/cart"}
+    await run(real + deploy["run"])
+    await run("zlayer() { printf '%s\\n' db.example:5432 https://a.example/ https://b.example/; }\n" + deploy["run"])
+    assert output.read_text() == "url=\nurl=https://a.example/\n"
+
+    ci.issuer.job = {**main, "event_name": "delete"}
+    refused = await ci.remote.request("POST", "/api/v1/deployments", {"spec": text}, token=await ci.log_in())
+    assert refused.status == 403
+    assert "has no preview of other" in await run(real + remove["run"], BRANCH="other")
+    assert "shop-preview-fix-cart-" in await run(real + remove["run"] + " --no-wait")
+    assert [one.status == "deleting" for one in plane.deployments.list()] == [False, True]
+
+
+async def test_the_jobs_for_gitlab_stop_the_environment_of_a_preview(ci: Ci) -> None:
+    added = await ci.remote.plane.zlayer(
+        "access", "trust", "add", "gitlab", "acme/shop", "--deployment", "shop", "--previews", "--issuer", ci.issuer.url
+    )
+    jobs = yaml.safe_load(added.out)
+    preview = jobs["preview shop"]
+    stop = jobs[preview["environment"]["on_stop"]]
+    assert (stop["environment"], stop["variables"]) == ({"action": "stop"}, {"GIT_STRATEGY": "none"})
+    assert stop["rules"] == [{**preview["rules"][0], "when": "manual", "allow_failure": True}]
+    lines = [line for job in jobs.values() for key in ("before_script", "script") for line in job.get(key, ())]
+    assert {type(line) for line in lines} == {str}
 
 
 async def test_a_job_deploys_by_the_python_api(ci: Ci, monkeypatch: pytest.MonkeyPatch) -> None:

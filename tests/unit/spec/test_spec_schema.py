@@ -131,3 +131,8 @@ def test_docs_spec_md_is_up_to_date() -> None:
 def test_records_round_trip_through_json() -> None:
     deployment = Deployment(name="shop")
     assert msgspec.json.decode(msgspec.json.encode(deployment), type=Deployment) == deployment
+
+
+def test_the_keys_of_preview_are_explained():
+    assert "environments.preview" in dict(TABLES)
+    assert "default: 1w" in explain("environments.preview.keep")

@@ -171,7 +171,11 @@ async def verify(request: Caller) -> PrincipalView:
     principal = request.scope.get(PRINCIPAL)
     assert isinstance(principal, Principal)  # noqa: S101  (the route's role requires it)
     return PrincipalView(
-        kind=principal.kind, name=principal.name, roles=principal.roles, deployments=principal.deployments
+        kind=principal.kind,
+        name=principal.name,
+        roles=principal.roles,
+        deployments=principal.deployments,
+        previews=principal.previews,
     )
 
 

@@ -10,10 +10,11 @@ from zlayer.cli.app.wait import wait_until_removed
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.families import see_also
+from zlayer.cli.output import printable
 from zlayer.cli.parameters import DEPLOYMENT, DURATION
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
-from zlayer.model.api import DeploymentDetails, KnownNames
-from zlayer.model.previews import PREVIEW
+from zlayer.model.api import DeploymentDetails, DeploymentSummary, KnownNames
+from zlayer.model.previews import PREVIEW, preview_deployment
 
 
 def _refuse_volumes(ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
@@ -32,10 +33,11 @@ def _refuse_volumes(ctx: click.Context, _: click.Parameter, is_given: bool) -> N
 @click.option(
     "--if-revision", type=click.IntRange(0), default=None, help="Only when the deployment is at this revision."
 )
+@click.option("--preview", metavar="BRANCH", help="Delete only the preview of this branch, if DEPLOYMENT has one.")
 @click.option("--wait/--no-wait", default=True, show_default=True, help="Wait until everything is removed.")
 @click.option("--timeout", type=DURATION, default="5m", show_default=True, help="Exit 124 when not removed by then.")
 @click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask, as without a terminal.")
-def down(deployment: str, if_revision: int | None, wait: bool, timeout: float, yes: bool) -> None:
+def down(deployment: str, if_revision: int | None, preview: str | None, wait: bool, timeout: float, yes: bool) -> None:
     """Delete DEPLOYMENT: drain and stop its replicas, then remove its containers, network and certificates' endpoints.
     Its volumes stay, except those of a preview. Asks at a terminal.
 
@@ -43,8 +45,16 @@ def down(deployment: str, if_revision: int | None, wait: bool, timeout: float, y
     Examples:
       zlayer down my-app
       zlayer down my-app --no-wait
+      zlayer down my-app --preview fix/cart
     """
+    if preview == "":
+        raise click.UsageError("--preview takes the name of a branch")
     client = connect()
+    if preview is not None:
+        if not _has_preview(client, deployment, preview):
+            click.echo(printable(f"{deployment} has no preview of {preview}"))
+            return
+        deployment = preview_deployment(deployment, preview)
     if not yes and sys.stdin.isatty():
         _confirm_deletion(client, deployment)
     client.raw("DELETE", deployment_path(deployment), if_match=if_revision)
@@ -56,6 +66,15 @@ def down(deployment: str, if_revision: int | None, wait: bool, timeout: float, y
                 if exc.status != HTTPStatus.FORBIDDEN:
                     raise
     click.echo(f"{deployment} is {'deleted' if wait else 'being deleted'}")
+
+
+def _has_preview(client: ApiClient, app: str, branch: str) -> bool:
+    """Look into the list, because a limited key is refused for a name that does not exist."""
+    name = preview_deployment(app, branch).lower()
+    following = client.get("/api/v1/deployments", list[DeploymentSummary], after=name[:-1])
+    return any(
+        (one.name.lower(), one.base.lower(), one.environment) == (name, app.lower(), PREVIEW) for one in following
+    )
 
 
 def _confirm_deletion(client: ApiClient, deployment: str) -> None:

@@ -58,7 +58,7 @@ class AgentTools:
 
     async def ship(self, path: str = ".", options: list[str] | None = None) -> str:
         """Build the project, deploy it, wait until it is ready, and return its URLs. `path`: its folder or file.
-        `options`: words of the command line, such as ["--env", "staging"]."""
+        `options`: words of the command line, such as ["--preview"] or ["--env", "staging"]."""
         words = list(options or ())
         try:
             given, rest, _ = ship.make_parser(click.Context(ship)).parse_args([*words])

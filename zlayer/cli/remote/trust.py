@@ -49,19 +49,26 @@ deploy {deployment}:
   rules:
     - if: $CI_COMMIT_BRANCH == {branch}
 """
+# A run for `delete` has the ref of the default branch. In its group, it would cancel a waiting deploy of production.
 _GITHUB_PREVIEWS = """\
 name: deploy {deployment}
 on:
   push:
     branches: ["**"]
+  delete:
 permissions: {{id-token: write, contents: read}}
-concurrency: deploy-{deployment}-${{{{ github.ref }}}}
+concurrency: deploy-{deployment}-${{{{ github.event_name == 'delete' && github.event.ref || github.ref_name }}}}
 jobs:
   deploy:
+    if: github.event_name == 'push' && !github.event.deleted
     runs-on: ubuntu-latest
+    environment:
+      name: {deployment}/${{{{ github.ref_name }}}}
+      url: ${{{{ steps.ship.outputs.url }}}}
     steps:
       - uses: actions/checkout@v4
       - uses: OWNER/zlayer@v{version}  # OWNER: where zlayer's repository is
+        id: ship
         env:
           MAIN_BRANCH: {branch}
         with:
@@ -72,20 +79,69 @@ jobs:
               zlayer ship
             else
               zlayer ship --preview="$GITHUB_REF_NAME"
-            fi | tee -a "$GITHUB_STEP_SUMMARY"
+            fi | tee "$RUNNER_TEMP/urls"
+            echo "url=$(grep -Em1 '^https?://' "$RUNNER_TEMP/urls")" >> "$GITHUB_OUTPUT"
+  remove:
+    if: github.event_name == 'delete' && github.event.ref_type == 'branch'
+    runs-on: ubuntu-latest
+    steps:
+      - uses: OWNER/zlayer@v{version}
+        env:
+          BRANCH: ${{{{ github.event.ref }}}}
+        with:
+          server: {server}
+          deployment: {deployment}
+          run: zlayer down {deployment} --preview="$BRANCH"
 """
-_GITLAB_PREVIEWS = (
-    _GITLAB
-    + """\
+# GitLab starts the job of `on_stop` when the branch is deleted, if both jobs have the same rule and stage.
+_GITLAB_PREVIEWS = """\
+.zlayer {deployment}:
+  stage: deploy
+  image: docker:cli
+  id_tokens:
+    ZLAYER_ID_TOKEN: {{aud: {audience}}}
+  variables:
+    ZLAYER_SERVER: {server}
+    ZLAYER_DEPLOYMENT: {deployment}
+  resource_group: {deployment}/$CI_COMMIT_REF_SLUG
+  environment:
+    name: {deployment}/$CI_COMMIT_REF_SLUG
+  before_script:
+    - apk add pipx
+    - zlayer() {{ pipx run --spec CLIENT zlayer "$@"; }}  # CLIENT: address of the wheel zlayer_client
+deploy {deployment}:
+  extends: .zlayer {deployment}
+  services: [docker:dind]
+  script:
+    - zlayer ship > /tmp/urls
+    - echo "APP_URL=$(grep -Em1 '^https?://' /tmp/urls)" | tee url.env
+  artifacts:
+    reports: {{dotenv: url.env}}
+  environment:
+    url: $APP_URL
+  rules:
+    - if: $CI_COMMIT_BRANCH == {branch}
 preview {deployment}:
   extends: deploy {deployment}
   script:
-    - apk add pipx
-    - pipx run --spec CLIENT zlayer ship --preview="$CI_COMMIT_BRANCH"
+    - zlayer ship --preview="$CI_COMMIT_BRANCH" > /tmp/urls
+    - echo "APP_URL=$(grep -Em1 '^https?://' /tmp/urls)" | tee url.env
+  environment:
+    on_stop: remove preview {deployment}
   rules:
     - if: $CI_COMMIT_BRANCH && $CI_COMMIT_BRANCH != {branch}
+remove preview {deployment}:
+  extends: .zlayer {deployment}
+  variables: {{GIT_STRATEGY: none}}
+  script:
+    - zlayer down {deployment} --preview="$CI_COMMIT_BRANCH"
+  environment:
+    action: stop
+  rules:
+    - if: $CI_COMMIT_BRANCH && $CI_COMMIT_BRANCH != {branch}
+      when: manual
+      allow_failure: true
 """
-)
 _FILES = {"github": ".github/workflows/deploy.yml", "gitlab": ".gitlab-ci.yml"}
 
 

@@ -13,6 +13,7 @@ from zlayer.cli.connection import connect, read_response
 from zlayer.cli.output import format_age, format_table, join_responses, output_option, print_for_programs, printable
 from zlayer.cli.parameters import DEPLOYMENT
 from zlayer.cli.public_address import public_address
+from zlayer.cli.status.environments import describe_origin, environments_table
 from zlayer.cli.status.overview import ClusterState
 from zlayer.cli.status.standbys import read_standbys
 from zlayer.cli.status.summary import render_summary
@@ -191,7 +192,7 @@ def _print_overview(client: ApiClient, now: ClusterState) -> None:
 
 def _print_deployment(state: DeploymentProgress, *, with_node: bool) -> None:
     deployment = state.deployment
-    app = f" ({deployment.environment} of {deployment.base})" if deployment.base else ""
+    app = f" ({describe_origin(deployment)})" if deployment.base else ""
     line = f"{deployment.name}{app} revision {deployment.revision}: {deployment.status}"
     click.echo(printable(f"{line} ({deployment.message})" if deployment.message else line))
     for service in state.services:
@@ -210,12 +211,18 @@ def _print_deployment(state: DeploymentProgress, *, with_node: bool) -> None:
 
 
 def _print_environments(client: ApiClient, app: DeploymentDetails) -> None:
-    """Print a row for each environment of the deployment."""
+    """Print a row for each environment and preview of the deployment."""
     # The list is sorted by name, and the names of environments start with that of their app
     following = () if app.base else client.get("/api/v1/deployments", list[DeploymentSummary], after=f"{app.name}-")
-    own = [one for one in following if one.base.lower() == app.name.lower()]
-    if rows := [(one.environment, one.name, str(one.revision), one.status) for one in own]:
-        click.echo("\n" + format_table(("ENVIRONMENT", "DEPLOYMENT", "REVISION", "STATE"), rows), nl=False)
+    states = []
+    for name in (one.name for one in following if one.base.lower() == app.name.lower()):
+        try:
+            states.append(client.get(deployment_path(name, "/status"), DeploymentProgress))
+        except ApiError as exc:
+            if exc.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):  # either, if it was removed meanwhile
+                raise
+    if states:
+        click.echo("\n" + environments_table(states), nl=False)
 
 
 def _scale_lines(service: ServiceDetails) -> Iterator[str]:

@@ -8,10 +8,11 @@ import click
 from zlayer.cli.colours import has_colours
 from zlayer.cli.output import format_age, format_table, format_time_left, printable, slashed_name
 from zlayer.cli.public_address import public_addresses
+from zlayer.cli.status.environments import place_of, previews_summary
 from zlayer.cli.status.overview import MAX_FINDINGS, ClusterState, Finding, find_problems, headline
 from zlayer.cli.status.standbys import describe_standby
 from zlayer.cli.tables import format_last_backup, nodes_table
-from zlayer.model.api import DeploymentDetails, DeploymentProgress, ServiceDetails
+from zlayer.model.api import DeploymentProgress, ServiceDetails
 from zlayer.model.name_lists import first_names
 from zlayer.model.storage.data_summary import DataSummary
 
@@ -38,10 +39,11 @@ def render_summary(
         hidden = len(findings) - MAX_FINDINGS
         rest = f"and {hidden} more\n" if hidden > 0 else ""
         parts.append("".join(_finding_lines(finding, read_last_line) for finding in findings[:MAX_FINDINGS]) + rest)
-    if any(state.services for state in now.deployments):
-        parts.append(_services_table(now.deployments, dict(_run_notes(now.jobs, crons))))
-    else:
-        parts.append("no deployments: zlayer deploy FILE\n")
+    lasting = [state for state in now.deployments if state.services and not state.deployment.branch]
+    tables = [_services_table(lasting, dict(_run_notes(now.jobs, crons)))] if lasting else []
+    if previews := previews_summary(now.deployments):
+        tables.append(previews)
+    parts += tables or ["no deployments: zlayer deploy FILE\n"]
     if len(now.nodes) > 1:
         parts.append(format_table(*nodes_table(now.nodes)))
     backups, data = "", now.data
@@ -99,15 +101,11 @@ def _services_table(states: Sequence[DeploymentProgress], notes: Mapping[str, st
     if not apps:
         return format_table(headings, [_service_row(service, notes) for state in states for service in state.services])
     rows = []
-    for state in sorted(states, key=lambda state: _place_of(state.deployment)):
+    for state in sorted(states, key=place_of):
         environment = state.deployment.environment or ("production" if state.deployment.name.lower() in apps else "-")
         for name, *cells in (_service_row(service, notes) for service in state.services):
             rows.append((name, environment, *cells))
     return format_table((headings[0], "ENVIRONMENT", *headings[1:]), rows)
-
-
-def _place_of(deployment: DeploymentDetails) -> tuple[str, str]:
-    return (deployment.base or deployment.name).lower(), deployment.environment
 
 
 def _service_row(service: ServiceDetails, notes: Mapping[str, str]) -> tuple[str, ...]:

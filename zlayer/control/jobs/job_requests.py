@@ -92,7 +92,9 @@ class JobRequests:
         job = self._job_record(record.value.spec.key, service.name).value or JobRecord()
         runs = self._runs_of(record.value.spec.key, service.name)
         last = runs[-1].value if runs else None
-        problem = schedule_problem(service)
+        is_preview = bool(record.value.spec.branch)
+        trigger = f"zlayer cron trigger {record.value.spec.name}/{service.name}"
+        problem = f"previews follow no schedule: {trigger}" if is_preview else schedule_problem(service)
         next_at = None
         if job.is_enabled and not problem:
             next_at = next_time(service.schedule or "", service.timezone, max(self._wall.now(), job.scheduled_at))
@@ -100,7 +102,7 @@ class JobRequests:
             name=f"{record.value.spec.name}.{service.name}",
             schedule=service.schedule or "",
             timezone=service.timezone,
-            enabled=job.is_enabled,
+            enabled=job.is_enabled and not is_preview,
             last_run=last.created_at if last is not None else None,
             last_status=last.state if last is not None else "",
             next_run=next_at,

@@ -25,7 +25,7 @@ from zlayer.model.edge.dns_zones import DnsHostRecord
 from zlayer.model.ids import NodeId
 from zlayer.model.jobs import RunRecord
 from zlayer.model.node import NodeRecord, NodeStats
-from zlayer.model.records import DeploymentRecord, RevisionRecord
+from zlayer.model.records import DEPLOYED, DeploymentRecord, RevisionRecord
 from zlayer.model.storage.data import is_proof
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.store import Records, Tables, WatchCache, replica_views, revision_key, run_views, service_key, views_of
@@ -289,7 +289,24 @@ class Deployments:
             host=self._host(),
             failed=failed.spec.services if failed is not None else {},
             dns_hosts=self._dns_hosts(),
+            note=self._find_note(record),
+            expires_at=self._find_expiry(record),
         )
+
+    def _find_note(self, record: DeploymentRecord) -> str:
+        """Return the note of the current revision. A restart or roll-back has that of the revision that it repeats."""
+        number = record.revision
+        while found := self._cache.find(self._tables.revisions, *revision_key(record.spec.key, number)).value:
+            if found.note or found.why == DEPLOYED:
+                return found.note
+            number = found.restores or number - 1
+        return ""
+
+    def _find_expiry(self, record: DeploymentRecord) -> float | None:
+        if not record.spec.branch:
+            return None
+        production = self._cache.find(self._tables.deployments, record.spec.base.lower()).value
+        return record.expires_at(production)
 
 
 def _by_deployment(by_service: Mapping[tuple[str, str], T]) -> Mapping[str, Mapping[str, T]]:

@@ -81,6 +81,8 @@ class ObservedDeployment(msgspec.Struct, frozen=True, kw_only=True):
     host: str = LOOPBACK  # where people reach the nodes from outside
     failed: Mapping[str, Service] = {}  # services of the revision that failed and was rolled back
     dns_hosts: Mapping[str, DnsHostRecord] = {}  # by host, of all deployments
+    note: str = ""  # of the deploy that the current revision stems from
+    expires_at: float | None = None  # of a preview
 
 
 def summarize_deployment(observed: ObservedDeployment, now: float, config: Config) -> DeploymentSummary:
@@ -118,6 +120,12 @@ def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDe
         name=record.spec.name,
         base=record.spec.base,
         environment=record.spec.environment,
+        branch=record.spec.branch,
+        expires_at=observed.expires_at,
+        note=observed.note,
+        is_asleep=state == "ready"
+        and any(service.is_asleep for service in services)
+        and all(service.is_asleep or not service.replicas for service in services if service.rtype == "service"),
         status=state,
         services=tuple(service.name for service in services),
         created_at=record.created_at,

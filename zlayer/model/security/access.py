@@ -272,10 +272,11 @@ class WriteEntry(msgspec.Struct, frozen=True, kw_only=True):
     details: dict[str, str] = {}
 
 
-class PrincipalView(msgspec.Struct, frozen=True, kw_only=True):
+class PrincipalView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The authenticated caller of the API."""
 
     kind: str  # socket, token or key
     name: str
     roles: tuple[str, ...]
     deployments: tuple[str, ...]  # deployments that the caller may access; empty: all
+    previews: tuple[str, ...] = ()  # those that it may deploy and remove despite its role: APP for all, or APP/BRANCH

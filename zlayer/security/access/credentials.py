@@ -102,11 +102,14 @@ class Access:
 
         Raises UnauthorizedError, UnreachableError.
         """
-        rule, _, branch = await self.trust.find(credentials.id_token, credentials.deployment)
+        rule, _, branch, is_clean_up = await self.trust.find(credentials.id_token, credentials.deployment)
         name = f"{rule.provider}:{rule.repository}"[:MAX_NAME_CHARS]
         if branch:
             own, previews = preview_deployment(rule.deployment, branch), (f"{rule.deployment}/{preview_name(branch)}",)
             token = await self._issue_token(name, ("reader",), (own,), CI_LOGIN_S, trust=rule.id, previews=previews)
+        elif is_clean_up:
+            app = (rule.deployment,)
+            token = await self._issue_token(name, ("reader",), app, CI_LOGIN_S, trust=rule.id, previews=app)
         else:
             token = await self._issue_token(name, ("deployer",), (rule.deployment,), CI_LOGIN_S, trust=rule.id)
         return BearerToken(access_token=token.token, expires_in=CI_LOGIN_S), rule

@@ -78,6 +78,7 @@ class TrustedJob(NamedTuple):
     rule: TrustRecord
     repository_id: str
     preview: str = ""  # its branch, if it may only deploy the preview of that
+    is_clean_up: bool = False  # the deletion of a branch started it: it may change the previews, and nothing else
 
 
 def read_id_token(token: str, max_chars: int = MAX_TOKEN_CHARS) -> IdToken:
@@ -109,7 +110,9 @@ def check_id_token(
     mismatches: list[UnauthorizedError] = []
     for rule in rules:
         try:
-            matching.append(TrustedJob(rule, _check_rule(claims, rule), _previewed_branch(claims, rule)))
+            matching.append(
+                TrustedJob(rule, _check_rule(claims, rule), _previewed_branch(claims, rule), _is_clean_up(claims, rule))
+            )
         except UnauthorizedError as exc:
             mismatches.append(exc)
     if not matching:
@@ -258,7 +261,7 @@ def _check_rule(claims: Mapping[str, Any], rule: TrustRecord) -> str:
     if _text(claims, provider.trigger) in provider.pull_requests:
         raise _mismatch(claims, provider.trigger, "a pull request may not deploy", "deploy after the merge")
     trusted = provider.preview_events if preview else provider.trusted_events
-    if _text(claims, provider.trigger) not in trusted:
+    if _text(claims, provider.trigger) not in trusted and not _is_clean_up(claims, rule):
         events = ", ".join(trusted)
         raise _mismatch(claims, provider.trigger, f"only these may deploy: {events}", "start the job by one of them")
     ref = f"refs/heads/{preview or rule.branch}"
@@ -277,6 +280,12 @@ def _previewed_branch(claims: Mapping[str, Any], rule: TrustRecord) -> str:
     else:
         branch = ref if _text(claims, "ref_type") == "branch" else ""
     return branch if rule.previews and branch != rule.branch else ""
+
+
+def _is_clean_up(claims: Mapping[str, Any], rule: TrustRecord) -> bool:
+    """Return whether GitHub runs the rule's branch because another was deleted. No claim names the deleted one."""
+    is_deletion = rule.provider == "github" and _text(claims, "event_name") == "delete"
+    return rule.previews and is_deletion and not _previewed_branch(claims, rule)
 
 
 def _expected_claims(rule: TrustRecord) -> Mapping[str, str]:

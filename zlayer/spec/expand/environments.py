@@ -142,20 +142,7 @@ PREVIEWS = Table(
 )
 
 
-class _Environments(MapOf):
-    """Environments by name. The entry `preview` has keys of its own."""
-
-    def __init__(self) -> None:
-        super().__init__(ENVIRONMENT_NAME, ENVIRONMENT)
-
-    def below(self, part: str | int) -> Shape:
-        return PREVIEWS if part == PREVIEW else ENVIRONMENT
-
-    def schema(self) -> Schema:
-        return {**super().schema(), "patternProperties": {f"^{PREVIEW}$": PREVIEWS.schema()}}
-
-
-_ENVIRONMENTS = _Environments()
+_ENVIRONMENTS = MapOf(ENVIRONMENT_NAME, ENVIRONMENT, special={PREVIEW: PREVIEWS})
 ENVIRONMENTS_FIELD = Field(
     "environments",
     _ENVIRONMENTS,

@@ -82,7 +82,7 @@ def refusal(text: str, *rules: TrustRecord, deployment: str = "") -> str:
 
 @pytest.mark.parametrize("rule", [GITHUB, GITLAB])
 def test_a_job_of_the_branch_is_accepted(rule: TrustRecord) -> None:
-    assert check_id_token(token(rule), KEYS, (rule,), AUDIENCE, "", NOW) == (rule, "42", "")
+    assert check_id_token(token(rule), KEYS, (rule,), AUDIENCE, "", NOW) == (rule, "42", "", False)
     signed = token(rule, EC, "ES256", "ec")
     assert check_id_token(signed, KEYS, (rule,), AUDIENCE, "Shop", NOW).rule == rule
 
@@ -232,3 +232,11 @@ def test_with_previews_a_push_to_another_branch_gets_only_that_preview(rule, pre
     assert "its claim ref" in refusal(token(rule, ref="refs/tags/v1", ref_type="tag"), previews)
     for name in ("schedule", "pull_request_target", "merge_request_event"):
         assert f"its claim {event}" in refusal(token(rule, **branch, **{event: name}), previews)
+
+
+def test_the_deletion_of_a_branch_gets_the_previews_only_on_the_branch_of_a_rule_with_previews():
+    previews = msgspec.structs.replace(GITHUB, previews=True)
+    assert check_id_token(token(event_name="delete"), KEYS, [GITHUB, previews], AUDIENCE, "", NOW).is_clean_up
+    assert "its claim event_name" in refusal(token(event_name="delete"), GITHUB)
+    assert "its claim event_name" in refusal(token(event_name="delete", ref="refs/heads/other"), previews)
+    assert "its claim ref" in refusal(token(event_name="delete", ref="refs/tags/v1"), previews)

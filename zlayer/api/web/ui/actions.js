@@ -188,9 +188,9 @@ export function decide(live, name, service) {
 }
 
 export function remove(live, deployment) {
-  const { name, revision, services } = deployment;
+  const { name, revision, services, branch } = deployment;
   const run = () => send("DELETE", path("deployments", name), undefined, { "If-Match": `"${revision}"` });
-  const text = `This deletes ${services.join(", ")}. Volumes stay.`;
+  const text = `This deletes ${services.join(", ")}. ${branch ? "Its volumes are deleted, too." : "Volumes stay."}`;
   const field = { label: `Type ${name} to confirm`, type: "text", pattern: name };
   const ask = { title: `Delete ${name}?`, text, field, button: "Delete" };
   return button(live, "operator", "Delete", name, `${name} is being deleted`, run, ask);

@@ -1,9 +1,10 @@
-// One deployment: its services, revisions and events.
+// One deployment: its services, environments, revisions and events.
 
 import { may, remove, rollBack } from "./actions.js";
 import { changeList, changeSummary, commitOf } from "./changes.js";
 import { h } from "./dom.js";
-import { deployment, events, revisions } from "./feeds.js";
+import { appOf, environmentTable, isPreview, origin } from "./environments.js";
+import { DEPLOYMENTS, deployment, events, revisions } from "./feeds.js";
 import { serviceState } from "./findings.js";
 import { ago } from "./format.js";
 import { addresses, empty, errorNotice, heading, link, loading, section, state, table } from "./parts.js";
@@ -25,22 +26,31 @@ export function view(live, [name]) {
     heading(
       name,
       state(status),
+      origin(found.deployment),
       commit && h("span", { class: "quiet", key: "commit" }, "commit ", h("code", null, commit)),
       h("nav", { class: "ways", "aria-label": "More of this deployment" }, why),
       h(
         "div",
         { class: "buttons", key: "buttons" },
         found.deployment.revision > 1 && rollBack(live, name),
-        may(live, "deployer") && link(`deploy/${name}`, "Deploy…"),
+        may(live, "deployer") && !isPreview(found) && link(`deploy/${name}`, "Deploy…"),
         remove(live, found.deployment),
       ),
     ),
     (rolled_back_because || message) && h("p", { class: "notice", key: "message" }, rolled_back_because || message),
     warnings.map((text) => h("p", { class: "notice", key: text }, text)),
     section("Services", services(found.services)),
+    !found.deployment.base && environments(live, found),
     section("Revisions", history(live, name)),
     section("Timeline", eventList(live.value(`events ${name}/`))),
   ];
+}
+
+function environments(live, app) {
+  live.addFeeds([DEPLOYMENTS]);
+  const own = (live.value(DEPLOYMENTS.key) ?? []).filter((one) => one.deployment.base && appOf(one) === appOf(app));
+  const part = (label, found) => found.length > 0 && section(label, environmentTable(live, label, found));
+  return [part("Environments", own.filter((one) => !isPreview(one))), part("Previews", own.filter(isPreview))];
 }
 
 function services(found) {

@@ -3,6 +3,7 @@
 import { may, menu, remove, restart, rollBack, runNow, scale, stopOrStart } from "./actions.js";
 import { editor } from "./deploy.js";
 import { h } from "./dom.js";
+import { appOf, isPreview, origin, previewCard } from "./environments.js";
 import { CERTIFICATES, CRONS, DATA_BACKUPS, DEPLOYMENTS, JOBS, NODE, NODES, TRAFFIC, history as pastTraffic, why } from "./feeds.js";
 import { findings, serviceState, worstLevel } from "./findings.js";
 import { ago, count, latency, rate, time, until } from "./format.js";
@@ -119,26 +120,34 @@ function lastLine(live, name) {
 function services(live, deployments, known, redraw) {
   const count = deployments.reduce((sum, one) => sum + one.services.length, 0);
   const matches = (name) => (one) => `${name}/${one.name} ${one.status}`.includes(filterText);
-  const cards = deployments.map(({ deployment, services }) => {
+  const apps = new Map();
+  for (const { deployment, services } of deployments) {
     const rows = count > MIN_FILTERED_SERVICES ? services.filter(matches(deployment.name)) : services;
-    return rows.length > 0 && card(live, deployment, rows, known);
-  });
+    const app = appOf({ deployment });
+    if (rows.length) apps.set(app, [...(apps.get(app) ?? []), { deployment, services, rows }]);
+  }
+  // The names of environments start with that of their app, so each group starts with production.
+  const cards = [...apps.values()].map((group) => [
+    group.filter((one) => !isPreview(one)).map(({ deployment, rows }) => card(live, deployment, rows, known)),
+    group.some(isPreview) && previewCard(live, group.filter(isPreview)),
+  ]);
   return [count > MIN_FILTERED_SERVICES && filter(redraw), cards];
 }
 
 function card(live, deployment, rows, known) {
-  const { name, revision, status, updated_at } = deployment;
+  const { name, revision, status, updated_at, base, note } = deployment;
   const more = menu(name, remove(live, deployment));
   const change = may(live, "deployer") && link(`deploy/${name}`, "Deploy…");
   return h(
     "section",
-    { key: `card ${name}`, class: "card" },
+    { key: `card ${name}`, class: base ? "card below" : "card" },
     h(
       "header",
       null,
       h("h3", null, link(`deployment/${name}`, name)),
       state(status),
-      h("span", { class: "quiet" }, `revision ${revision}, ${ago(updated_at)}`),
+      origin(deployment),
+      h("span", { class: "quiet" }, `revision ${revision}, ${ago(updated_at)}`, note && [", commit ", h("code", null, note)]),
       h("span", { class: "buttons" }, revision > 1 && rollBack(live, name), change, more),
     ),
     table(`Services of ${name}`, columns(live, known), rows, (one) => one.name),
