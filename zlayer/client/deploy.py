@@ -50,6 +50,10 @@ def submit(
     `if_revision`: refuse the file unless the deployment is at this revision. `upgrades_data`: confirm a new major
     version of PostgreSQL, and wait until the data is upgraded.
     """
+    if request.branch and not upgrades_data:  # the first preview waits for its seed
+        return client.send(
+            "POST", "/api/v1/deployments", request, DeploymentDetails, if_match=if_revision, timeout_s=None
+        )
     if upgrades_data:
         confirmed = msgspec.structs.replace(request, upgrades_data=True)
         return client.send(

@@ -13,6 +13,7 @@ from zlayer.data.backups.data_schedule import DataSchedule
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.backups.state_uploads import StateUploads
 from zlayer.data.databases.major_upgrades import MajorUpgrades
+from zlayer.data.databases.seeds import Seeds
 from zlayer.data.databases.upgrade_switches import UpgradeParts
 from zlayer.data.node_calls import NodeImages
 from zlayer.data.previews import Previews
@@ -51,6 +52,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     restores: DataRestores
     schedule: DataSchedule
     upgrades: MajorUpgrades
+    seeds: Seeds
     state_backups: Backups
     state_uploads: StateUploads
     parts: DataParts
@@ -68,6 +70,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
         return {
             "ends of previews": previews.watch_ends,
             "sleep of previews": previews.watch_sleep,
+            "seeds of previews": self.seeds.watch,
             "standbys": standbys.turn,
             "moves of volumes": moves.turn,
             "copies of volumes": StandbyCopies(*state, volumes, parts.nodes).turn,
@@ -112,6 +115,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         restores=restores,
         schedule=DataSchedule(tables, cache, backups, restores, clock),
         upgrades=MajorUpgrades(upgrade_parts, backups, restores.exchanges),
+        seeds=Seeds(tables, cache, parts.clock, nodes, admission, volumes, backups, restores),
         state_backups=state_backups,
         state_uploads=state_uploads,
         parts=parts,

@@ -168,6 +168,14 @@ class WriteVolume(Call[None], frozen=True, kw_only=True):
     size_bytes: int | None = None
 
 
+class CopyVolume(Call[None], frozen=True, kw_only=True):
+    """Copy a volume that nothing uses to a new volume of the same node."""
+
+    source: VolumeKey
+    volume: VolumeKey
+    size_bytes: int | None = None
+
+
 class RemoveVolume(Call[None], frozen=True, kw_only=True):
     """Delete a volume's data."""
 

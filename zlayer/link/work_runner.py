@@ -80,6 +80,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self._volumes.measure(volumes))
             case w.WriteVolume(volume=volume, is_replaced=is_replaced, size_bytes=size_bytes):
                 await self._volumes.write(volume, chunks, is_replaced=is_replaced, size_bytes=size_bytes)
+            case w.CopyVolume(source=source, volume=volume, size_bytes=size_bytes):
+                await self._data.copy_volume(source, volume, size_bytes)
             case w.RemoveVolume(volume=volume):
                 await self._volumes.remove(volume)
             case w.PrepareCopy(volume=volume, needed_bytes=needed_bytes, size_bytes=size_bytes):

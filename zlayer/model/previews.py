@@ -2,10 +2,16 @@
 
 import hashlib
 import re
+from typing import TYPE_CHECKING
 
 import msgspec
 
+if TYPE_CHECKING:
+    from zlayer.model.deployment import Service
+
 PREVIEW = "preview"  # as an environment's name
+NONE = "none"  # as `data` or `prepare`
+SEED_MARK = "zlayer-seed"  # a file in PostgreSQL's data folder: the server does not have the preview's password yet
 MAX_NAME_CHARS = 30
 NAME_PATTERN = rf"[a-z0-9](?:[a-z0-9-]{{0,{MAX_NAME_CHARS - 2}}}[a-z0-9])?"
 _HASH_CHARS = 4
@@ -25,6 +31,8 @@ class PreviewPolicy(msgspec.Struct, frozen=True, kw_only=True):
     max: int = 10
     auth: PreviewLogin | None = None
     allow: tuple[str, ...] = ()
+    data: str = NONE  # the environment whose backups new previews start with
+    prepare: str = ""  # its job that masks them; NONE: the file says that there is none
 
 
 def preview_name(branch: str) -> str:
@@ -39,3 +47,10 @@ def preview_name(branch: str) -> str:
 def preview_deployment(base: str, branch: str) -> str:
     """Return the name of the deployment that previews a branch. `base`: that of production."""
     return f"{base}-{PREVIEW}-{preview_name(branch)}"
+
+
+def is_postgres(service: "Service") -> bool:
+    """Return whether the service is a PostgreSQL server that previews can get data for."""
+    has_password = not {"POSTGRES_PASSWORD", "POSTGRES_PASSWORD_FILE"}.isdisjoint(service.env)
+    has_volume = any(one.name and one.target.startswith("/var/lib/postgresql") for one in service.volumes)
+    return service.rtype == "service" and has_password and has_volume

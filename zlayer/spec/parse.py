@@ -12,6 +12,7 @@ from zlayer.spec.document import Mapping, Node, Scalar, load
 from zlayer.spec.expand.environments import (
     apply_environment,
     check_branch,
+    check_preview_data,
     find_environments,
     preview_policy,
     report_unknown,
@@ -182,7 +183,8 @@ def _read_file(
         report_unknown(root, asked.environment, report)
     check_branch(root, asked.environment, asked.branch, report)
     if PREVIEW in names:
-        selected.filled["previews"] = preview_policy(root)
+        policy = selected.filled["previews"] = preview_policy(root)
+        check_preview_data(root, policy, report)
     for name in names:
         own = report.for_environment()
         shape = DEPLOYMENT.field("services").shape

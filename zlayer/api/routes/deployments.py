@@ -1,6 +1,7 @@
 """Routes for deployments: list, create, read, watch, restart, delete."""
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import AsyncGenerator
@@ -122,9 +123,15 @@ class DeploymentRoutes(Controller):
         revision, upgrading = if_match(request), Author(note=data.note, restores=None, **author)
         upgrades = await upgrade_data(deps, deployment, revision, upgrading, is_confirmed=data.upgrades_data)
         revision = None if upgrades else revision  # each upgrade has made a revision
-        admitted = await deps.admission.admit(
-            deployment, if_revision=revision, note=data.note, limits=caller, generate=deps.secrets.generate, **author
-        )
+        async with deps.data.seeds.copied(deployment) if deployment.branch else contextlib.nullcontext(()) as copied:
+            admitted = await deps.admission.admit(
+                deployment,
+                if_revision=revision,
+                note=data.note,
+                limits=caller,
+                generate=deps.secrets.generate,
+                **author,
+            )
         admitted = msgspec.structs.replace(admitted, is_changed=admitted.is_changed or bool(upgrades))
         _log_admitted(request, admitted)
         removal_warnings = tuple(f"service {service} is removed" for service in admitted.removed)
@@ -134,6 +141,7 @@ class DeploymentRoutes(Controller):
             is_changed=admitted.is_changed,
             upgrades=upgrades,
             taken=promotion.summary,
+            copied=copied,
         )
         status = 201 if admitted.is_changed else 200
         return Response(details, status_code=status, headers={"ETag": etag(details.revision)})

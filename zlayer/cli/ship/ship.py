@@ -188,6 +188,8 @@ def _report(
     *,
     detach: bool,
 ) -> None:
+    for report in accepted.copied:
+        click.echo(f"copied    {printable(report)}", err=True)
     for warning in accepted.warnings:
         click.echo(f"warning: {warning}", err=True)
     if detach:

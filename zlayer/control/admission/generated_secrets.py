@@ -60,7 +60,8 @@ def _check_still_expanded(asked: Deployment, before: Deployment) -> None:
 
 def _check_databases_are_new(stored: StoredState, asked: Deployment, new: set[str]) -> None:
     """Raise ConflictError for a new password of a database that has data: the image sets it only in an empty volume."""
-    volumes = {key[1] for key in stored.cache.snapshot(stored.tables.volumes) if key[0] == asked.key}
+    records = stored.cache.snapshot(stored.tables.volumes).items()
+    volumes = {key[1] for key, record in records if key[0] == asked.key and not record.value.is_for_preview}
     for service in asked.services.values():
         used = (one.name for one in service.volumes if one.target.startswith(_DATABASE_FOLDERS))
         volume = next((name for name in used if name in volumes), None)

@@ -13,23 +13,38 @@ from zlayer.errors import ConflictError, ForbiddenError
 from zlayer.model.deployment import (
     AdaptiveScale,
     BackupPolicy,
+    CommandCheck,
     Deployment,
     Endpoint,
     FixedScale,
+    Health,
     Reserve,
     Resources,
     Scale,
     Service,
 )
 from zlayer.model.edge.http_rules import BasicAuth
-from zlayer.model.previews import PREVIEW, PreviewPolicy
+from zlayer.model.previews import NONE, PREVIEW, SEED_MARK, PreviewPolicy, is_postgres
 from zlayer.model.records import DeploymentRecord
 from zlayer.model.security.certificates import service_host
+from zlayer.model.storage.database_logins import POSTGRES_LOGIN
 
 _IDLE_S = 900.0
 _MEMORY_BYTES = 512 << 20
 _CPU_WEIGHT = 20
 _MAX_SHOWN = 5
+# The image sets its password only in an empty volume. As a part of the health check, this is repeated after a kill,
+# and is done before the server's clients start. The arguments are the check itself.
+_SET_PASSWORD = f"""\
+if [ -e "$PGDATA/{SEED_MARK}" ]; then (
+{POSTGRES_LOGIN}WANTED=$(setting POSTGRES_PASSWORD) psql --no-psqlrc -qw -v ON_ERROR_STOP=1 -d postgres <<'end'
+set log_statement = none; set log_min_duration_statement = -1;
+\\set wanted `printf %s "$WANTED"`
+alter role current_user password :'wanted';
+end
+) && rm "$PGDATA/{SEED_MARK}" || exit 1; fi
+exec "$@"
+"""
 
 
 def policy_of(base: str, production: DeploymentRecord | None) -> PreviewPolicy:
@@ -53,10 +68,18 @@ def as_preview(spec: Deployment, production: Deployment, policy: PreviewPolicy) 
             scale=_scale_of(service),
             backup=BackupPolicy(schedule="never") if service.volumes or service.backup else None,
             standby=None,
+            health=_setting_password(service.health)
+            if policy.data != NONE and is_postgres(service)
+            else service.health,
         )
         for name, service in spec.services.items()
     }
     return msgspec.structs.replace(spec, services=services)
+
+
+def _setting_password(health: Health) -> Health:
+    argv = health.check.argv if isinstance(health.check, CommandCheck) else ("pg_isready", "-h", "127.0.0.1")
+    return msgspec.structs.replace(health, check=CommandCheck(argv=("sh", "-c", _SET_PASSWORD, "sh", *argv)))
 
 
 def _limit_resources(asked: Resources, in_production: Service | None) -> Resources:

@@ -139,7 +139,8 @@ def check_limits(stored: StoredState, spec: Deployment, limits: CallerLimits) ->
 def _has_leftovers(stored: StoredState, deployment: str) -> bool:
     """Return whether there are volumes or generated secrets of a deployment with this key."""
     prefix = generated_prefix(deployment)
-    return any(key[0] == deployment for key in stored.cache.snapshot(stored.tables.volumes)) or any(
+    volumes = stored.cache.snapshot(stored.tables.volumes).items()
+    return any(key[0] == deployment and not record.value.is_for_preview for key, record in volumes) or any(
         key[0].startswith(prefix) for key in stored.cache.snapshot(stored.tables.secrets)
     )
 

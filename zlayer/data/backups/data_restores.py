@@ -439,6 +439,10 @@ class DataRestores:
             name, spec, password, proven_by=proven_by, source=source, usable=usable, is_temporary=is_temporary
         )
 
+    async def load_dump(self, backup: DataBackup, copy: Deployment) -> None:
+        """Deploy `copy`, and load the backup's dump into it. The caller removes it. Raises as `restore`."""
+        await self._restore_database(backup, copy)
+
     async def _restore_database(
         self, backup: DataBackup, copy: Deployment, query: str = "", *, is_proof: bool = False
     ) -> str:

@@ -36,6 +36,15 @@ NODE_REMOVED = "its node was removed"  # a `VolumeView.problem`
 IMAGE_VOLUMES = "@"  # prefix in keys of `image_volume_key`; deployment files cannot use it in a volume's name
 
 
+class SeedMark(msgspec.Struct, frozen=True, kw_only=True):
+    """Marks a volume that zlayer has made for the data of previews, and may remove."""
+
+    base: str  # the key of production
+    recipe: str  # identifies the source and its preparation
+    made_at: float  # of the backup
+    state: Literal["unfinished", "seed", "copy"] = "unfinished"  # copy: for a preview that is not deployed yet
+
+
 class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     """`volumes/D/NAME[/REPLICA]`: created with the placement of the first replica that mounts the volume. It stays
     after the deployment was deleted, like the data.
@@ -49,6 +58,12 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     # Unix seconds; extended while the operation runs, so that a killed server blocks nothing for long
     busy_until: float = 0.0
     replaced_at: float = 0.0  # when it last got other data, by a restore, a release or a takeover
+    seed: SeedMark | None = None
+
+    @property
+    def is_for_preview(self) -> bool:
+        """Whether it is the copy of a seed, and waits for its preview."""
+        return self.seed is not None and self.seed.state == "copy"
 
     def is_busy(self, now: float) -> bool:
         """Return whether no replica may be placed. A lock that ends days ahead was written with a wrong clock."""

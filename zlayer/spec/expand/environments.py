@@ -6,14 +6,14 @@ from collections.abc import Iterator
 import msgspec
 
 from zlayer.model.deployment import PRODUCTION, environment_deployment
-from zlayer.model.previews import PREVIEW, PreviewLogin, PreviewPolicy, preview_deployment, preview_name
+from zlayer.model.previews import NONE, PREVIEW, PreviewLogin, PreviewPolicy, preview_deployment, preview_name
 from zlayer.model.security.certificates import service_host
 from zlayer.spec.document import Mapping, Node, Scalar, Sequence
 from zlayer.spec.expand.nodes import child, items_of, key_index, make_node, maps_of, text_of, value_of, with_entries
 from zlayer.spec.expand.references import hosts_of, is_public_http
 from zlayer.spec.fields_image import BUILD
 from zlayer.spec.mistakes import Path, Report, did_you_mean, show_text
-from zlayer.spec.scalar_shapes import NETWORK, SECRET_NAME, duration
+from zlayer.spec.scalar_shapes import NETWORK, SECRET_NAME, SERVICE_NAME, duration
 from zlayer.spec.scalars import ScalarError, parse_host
 from zlayer.spec.shapes import INVALID, MAX_HINTED_ERRORS, Integer, MapOf, OneOrMany, ParsedScalar, Schema, Shape
 from zlayer.spec.static.fields import STATIC
@@ -134,6 +134,17 @@ PREVIEWS = Table(
         ),
         Field("like", ENVIRONMENT_NAME, "An environment whose `services` apply first.", default_text="none"),
         ENVIRONMENT.field("services"),
+        Field(
+            "data",
+            ParsedScalar("`none`, `production` or an environment", "write e.g. `staging`", kinds=("str",)),
+            "A new preview starts with the PostgreSQL databases in the newest backup of this environment.",
+        ),
+        Field(
+            "prepare",
+            SERVICE_NAME,
+            "A job of that environment that masks or cuts the data first, or `none`.",
+            default_text="none; required with `data: production`",
+        ),
         Field("keep", duration(), "A preview is removed with its data so long after its last change.", "keep_s"),
         Field("max", Integer(1, 100), "How many previews may exist."),
         Field("auth", _LOGIN, "Replaces `auth` of all public endpoints.", default_text="none"),
@@ -205,6 +216,35 @@ def preview_policy(root: Mapping) -> PreviewPolicy:
     assert isinstance(draft, Draft)  # noqa: S101  # `find_environments` has checked it
     entry = draft.build()
     return PreviewPolicy(**{name: getattr(entry, name) for name in PreviewPolicy.__struct_fields__})
+
+
+def check_preview_data(root: Mapping, policy: PreviewPolicy, report: Report) -> None:
+    """Report `data` and `prepare` that cannot work, or that endanger the data of production."""
+    entry = child(root, "environments", PREVIEW)
+    if not isinstance(entry, Mapping):
+        return
+
+    def refuse(key: str, text: str, fix: str) -> None:
+        report.error(key_index(entry, key), ("environments", PREVIEW, key), text, fix)
+
+    if policy.data == PREVIEW or not (policy.data in (NONE, PRODUCTION) or child(root, "environments", policy.data)):
+        refuse("data", f"there is no environment {show_text(policy.data)}", "write none, production or an environment")
+    if policy.data == PRODUCTION and not policy.prepare:
+        text = "everyone who may push a branch can read this data"
+        refuse("data", text, "add `prepare: JOB` to mask it, or `prepare: none`")
+    if policy.data == PRODUCTION and policy.auth is None and not policy.allow:
+        refuse("data", "the previews would show production's data to everyone", "add `auth` or `allow`")
+    if policy.prepare in ("", NONE):
+        return
+    places = (("environments", policy.data, "services"), ("services",))
+    modes = {text_of(root, *place, policy.prepare, "job", "on_deploy") for place in places} - {""}
+    if policy.data == NONE:
+        refuse("prepare", "there is no data to prepare", "add `data`, or remove prepare")
+    elif text_of(root, "services", policy.prepare, "rtype") != "job":
+        refuse("prepare", f"there is no job {show_text(policy.prepare)}", "add it to services, with `rtype: job`")
+    elif modes != {"register"} or not text_of(root, "services", policy.prepare, "job", "on_deploy"):
+        text = f"a deploy would run {policy.prepare} on the real data"
+        refuse("prepare", text, f"write `job: {{on_deploy: register}}` in services.{policy.prepare}")
 
 
 def check_branch(root: Mapping, name: str, branch: str, report: Report) -> None:

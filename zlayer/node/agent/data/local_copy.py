@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 from zlayer.base.volume_paths import open_folder
+from zlayer.errors import ConflictError
 from zlayer.node.agent.data.volume_files import (
     Entry,
     copy_attributes_of,
@@ -20,8 +21,10 @@ from zlayer.node.agent.data.volume_files import (
     remove_place,
     walk_volume,
 )
+from zlayer.node.agent.volumes.volume_content import VolumeReplacement, open_volume
 
 CLOCK_NS = 2 * 10**9  # time stamps of files may be that much older than the change
+_MIN_FREE_SHARE = 0.1  # of the disk, after a copy to a new volume
 _Place = tuple[str, ...]
 
 
@@ -85,6 +88,30 @@ class LocalCopy:
                 remove_place(root, place)
             for entry in folders:  # at the end, because each new entry changes its folder's time
                 copy_attributes_of(entry, self._volume, root)
+
+
+def copy_to_new_volume(source: Path, volume: Path, size_bytes: int | None) -> None:
+    """Copy a volume that nothing uses. After an error or a kill, the new one has no data. Raises ConflictError,
+    HostError, OSError."""
+    if not open_volume(source):
+        raise ConflictError("the volume to copy has no data", where=str(source))
+    disk = os.statvfs(source.parent)
+    if (
+        free_bytes(source.parent) - survey_volume(source, ()).used_bytes
+        < _MIN_FREE_SHARE * disk.f_blocks * disk.f_frsize
+    ):
+        raise ConflictError(
+            f"the copy would leave less than {_MIN_FREE_SHARE:.0%} of the disk free",
+            where=str(source.parent),
+            fix="remove previews or other data: zlayer volume ls",
+        )
+    replacement = VolumeReplacement(volume, size_bytes, is_replaced=False)
+    try:
+        LocalCopy(source, replacement.folder, ()).update(since_ns=0)
+    except BaseException:
+        replacement.drop()
+        raise
+    replacement.keep()
 
 
 def free_bytes(folder: Path) -> int:

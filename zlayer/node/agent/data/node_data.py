@@ -32,6 +32,7 @@ from zlayer.model.storage.volumes import VolumeKey
 from zlayer.node.agent.data.data_folders import DataFolders
 from zlayer.node.agent.data.dump_load import DumpLoad
 from zlayer.node.agent.data.dumps_core import has_database
+from zlayer.node.agent.data.local_copy import copy_to_new_volume
 from zlayer.node.agent.data.replica_save import NOT_SAVED, ReplicaSave
 from zlayer.node.agent.data.restic import NO_REPOSITORY, Restic
 from zlayer.node.agent.data.snapshots_core import CONTENT_TAG, Snapshot, backup_tags, incomplete_snapshots
@@ -45,7 +46,7 @@ from zlayer.node.agent.data.volume_files import (
     merge_staged,
     read_layout,
 )
-from zlayer.node.agent.volumes.node_volumes import PauseReplicas, disk_errors
+from zlayer.node.agent.volumes.node_volumes import PauseReplicas, disk_errors, volume_folder
 from zlayer.node.agent.volumes.volume_archive import pack, unpack
 from zlayer.node.agent.volumes.volume_content import VolumeReplacement, exchange_volumes, open_volume
 from zlayer.node.agent.volumes.volume_mounts import disk_image_path, remember_volume, run_in_volume_thread
@@ -191,6 +192,13 @@ class NodeData:
             raise
         await asyncio.shield(run_in_volume_thread(replacement.keep))
         await run_in_volume_thread(remember_volume, folder, self._paths)
+
+    async def copy_volume(self, source: VolumeKey, volume: VolumeKey, size_bytes: int | None) -> None:
+        """Copy a volume that nothing uses to a new volume. Raises ConflictError, HostError."""
+        folder = volume_folder(self._paths, volume)
+        with disk_errors(volume):
+            await run_in_volume_thread(copy_to_new_volume, volume_folder(self._paths, source), folder, size_bytes)
+            await run_in_volume_thread(remember_volume, folder, self._paths)
 
     async def restore_files(
         self, repository: Repository, part: DataPart, volume: VolumeKey, method: BackupMethod
