@@ -13,6 +13,20 @@ pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1200)]
 
 EMAIL, REMOTE = "ada@private.example", "login-of-publisher"
 MASK = "update people set email = 'masked'"
+# The node sends SIGKILL to itself after the method that the file names
+KILLS = """
+import os, pathlib
+from zlayer.data.databases.seeds import Seeds
+def killing(method):
+    async def run(*words):
+        result, wanted = await method(*words), pathlib.Path({file!r})
+        if wanted.exists() and wanted.read_text() == method.__name__:
+            wanted.unlink()
+            os.kill(os.getpid(), 9)
+        return result
+    return run
+Seeds._prepare, Seeds._copy = killing(Seeds._prepare), killing(Seeds._copy)
+"""
 
 
 def shop_file(image: str, **preview: object) -> str:
@@ -85,3 +99,33 @@ def test_previews_get_masked_copies_with_their_own_password(tmp_path) -> None:
         run("deploy", str(file))
         wait_until(lambda: not seeds())
         assert sql("shop", "select email from people order by 1") == f"{EMAIL} later"
+
+
+def test_a_killed_node_leaves_neither_unmasked_data_nor_half_a_preview(tmp_path) -> None:
+    write_layout(tmp_path / "17", ["postgres:17"])
+    file = tmp_path / "zlayer.yaml"
+    file.write_text(shop_file(f"oci:{tmp_path / '17'}", data="production", prepare="mask", allow=["10.0.0.0/8"]))
+    with Instance() as node:
+        node.preparation = KILLS.format(file=str(node.base / "kill"))
+        node.start()
+
+        def sql(name: str, text: str) -> str:
+            return node.zlayer("exec", f"{name}/db", "--", "psql", "-qAtc", text).stdout.strip()
+
+        def others() -> list[str]:
+            return [one["name"] for one in node.json("volume", "ls") if not one["name"].startswith("shop/")]
+
+        node.zlayer("deploy", str(file), timeout_s=600)
+        sql("shop", f"create table people as select '{EMAIL}' as email")
+        with rest_server(node.base / "offsite", node.space.enter([])) as address:
+            node.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
+            node.zlayer("backup", "create", "shop/db", timeout_s=600)
+            for point, seeds in (("_prepare", 0), ("_copy", 1)):
+                (node.base / "kill").write_text(point)
+                node.zlayer("ship", str(file), "--preview", "a", timeout_s=600, check=False)
+                assert node.server.wait(timeout=30) == -9, point
+                node.start()
+                node.wait(lambda seeds=seeds: len(others()) == seeds, f"the removal after {point}", 300)
+                assert all("-seed-" in name and "-raw" not in name for name in others())
+            node.zlayer("ship", str(file), "--preview", "a", timeout_s=600)
+        assert [sql(name, "select email from people") for name in ("shop-preview-a", "shop")] == ["masked", EMAIL]

@@ -64,7 +64,7 @@ class Seeds:
         self._copies = restores.copies
         self._making: dict[str, asyncio.Task[None]] = {}  # by recipe
         self._copying: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # by production's key
-        self._changed = cache.changed(tables.deployments, tables.volume_claims)
+        self._changed = cache.changed(tables.deployments)
 
     @contextlib.asynccontextmanager
     async def copied(self, preview: Deployment) -> AsyncIterator[tuple[str, ...]]:
@@ -82,9 +82,8 @@ class Seeds:
         await self._admission.preview(preview)  # a refusal should not wait for a seed
         for recipe in recipes:
             await self._ensure(recipe)
-        keys = [key for one in recipes for key in volume_keys(preview.services[one.service.name], preview.key, 1)]
         try:
-            async with self._volumes.claims.hold(keys, "is being copied from a seed"):
+            async with self._claim("is being copied from a seed", preview.key):
                 async with self._copying[preview.base.lower()]:
                     reports = [await self._copy(recipe, preview) for recipe in recipes]
                 yield tuple(reports)
@@ -126,7 +125,7 @@ class Seeds:
         raw_keys, keys = (volume_keys(one.services[service], one.key, 1) for one in (raw, seed))
         mark = SeedMark(base=recipe.base, recipe=recipe.id, made_at=backup.made_at)
         try:
-            async with self._volumes.claims.hold((*raw_keys, *keys), "becomes a seed"):
+            async with self._claim("becomes a seed", raw.key, seed.key):
                 await self._create((*raw_keys, *keys), self._choose_node(backup), mark)
                 await self._copies.place(seed, service)
                 await self._restores.load_dump(backup, raw)
@@ -140,8 +139,12 @@ class Seeds:
                 await asyncio.gather(self._copies.stop(seed.name), self._copies.stop(raw.name))
                 await self._set_marks(keys, msgspec.structs.replace(mark, state="seed"))
         finally:
-            for one in (raw, seed):
-                await self._end_quietly(one.key)
+            await self._end_all()
+
+    def _claim(self, activity: str, *deployments: str) -> contextlib.AbstractAsyncContextManager[None]:
+        """Claim all marked volumes of the deployments. The key is that of no volume, since a claim of a real one would
+        keep its deployment from being deleted."""
+        return self._volumes.claims.hold([(name, "*") for name in deployments], activity)
 
     def _choose_node(self, backup: DataBackup) -> NodeId:
         return backup.node if (backup.node,) in self._cache.snapshot(self._tables.stats) else self._nodes.own
@@ -210,9 +213,12 @@ class Seeds:
     async def watch(self) -> None:
         """One turn of the leader's loop: remove what is interrupted, replaced, or needed by no policy."""
         await self._cache.reached(1)
+        await self._end_all()
+        await self._changed.wait(_CHECK_S)
+
+    async def _end_all(self) -> None:
         for name in sorted({key[0] for key in self._list_marks()}):
             await self._end_quietly(name)
-        await self._changed.wait(_CHECK_S)
 
     async def _end_quietly(self, name: str) -> None:
         try:
@@ -226,7 +232,7 @@ class Seeds:
         marks = {key: mark for key, mark in self._list_marks().items() if key[0] == name}
         if not marks or any(self._is_current(key, mark) for key, mark in marks.items()):
             return
-        async with self._volumes.claims.hold(list(marks), "is being removed"):
+        async with self._claim("is being removed", name), self._copying[next(iter(marks.values())).base]:
             if any(self._list_marks().get(key) != mark for key, mark in marks.items()):
                 return
             if any(mark.state == "copy" for mark in marks.values()) and self._is_deployed(name):

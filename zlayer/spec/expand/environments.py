@@ -236,13 +236,14 @@ def check_preview_data(root: Mapping, policy: PreviewPolicy, report: Report) -> 
         refuse("data", "the previews would show production's data to everyone", "add `auth` or `allow`")
     if policy.prepare in ("", NONE):
         return
-    places = (("environments", policy.data, "services"), ("services",))
-    modes = {text_of(root, *place, policy.prepare, "job", "on_deploy") for place in places} - {""}
+    override = child(root, "environments", policy.data, "services", policy.prepare, "job")
+    is_kept = override is None or (isinstance(override, Mapping) and "on_deploy" not in override.entries)
+    jobs = (child(root, "services", policy.prepare, "job"), *(() if is_kept else (override,)))
     if policy.data == NONE:
         refuse("prepare", "there is no data to prepare", "add `data`, or remove prepare")
     elif text_of(root, "services", policy.prepare, "rtype") != "job":
         refuse("prepare", f"there is no job {show_text(policy.prepare)}", "add it to services, with `rtype: job`")
-    elif modes != {"register"} or not text_of(root, "services", policy.prepare, "job", "on_deploy"):
+    elif not all(isinstance(job, Mapping) and text_of(job, "on_deploy") == "register" for job in jobs):
         text = f"a deploy would run {policy.prepare} on the real data"
         refuse("prepare", text, f"write `job: {{on_deploy: register}}` in services.{policy.prepare}")
 
