@@ -34,6 +34,10 @@ class PreviewPolicy(msgspec.Struct, frozen=True, kw_only=True):
     data: str = NONE  # the environment whose backups new previews start with
     prepare: str = ""  # its job that masks them; NONE: the file says that there is none
 
+    def is_prepared_by(self, environment: str, job: str) -> bool:
+        """Return whether this job of an environment is the one that masks its data for previews."""
+        return self.prepare != NONE and (self.data, self.prepare) == (environment, job)
+
 
 def preview_name(branch: str) -> str:
     """Return the branch as a part of names and hosts. A hash distinguishes branches that had to be changed."""

@@ -8,6 +8,7 @@ from rig.api.remote import reached
 from rig.control.control_plane import NODE, serving
 
 from zlayer.data.previews import Previews
+from zlayer.errors import ConflictError
 from zlayer.model.previews import preview_name
 from zlayer.model.records import ScaleRecord
 from zlayer.model.security.access import ApiKeyRequest
@@ -182,3 +183,12 @@ async def test_ship_previews_the_branch_that_is_checked_out(tmp_path):
     async with production(tmp_path) as api:
         done = await api.zlayer("ship", str(folder / "zlayer.yaml"), "--detach", "--preview")
         assert f"shop-preview-{preview_name('fix/cart')}" in keys(api, api.tables.deployments), done
+
+
+async def test_the_job_that_masks_data_does_not_run_on_its_source(tmp_path):
+    job = "  mask: {rtype: job, job: {on_deploy: register}, image: {name: registry.test/web:v1}}\n"
+    text = FILE.replace("environments:", f"{job}environments:").replace("max: 2", "data: production, prepare: mask")
+    async with production(tmp_path, text) as api:
+        assert "add the job" in (await ship(api, text)).json["fix"]  # it has no database to prepare
+        with pytest.raises(ConflictError, match="would change the real data"):
+            await api.deps().jobs.trigger("shop.mask")

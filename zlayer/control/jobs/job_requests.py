@@ -19,7 +19,7 @@ from zlayer.control.replicas.readiness_core import why_not_ready
 from zlayer.errors import ConflictError, InvalidError, NotFoundError
 from zlayer.model.allocation import AllocationView, RunCommand
 from zlayer.model.cron_times import next_time
-from zlayer.model.deployment import Service
+from zlayer.model.deployment import PRODUCTION, Service
 from zlayer.model.job_api import CronDetails, JobDetails, RunDetails
 from zlayer.model.jobs import JobRecord, RunRecord, has_runs
 from zlayer.model.records import Decision, DeploymentRecord
@@ -146,6 +146,15 @@ class JobRequests:
             raise ConflictError(
                 f"deployment {deployment.spec.name} is being deleted",
                 fix="wait until it is deleted, then deploy it again",
+            )
+        spec = deployment.spec
+        production = stored.find(tables.deployments, (spec.base or spec.name).lower()).value
+        policy = production.spec.previews if production is not None else None
+        if policy is not None and policy.is_prepared_by(spec.environment or PRODUCTION, service.name):
+            raise ConflictError(
+                f"{spec.name}.{service.name} would change the real data",
+                why="it is the job `prepare` of the previews, which zlayer runs on a copy",
+                fix="try it in a preview: zlayer ship --preview",
             )
         runs = self._runs_of(deployment.spec.key, service.name)
         existing = next((run.value for run in runs if request and run.value.request == request), None)
