@@ -46,6 +46,7 @@ class App(ABC):
     name: ClassVar[str]  # of the deployment, and of its folder in `projects`
     projects: ClassVar[Path] = EXAMPLES
     steps: ClassVar[tuple[str, ...]] = STEPS
+    timed_steps: ClassVar[tuple[str, ...]] = ()  # those with limits for an idle machine: other apps pause meanwhile
     layers: ClassVar[tuple[Layer, ...]] = ()  # files that the app needs beside images
     updated: ClassVar[tuple[str, ...]]  # the services that get a new image
     with_data: ClassVar[tuple[str, ...]] = ()  # the services that are backed up, in the order of their restores
@@ -65,6 +66,7 @@ class App(ABC):
         self.deploy_limit = DEPLOY_LIMIT
         self.records: set[str] = set()
         self.backed_up: set[str] | None = None
+        self.figures: list[str] = []  # of the present step
         self._is_installed = False
 
     @classmethod
@@ -229,6 +231,11 @@ class App(ABC):
         self.use()
 
     # -- for steps and clients -------------------------------------------------------------------------------------
+
+    def report(self, figure: str) -> None:
+        """Print a measurement, and again at the end of the run."""
+        print(figure)
+        self.figures.append(figure)
 
     def check_records(self) -> None:
         """Store one more record; the app must have exactly the stored ones."""

@@ -53,11 +53,12 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter):
     """Print the table after pytest's own summary."""
     yield
     cells: dict[str, dict[str, str]] = {name: {} for name in terminalreporter.config.getoption("--apps").split()}
-    reasons = []
+    reasons, figures = [], []
     for outcome, result in RESULTS.items():
         for report in terminalreporter.stats.get(outcome, ()):
             app, step, took_s = dict(report.user_properties)["step"]
             cells[app][step] = f"{result} {took_s:.0f}"
+            figures += [f"{app} {step}: {figure}" for figure in dict(report.user_properties)["figures"]]
             reasons += [f"{app} {step}: {report.wasxfail.removeprefix('reason: ')}"] if outcome == "xfailed" else []
     rows = [("app", *STEPS, "other steps")]
     for app, steps in sorted(cells.items()):
@@ -66,6 +67,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter):
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     terminalreporter.section("known faults")
     terminalreporter.line("\n".join(sorted(reasons)) or "none")
+    terminalreporter.section("figures")
+    terminalreporter.line("\n".join(sorted(figures, key=lambda line: line.split()[0])) or "none")
     terminalreporter.section("results, with seconds")
     for row in rows:
         terminalreporter.line("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())

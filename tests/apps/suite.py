@@ -58,6 +58,8 @@ def pytest_generate_tests(metafunc):
 def test_step(app, step, turns, request):
     fault = KNOWN_FAULTS.get((app.name, step))
     turns.take(RANKS[app.name])
+    turns.begin_step(is_alone=step in app.timed_steps)
+    app.figures.clear()
     started = time.monotonic()
     if fault is not None and fault.is_slow:
         turns.release()
@@ -76,6 +78,8 @@ def test_step(app, step, turns, request):
     finally:
         app.deploy_limit = DEPLOY_LIMIT
         request.node.user_properties.append(("step", (app.name, step, time.monotonic() - started)))
+        request.node.user_properties.append(("figures", list(app.figures)))
+        turns.end_step()
     assert fault is None, "this step works now: remove its row from tests/apps/known_faults.py"
 
 

@@ -16,6 +16,7 @@ class Turns:
         self._folder = folder
         self._count = 2 * len(os.sched_getaffinity(0))  # steps wait about as long as they compute
         self._turn: IO[str] | None = None
+        self._step: IO[str] | None = None
 
     def take(self, rank: int) -> None:
         """Wait until a turn is free and no process of a lower rank waits, unless this process has a turn."""
@@ -29,8 +30,28 @@ class Turns:
                     turns = (self._try_lock(f"turn-{number}", fcntl.LOCK_EX) for number in range(self._count))
                     self._turn = next(filter(None, turns), None)
 
+    def begin_step(self, *, is_alone: bool) -> None:
+        """Wait while another app has a step that must be alone; for such a step, until all others have ended."""
+        deadline = time.monotonic() + WAIT_LIMIT_S
+
+        def lock(name: str, kind: int) -> IO[str]:
+            while (file := self._try_lock(name, kind)) is None:
+                assert time.monotonic() < deadline, f"no step could begin for {WAIT_LIMIT_S} s: another app hangs"
+                time.sleep(0.2)
+            return file
+
+        with lock("next-step", fcntl.LOCK_EX):  # no further step begins while this one waits
+            self._step = lock("steps", fcntl.LOCK_EX if is_alone else fcntl.LOCK_SH)
+
+    def end_step(self) -> None:
+        """Let a step begin that must be alone."""
+        if self._step is not None:
+            self._step.close()
+            self._step = None
+
     def release(self) -> None:
         """Let another app work."""
+        self.end_step()
         if self._turn is not None:
             self._turn.close()
             self._turn = None
