@@ -13,6 +13,7 @@ from zlayer.data.backups.data_schedule import DataSchedule
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.backups.state_uploads import StateUploads
 from zlayer.data.databases.major_upgrades import MajorUpgrades
+from zlayer.data.databases.seed_volumes import SeedParts
 from zlayer.data.databases.seeds import Seeds
 from zlayer.data.databases.upgrade_switches import UpgradeParts
 from zlayer.data.node_calls import NodeImages
@@ -107,6 +108,18 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         volumes=volumes,
         copies=restores.copies,
     )
+    seed_parts = SeedParts(
+        tables=tables,
+        cache=cache,
+        clock=parts.clock,
+        nodes=nodes,
+        images=parts.images,
+        admission=admission,
+        secrets=parts.secrets,
+        volumes=volumes,
+        backups=backups,
+        restores=restores,
+    )
     return Data(
         volumes=volumes,
         moves=moves,
@@ -115,7 +128,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         restores=restores,
         schedule=DataSchedule(tables, cache, backups, restores, clock),
         upgrades=MajorUpgrades(upgrade_parts, backups, restores.exchanges),
-        seeds=Seeds(tables, cache, parts.clock, nodes, admission, volumes, backups, restores),
+        seeds=Seeds(seed_parts),
         state_backups=state_backups,
         state_uploads=state_uploads,
         parts=parts,

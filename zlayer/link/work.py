@@ -340,6 +340,16 @@ class FindDatabases(Call[tuple[VolumeKey, ...]], frozen=True, kw_only=True):
     volumes: tuple[VolumeKey, ...]
 
 
+class FindSecret(Call[str], frozen=True, kw_only=True):
+    """Search the files of a volume for secrets and databases. The answer names the first file with one; empty: none."""
+
+    volume: VolumeKey
+    values: tuple[tuple[str, bytes], ...]  # each with the name of its secret
+
+    def __repr__(self) -> str:
+        return f"FindSecret({self.volume!r})"
+
+
 class CheckFolder(Call[None], frozen=True, kw_only=True):
     """Check that a restore can replace a host folder."""
 

@@ -139,6 +139,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self.count_offline())
             case w.FindDatabases(volumes=volumes):
                 yield msgspec.json.encode(await self._data.find_databases(volumes))
+            case w.FindSecret(volume=volume, values=values):
+                yield msgspec.json.encode(await self._data.find_secret(volume, values))
             case w.FindDataFolders(volumes=volumes):
                 yield msgspec.json.encode(await self._upgrades.find_data_folders(volumes))
             case w.TransferDatabases(source=old, target=new, is_trial=is_trial):

@@ -359,7 +359,7 @@ class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):
     note: str = ""  # of the deploy that the current revision stems from, such as a git commit
     is_asleep: bool = False  # it is ready, and nothing runs until the next request
     taken: str = ""  # with `images_from`: the services whose images the request has taken, and from which revision
-    copied: tuple[str, ...] = ()  # of a new preview: reports about the databases that the request has copied
+    copied: tuple[str, ...] = ()  # of a new preview: reports about the data that the request has copied
 
 
 class DeploymentProgress(msgspec.Struct, frozen=True, kw_only=True):

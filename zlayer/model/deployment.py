@@ -822,6 +822,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     generated: tuple[str, ...] = ()  # the secrets that the file names by `$R:`; admission creates missing ones
     previews: PreviewPolicy | None = None  # of production; None: it has none
     branch: str = ""  # of a preview: the last part of its name
+    data_from: str = ""  # of a preview: the environment whose data it has started with; empty: none
 
     @property
     def grantee(self) -> str:

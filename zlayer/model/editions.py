@@ -58,6 +58,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Deployment.generated": 3,
         "Deployment.previews": 3,
         "Deployment.branch": 3,
+        "Deployment.data_from": 3,
         "VolumeRecord.seed": 3,
         "Endpoint.cache": 3,
         "Service.static": 3,

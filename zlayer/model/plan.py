@@ -47,6 +47,7 @@ class PlanView(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()  # descriptions of further changes
     warnings: tuple[str, ...] = ()
     restores: int | None = None  # of an undo: the revision whose spec would be deployed
+    waits_for: tuple[str, ...] = ()  # of a new preview: the seeds that its deploy would have to make first
 
 
 class RevisionView(msgspec.Struct, frozen=True, kw_only=True):

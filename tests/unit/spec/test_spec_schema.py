@@ -64,7 +64,7 @@ def test_declarations_and_records_have_the_same_fields(path: str, table: Table) 
         # The name is the key in the file. References in texts, standbys, restarts and secrets set the others.
         recorded -= {"name", "filled", "follows", "copy_of", "borrowed", "restarts", "secrets"}
     if table.record.__name__ == "Deployment":
-        recorded -= {"base", "environment", "branch", "previews", "generated"}  # set by `environments` and by `$R:`
+        recorded -= {"base", "environment", "branch", "previews", "data_from", "generated"}  # by `environments`, `$R:`
     if table.record.__name__ == "ImageSpec":
         recorded -= {"digest", "architectures"}  # set by admission
     if table.record.__name__ == "Static":

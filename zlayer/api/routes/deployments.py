@@ -1,7 +1,6 @@
 """Routes for deployments: list, create, read, watch, restart, delete."""
 
 import asyncio
-import contextlib
 import logging
 import time
 from collections.abc import AsyncGenerator
@@ -123,7 +122,7 @@ class DeploymentRoutes(Controller):
         revision, upgrading = if_match(request), Author(note=data.note, restores=None, **author)
         upgrades = await upgrade_data(deps, deployment, revision, upgrading, is_confirmed=data.upgrades_data)
         revision = None if upgrades else revision  # each upgrade has made a revision
-        async with deps.data.seeds.copied(deployment) if deployment.branch else contextlib.nullcontext(()) as copied:
+        async with deps.data.seeds.copied(deployment, visible_to(request)) as copied:
             admitted = await deps.admission.admit(
                 deployment,
                 if_revision=revision,
@@ -137,11 +136,11 @@ class DeploymentRoutes(Controller):
         removal_warnings = tuple(f"service {service} is removed" for service in admitted.removed)
         details = msgspec.structs.replace(
             deps.deployments.get(admitted.record.spec.name),
-            warnings=warnings + image_warnings + removal_warnings,
+            warnings=warnings + image_warnings + removal_warnings + copied.warnings,
             is_changed=admitted.is_changed,
             upgrades=upgrades,
             taken=promotion.summary,
-            copied=copied,
+            copied=copied.reports,
         )
         status = 201 if admitted.is_changed else 200
         return Response(details, status_code=status, headers={"ETag": etag(details.revision)})

@@ -46,4 +46,10 @@ async def make_plan(
     plan = await deps.admission.preview(deployment, if_revision=if_match(request))
     upgrades = await describe_upgrades(deps, deployment, unbuilt=data.built)
     taken = (f"takes {promotion.summary}",) if promotion.summary else ()
-    return msgspec.structs.replace(plan, notes=(*taken, *upgrades, *plan.notes), warnings=warnings + image_warnings)
+    copied = await deps.data.seeds.describe(deployment, unbuilt=data.built)
+    return msgspec.structs.replace(
+        plan,
+        notes=(*taken, *upgrades, *(f"copies {report}" for report in copied.reports), *plan.notes),
+        warnings=warnings + image_warnings + copied.warnings,
+        waits_for=copied.waits_for,
+    )

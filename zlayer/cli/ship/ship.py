@@ -154,6 +154,8 @@ def ship(
             has_new_secret = secrets.update_existing()
             if has_new_secret:
                 revision = None  # a changed secret makes a revision
+            for seed in request_plan(client, request).waits_for if branch else ():
+                click.echo(f"waiting   for {printable(seed)}", err=True)
             with print_mistakes(request):
                 accepted = submit_with_upgrades(client, request, if_revision=revision, yes=yes)
     accepted = msgspec.structs.replace(accepted, is_changed=accepted.is_changed or has_new_secret)

@@ -107,8 +107,9 @@ class Admission:
 
     def as_preview(self, asked: Deployment) -> Deployment:
         """Return a preview's spec with the limits that production sets. Raises ConflictError."""
-        policy = self.preview_policy(asked.base)
-        return as_preview(asked, self._changes.read().deployment(asked.base).value.spec, policy)
+        policy, stored = self.preview_policy(asked.base), self._changes.read()
+        deployed = stored.find(stored.tables.deployments, asked.key).value
+        return as_preview(asked, stored.deployment(asked.base).value.spec, policy, deployed)
 
     def check_service_limits(self, deployment: str, service: Service, limits: CallerLimits) -> None:
         """Like `check_limits`, for what `switch_service` would deploy. Raises NotFoundError, too."""

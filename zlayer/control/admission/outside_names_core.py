@@ -29,6 +29,7 @@ OUTSIDE: Mapping[str, Kind | Literal["app", "host", "secret"]] = MappingProxyTyp
         "Deployment.environment": "app",
         "Deployment.previews": "app",
         "Deployment.branch": "app",
+        "Deployment.data_from": "app",
         "ImageSpec.name": "image",
         "ImageSpec.pull_secret": "login",
         "Service.env": "variable",  # and secrets

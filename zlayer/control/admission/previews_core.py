@@ -11,6 +11,7 @@ import msgspec
 from zlayer.control.admission.outside_names_core import find_outside_names, repository_of
 from zlayer.errors import ConflictError, ForbiddenError
 from zlayer.model.deployment import (
+    PRODUCTION,
     AdaptiveScale,
     BackupPolicy,
     CommandCheck,
@@ -58,8 +59,12 @@ def policy_of(base: str, production: DeploymentRecord | None) -> PreviewPolicy:
     return production.spec.previews
 
 
-def as_preview(spec: Deployment, production: Deployment, policy: PreviewPolicy) -> Deployment:
-    """Return the spec with the scale, limits and login of a preview, and without backups."""
+def as_preview(
+    spec: Deployment, production: Deployment, policy: PreviewPolicy, deployed: DeploymentRecord | None = None
+) -> Deployment:
+    """Return the spec with the scale, limits and login of a preview, and without backups. `deployed`: the preview's
+    record; None: it is new."""
+    data_from = _data_of(policy, deployed)
     services = {
         name: msgspec.structs.replace(
             service,
@@ -68,13 +73,17 @@ def as_preview(spec: Deployment, production: Deployment, policy: PreviewPolicy) 
             scale=_scale_of(service),
             backup=BackupPolicy(schedule="never") if service.volumes or service.backup else None,
             standby=None,
-            health=_setting_password(service.health)
-            if policy.data != NONE and is_postgres(service)
-            else service.health,
+            health=_setting_password(service.health) if data_from and is_postgres(service) else service.health,
         )
         for name, service in spec.services.items()
     }
-    return msgspec.structs.replace(spec, services=services)
+    return msgspec.structs.replace(spec, services=services, data_from=data_from)
+
+
+def _data_of(policy: PreviewPolicy, deployed: DeploymentRecord | None) -> str:
+    if deployed is not None:
+        return deployed.spec.data_from
+    return "" if policy.data == NONE else policy.data
 
 
 def _setting_password(health: Health) -> Health:
@@ -128,6 +137,7 @@ def check_preview(
     assert production is not None  # noqa: S101  # it has a policy
     if spec.key not in records:
         _check_new(spec, policy, records, has_leftovers=has_leftovers)
+    _check_data(spec, policy, records.get(spec.key))
     others = (record.spec for key, record in records.items() if key != spec.key)
     taken = {*api_hosts, *(host for other in others for _, endpoint in _endpoints(other) for host in endpoint.hosts)}
     refusals = dict(_refuse_names(spec, production.spec))
@@ -166,6 +176,18 @@ def _check_new(
         raise ConflictError(
             f"{spec.base} has {len(siblings)} previews, at most {policy.max} are allowed",
             fix=f"remove the oldest: zlayer down {oldest.spec.name}; or raise `max` and ship production",
+        )
+
+
+def _check_data(spec: Deployment, policy: PreviewPolicy, deployed: DeploymentRecord | None) -> None:
+    """A preview keeps its data when production's policy changes, so it also has to keep a login."""
+    if spec.data_from != _data_of(policy, deployed):
+        raise ConflictError(f"`data` of {spec.base} or the preview itself has changed meanwhile", fix="try again")
+    if spec.data_from == PRODUCTION and policy.auth is None and not policy.allow:
+        raise ConflictError(
+            f"{spec.name} has data of production, and would show it to everyone",
+            why=f"environments.{PREVIEW} of the deployed {spec.base} has neither `auth` nor `allow` by now",
+            fix=f"start over without that data: zlayer down {spec.name}, then ship again",
         )
 
 

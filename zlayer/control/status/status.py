@@ -26,7 +26,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.jobs import RunRecord
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.records import DEPLOYED, DeploymentRecord, RevisionRecord
-from zlayer.model.storage.data import is_proof
+from zlayer.model.storage.data import is_temporary
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.store import Records, Tables, WatchCache, replica_views, revision_key, run_views, service_key, views_of
 
@@ -80,7 +80,7 @@ class Deployments:
     def _names(self, is_visible: Callable[[str], bool], after: str, limit: int | None) -> Sequence[str]:
         specs = (record.value.spec for _, record in sorted(self._cache.snapshot(self._tables.deployments).items()))
         names = (
-            spec.name for spec in specs if spec.key > after.lower() and not is_proof(spec) and is_visible(spec.name)
+            spec.name for spec in specs if spec.key > after.lower() and not is_temporary(spec) and is_visible(spec.name)
         )
         return list(islice(names, limit))
 

@@ -85,6 +85,11 @@ class DataExchanges:
         self._loading: set[str] = set()  # copies into which this process restores backups
         self._changed = cache.changed(tables.data_restores)
 
+    @property
+    def claims(self) -> VolumeClaims:
+        """The claims that end with this process. Another object with this server's ID would drop those of this one."""
+        return self._claims
+
     @contextlib.asynccontextmanager
     async def reserved(
         self, deployment: str, service: str, volumes: Sequence[VolumeKey], activity: str = RESTORING

@@ -443,6 +443,11 @@ class DataRestores:
         """Deploy `copy`, and load the backup's dump into it. The caller removes it. Raises as `restore`."""
         await self._restore_database(backup, copy)
 
+    async def load_files(self, backup: DataBackup, part: DataPart, volume: VolumeKey, node: NodeId) -> None:
+        """Restore a part with files into an empty volume that nothing uses. Raises as `restore`."""
+        _, repository = await self._backups.targets.open(backup.target, backup.deployment)
+        await self._nodes.ask(node, RestoreVolume(repository=repository, part=part, volume=volume))
+
     async def _restore_database(
         self, backup: DataBackup, copy: Deployment, query: str = "", *, is_proof: bool = False
     ) -> str:

@@ -19,7 +19,7 @@ from zlayer.link.work import (
     SaveState,
 )
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, is_proof
+from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, is_temporary
 from zlayer.store import Tables, WatchCache
 
 log = logging.getLogger(__name__)
@@ -102,7 +102,7 @@ class StateUploads:
         cache, tables = self._cache, self._tables
         deployments = cache.snapshot(tables.deployments).values()
         return {
-            *(record.mod_revision for record in deployments if not is_proof(record.value.spec)),
+            *(record.mod_revision for record in deployments if not is_temporary(record.value.spec)),
             *(record.mod_revision for record in cache.snapshot(tables.secrets).values()),
             *(record.mod_revision for record in cache.snapshot(tables.backup_keys).values()),
         }

@@ -1,272 +1,225 @@
-"""Gives new previews a copy of a seed: a stopped PostgreSQL server with the prepared data of a backup.
+"""Gives new previews a copy of the seeds: volumes with the prepared data of a backup.
 
-Each volume that is made here has a `SeedMark` in its record before it has data, and only volumes with a mark are
-removed. The operation claims them while it works, so the leader removes what a killed one has left.
+seeds_core.py decides what is copied, seed_making.py makes a seed, and seed_volumes.py keeps the records.
 """
 
 import asyncio
 import contextlib
 import logging
-import secrets
 import time
-from collections import defaultdict
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 
 import msgspec
 
-from zlayer.base.clock import Clock
-from zlayer.control import Admission
-from zlayer.data.backups.data_backups import DataBackups
-from zlayer.data.backups.data_restores import DataRestores
-from zlayer.data.databases.seeds_core import FINISH, START_S, STRIP, Recipe, define_server, find_recipes, with_job
-from zlayer.data.node_calls import run_command
-from zlayer.data.volumes.volumes import Volumes
+from zlayer.data.databases.major_upgrades_core import Server, find_server
+from zlayer.data.databases.major_versions import IMAGE_S
+from zlayer.data.databases.seed_making import SeedMaking
+from zlayer.data.databases.seed_volumes import SeedParts, SeedVolumes
+from zlayer.data.databases.seeds_core import Copy, Recipe, check_server, find_recipes, find_source, plan_copies
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
-from zlayer.link import Nodes
-from zlayer.link.work import ContainerRef, CopyVolume, RemoveVolume, TransferDatabases
-from zlayer.model.allocation import AllocationStatus
+from zlayer.link.work import CopyVolume
 from zlayer.model.deployment import Deployment, Service
-from zlayer.model.ids import NodeId
-from zlayer.model.jobs import RunRecord
 from zlayer.model.previews import is_postgres
+from zlayer.model.records import Decision
 from zlayer.model.storage.data import DataBackup
-from zlayer.model.storage.volumes import SeedMark, VolumeKey, VolumeRecord, volume_keys
-from zlayer.store import Tables, WatchCache, replica_views, service_key
+from zlayer.model.storage.volumes import SeedMark, VolumeKey
 
 log = logging.getLogger(__name__)
 
 _CHECK_S = 60.0
-_MAX_BASE_CHARS = 40
+
+
+class Copied(msgspec.Struct, frozen=True, kw_only=True):
+    """What a new preview gets, in lines for users."""
+
+    reports: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+    waits_for: tuple[str, ...] = ()  # the seeds that have to be made first
 
 
 class Seeds:
-    """Makes, copies and removes seeds."""
+    """Copies seeds, and starts their making and removal."""
 
-    def __init__(
-        self,
-        tables: Tables,
-        cache: WatchCache,
-        clock: Clock,
-        nodes: Nodes,
-        admission: Admission,
-        volumes: Volumes,
-        backups: DataBackups,
-        restores: DataRestores,
-    ) -> None:
-        self._tables = tables
-        self._cache = cache
-        self._clock = clock
-        self._nodes = nodes
-        self._admission = admission
-        self._volumes = volumes
-        self._backups = backups
-        self._restores = restores
-        self._copies = restores.copies
+    def __init__(self, parts: SeedParts) -> None:
+        self._parts = parts
+        self._tables = parts.tables
+        self._cache = parts.cache
+        self._volumes = SeedVolumes(parts)
         self._making: dict[str, asyncio.Task[None]] = {}  # by recipe
-        self._copying: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # by production's key
-        self._changed = cache.changed(tables.deployments)
-
-    @contextlib.asynccontextmanager
-    async def copied(self, preview: Deployment) -> AsyncIterator[tuple[str, ...]]:
-        """Copy the seeds for a new preview, and yield a report of each. The caller deploys it within the context, else
-        the copies are removed. Does nothing for other deployments. Raises ConflictError, and as a restore does."""
-        if not preview.branch or self._is_deployed(preview.key):
-            yield ()
-            return
-        await self._end(preview.key)  # of an interrupted deploy
-        services = {name for name, service in preview.services.items() if is_postgres(service)}
-        recipes = [one for one in find_recipes(preview.base, self._list_specs()) if one.service.name in services]
-        if not recipes:
-            yield ()
-            return
-        await self._admission.preview(preview)  # a refusal should not wait for a seed
-        for recipe in recipes:
-            await self._ensure(recipe)
-        try:
-            async with self._claim("is being copied from a seed", preview.key):
-                async with self._copying[preview.base.lower()]:
-                    reports = [await self._copy(recipe, preview) for recipe in recipes]
-                yield tuple(reports)
-        finally:
-            await asyncio.shield(self._end_quietly(preview.key))
-
-    async def _ensure(self, recipe: Recipe) -> None:
-        """Begin a seed of the newest backup, unless there is one. Wait for it only if there is no older seed."""
-        name = f"{recipe.source}/{recipe.service.name}"
-        backup = next((one for one in self._backups.list(*name.split("/")) if one.method == "postgres"), None)
-        seed = next(iter(self._find_seed(recipe.id).values()), None)
-        if backup is None and seed is None:
-            raise ConflictError(
-                f"previews take their data from a backup of {name}, and there is none",
-                fix=f"zlayer backup target add NAME ADDRESS, if there is no target yet; zlayer backup create {name}",
-            )
-        if backup is None or (seed is not None and seed.made_at >= backup.made_at):
-            return
-        task = self._making.get(recipe.id)
-        if task is None:
-            task = self._making[recipe.id] = asyncio.create_task(self._make(recipe, backup), name="seed")
-            task.add_done_callback(lambda done: self._note_end(recipe, done))
-        if seed is None:
-            await asyncio.shield(task)
-
-    def _note_end(self, recipe: Recipe, task: asyncio.Task[None]) -> None:
-        del self._making[recipe.id]
-        if not task.cancelled() and (error := task.exception()):
-            log.error("seed not made", extra={"deployment": recipe.source, "why": str(error)})
-
-    async def _make(self, recipe: Recipe, backup: DataBackup) -> None:
-        """Load and prepare the backup in one server, and dump that into another: the first one's dead rows, log and
-        statistics still have what was removed."""
-        name, password = f"{recipe.base[:_MAX_BASE_CHARS]}-seed-{secrets.token_hex(4)}", secrets.token_hex(18)
-        known = self._cache.snapshot(self._tables.secrets).values()
-        usable = {secret.value.name for secret in known if secret.value.lets(recipe.source.lower())}
-        raw, seed = (define_server(one, recipe, password, usable) for one in (f"{name}-raw", name))
-        service = recipe.service.name
-        raw_keys, keys = (volume_keys(one.services[service], one.key, 1) for one in (raw, seed))
-        mark = SeedMark(base=recipe.base, recipe=recipe.id, made_at=backup.made_at)
-        try:
-            async with self._claim("becomes a seed", raw.key, seed.key):
-                await self._create((*raw_keys, *keys), self._choose_node(backup), mark)
-                await self._copies.place(seed, service)
-                await self._restores.load_dump(backup, raw)
-                if recipe.job is not None:
-                    await self._prepare(with_job(raw, recipe, recipe.job, password, usable), recipe.job)
-                source, target = [await self._wait_until_ready(one.name, service) for one in (raw, seed)]
-                await run_command(self._nodes, source, STRIP, {}, START_S)
-                call = TransferDatabases(source=ContainerRef.of(source), target=ContainerRef.of(target), is_trial=False)
-                await self._nodes.ask(target.node, call)
-                await run_command(self._nodes, target, FINISH, {}, START_S)
-                await asyncio.gather(self._copies.stop(seed.name), self._copies.stop(raw.name))
-                await self._set_marks(keys, msgspec.structs.replace(mark, state="seed"))
-        finally:
-            await self._end_all()
-
-    def _claim(self, activity: str, *deployments: str) -> contextlib.AbstractAsyncContextManager[None]:
-        """Claim all marked volumes of the deployments. The key is that of no volume, since a claim of a real one would
-        keep its deployment from being deleted."""
-        return self._volumes.claims.hold([(name, "*") for name in deployments], activity)
-
-    def _choose_node(self, backup: DataBackup) -> NodeId:
-        return backup.node if (backup.node,) in self._cache.snapshot(self._tables.stats) else self._nodes.own
-
-    async def _prepare(self, deployment: Deployment, job: Service) -> None:
-        key = service_key(deployment.name, job.name)
-
-        def find_end() -> RunRecord | None:
-            runs = (one.value for at, one in self._cache.snapshot(self._tables.runs).items() if at[:2] == key)
-            return next((run for run in runs if run.state not in ("waiting", "running")), None)
-
-        changed = self._cache.changed(self._tables.runs)
-        await self._admission.admit(deployment)
-        deadline = self._clock.now() + START_S + (deployment.services[job.name].job.timeout_s or 0.0)
-        while (run := find_end()) is None and self._clock.now() < deadline:
-            await changed.wait(timeout_s=_CHECK_S)
-        if run is None or run.state != "succeeded":
-            raise ConflictError(
-                f"the job {job.name} has not prepared the data of previews",
-                why=run.message if run is not None else "it did not end in time",
-                fix="correct the job, and deploy it; it reaches only its database, and gets no other secrets",
-            )
-
-    async def _wait_until_ready(self, deployment: str, service: str) -> AllocationStatus:
-        def find_ready() -> list[AllocationStatus]:
-            views = replica_views(self._cache, self._tables).get(service_key(deployment, service), ())
-            return [view.status for view in views if view.status is not None and view.status.is_ready]
-
-        await self._copies.wait(lambda: bool(find_ready()), f"{deployment}/{service}")
-        return find_ready()[0]
-
-    async def _copy(self, recipe: Recipe, preview: Deployment) -> str:
-        seed, service = self._find_seed(recipe.id), preview.services[recipe.service.name]
-        sizes = {volume.name: volume.size_bytes for volume in service.volumes}
-        pairs = {source: (preview.key, *source[1:]) for source in seed}
-        if not pairs or not set(pairs.values()) <= set(volume_keys(service, preview.key, 1)):
-            raise ConflictError(
-                f"{service.name} cannot get the data of {recipe.source}",
-                why="its volumes have other names there" if pairs else "the seed was removed meanwhile",
-                fix=f"give it the volumes of {recipe.source}/{service.name}" if pairs else "try again",
-            )
-        mark, started_at = next(iter(seed.values())), self._clock.now()
-        for source, key in pairs.items():
-            async with self._volumes.lock(source, "is being copied") as lock:
-                await self._create((key,), lock.node, msgspec.structs.replace(mark, state="copy"))
-                await self._nodes.ask(lock.node, CopyVolume(source=source, volume=key, size_bytes=sizes[key[1]]))
-        as_of = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(mark.made_at))
-        return f"{service.name}  from {recipe.source} as of {as_of}, {self._clock.now() - started_at:.0f} s"
-
-    async def _create(self, keys: Sequence[VolumeKey], node: NodeId, mark: SeedMark) -> None:
-        """Write the records of new volumes. Raises ConflictError if one exists."""
-        volumes, record = self._tables.volumes, VolumeRecord(node=node, at=self._clock.now(), seed=mark)
-        found = [self._cache.find(volumes, *key) for key in keys]
-        guards, puts = [volumes.compare(one) for one in found], [volumes.op_put(key, record) for key in keys]
-        if any(one.value is not None for one in found) or not await self._cache.write(self._tables, guards, puts):
-            raise ConflictError(f"{keys[0][0]} has volumes already", fix="try again")
-
-    async def _set_marks(self, keys: Sequence[VolumeKey], mark: SeedMark | None) -> None:
-        volumes, records = self._tables.volumes, self._cache.snapshot(self._tables.volumes)
-        found = [records[key] for key in keys if key in records and records[key].value.seed is not None]
-        guards = [volumes.compare(one) for one in found]
-        puts = [volumes.op_put(one.key, msgspec.structs.replace(one.value, seed=mark)) for one in found]
-        if len(found) != len(keys) or not await self._cache.write(self._tables, guards, puts):
-            raise ConflictError(f"the volumes of {keys[0][0]} were changed by others", fix="try again")
+        self._failed: set[str] = set()  # recipes whose last seed was not made
+        self._changed = parts.cache.changed(parts.tables.deployments)
 
     async def watch(self) -> None:
         """One turn of the leader's loop: remove what is interrupted, replaced, or needed by no policy."""
         await self._cache.reached(1)
-        await self._end_all()
+        await self._volumes.tidy_up()
         await self._changed.wait(_CHECK_S)
 
-    async def _end_all(self) -> None:
-        for name in sorted({key[0] for key in self._list_marks()}):
-            await self._end_quietly(name)
+    async def describe(self, preview: Deployment, unbuilt: Collection[str]) -> Copied:
+        """Return what `copied` would do. `unbuilt`: services whose images do not exist yet. Raises ConflictError."""
+        if not preview.data_from or self._is_deployed(preview):
+            return Copied()
+        copies, empty = await self._plan(preview, unbuilt)
+        reports, waits_for = list[str](), list[str]()
+        for copy in copies:
+            seed = self._find_seed(copy)
+            reports.append(_report(copy, max((mark.made_at for mark in seed.values()), default=copy.backup.made_at)))
+            if not seed:
+                how = f"restored, and masked by {copy.recipe.job.name}" if copy.recipe.job else "restored"
+                waits_for.append(f"a seed of {copy.recipe.name}: its backup is {how}. Later previews only copy it")
+        return Copied(reports=tuple(reports), warnings=_warn(preview, reports, empty), waits_for=tuple(waits_for))
 
-    async def _end_quietly(self, name: str) -> None:
-        try:
-            await self._end(name)
-        except ZlayerError as exc:
-            log.info("seed or copy not removed yet", extra={"deployment": name, "why": str(exc)})
+    @contextlib.asynccontextmanager
+    async def copied(self, preview: Deployment, may_read: Callable[[str], bool]) -> AsyncIterator[Copied]:
+        """Copy the seeds for a new preview. The caller deploys it within the context, else the copies are removed. Does
+        nothing for other deployments.
 
-    async def _end(self, name: str) -> None:
-        """Remove the marked volumes of a deployment, unless they are the current seed. A copy belongs to its preview
-        once that exists. Raises ConflictError while an operation has them."""
-        marks = {key: mark for key, mark in self._list_marks().items() if key[0] == name}
-        if not marks or any(self._is_current(key, mark) for key, mark in marks.items()):
+        `may_read`: whether the caller may read a deployment. Raises ConflictError, and as a restore does.
+        """
+        if preview.branch and preview.key not in self._volumes.list_specs():
+            await self._volumes.end(preview.key)  # of an interrupted deploy
+            await self._parts.admission.preview(preview)  # a refusal should not wait for a seed
+        if not preview.data_from or self._is_deployed(preview):
+            yield Copied()
             return
-        async with self._claim("is being removed", name), self._copying[next(iter(marks.values())).base]:
-            if any(self._list_marks().get(key) != mark for key, mark in marks.items()):
-                return
-            if any(mark.state == "copy" for mark in marks.values()) and self._is_deployed(name):
-                await self._set_marks(list(marks), None)
-                return
-            record = self._cache.find(self._tables.deployments, name).value
-            if record is not None and all(service.copy_of for service in record.spec.services.values()):
-                with contextlib.suppress(NotFoundError):
-                    await self._copies.stop(name)
-            for key in marks:
-                async with self._volumes.lock(key, "is being removed", self._nodes.own) as lock:
-                    if (lock.node,) in self._cache.snapshot(self._tables.nodes):  # the data of a removed node is gone
-                        await self._nodes.ask(lock.node, RemoveVolume(volume=key))
-                    lock.is_removed = True
+        copies, empty = await self._plan(preview, ())
+        await asyncio.gather(*(self._ensure(copy, may_read) for copy in copies))
+        if self._is_deployed(preview):  # by a request that has waited for the same seeds
+            yield Copied()
+            return
+        try:
+            async with self._volumes.claim("is being copied from a seed", preview.key):
+                yield await self._copy_all(preview, copies, dict(empty), may_read)
+        finally:
+            await asyncio.shield(self._volumes.tidy_up([preview.key]))
 
-    def _is_current(self, key: VolumeKey, mark: SeedMark) -> bool:
-        with contextlib.suppress(ConflictError):  # the policy has no source
-            needed = {recipe.id for recipe in find_recipes(mark.base, self._list_specs())}
-            return mark.recipe in needed and key in self._find_seed(mark.recipe)
-        return False
+    def _is_deployed(self, preview: Deployment) -> bool:
+        return (preview.key,) in self._cache.snapshot(self._tables.deployments)
 
-    def _find_seed(self, recipe: str) -> Mapping[VolumeKey, SeedMark]:
-        """Return the volumes of the newest complete seed."""
-        marks = {key: one for key, one in self._list_marks().items() if one.state == "seed" and one.recipe == recipe}
-        newest = max(((mark.made_at, key[0]) for key, mark in marks.items()), default=None)
-        return {key: mark for key, mark in marks.items() if (mark.made_at, key[0]) == newest}
+    async def _plan(
+        self, preview: Deployment, unbuilt: Collection[str]
+    ) -> tuple[Sequence[Copy], Mapping[VolumeKey, str]]:
+        specs = self._volumes.list_specs()
+        source, recipes = find_source(preview.base, preview.data_from, specs), find_recipes(preview.base, specs)
+        backups = {one.service.name: self._parts.backups.list(one.source, one.service.name) for one in recipes}
+        for recipe in recipes:
+            asked = preview.services.get(recipe.service.name)
+            if asked is not None and asked.name not in unbuilt and _may_differ(recipe.service, asked):
+                seed, server = await self._find_server(recipe.service), await self._find_server(asked)
+                if seed is not None and server is not None:
+                    check_server(recipe, seed, server)
+        return plan_copies(preview, source, recipes, backups)
 
-    def _list_marks(self) -> Mapping[VolumeKey, SeedMark]:
-        records = {} if self._cache.is_stale else self._cache.snapshot(self._tables.volumes)
-        return {key: record.value.seed for key, record in records.items() if record.value.seed is not None}
+    async def _find_server(self, spec: Service) -> Server | None:
+        """Return None also if the image cannot be read: its pull then fails with a better message."""
+        with contextlib.suppress(ZlayerError, TimeoutError):
+            async with asyncio.timeout(IMAGE_S):
+                return find_server(spec, await self._parts.images.read_config(self._parts.nodes.own, spec.image))
+        return None
 
-    def _list_specs(self) -> Mapping[str, Deployment]:
-        records = self._cache.snapshot(self._tables.deployments).values()
-        return {record.value.spec.key: record.value.spec for record in records if not record.value.deleting}
+    def _find_seed(self, copy: Copy) -> Mapping[VolumeKey, SeedMark]:
+        """Return the current seed, if it has all volumes of the copy."""
+        seed = self._volumes.find_seed(copy.recipe.id)
+        return seed if {key[1:] for key in copy.volumes} <= {key[1:] for key in seed} else {}
 
-    def _is_deployed(self, key: str) -> bool:
-        return (key,) in self._cache.snapshot(self._tables.deployments)
+    async def _ensure(self, copy: Copy, may_read: Callable[[str], bool]) -> None:
+        """Start a seed of the newest backup, unless there is one. Wait for it only if there is no older seed."""
+        recipe, seed = copy.recipe, self._find_seed(copy)
+        latest = max(copy.backup.made_at, self._parts.clock.now())
+        if any(copy.backup.made_at <= mark.made_at <= latest for mark in seed.values()):
+            return
+        if recipe.id not in self._making:
+            task = self._making[recipe.id] = asyncio.create_task(self._make(recipe, copy.backup), name="seed")
+            task.add_done_callback(lambda done: self._note_end(recipe, done))
+        try:
+            if not seed:
+                await asyncio.shield(self._making[recipe.id])
+        except ZlayerError:
+            if recipe.job is None or may_read(recipe.source):
+                raise
+            raise ConflictError(
+                f"the data of {recipe.name} was not prepared for previews",
+                why=f"the cause may quote unmasked data, so only those who may read {recipe.source} see it",
+                fix=f"zlayer events {recipe.source}",
+            ) from None
+
+    async def _make(self, recipe: Recipe, backup: DataBackup) -> None:
+        try:
+            await SeedMaking(self._parts, self._volumes, recipe, backup).run()
+        except ZlayerError as exc:
+            self._failed.add(recipe.id)
+            event = Decision(
+                at=self._parts.clock.now(),
+                kind="volume",
+                deployment=recipe.source,
+                service=recipe.service.name,
+                message=f"no seed for previews was made: {exc.summary}",
+                level="warning",
+            )
+            await self._cache.write(self._tables, (), (self._tables.op_put_decision(event),))
+            raise
+        self._failed.discard(recipe.id)
+        self._changed.notify()  # the former seed can be removed
+
+    def _note_end(self, recipe: Recipe, task: asyncio.Task[None]) -> None:
+        del self._making[recipe.id]
+        error = None if task.cancelled() else task.exception()
+        if error is not None and not isinstance(error, ZlayerError):
+            log.error("seed not made", extra={"service": recipe.name}, exc_info=error)
+
+    async def _copy_all(
+        self, preview: Deployment, copies: Sequence[Copy], empty: dict[VolumeKey, str], may_read: Callable[[str], bool]
+    ) -> Copied:
+        reports, outdated = list[str](), list[str]()
+        for copy in copies:
+            recipe, started_at = copy.recipe, self._parts.clock.now()
+            try:
+                marks = await self._copy(copy, preview)
+            except NotFoundError:  # the seed has lost its files, for example with its disk
+                await self._ensure(copy, may_read)
+                marks = await self._copy(copy, preview)
+            empty |= {key: mark.withheld for key, mark in marks.items() if mark.withheld}
+            if given := tuple(key for key in marks if key not in empty):
+                report = _report(msgspec.structs.replace(copy, volumes=given), marks[given[0]].made_at)
+                reports.append(f"{report}, {self._parts.clock.now() - started_at:.0f} s")
+            if recipe.id in self._failed:
+                outdated.append(f"the seed of {recipe.name} could not be renewed: see zlayer events {recipe.source}")
+        if not all(self._volumes.is_needed(copy.recipe.base, copy.recipe.id) for copy in copies):
+            raise ConflictError(f"the rules for the data of {preview.name} have changed meanwhile", fix="try again")
+        return Copied(reports=tuple(reports), warnings=(*_warn(preview, reports, empty), *outdated))
+
+    async def _copy(self, copy: Copy, preview: Deployment) -> Mapping[VolumeKey, SeedMark]:
+        """Return the seed's marks by the preview's volumes. Raises NotFoundError if there is no seed with files."""
+        mounts = (volume for service in preview.services.values() for volume in service.volumes)
+        sizes = {volume.name: volume.size_bytes for volume in mounts if volume.size_bytes}
+        async with self._volumes.reading(copy.recipe.base, copy.recipe.id) as seed:
+            sources = {(preview.key, *source[1:]): source for source in seed}
+            if not sources.keys() >= set(copy.volumes):
+                raise NotFoundError(f"the seed of {copy.recipe.name} was removed meanwhile", fix="try again")
+            for key in (key for key in copy.volumes if not seed[sources[key]].withheld):
+                node = self._parts.volumes.node_of(sources[key])
+                await self._volumes.create((key,), node, msgspec.structs.replace(seed[sources[key]], state="copy"))
+                call = CopyVolume(source=sources[key], volume=key, size_bytes=sizes.get(key[1]))
+                try:
+                    await self._parts.nodes.ask(node, call)
+                except NotFoundError:
+                    await self._volumes.discard(seed)
+                    await self._volumes.remove(copy.volumes)
+                    raise
+            return {key: seed[sources[key]] for key in copy.volumes}
+
+
+def _may_differ(seed: Service, asked: Service) -> bool:
+    """Return whether both are PostgreSQL servers on the same volume, and might disagree about its files."""
+    is_shared = bool({one.name for one in seed.volumes if one.name} & {one.name for one in asked.volumes})
+    forms = [(one.image.name, one.image.digest, one.env.get("PGDATA"), one.volumes) for one in (seed, asked)]
+    return is_postgres(seed) and is_postgres(asked) and is_shared and forms[0] != forms[1]
+
+
+def _report(copy: Copy, made_at: float) -> str:
+    return f"{copy.title}  from {copy.recipe.source} as of {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(made_at))}"
+
+
+def _warn(preview: Deployment, reports: Sequence[str], empty: Mapping[VolumeKey, str]) -> tuple[str, ...]:
+    nothing = () if reports else (f"`data: {preview.data_from}` gives this preview no data",)
+    return (*(f"volume {key[1]} starts empty: {why}" for key, why in sorted(empty.items())), *nothing)

@@ -1,11 +1,12 @@
-"""What previews copy their databases from, and the temporary deployments that make such a seed. Pure."""
+"""What previews copy their data from, and the temporary deployments that make such a seed. Pure."""
 
 import hashlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
 from zlayer.data.backups.copies_core import NO_NETWORKS, restored_deployment
+from zlayer.data.databases.major_upgrades_core import Server
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import (
     CommandCheck,
@@ -15,16 +16,23 @@ from zlayer.model.deployment import (
     Health,
     Job,
     Network,
+    Placement,
     Service,
     Stop,
     Update,
     environment_deployment,
 )
-from zlayer.model.previews import NONE, SEED_MARK, is_postgres
+from zlayer.model.ids import NodeId
+from zlayer.model.node import NodeRecord, NodeStats
+from zlayer.model.previews import MIN_FREE_SHARE, NONE, PREVIEW, SEED_MARK, is_postgres
+from zlayer.model.security.certificates import service_host
+from zlayer.model.storage.data import FILE_METHODS, SEED_LABEL, DataBackup
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN
+from zlayer.model.storage.volumes import VolumeKey, volume_keys
 
 START_S = 300.0
 _PREPARE_S = 3600.0
+_DUMP_GROWTH = 4  # two servers have the rows of a dump at the same time, each with indexes and its log
 _PSQL = "psql --no-psqlrc -qw -v ON_ERROR_STOP=1"
 _SESSION = "export PGOPTIONS='-c role=none -c default_transaction_read_only=off -c statement_timeout=0'\n"
 # Subscriptions and user mappings have the logins of other servers. Without its slot, a subscription is dropped
@@ -50,7 +58,7 @@ FINISH = ("sh", "-c", f'{POSTGRES_LOGIN}{_PSQL} -d postgres -c checkpoint && : >
 
 
 class Recipe(msgspec.Struct, frozen=True, kw_only=True):
-    """How the seed of one service is made."""
+    """How the seed of one service is made: of PostgreSQL from its dump, of other services from their files."""
 
     base: str  # the key of production
     source: str  # the deployment whose backups are used
@@ -58,38 +66,184 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     job: Service | None  # masks the data
 
     @property
+    def name(self) -> str:
+        """SOURCE/SERVICE."""
+        return f"{self.source}/{self.service.name}"
+
+    @property
     def id(self) -> str:
         """Differs for recipes whose seeds cannot replace each other."""
-        job = self.job and (self.job.image, self.job.command, self.job.env, self.job.files)
-        parts = (self.base, self.source.lower(), self.service.name, self.service.image.name, job)
+        spec, job = self.service, self.job and (self.job.image, self.job.command, self.job.env, self.job.files)
+        server = (spec.image, spec.env.get("PGDATA"), spec.volumes) if is_postgres(spec) else None
+        parts = (self.base, self.name.lower(), server, job)
         return hashlib.sha256(msgspec.json.encode(parts, order="deterministic")).hexdigest()[:16]
 
 
+class Copy(msgspec.Struct, frozen=True, kw_only=True):
+    """The volumes that a new preview gets from one seed."""
+
+    recipe: Recipe
+    backup: DataBackup  # the newest one that can be used
+    volumes: tuple[VolumeKey, ...]  # of the preview
+
+    @property
+    def title(self) -> str:
+        """What users call the data: a database by its service, files by their volumes."""
+        service = self.recipe.service
+        return service.name if is_postgres(service) else ", ".join(key[1] for key in self.volumes)
+
+
+def find_source(base: str, data: str, deployments: Mapping[str, Deployment]) -> Deployment:
+    """Return the environment `data` of an app. `deployments`: by key, without deleted ones. Raises ConflictError."""
+    source = deployments.get(environment_deployment(base, data).lower())
+    if source is None or base.lower() not in (source.key, source.base.lower()):
+        raise ConflictError(
+            f"the previews of {base} take their data from {data}, which is not deployed",
+            fix=f"zlayer ship --env {data}",
+        )
+    return source
+
+
 def find_recipes(base: str, deployments: Mapping[str, Deployment]) -> tuple[Recipe, ...]:
-    """Return the seeds that the policy of production needs. `deployments`: by key, without deleted ones. Raises
-    ConflictError."""
+    """Return the seeds that the policy of production allows, those of PostgreSQL first. Raises ConflictError."""
     production = deployments.get(base.lower())
     policy = production.previews if production is not None else None
     if production is None or policy is None or policy.data == NONE:
         return ()
-    source = deployments.get(environment_deployment(base, policy.data).lower())
-    if source is None or (source is not production and source.base.lower() != production.key):
-        raise ConflictError(
-            f"the previews of {base} take their data from {policy.data}, which is not deployed",
-            fix=f"zlayer ship --env {policy.data}",
-        )
-    databases, job = [one for one in source.services.values() if is_postgres(one)], None
+    source, job = find_source(base, policy.data, deployments), None
+    services = sorted(source.services.values(), key=lambda service: (not is_postgres(service), service.name))
     if policy.prepare not in ("", NONE):
-        job = source.services.get(policy.prepare)
+        job, databases = source.services.get(policy.prepare), [one for one in services if is_postgres(one)]
         needed = {one.service for one in job.depends} if job is not None else set()
-        databases = [one for one in databases if one.name in needed or len(databases) == 1]
-        if job is None or job.rtype != "job" or len(databases) != 1:
+        services = [one for one in databases if one.name in needed or len(databases) == 1]
+        if job is None or job.rtype != "job" or len(services) != 1:
             raise ConflictError(
                 f"{source.name} has no job {policy.prepare} that depends on exactly one PostgreSQL server",
                 why="`prepare` names it, and no preview gets data that it has not prepared",
                 fix=f"add the job, and deploy {source.name}",
             )
-    return tuple(Recipe(base=production.key, source=source.name, service=one, job=job) for one in databases)
+    return tuple(
+        Recipe(base=production.key, source=source.name, service=service, job=job)
+        for service in services
+        if service.rtype == "service" and volume_keys(service, source.key, 1)
+    )
+
+
+def plan_copies(
+    preview: Deployment, source: Deployment, recipes: Sequence[Recipe], backups: Mapping[str, Sequence[DataBackup]]
+) -> tuple[Sequence[Copy], Mapping[VolumeKey, str]]:
+    """Return what a new preview gets, and why each of its other volumes starts empty.
+
+    `backups`: by service, the newest first. Raises ConflictError for a PostgreSQL server without a backup.
+    """
+    known = {key for service in source.services.values() for key in volume_keys(service, preview.key, 1)}
+    masked = next((f"the job {one.job.name} masks only {one.service.name}" for one in recipes if one.job), "")
+    empty = {
+        key: (masked or "only jobs use it, and they have no backups")
+        if key in known
+        else f"{source.name} has no such volume"
+        for service in preview.services.values()
+        for key in volume_keys(service, preview.key, 1)
+    }
+    undecided, copies = set(empty), list[Copy]()
+    for recipe in recipes:
+        keys = tuple(key for key in volume_keys(recipe.service, preview.key, 1) if key in undecided)
+        if not keys:
+            continue
+        found = backups[recipe.service.name]
+        is_dump = is_postgres(recipe.service)
+        backup = _choose_dump(recipe, preview, keys, found) if is_dump else _choose_files(recipe, found)
+        if isinstance(backup, str):
+            empty |= dict.fromkeys(keys, backup)
+            undecided -= set(keys) if is_dump or found else set()  # else another service may have a backup of them
+            continue
+        saved = {part.volume for part in backup.parts}
+        missing = [] if is_dump else [key for key in keys if key[1:] not in saved]
+        empty |= dict.fromkeys(missing, f"it is not in the newest backup: zlayer backup create {recipe.name}")
+        if keys := tuple(key for key in keys if key not in missing):
+            copies.append(Copy(recipe=recipe, backup=backup, volumes=keys))
+            undecided -= set(keys)
+    copied = {key for copy in copies for key in copy.volumes}
+    return copies, {key: why for key, why in empty.items() if key not in copied}
+
+
+def _choose_dump(
+    recipe: Recipe, preview: Deployment, keys: Sequence[VolumeKey], backups: Sequence[DataBackup]
+) -> DataBackup | str:
+    """Return the backup of a PostgreSQL server, or why the preview gets none. Raises ConflictError."""
+    service = preview.services.get(recipe.service.name)
+    if service is None or not is_postgres(service):
+        return f"it has the database of {recipe.name}, and the preview has no such PostgreSQL server"
+    if not set(volume_keys(recipe.service, preview.key, 1)) <= set(keys):
+        return f"{service.name} lacks other volumes of {recipe.name}"
+    if not backups:
+        raise ConflictError(
+            f"previews take their data from a backup of {recipe.name}, and there is none",
+            fix=f"zlayer backup target add NAME ADDRESS, if there is no target yet; zlayer backup create {recipe.name}",
+        )
+    no_dump = f"the backups of {recipe.name} are no dumps, and its files have its passwords"
+    return next((backup for backup in backups if backup.method == "postgres"), no_dump)
+
+
+def _choose_files(recipe: Recipe, backups: Sequence[DataBackup]) -> DataBackup | str:
+    """Return the backup of any other service, or why the preview gets none."""
+    if not backups:
+        return f"it has no backup: zlayer backup create {recipe.name}"
+    if backups[0].method == "postgres":
+        return f"{recipe.name} needs POSTGRES_PASSWORD and a volume below /var/lib/postgresql"
+    if backups[0].method not in FILE_METHODS:
+        return f"the dump of {recipe.name} has its passwords, and zlayer removes only those of PostgreSQL"
+    return backups[0]
+
+
+def check_server(recipe: Recipe, seed: Server, asked: Server) -> None:
+    """Raise ConflictError if the server of a preview would not start on the seed's files, or not find them."""
+    name, fix = asked.spec.name, f"in environments.{PREVIEW}.services.{asked.spec.name}"
+    if seed.major != asked.major:
+        raise ConflictError(
+            f"{name} is PostgreSQL {asked.major}, and the data of {recipe.name} is for version {seed.major}",
+            fix=f"write version {seed.major} {fix}; or give its volume another name there, to start empty",
+        )
+    if (seed.mount and seed.mount.name, seed.path) != (asked.mount and asked.mount.name, asked.path):
+        raise ConflictError(
+            f"{name} would not find the data of {recipe.name}",
+            why="its PGDATA is at another place of its volumes",
+            fix=f"write PGDATA and `volumes` as they are in {recipe.name}, {fix}",
+        )
+
+
+def choose_node(service: Service, nodes: Collection[NodeRecord], preferred: Sequence[NodeId | None]) -> NodeId:
+    """Return the node for a service's seed, on which its previews then run. `nodes`: those that report. Raises
+    ConflictError."""
+    rules = service.placement
+    allowed = {
+        node.id
+        for node in nodes
+        if not (node.is_drained or node.is_cordoned or node.service)
+        and (not rules.nodes or node.name in rules.nodes or node.id in rules.nodes)
+        and rules.node_selector.items() <= node.labels.items()
+    }
+    if not allowed:
+        raise ConflictError(f"no node can take the data of {service.name} for previews", fix="zlayer node ls")
+    return next((node for node in preferred if node is not None and node in allowed), min(allowed))
+
+
+def check_space(recipe: Recipe, backup: DataBackup, node: NodeStats) -> None:
+    """Raise ConflictError if making the seed would fill a disk that production may use."""
+    needed, disk = backup.read_bytes * (_DUMP_GROWTH if is_postgres(recipe.service) else 1), node.machine
+    if disk is not None and disk.disk_bytes + needed > (1 - MIN_FREE_SHARE) * disk.disk_total_bytes:
+        raise ConflictError(
+            f"a seed of {recipe.name} would leave less than {MIN_FREE_SHARE:.0%} of the disk free",
+            where=node.shown,
+            why=f"making it takes about {needed >> 20} MiB",
+            fix="remove previews or other data: zlayer volume ls",
+        )
+
+
+def list_secrets(source: Deployment, volume: str) -> Collection[str]:
+    """Return the names of the secrets that the services may have written to a volume."""
+    users = (one for one in source.services.values() if any(mount.name == volume for mount in one.volumes))
+    return {name for service in users for name in service.secrets}
 
 
 def define_server(name: str, recipe: Recipe, password: str, usable: Collection[str]) -> Deployment:
@@ -102,6 +256,7 @@ def define_server(name: str, recipe: Recipe, password: str, usable: Collection[s
         copy,
         env=env | {"POSTGRES_PASSWORD": password},
         network=NO_NETWORKS,
+        labels={SEED_LABEL: recipe.base},
         health=Health(
             check=CommandCheck(argv=("sh", "-c", f"{POSTGRES_LOGIN}exec pg_isready -h 127.0.0.1")),
             start_grace_s=START_S,
@@ -113,14 +268,16 @@ def define_server(name: str, recipe: Recipe, password: str, usable: Collection[s
 
 
 def with_job(server: Deployment, recipe: Recipe, job: Service, password: str, usable: Collection[str]) -> Deployment:
-    """Return the deployment with the job, which has the server's network and no volumes. The server's name leads to
+    """Return the deployment with the job, which has the server's network and no volumes. The server's names lead to
     the loopback address."""
     name = recipe.service.name
+    hosts = (name, f"{name}.{recipe.source.lower()}", service_host(recipe.source, name))
     copy = restored_deployment(server.name, job, password, source=recipe.source, usable=usable).services[job.name]
     cut_off = msgspec.structs.replace(
         copy,
         network=Network(overlays=NO_NETWORKS.overlays, share=name),
-        extra_hosts=(ExtraHost(name=name, ip="127.0.0.1"),),
+        extra_hosts=tuple(ExtraHost(name=host, ip="127.0.0.1") for host in hosts),
+        placement=Placement(),
         depends=(Dependency(service=name, condition="started"),),
         volumes=tuple(volume for volume in copy.volumes if volume.name is None and volume.host is None),
         job=Job(timeout_s=job.job.timeout_s or _PREPARE_S),

@@ -18,7 +18,7 @@ from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
 from zlayer.model.records import ScaleRecord
 from zlayer.model.storage.backups import BackupRecord
-from zlayer.model.storage.data import WITHOUT_DATA, is_proof
+from zlayer.model.storage.data import WITHOUT_DATA, is_temporary
 from zlayer.model.storage.host_folders import data_folders
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.store import CLUSTER, LAST_BACKUP, Operation, SqliteStore, Store, Tables, service_key
@@ -134,7 +134,7 @@ async def _services_without_volumes(tables: Tables, node: NodeId, volumes: Path)
         for record in await tables.deployments.all()
         for name, service in record.value.spec.services.items()
         if service.rtype == "service"
-        and not is_proof(record.value.spec)  # the server removes it
+        and not is_temporary(record.value.spec)  # the server removes it
         and (
             any((record.key[0], volume.name) in missing for volume in service.volumes)
             or (has_target and (record.key[0], name) not in elsewhere and _lacks_folders(service))

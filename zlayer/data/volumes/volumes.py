@@ -118,11 +118,8 @@ class Volumes(VolumeViews):
                 if revision is None or self.users(lock.key):
                     raise _conflict_error(volume_name(lock.key))
                 guards.append(unchanged(volumes.store_key(lock.key), revision))
-                puts.append(
-                    volumes.op_put(
-                        lock.key, VolumeRecord(node=node, at=self._clock.now(), replaced_at=lock.record.replaced_at)
-                    )
-                )
+                bound = msgspec.structs.replace(lock.record, node=node, at=self._clock.now(), busy="", busy_until=0.0)
+                puts.append(volumes.op_put(lock.key, bound))
             if await self._cache.write(self._tables, guards, puts):
                 for lock in locks:
                     lock.is_released = True

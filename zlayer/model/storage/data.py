@@ -20,6 +20,7 @@ CLUSTER_REPOSITORY = "@cluster"  # no deployment can have this name
 STATE = "state"  # the cluster's state has a plan with the key (CLUSTER_REPOSITORY, STATE)
 FILE_METHODS = ("files", "redis")  # their backups have the files of volumes
 PROOF_LABEL = "zlayer.proof"  # of the services of deployments that test a backup
+SEED_LABEL = "zlayer.seed"  # of the services of deployments that prepare the data of previews
 NOT_TESTED = "the test could not run"  # how a proof ends whose failure reveals nothing about the backup
 # How a proof ends whose restore has worked
 QUERY_FAILED, QUERY_NOT_TRUE = "the query failed", "the query is not true"
@@ -325,8 +326,14 @@ class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_proof(deployment: Deployment) -> bool:
-    """Return whether a deployment only tests a backup. It is neither listed nor reported."""
+    """Return whether a deployment only tests a backup."""
     return any(service.copy_of and PROOF_LABEL in service.labels for service in deployment.services.values())
+
+
+def is_temporary(deployment: Deployment) -> bool:
+    """Return whether zlayer runs a deployment only for a proof or a seed. It is neither listed nor reported."""
+    copies = (service for service in deployment.services.values() if service.copy_of)
+    return any(PROOF_LABEL in service.labels or SEED_LABEL in service.labels for service in copies)
 
 
 def check_target(name: str, request: TargetRequest) -> None:

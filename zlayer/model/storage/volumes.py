@@ -43,6 +43,7 @@ class SeedMark(msgspec.Struct, frozen=True, kw_only=True):
     recipe: str  # identifies the source and its preparation
     made_at: float  # of the backup
     state: Literal["unfinished", "seed", "copy"] = "unfinished"  # copy: for a preview that is not deployed yet
+    withheld: str = ""  # why previews do not get this volume of a seed, which then has no files
 
 
 class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):

@@ -18,7 +18,7 @@ from zlayer.data import find_data_problems
 from zlayer.errors import StoreError
 from zlayer.model.api import CertificateView, DeploymentProgress
 from zlayer.model.notices import DeliveryRecord, NoticeTarget, OpenProblem
-from zlayer.model.storage.data import is_proof
+from zlayer.model.storage.data import is_temporary
 from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volumes import volume_name
 from zlayer.observability.notifications.message import Message, create_message
@@ -205,7 +205,7 @@ class NoticeLoop:
     def _read_status(self) -> ClusterStatus:
         cache, tables, sources = self._cache, self._tables, self._sources
         deployed = [record.value.spec for record in cache.snapshot(tables.deployments).values()]
-        names = [deployment.name for deployment in deployed if not (is_proof(deployment) or deployment.branch)]
+        names = [deployment.name for deployment in deployed if not (is_temporary(deployment) or deployment.branch)]
         deployments = [sources.deployments.progress(name) for name in sorted(names)]
         plans = {key: record.value for key, record in cache.snapshot(tables.data_plans).items()}
         return ClusterStatus(

@@ -137,7 +137,7 @@ PREVIEWS = Table(
         Field(
             "data",
             ParsedScalar("`none`, `production` or an environment", "write e.g. `staging`", kinds=("str",)),
-            "A new preview starts with the PostgreSQL databases in the newest backup of this environment.",
+            "A new preview gets PostgreSQL databases and files from the newest backups of this environment.",
         ),
         Field(
             "prepare",

@@ -3,12 +3,14 @@
 import os
 import random
 import shutil
+import subprocess
 import time
 from pathlib import Path
 
 import pytest
 
-from zlayer.node.agent.data.local_copy import CLOCK_NS, LocalCopy, survey_volume
+from zlayer.errors import ConflictError, NotFoundError
+from zlayer.node.agent.data.local_copy import CLOCK_NS, LocalCopy, copy_to_new_volume, find_secret, survey_volume
 
 
 def describe(folder: Path) -> dict[str, tuple[object, ...]]:
@@ -81,3 +83,33 @@ def test_the_second_pass_copies_only_what_has_changed(folders: list[Path]) -> No
     assert ((target / "holes").stat().st_size, (target / "holes").stat().st_blocks < 100) == ((1 << 30) + 3, True)
     with pytest.raises(TimeoutError):
         copy.update(since_ns=0, deadline=0.0)
+
+
+@pytest.mark.root
+def test_a_copy_to_a_new_volume_leaves_a_tenth_of_the_disk_free(tmp_path: Path) -> None:
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=10m", "zt-disk", tmp_path], check=True)
+    try:
+        with pytest.raises(NotFoundError):
+            copy_to_new_volume(tmp_path / "seed", tmp_path / "first", None)
+        (tmp_path / "seed").mkdir()
+        (tmp_path / "seed/rows").write_bytes(b"x" * 3200 * 1024)
+        copy_to_new_volume(tmp_path / "seed", tmp_path / "first", None)
+        with pytest.raises(ConflictError, match="less than 10% of the disk"):
+            copy_to_new_volume(tmp_path / "seed", tmp_path / "second", None)
+        assert describe(tmp_path / "first") == describe(tmp_path / "seed")
+        assert sorted(path.name for path in tmp_path.iterdir()) == ["first", "seed"]
+    finally:
+        subprocess.run(["umount", tmp_path], check=True)
+
+
+def test_secrets_and_databases_are_found_in_a_volume_but_not_behind_its_links(tmp_path: Path) -> None:
+    volume, values = tmp_path / "volume", [("key", b"another value"), ("db", b"the password")]
+    (volume / "deep").mkdir(parents=True)
+    (tmp_path / "outside").write_bytes(b"the password")
+    (volume / "link").symlink_to(tmp_path / "outside")
+    os.mkfifo(volume / "pipe")
+    assert find_secret(volume, values) == ""
+    (volume / "deep/a\nb").write_bytes(bytes(2**20 - 4) + b"the password")  # in two reads
+    assert find_secret(volume, values) == "its file 'deep/a\\nb' has the secret db"
+    (volume / "deep/ibdata1").touch()
+    assert "'deep/ibdata1' belongs to a database" in find_secret(volume, [])

@@ -11,8 +11,10 @@ from pathlib import Path
 
 import msgspec
 
-from zlayer.base.volume_paths import open_folder
-from zlayer.errors import ConflictError
+from zlayer.base.volume_paths import open_entry, open_folder
+from zlayer.errors import ConflictError, NotFoundError
+from zlayer.model.previews import MIN_FREE_SHARE
+from zlayer.node.agent.data.dumps_core import MARKERS
 from zlayer.node.agent.data.volume_files import (
     Entry,
     copy_attributes_of,
@@ -24,7 +26,7 @@ from zlayer.node.agent.data.volume_files import (
 from zlayer.node.agent.volumes.volume_content import VolumeReplacement, open_volume
 
 CLOCK_NS = 2 * 10**9  # time stamps of files may be that much older than the change
-_MIN_FREE_SHARE = 0.1  # of the disk, after a copy to a new volume
+_READ_BYTES = 1 << 20
 _Place = tuple[str, ...]
 
 
@@ -91,17 +93,17 @@ class LocalCopy:
 
 
 def copy_to_new_volume(source: Path, volume: Path, size_bytes: int | None) -> None:
-    """Copy a volume that nothing uses. After an error or a kill, the new one has no data. Raises ConflictError,
-    HostError, OSError."""
+    """Copy a volume that nothing uses. After an error or a kill, the new one has no data. Raises NotFoundError,
+    ConflictError, HostError, OSError."""
     if not open_volume(source):
-        raise ConflictError("the volume to copy has no data", where=str(source))
+        raise NotFoundError("the volume to copy has no data", where=str(source))
     disk = os.statvfs(source.parent)
     if (
         free_bytes(source.parent) - survey_volume(source, ()).used_bytes
-        < _MIN_FREE_SHARE * disk.f_blocks * disk.f_frsize
+        < MIN_FREE_SHARE * disk.f_blocks * disk.f_frsize
     ):
         raise ConflictError(
-            f"the copy would leave less than {_MIN_FREE_SHARE:.0%} of the disk free",
+            f"the copy would leave less than {MIN_FREE_SHARE:.0%} of the disk free",
             where=str(source.parent),
             fix="remove previews or other data: zlayer volume ls",
         )
@@ -112,6 +114,31 @@ def copy_to_new_volume(source: Path, volume: Path, size_bytes: int | None) -> No
         replacement.drop()
         raise
     replacement.keep()
+
+
+def find_secret(volume: Path, values: Sequence[tuple[str, bytes]]) -> str:
+    """Return a sentence about the first file that has one of the values, or belongs to a database server; empty: there
+    is none. `values`: each with the name of its secret. Raises HostError, OSError."""
+    open_volume(volume)
+    for entry in walk_volume(volume, ()):
+        if not stat.S_ISREG(entry.status.st_mode):
+            continue
+        path = ascii("/".join(entry.place))
+        if entry.place[-1] in MARKERS:
+            return f"its file {path} belongs to a database, which has passwords"
+        if values and (name := _search_file(entry, values)):
+            return f"its file {path} has the secret {name}"
+    return ""
+
+
+def _search_file(entry: Entry, values: Sequence[tuple[str, bytes]]) -> str:
+    overlap, text = max(len(value) for _, value in values), b""
+    with open_entry(entry.place[-1], os.O_RDONLY, entry.folder) as file:
+        while piece := os.read(file, _READ_BYTES):
+            text = text[-overlap:] + piece
+            if name := next((name for name, value in values if value in text), ""):
+                return name
+    return ""
 
 
 def free_bytes(folder: Path) -> int:

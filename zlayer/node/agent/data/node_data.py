@@ -32,7 +32,7 @@ from zlayer.model.storage.volumes import VolumeKey
 from zlayer.node.agent.data.data_folders import DataFolders
 from zlayer.node.agent.data.dump_load import DumpLoad
 from zlayer.node.agent.data.dumps_core import has_database
-from zlayer.node.agent.data.local_copy import copy_to_new_volume
+from zlayer.node.agent.data.local_copy import copy_to_new_volume, find_secret
 from zlayer.node.agent.data.replica_save import NOT_SAVED, ReplicaSave
 from zlayer.node.agent.data.restic import NO_REPOSITORY, Restic
 from zlayer.node.agent.data.snapshots_core import CONTENT_TAG, Snapshot, backup_tags, incomplete_snapshots
@@ -194,11 +194,16 @@ class NodeData:
         await run_in_volume_thread(remember_volume, folder, self._paths)
 
     async def copy_volume(self, source: VolumeKey, volume: VolumeKey, size_bytes: int | None) -> None:
-        """Copy a volume that nothing uses to a new volume. Raises ConflictError, HostError."""
+        """Copy a volume that nothing uses to a new volume. Raises NotFoundError, ConflictError, HostError."""
         folder = volume_folder(self._paths, volume)
         with disk_errors(volume):
             await run_in_volume_thread(copy_to_new_volume, volume_folder(self._paths, source), folder, size_bytes)
             await run_in_volume_thread(remember_volume, folder, self._paths)
+
+    async def find_secret(self, volume: VolumeKey, values: Sequence[tuple[str, bytes]]) -> str:
+        """See `local_copy.find_secret`. Raises HostError."""
+        with disk_errors(volume):
+            return await run_in_volume_thread(find_secret, volume_folder(self._paths, volume), values)
 
     async def restore_files(
         self, repository: Repository, part: DataPart, volume: VolumeKey, method: BackupMethod

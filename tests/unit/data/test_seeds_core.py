@@ -1,0 +1,94 @@
+"""Which volumes a new preview gets, and why the others start empty."""
+
+import json
+
+import pytest
+
+from zlayer.config import SpecLimits
+from zlayer.data.databases.seeds_core import check_space, choose_node, find_recipes, plan_copies
+from zlayer.errors import ConflictError
+from zlayer.model.machine import MachineUsage
+from zlayer.model.node import NodeRecord, NodeStats
+from zlayer.model.storage.data import DataBackup, DataPart
+from zlayer.spec import parse
+
+METHODS = {"db": "postgres", "cache": "redis", "blog": "mysql", "web": "files"}
+
+
+def mounting(*names):
+    return {"image": {"name": "a:1"}, "volumes": [{"name": name, "target": f"/{name}"} for name in names]}
+
+
+def shop(prepare="none", branch="", **changed):
+    services = {
+        "db": {"postgres": 17},
+        "cache": {"redis": 7},
+        "blog": {"mysql": "8.4"},
+        "agent": mounting("uploads", "db"),  # it has no backup
+        "web": mounting("uploads"),
+        "mask": {"rtype": "job", "image": {"name": "a:1"}, "job": {"on_deploy": "register"}},
+    }
+    preview = {"data": "production", "prepare": prepare, "allow": ["10.0.0.0/8"]}
+    file = {"version": "v1", "deployment": "shop", "services": services | changed, "environments": {"preview": preview}}
+    target = {"environment": "preview", "branch": branch} if branch else {}
+    return parse(json.dumps(file), source="f", limits=SpecLimits(), **target).require()
+
+
+def backup_of(service, method):
+    volumes = ("uploads", "db") if service in ("web", "agent") else (service,)
+    parts = tuple(DataPart(name=name, file=name, read_bytes=100) for name in volumes)
+    return DataBackup(id="1", deployment="shop", service=service, method=method, made_at=1.0, parts=parts)
+
+
+def plan(prepare="none", methods=METHODS, **changed):
+    source = shop(prepare)
+    backups = {name: [backup_of(name, methods[name])] if methods.get(name) else [] for name in source.services}
+    copies, empty = plan_copies(shop(prepare, "a", **changed), source, find_recipes("shop", {"shop": source}), backups)
+    return {key[1]: copy.recipe.service.name for copy in copies for key in copy.volumes}, {
+        key[1]: why for key, why in empty.items()
+    }
+
+
+def test_without_a_job_all_is_copied_that_has_no_passwords() -> None:
+    copied, empty = plan(new=mounting("notes"))
+    assert copied == {"db": "db", "cache": "cache", "uploads": "web"}
+    assert "has its passwords" in empty.pop("blog")
+    assert empty == {"notes": "shop has no such volume"}
+
+
+def test_with_a_job_only_what_it_masks_is_copied() -> None:
+    copied, empty = plan("mask")
+    assert copied == {"db": "db"}
+    assert empty == dict.fromkeys(("cache", "blog", "uploads"), "the job mask masks only db")
+
+
+@pytest.mark.parametrize(("methods", "changed"), [({"db": "files"}, {}), ({}, {"db": mounting("db")})])
+def test_the_files_of_postgres_are_not_copied_from_the_backup_of_another_service(methods, changed) -> None:
+    copied, empty = plan(methods=METHODS | {"agent": "files"} | methods, **changed)
+    assert "db" not in copied
+    assert "shop/db" in empty["db"]
+
+
+def test_only_postgres_is_refused_without_a_backup() -> None:
+    assert plan(methods={"db": "postgres"})[1]["cache"] == "it has no backup: zlayer backup create shop/cache"
+    with pytest.raises(ConflictError, match="zlayer backup create shop/db"):
+        plan(methods={})
+
+
+def test_a_seed_is_made_on_a_node_that_its_service_may_use() -> None:
+    service = shop(db={"postgres": 17, "placement": {"nodes": ["b", "c"]}}).services["db"]
+    sizes = {"version": "0", "cpu_millicores": 1, "memory_bytes": 1}
+    nodes = [NodeRecord(id=name, name=name, is_drained=name == "b", **sizes) for name in "abc"]
+    assert choose_node(service, nodes, ("b", "a")) == "c"
+    with pytest.raises(ConflictError):
+        choose_node(service, nodes[:2], ("b", "a"))
+
+
+def test_a_seed_may_not_fill_the_disk() -> None:
+    def node(used):
+        return NodeStats(node="a", at=0.0, machine=MachineUsage(memory_bytes=0, disk_bytes=used, disk_total_bytes=1000))
+
+    recipe, backup = find_recipes("shop", {"shop": shop()})[0], backup_of("db", "postgres")
+    check_space(recipe, backup, node(499))
+    with pytest.raises(ConflictError, match="10%"):
+        check_space(recipe, backup, node(501))
