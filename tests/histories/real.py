@@ -17,10 +17,9 @@ from pathlib import Path
 from typing import Any
 
 from rig.cluster import Cluster, Machine, cluster_of
-from rig.data.postgres import BINARIES, write_postgres_image
-from rig.specs import deployment
+from rig.data.postgres import BINARIES, START, write_postgres_image
 
-from histories.rules import WORKERS, Answer, Run, ViolationError
+from histories.rules import KEEP_S, PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_other
 from histories.steps import Step
 
 STANDBY = {"plain": {}, "streaming": {"standby": {}}, "copied": {"standby": {"every": "1m"}}}
@@ -29,7 +28,9 @@ QUIET_S = 200.0
 WRITE_S = 1.0
 # Faults that only the simulation has: all nodes here share one disk and one clock
 SIMULATED_ONLY = ("fill disk", "clock ahead")
-_ROW = re.compile(rb"row-(\d+)-end")
+_ROW = re.compile(rb"row-(-?\d+)-end")
+_TABLE = "create table if not exists orders (n text)"
+_HOME = "/var/lib/postgresql"  # previews get dumps only of servers with a volume there
 
 
 class RealWorld:
@@ -38,6 +39,8 @@ class RealWorld:
     def __init__(self, cluster: Cluster, folder: Path, method: str) -> None:
         self.acknowledged: set[int] = set()
         self.written_twice: list[str] = []
+        self.is_masked = True
+        self._changes = itertools.count()
         self._server, self._folder, self._method = cluster.server, folder, method
         self._machines = {machine.name: machine for machine in cluster.machines}
         self._image = write_postgres_image(folder / "image")
@@ -53,7 +56,7 @@ class RealWorld:
             for name, pid in self._find_servers():
                 row = next(self._rows)
                 marked = f"row-{row}-end " * 2  # the header of a page of the log may split one of them
-                text = f"create table if not exists orders (n text); insert into orders values ('{marked}')"  # noqa: S608
+                text = f"{_TABLE}; insert into orders values ('{marked}')"  # noqa: S608
                 if await self._ask(pid, text) is not None:
                     self.acknowledged.add(row)
                     written.append((name, pid))
@@ -65,6 +68,8 @@ class RealWorld:
         words = [*line.split(), *(["--yes"] if line.startswith(ASKING) else [])]
         if words[0] == "deploy":
             words = ["deploy", str(self._write_file(words[1])), "--timeout", "60s"]
+        elif words[0] == "ship":
+            words = ["ship", str(self._write_file("plain", words[1])), "--preview", words[1], "--detach", "--yes"]
         before = await self.read_service() if words[0] == "backup" else None
         done = await asyncio.to_thread(self._server.zlayer, *words, timeout_s=1500, check=False)
         assert done.returncode != 2, done.stderr
@@ -133,7 +138,7 @@ class RealWorld:
     async def read_service(self) -> set[int] | None:
         home = (await self.find_nodes()).get("home")
         for name, pid in self._find_servers():
-            text = "create table if not exists orders (n text); select n from orders"
+            text = f"{_TABLE}; select n from orders"  # noqa: S608
             if name == home and name not in self._cut and (rows := await self._ask(pid, text)) is not None:
                 return set(map(int, _ROW.findall(rows)))
         return None
@@ -142,7 +147,7 @@ class RealWorld:
         rows = set().union(*(self._backups.get(one["id"], ()) for one in await self._list("backup", "ls", "shop/db")))
         for _ in range(2):  # a folder that is renamed while it is read is found the second time
             places = []
-            for volume in await self._volumes():
+            for volume in (volume for volume in await self._volumes() if not is_other(volume["name"])):
                 parent, name = volume["name"].split("/")
                 places.append((volume["node"], parent, name))
                 if volume["standby"] and volume["standby"]["copied_at"]:
@@ -160,32 +165,60 @@ class RealWorld:
     async def read_disk(self, node: str) -> set[int]:
         return await _read_rows(self._machines[node].data / "volumes")
 
+    async def write_previews(self) -> None:
+        text = f"{_TABLE}; delete from orders; insert into orders values ('row-{PREVIEW_ROW}-end')"  # noqa: S608
+        for _, pid in self._find_previews():
+            await self._ask(pid, text)
+
+    async def read_previews(self) -> dict[str, set[int]]:
+        text = f"{_TABLE}; select n from orders"  # noqa: S608
+        answers = {name: await self._ask(pid, text) for name, pid in self._find_previews()}
+        return {name: set(map(int, _ROW.findall(rows))) for name, rows in answers.items() if rows is not None}
+
+    async def list_others(self) -> list[str]:
+        listed = (*await self._volumes(), *await self._get("/api/v1/deployments"))
+        return [one["name"] for one in listed if is_other(one["name"])]
+
     async def read_advice(self) -> str:
         asked = [
             asyncio.to_thread(self._server.zlayer, *words, check=False) for words in (["status"], ["why", "shop/db"])
         ]
         return " ".join(" ".join(done.stdout + done.stderr for done in await asyncio.gather(*asked)).split())
 
-    def _write_file(self, kind: str) -> Path:
+    def _write_file(self, kind: str, branch: str = "") -> Path:
         service = {
             "image": {"name": self._image},
+            "command": {"entrypoint": ["sh", "-c", START.replace("/data/", f"{_HOME}/")]},
+            "env": {"POSTGRES_PASSWORD": "trusted", "PGDATA": f"{_HOME}/db"},
             "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
-            "volumes": [{"name": "data", "target": "/data"}],
+            "volumes": [{"name": "data", "target": _HOME}],
             "placement": {"nodes": WORKERS, "singleton": True},
             "backup": {"schedule": "never", "method": self._method},
         }
-        path = self._folder / f"{kind}.yaml"
-        path.write_text(deployment("shop", db=service | STANDBY[kind]))
+        masking = f"{_TABLE}; update orders set n = replace(n, 'row-', 'row--')"  # noqa: S608
+        mask = {"rtype": "job", "job": {"on_deploy": "register"}, "image": {"name": self._image}}
+        mask["command"] = {"entrypoint": ["psql", "-h", "db", "-c", masking]}
+        policy = {"data": "production", "prepare": "mask", "allow": ["10.0.0.0/8"], "keep": f"{KEEP_S:.0f}s"}
+        changed = {"db": {"placement": None, "env": {"CHANGE": str(next(self._changes))}}}
+        file = {"version": "v1", "deployment": "shop", "services": {"db": service | STANDBY[kind], "mask": mask}}
+        path = self._folder / f"{branch or kind}.yaml"
+        path.write_text(json.dumps(file | {"environments": {"preview": policy | {"services": changed}}}))
         return path
+
+    def _find_previews(self) -> list[tuple[str, int]]:
+        """Return the name and process of each preview that runs."""
+        return [(name, pid) for _, name, pid in self._find_postgres() if name.startswith("shop-preview-")]
 
     def _find_servers(self) -> Iterator[tuple[str, int]]:
         """Yield the node and process of each PostgreSQL that runs on the service's volume."""
+        return ((node, pid) for node, name, pid in self._find_postgres() if name == "shop")
+
+    def _find_postgres(self) -> Iterator[tuple[str, str, int]]:
         for name in WORKERS:
             machine = self._machines[name]
             with contextlib.suppress(OSError):  # a container is removed meanwhile
                 for pid in machine.container_pids():
-                    if _is_service(machine, pid):
-                        yield name, pid
+                    yield name, _find_deployment(machine, pid), pid
 
     async def _ask(self, pid: int, text: str) -> bytes | None:
         """Return the result of SQL; None: the server has not acknowledged it."""
@@ -211,17 +244,18 @@ class RealWorld:
         return json.loads(done.stdout) if done.returncode == 0 else []
 
 
-def _is_service(machine: Machine, pid: int) -> bool:
-    """Return whether a process is a PostgreSQL that was started for the service, and not for a copy of it."""
+def _find_deployment(machine: Machine, pid: int) -> str:
+    """Return the deployment on whose volume a PostgreSQL was started; empty: the process is no such server."""
     with contextlib.suppress(OSError):
         argv = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         if argv[0] == b"postgres" and b"-D" in argv:
-            return f"{machine.data.name}/volumes/shop/" in Path(f"/proc/{pid}/mountinfo").read_text()
-    return False
+            mounts = Path(f"/proc/{pid}/mountinfo").read_text()
+            return "".join(re.findall(rf"{machine.data.name}/volumes/([^/ ]+)/", mounts)[:1])
+    return ""
 
 
 async def _read_rows(folder: Path) -> set[int]:
-    argv = ["grep", "-rahoE", "row-[0-9]+-end", str(folder)]
+    argv = ["grep", "-rahoE", "row--?[0-9]+-end", str(folder)]
     done = await asyncio.to_thread(subprocess.run, argv, capture_output=True, env={"LC_ALL": "C"}, timeout=120)
     return set(map(int, _ROW.findall(done.stdout)))
 

@@ -5,6 +5,9 @@
 2. The service has the data that the last successful command reported.
 3. At most one server accepts writes.
 4. Nothing waits without advice that names a command, and that command works.
+5. Nothing done to a preview or a seed changes production's rows; rules 1 and 2 show that none is deleted.
+6. A preview has no unmasked row if a job masks them, and starts with data unless `ship` says otherwise. Previews can be
+   removed, and then at most one seed is left.
 """
 
 import asyncio
@@ -12,9 +15,12 @@ import re
 from collections.abc import Collection, Sequence
 from typing import NamedTuple, Protocol
 
-from histories.steps import Step
+from histories.steps import BRANCHES, Step
 
 WORKERS = ("node-2", "node-3", "node-4")
+# Production's rows are positive. The job that masks them makes them negative.
+PREVIEW_ROW = 0  # what a preview's users write, after they have deleted all other rows
+KEEP_S = 600.0  # of previews
 MAX_COMMANDS = 7  # that an operator types until the service runs again
 _COMMAND = re.compile(
     r"zlayer (node lost node-\d|node rm node-\d --force|volume release shop/data|restore(?: shop/db)?(?: --undo)?"
@@ -39,9 +45,11 @@ class World(Protocol):
 
     acknowledged: set[int]
     written_twice: list[str]  # moments at which two servers accepted writes
+    is_masked: bool  # a job prepares the data of previews
 
     async def type(self, line: str) -> Answer:
-        """Run `zlayer LINE`, and answer its questions with yes. `deploy KIND` deploys the file of that kind."""
+        """Run `zlayer LINE`, and answer its questions with yes. `deploy KIND` deploys the file of that kind, and
+        `ship BRANCH` a changed file as a preview."""
 
     async def cause(self, fault: str, argument: str = "") -> None:
         """Let a fault happen, or end it: `return NODE`, `target well`, `empty disks`."""
@@ -70,6 +78,15 @@ class World(Protocol):
     async def read_disk(self, node: str) -> set[int]:
         """Return all rows on the disk of a node."""
 
+    async def write_previews(self) -> None:
+        """Replace all rows of each running preview by `PREVIEW_ROW`."""
+
+    async def read_previews(self) -> dict[str, set[int]]:
+        """Return the rows of each running preview, by its name."""
+
+    async def list_others(self) -> list[str]:
+        """Return the deployments and volumes of previews and seeds."""
+
     async def read_advice(self) -> str:
         """Return what `zlayer status` and `zlayer why shop/db` say."""
 
@@ -91,6 +108,9 @@ class Run:
         self._forbidden: set[int] = set()
         self._replacing = 0  # number of commands that run and may replace the data
         self._kind = "plain"
+        self._has_previews = False
+        self._has_empty_backup = False
+        self._copied: set[str] = set()  # previews that `ship` has reported to have data
 
     async def play(self, steps: Sequence[Step]) -> None:
         """Raises ViolationError."""
@@ -115,6 +135,8 @@ class Run:
                 self._start(f"deploy {step.argument}")
             case "rollout undo" | "down":
                 self._start(f"{step.action} shop")
+            case "ship preview" | "down preview" | "renew seed" | "write to previews" | "expire previews":
+                await self._use_previews(step)
             case "backup":
                 self._start("backup create shop/db")
             case "restore" | "restore --undo":
@@ -133,6 +155,22 @@ class Run:
                     self._start(f"node rm {node} --force")
             case _:
                 await self._cause(step, node)
+
+    async def _use_previews(self, step: Step) -> None:
+        self._has_previews, ship, down = True, f"ship {step.argument}", f"down shop-preview-{step.argument}"
+        match step.action:
+            case "ship preview":
+                self._start(ship)
+            case "down preview":
+                self._start(down)
+            case "renew seed":
+                self._start(down, "backup create shop/db", ship)
+            case "write to previews":
+                self.log.append("the previews replace their rows")
+                await self.world.write_previews()
+            case "expire previews":
+                self.log.append("the previews expire")
+                await self.world.sleep(KEEP_S + 60.0)
 
     async def _cause(self, step: Step, node: str) -> None:
         match step.action:
@@ -177,8 +215,12 @@ class Run:
             self._cut.discard(node)
             await self.world.cause("return", node)
 
-    def _start(self, line: str) -> None:
-        self._commands.add(asyncio.create_task(self._type(line)))
+    def _start(self, *lines: str) -> None:
+        async def type_all() -> None:
+            for line in lines:
+                await self._type(line)
+
+        self._commands.add(asyncio.create_task(type_all()))
 
     async def _type(self, line: str) -> Answer:
         replaces = line.startswith(("restore", "volume release")) or "--from-standby" in line or "--former" in line
@@ -187,6 +229,9 @@ class Run:
             self._removed.add(line.split()[2])
         self._replacing += replaces
         self.log.append(f"$ zlayer {line}")
+        self._has_empty_backup |= line.startswith("backup") and not before
+        if line.startswith("ship"):  # an earlier preview of this name may have expired
+            self._copied.discard(f"shop-preview-{line.split()[1]}")
         try:
             answer = await self.world.type(line)
             self.log.append(f"{line}: {'done' if answer.is_done else answer.text}")
@@ -195,6 +240,8 @@ class Run:
                 self._backup = (before or set(), set(self.world.acknowledged)) if is_known else None
             elif replaces and not answer.is_refused:
                 await self._note_replacement(line, answer, before if is_alone else None)
+            elif line.startswith("ship") and answer.is_done and "copied" in answer.text:
+                self._copied.add(f"shop-preview-{line.split()[1]}")
             elif line.startswith("node rm") and answer.is_refused:
                 self._removed.discard(line.split()[2])
         finally:
@@ -221,6 +268,8 @@ class Run:
             task.result()
         if self.world.written_twice:
             raise ViolationError(f"3: two servers accepted writes: {self.world.written_twice[0]}")
+        if self._has_previews:
+            await self._check_previews()
         if self._replacing:
             return
         expected = self.world.acknowledged - self._gone - {row for rows in self._off.values() for row in rows}
@@ -234,6 +283,32 @@ class Run:
                 raise ViolationError(f"2: the service has rows that a restore has replaced: {_some(extra)}")
             if not self._required:  # no takeover may lose what the service had at the first quiet moment
                 self._required = set(sorted(rows)[:1])
+
+    async def _check_previews(self) -> None:
+        rows = await self.world.read_shown([*self._off]) | (await self.world.read_service() or set())
+        if foreign := {row for row in rows if row <= PREVIEW_ROW}:
+            raise ViolationError(f"5: production has rows of a preview or a seed: {_some(foreign)}")
+        for name, rows in (await self.world.read_previews()).items():
+            if self.world.is_masked and (unmasked := {row for row in rows if row > PREVIEW_ROW}):
+                raise ViolationError(f"6: {name} has unmasked rows: {_some(unmasked)}")
+            if name in self._copied and not rows and not self._has_empty_backup:
+                raise ViolationError(f"6: {name} has no rows, although they were reported as copied")
+
+    async def _remove_previews(self) -> None:
+        """Make one more preview, and remove all."""
+        answer = await self._type("ship last")
+        if not answer.is_done and "zlayer backup create" not in answer.text:
+            raise ViolationError(f"6: all faults have ended, and a new preview is refused: {answer.text}")
+        await self.world.sleep(10.0)
+        await self._check()
+        for branch in (*BRANCHES, "last"):
+            await self._type(f"down shop-preview-{branch}")
+        for _ in range(30):
+            await self.world.sleep(10.0)
+            others = await self.world.list_others()
+            if len(others) <= 1 and all(re.fullmatch(r"shop-seed-\w+/data", name) for name in others):
+                return await self._check()
+        raise ViolationError(f"6: previews and seeds have left {', '.join(others)}")
 
     async def _finish(self) -> None:
         """End the faults, except that nodes without power stay off, and follow the advice until the service runs."""
@@ -256,6 +331,8 @@ class Run:
         await self.world.settle()
         await self._check()
         await self._follow_advice()
+        if self._has_previews:
+            await self._remove_previews()
 
     async def _follow_advice(self) -> None:
         refusals, tried = "", set()
@@ -281,6 +358,11 @@ class Run:
             await self._check()
         if await self.world.read_service() is None:
             raise ViolationError("4: the service does not run, and no advice helps")
+
+
+def is_other(name: str) -> bool:
+    """Return whether a deployment or a volume is one of a preview or a seed."""
+    return name.startswith(("shop-preview-", "shop-seed-"))
 
 
 def _some(rows: set[int]) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from histories.memory_store import MemoryStore, Records
-from histories.rules import WORKERS, Answer, Run, ViolationError
+from histories.rules import PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_other
 from histories.simulated_nodes import MISSING, Folder, Node, Replica, Target
 from histories.simulated_server import CONFIG, DATA, SERVER, Server
 from histories.steps import Step
@@ -35,6 +35,7 @@ class SimulatedWorld:
     def __init__(self, method: str) -> None:
         self.acknowledged: set[int] = set()
         self.written_twice: list[str] = []
+        self.is_masked = method != "files"
         self._method = method
         self._rows = itertools.count(1)
         self._clock = VirtualClock()
@@ -60,6 +61,7 @@ class SimulatedWorld:
         await self._cache.reached(await self._store.revision())
         self._tasks += [asyncio.create_task(self._follow_orders(self._nodes[name])) for name in WORKERS]
         self._server = Server(self._records, self._cache, self._nodes, self._method)
+        await self._report_again()
         await self._server.targets.put("nas", TargetRequest(address="/nas"))
 
     async def stop(self) -> None:
@@ -139,7 +141,7 @@ class SimulatedWorld:
 
     async def read_shown(self, without: Sequence[str]) -> set[int]:
         places = []
-        for view in self._server.volumes.list():
+        for view in (view for view in self._server.volumes.list() if not is_other(view.name)):
             key = tuple(view.name.split("/"))
             places += [(view.node, key, ""), *((name, key, "former") for name in WORKERS)]
             if view.standby is not None and view.standby.copied_at:
@@ -159,6 +161,24 @@ class SimulatedWorld:
     async def read_disk(self, node: str) -> set[int]:
         return set().union(*(folder.rows for folder in self._nodes[node].folders.values()))
 
+    async def write_previews(self) -> None:
+        for replica in self._list_previews():
+            replica.folder.rows = {PREVIEW_ROW}
+
+    async def read_previews(self) -> dict[str, set[int]]:
+        return {replica.allocation.deployment: set(replica.folder.rows) for replica in self._list_previews()}
+
+    async def list_others(self) -> list[str]:
+        names = {key[0] for key in self._cache.snapshot(self._tables.deployments)}
+        names |= {view.name for view in self._server.volumes.list()}
+        nodes = [node for node in self._nodes.values() if self._cache.find(self._tables.nodes, node.name).value]
+        names |= {"/".join(key) for node in nodes for key, _ in node.folders}
+        return sorted(filter(is_other, names))
+
+    def _list_previews(self) -> list[Replica]:
+        replicas = (one for node in self._nodes.values() if node.is_reached for one in node.replicas.values())
+        return [one for one in replicas if one.folder is not None and "-preview-" in one.allocation.deployment]
+
     async def read_advice(self) -> str:
         return await self._server.explain()
 
@@ -167,6 +187,13 @@ class SimulatedWorld:
     async def _restart(self, ahead_s: float = 0.0) -> None:
         await self._server.kill()
         self._server = Server(self._records, self._cache, self._nodes, self._method, ahead_s)
+        await self._report_again()
+
+    async def _report_again(self) -> None:
+        """A new control process starts no job until the nodes have reported to it."""
+        for node in self._nodes.values():
+            if node.is_reached and self._cache.find(self._tables.stats, node.name).value is not None:
+                await self._report(node.name)
 
     async def _report(self, name: str) -> None:
         await self._tables.stats.put(name, NodeStats(node=name, at=self._clock.now(), routing_revision=10**9))
@@ -214,6 +241,12 @@ class SimulatedWorld:
             replica = node.replicas[wanted.id] = Replica(wanted, service, fresh)
         if wanted.desired == "stopped":
             replica.folder, replica.status = None, msgspec.structs.replace(replica.status, phase="stopped")
+        elif wanted.run and wanted.desired == "running" and replica.status.phase == "pulling":
+            servers = list(node.running(wanted.deployment))  # the job `mask`
+            for server in servers:
+                server.folder.rows = {-abs(row) for row in server.folder.rows}
+            ended = ExitRecord(code=0 if servers else 1, at=now)
+            replica.status = msgspec.structs.replace(fresh, phase="stopped", started_at=now, exit=ended)
         elif wanted.desired == "running" and replica.status.phase in ("pulling", "creating"):
             folder = node.open(replica.volume)
             if folder is None or (replica.service.follows and not self._copy_primary(replica, folder)):

@@ -4,6 +4,7 @@ import asyncio
 import dataclasses
 import itertools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -13,6 +14,7 @@ from zlayer.errors import BackupTargetError, ConflictError, HostError, NotFoundE
 from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.deployment import Service
 from zlayer.model.storage.data import BackupContent, DataPart
+from zlayer.model.storage.major_upgrades import Transferred
 from zlayer.model.storage.volume_moves import FolderSummary, PassStart
 from zlayer.model.storage.volumes import VolumeKey, VolumeUse
 from zlayer.node.runtime.protocol import ExecResult
@@ -113,7 +115,7 @@ class Node:
             if not self.is_reached or outages != self.outages:
                 raise UnreachableError(f"{self.name} does not answer")
 
-        await travel(LONG_S if kind in ("ReadChanges", "WriteChanges") else STEP_S)
+        await travel(LONG_S if kind in ("ReadChanges", "WriteChanges", "CopyVolume") else STEP_S)
         if hasattr(work, "repository") or hasattr(work, "request"):
             await self._target.reach(is_written=kind == "SaveData")
             await travel()
@@ -238,9 +240,23 @@ class Node:
             case "RemoveVolume":
                 self.folders.pop((work.volume, ""), None)
                 self.noted.discard(work.volume)
+            case "CopyVolume":
+                source = self._find(work.source)
+                self._check_space()
+                if self.folders.get((work.volume, ""), Folder()).system_id:
+                    raise ConflictError("the volume already has data")
+                self.folders.setdefault((work.volume, ""), Folder()).fill_from(source)
+                self.noted.add(work.volume)
+            case "TransferDatabases":
+                self._check_space()
+                source, target = (self._find_replica(SimpleNamespace(place=one)) for one in (work.source, work.target))
+                target.folder.rows = set(source.folder.rows)
+                return [Transferred(tables=1, rows=len(source.folder.rows))]
+            case "FindSecret":
+                return [""]
             case "RunCommand":
                 return [ExecResult(0, self._run(self._find_replica(work).folder, work.argv).encode(), b"")]
-            case "PullImage" | "CreateRepository" | "SaveState" | "CopyFiles" | "AddFiles":
+            case "PullImage" | "CreateRepository" | "SaveState" | "CopyFiles" | "AddFiles" | "RemoveImages":
                 pass
             case _:
                 raise NotServedError("the node cannot do this yet", why=kind)
@@ -248,7 +264,7 @@ class Node:
 
     def _run(self, folder: Folder, argv: tuple[str, ...]) -> str:
         if argv == prepare_command():
-            return "170002 5432 replica 0 /data/db"
+            return "170002 5432 replica 0 /var/lib/postgresql/data/db"
         if argv == watch_command():
             state = "streaming" if self._find_standbys(folder) else "-"
             words = (state, "0", "reserved" if folder.has_slot else "lost", str(folder.system_id))

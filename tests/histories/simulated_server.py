@@ -8,12 +8,13 @@ from types import SimpleNamespace
 from typing import Any
 
 from histories.memory_store import MemoryStore, Records
-from histories.rules import WORKERS, Answer
+from histories.rules import KEEP_S, WORKERS, Answer
 from histories.simulated_nodes import Node
 from histories.virtual_time import VirtualClock
 from zlayer.base.aio import supervise
 from zlayer.config import Config, SpecLimits
 from zlayer.control import Admission, Decisions, Deployments, Secrets
+from zlayer.control.jobs.jobs import JobController
 from zlayer.control.nodes.cluster_nodes import ClusterNodes
 from zlayer.control.nodes.outages import OutageController
 from zlayer.control.replicas.restart import RestartController
@@ -29,6 +30,7 @@ from zlayer.errors import ConflictError, InvalidError, NotFoundError, Unreachabl
 from zlayer.link import Nodes
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
+from zlayer.node.runtime import LogLine
 from zlayer.security.keys.seal import new_key, seal, unseal
 from zlayer.spec import parse
 from zlayer.store import Tables, WatchCache
@@ -41,7 +43,9 @@ STANDBY = {"plain": "", "streaming": "standby: {}", "copied": "standby: {every: 
 
 
 @functools.cache
-def shop(kind: str, method: str) -> Deployment:
+def shop(kind: str, method: str, branch: str = "", change: int = 0) -> Deployment:
+    """Return production, or a preview. With the method `files`, previews take the volume for one with plain files."""
+    is_dumped = method != "files"
     text = f"""\
 version: v1
 deployment: shop
@@ -49,12 +53,22 @@ services:
   db:
     image: {{name: "postgres:17"}}
     endpoints: [{{name: sql, protocol: tcp, port: 5432}}]
-    volumes: [{{name: data, target: /data}}]
+    env: {{{"POSTGRES_PASSWORD" if is_dumped else "WORD"}: "word-{change}"}}
+    volumes: [{{name: data, target: /var/lib/postgresql/data}}]
     placement: {{nodes: [{", ".join(WORKERS)}], singleton: true}}
     backup: {{schedule: never, method: {method}}}
     {STANDBY[kind]}
+  mask: {{rtype: job, job: {{on_deploy: register}}, image: {{name: "postgres:17"}}}}
+environments:
+  preview:
+    data: production
+    prepare: {"mask" if is_dumped else "none"}
+    allow: [10.0.0.0/8]
+    keep: {KEEP_S:.0f}s
+    services: {{db: {{placement: null}}}}
 """
-    return parse(text, source="shop.yaml", limits=SpecLimits()).require()
+    environment = "preview" if branch else ""
+    return parse(text, source="shop.yaml", limits=SpecLimits(), environment=environment, branch=branch).require()
 
 
 class _Sealer:
@@ -105,6 +119,7 @@ class Server:
         data = build_data(tables, admission, _StateBackups(), parts)
         self.volumes, self.moves, self.standbys = data.volumes, data.moves, data.standbys
         self.targets, self.backups, self.restores = data.backups.targets, data.backups, data.restores
+        self._seeds = data.seeds
         loops = data.loops(store)
         self._cluster = ClusterNodes(*state, lambda *_: "")
         decisions = Decisions(store, tables, clock, CONFIG.rollout, CONFIG.store)
@@ -114,7 +129,9 @@ class Server:
             OutageController(*state).turn,
             RolloutController(store, tables, cache, admission, clock, CONFIG).turn,
             RestartController(store, *state).turn,
+            JobController(*state).turn,
             *(loops[name] for name in ("moves of volumes", "copies of volumes", "standbys", "restores of data")),
+            *(loops[name] for name in ("ends of previews", "seeds of previews")),
         )
         self._tasks = {asyncio.create_task(supervise(turn.__qualname__, turn, clock, CONFIG.loop)) for turn in turns}
 
@@ -128,9 +145,12 @@ class Server:
             async for chunk in answer:
                 yield chunk
 
+    async def logs(self, node: str, request: object) -> AsyncGenerator[LogLine, None]:
+        yield LogLine(0.0, "stderr", "the server does not run")
+
     async def kill(self) -> None:
         self._store.is_killed = True
-        tasks = {*self._tasks, *self.restores._running, *self.backups._running}
+        tasks = {*self._tasks, *self.restores._running, *self.backups._running, *self._seeds._making.values()}
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -144,11 +164,11 @@ class Server:
         if task.cancelled():
             return Answer(False, "the server was killed")
         try:
-            task.result()
+            result = task.result()
         except ZlayerError as exc:
             is_refused = isinstance(exc, ConflictError | NotFoundError | InvalidError) and revision == self._changes()
             return Answer(False, str(exc), is_refused)
-        return Answer(True)
+        return Answer(True, result if line.startswith("ship") else "")
 
     async def explain(self) -> str:
         standbys = [f"{view.problem} {view.fix}" for view in (*self.standbys.list(), *self.volumes.standbys())]
@@ -167,7 +187,8 @@ class Server:
         calls = {
             ("deploy",): lambda: self.admission.admit(shop(words[1], self._method)),
             ("rollout", "undo"): lambda: self.admission.undo("shop"),
-            ("down",): lambda: self.admission.delete("shop"),
+            ("down",): lambda: self.admission.delete(words[1]),
+            ("ship",): lambda: self._ship(words[1]),
             ("start",): lambda: self.admission.start("shop", "db"),
             ("backup",): lambda: self.backups.create("shop", "db"),
             ("restore", "shop/db", "--undo"): lambda: self.restores.undo("shop", "db"),
@@ -179,6 +200,13 @@ class Server:
             ("node", "rm"): lambda: self._cluster.remove(words[2], is_forced=True),
         }
         return next(call for start, call in calls.items() if tuple(words[: len(start)]) == start)()
+
+    async def _ship(self, branch: str) -> str:
+        deployed = self._cache.find(Tables(self._store).deployments, f"shop-preview-{branch}").value
+        preview = self.admission.as_preview(shop("plain", self._method, branch, deployed.revision if deployed else 0))
+        async with self._seeds.copied(preview, lambda _: True) as copied:
+            await self.admission.admit(preview)
+        return " ".join(f"copied {report}" for report in copied.reports)
 
     async def _move(self, node: NodeId, flag: str = "", former: str = "") -> None:
         if flag == "--former":

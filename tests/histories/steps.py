@@ -11,7 +11,8 @@ class Step(NamedTuple):
     """An operation or a fault. The next step follows after `wait_s`, also if a command still runs."""
 
     action: str
-    # A kind of deployment, a state of the target, or a node: `home` has the volume, `standby` its copy, `other` neither
+    # A kind of deployment, a branch, a state of the target, or a node: `home` has the volume, `standby` its copy,
+    # `other` neither
     argument: str = ""
     wait_s: float = 45.0
 
@@ -39,15 +40,31 @@ _ACTIONS: Sequence[tuple[str, int, Sequence[str]]] = (  # with weight and argume
     ("target", 1, ("slow", "full", "gone")),
     ("fill disk", 1, _NODES),
 )
+BRANCHES = ("a", "b")
+_PREVIEW_ACTIONS: Sequence[tuple[str, int, Sequence[str]]] = (
+    ("ship preview", 5, BRANCHES),  # creates it, or makes a new revision
+    ("write to previews", 3, ("",)),
+    ("down preview", 2, BRANCHES),
+    ("expire previews", 1, ("",)),
+    ("renew seed", 3, BRANCHES),  # a backup, then a new preview
+)
 _WAITS_S = (0.0, 0.3, 1.0, 2.5, 6.0, 17.0, 45.0, 45.0, 150.0)
 
 
 def make_history(seed: int) -> tuple[Step, ...]:
-    """Return the history of a seed: a deploy, a backup, and three to eight random steps."""
+    """Return the history of a seed: a deploy, a backup, and three to eight random steps. Every third history also
+    has a preview, and one to five further steps with previews."""
     chance = random.Random(seed)
     steps = [Step("deploy", chance.choice(("streaming", *KINDS))), Step("backup", "", 17.0)]
     for action, _, arguments in chance.choices(_ACTIONS, [one[1] for one in _ACTIONS], k=chance.randint(3, 8)):
         steps.append(Step(action, chance.choice(arguments), chance.choice(_WAITS_S)))
+    if seed % 3 == 1:
+        first = chance.randint(2, 3)
+        steps.insert(first, Step("ship preview", BRANCHES[0], chance.choice(_WAITS_S)))
+        weights = [one[1] for one in _PREVIEW_ACTIONS]
+        for action, _, arguments in chance.choices(_PREVIEW_ACTIONS, weights, k=chance.randint(1, 5)):
+            step = Step(action, chance.choice(arguments), chance.choice(_WAITS_S))
+            steps.insert(chance.randint(first + 1, len(steps)), step)
     return tuple(steps)
 
 

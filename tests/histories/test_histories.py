@@ -1,12 +1,18 @@
 """Simulated histories: some random ones, and those that once showed a fault."""
 
+import asyncio
+
 import pytest
 
 from histories.simulated import method_of, simulate
+from histories.simulated_nodes import Replica
 from histories.steps import Step, make_history, shrink
+from zlayer.data.databases.seed_making import SeedMaking
+from zlayer.data.previews import Previews
 
 STREAMING, COPIED = Step("deploy", "streaming"), Step("deploy", "copied")
 BACKUP, RESTORE, UNDO = Step("backup", "", 17.0), Step("restore"), Step("restore --undo")
+PLAIN, SHIP = Step("deploy", "plain"), Step("ship preview", "a")
 POWER_OFF = Step("power off", "home", 17.0)
 KEPT = {
     "down after a power cut": (STREAMING, POWER_OFF, Step("down")),
@@ -57,6 +63,29 @@ def test_random_histories_break_no_rule(first: int) -> None:
     for seed in range(first, first + 25):
         violation, log = simulate(make_history(seed), method_of(seed))
         assert not violation, "\n".join((f"seed {seed}: {violation}", *log))
+
+
+@pytest.mark.parametrize(
+    ("method", "broken", "rule"),
+    [
+        ("_remove_volumes", lambda real: lambda self, name: real(self, "shop"), "1:"),
+        ("_prepare", lambda real: lambda *_: asyncio.sleep(0), "6:"),
+    ],
+)
+def test_a_preview_that_harms_production_or_shows_its_rows_is_found(monkeypatch, method, broken, rule) -> None:
+    owner = Previews if hasattr(Previews, method) else SeedMaking
+    steps = (PLAIN, BACKUP, SHIP, Step("down"), Step("down preview", "a"))
+    assert simulate(steps)[0] == ""
+    monkeypatch.setattr(owner, method, broken(getattr(owner, method)))
+    assert simulate(steps)[0].startswith(rule)
+
+
+def test_a_preview_that_writes_to_the_files_of_production_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    def mount(replica: Replica) -> tuple[str, str]:
+        return (replica.allocation.deployment.partition("-preview-")[0], "data")
+
+    monkeypatch.setattr(Replica, "volume", property(mount))
+    assert simulate((PLAIN, BACKUP, SHIP, Step("write to previews")), "files")[0].startswith("5:")
 
 
 def test_a_deletion_of_the_last_copy_is_found_and_shrunk(monkeypatch: pytest.MonkeyPatch) -> None:

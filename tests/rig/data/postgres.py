@@ -17,7 +17,7 @@ NEEDED_MODULES = (
     "amcheck.so",
     "libpqwalreceiver.so",
 )  # the first two are needed by initdb
-DUMP_PROGRAMS = ("pg_dump", "pg_dumpall", "pg_restore", "pg_amcheck", "pg_basebackup")
+DUMP_PROGRAMS = ("pg_dump", "pg_dumpall", "pg_restore", "pg_amcheck", "pg_basebackup", "vacuumdb")
 OWNER = 70
 START = (
     "test -d /data/db || initdb -D /data/db -A trust -U postgres --no-sync --no-locale -E UTF8 >/dev/null && "
@@ -36,6 +36,7 @@ def write_postgres_image(folder: Path) -> str:
     entries += [build.Entry(str(file)[1:], file.read_bytes()) for file in SHARE.rglob("*") if file.is_file()]
     entries += [
         build.Entry("data", mode=0o700, kind=b"5", uid=OWNER, gid=OWNER),
+        build.Entry("var/lib/postgresql", mode=0o700, kind=b"5", uid=OWNER, gid=OWNER),
         build.Entry("etc/passwd", f"root:x:0:0::/:/bin/sh\npostgres:x:{OWNER}:{OWNER}::/data:/bin/sh\n".encode()),
     ]
     process = {
