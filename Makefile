@@ -128,9 +128,12 @@ bench-images: need-root
 bench-runtime: need-root
 	$(BENCH) runtime $(BENCH_ARGS)
 bench-lifecycle: need-root
-	$(if $(findstring ship-,$(BENCH_ARGS)),,$(BENCH) lifecycle $(BENCH_ARGS))
+	$(if $(findstring ship-,$(BENCH_ARGS))$(findstring stack-,$(BENCH_ARGS)),,$(BENCH) lifecycle $(BENCH_ARGS))
+	$(if $(findstring --case,$(subst --case stack-,,$(BENCH_ARGS))),,@$(MAKE) --no-print-directory bench-lifecycle-docker)
 	$(if $(findstring --case,$(subst --case ship-,,$(BENCH_ARGS))),,@$(MAKE) --no-print-directory bench-lifecycle-ship)
-.PHONY: bench-lifecycle-ship
+.PHONY: bench-lifecycle-docker bench-lifecycle-ship
+bench-lifecycle-docker: need-root setup-test setup-long
+	$(PYTHON) -m benchmarks lifecycle-docker $(BENCH_ARGS)
 bench-lifecycle-ship: need-root setup-test
 	$(PYTHON) -m benchmarks lifecycle-ship $(BENCH_ARGS)
 bench-netlink: need-root

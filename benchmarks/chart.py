@@ -14,9 +14,11 @@ COLOURS = {
     "caddy": "#b0762a",
     "ctr": "#575fb3",
     "podman": "#892ca0",
+    "compose": "#1d63ed",
+    "swarm": "#00a3a3",
     "earlier": "#777",
 }
-STEPS = (0.25, 0.5, 1.0, 2.0, 5.0)  # distances between the marks of the axis
+STEPS = (0.25, 0.5, 1.0, 2.0, 5.0, 10.0, 25.0)  # distances between the marks of the axis
 
 
 def chart_of(result: Result) -> str:

@@ -30,10 +30,10 @@ def tool(name: str, package: str) -> str:
     return path
 
 
-def load_tools() -> None:
+def load_tools(target: str = "all") -> None:
     """Build the load generators. Raises MeasureError with the compiler's output."""
     done = subprocess.run(
-        ["make", "-s", "-C", str(ROOT / "benchmarks" / "load")],
+        ["make", "-s", "-C", str(ROOT / "benchmarks" / "load"), target],
         capture_output=True,
         text=True,
         timeout=120,
@@ -167,13 +167,16 @@ def own_cpu_s(pid: int) -> float:
 
 def pss_bytes(pids: Iterable[int]) -> int:
     """Return the proportional set size of these processes and their descendants."""
-    total = 0
-    for pid in tree_of(pids):
-        with contextlib.suppress(OSError):
-            for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
-                if line.startswith("Pss:"):
-                    total += int(line.split()[1]) * 1024
-    return total
+    return sum(map(own_pss_bytes, tree_of(pids)))
+
+
+def own_pss_bytes(pid: int) -> int:
+    """Return the proportional set size of one process; 0 if it has exited."""
+    with contextlib.suppress(OSError):
+        for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
+            if line.startswith("Pss:"):
+                return int(line.split()[1]) * 1024
+    return 0
 
 
 def rss_bytes(pid: int, field: str = "VmRSS") -> int:

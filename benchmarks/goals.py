@@ -48,14 +48,15 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
     },
     # CPU time per request for numbers of busy connections: a curve without goals
     "proxy-connections": {f"c{count}": {} for count in (1, 4, 16, 64, 256, 1000, 2000, 4000)},
+    # Pulls and starts have no stretch goals: the ratio to their contestant `floor` shows what is left to gain
     "images": {
-        "pull-8x64m": {"ctr": Goal(2.0, 4.0), "podman": Goal(2.0, 4.0)},
-        "pull-40-small": {"ctr": Goal(2.0, 4.0), "podman": Goal(2.0, 4.0)},
-        "repull-one-changed": {"ctr": Goal(2.0, 4.0), "podman": Goal(2.0, 4.0)},
+        "pull-8x64m": {"ctr": Goal(2.0), "podman": Goal(2.0)},
+        "pull-40-small": {"ctr": Goal(2.0), "podman": Goal(2.0)},
+        "repull-one-changed": {"ctr": Goal(2.0), "podman": Goal(2.0)},
     },
     "runtime": {
-        "start-to-200": {"podman": Goal(1.0, 2.5), "ctr": Goal(1.0)},
-        "start-50": {"podman": Goal(2.0, 4.0)},
+        "start-to-200": {"podman": Goal(1.0), "ctr": Goal(1.0)},
+        "start-50": {"podman": Goal(2.0)},
     },
     "lifecycle": {
         "deploy-20x2": {"podman": Goal(1.0, 2.5)},
@@ -65,6 +66,10 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "beside-writing-build": {"no-build": Goal(1 / 1.1)},
     },
     "lifecycle-ship": {f"ship-{store}": {"limit-15s": Goal(1.0, 15 / 8)} for store in ("classic", "containerd")},
+    "lifecycle-docker": {
+        f"stack-{case}": {"compose": Goal(1.0, 2.0), "swarm": Goal(1.0, 2.0)}
+        for case in ("request-1", "request-16", "update", "recovery", "deploy", "idle-memory", "idle-cpu")
+    },
     # at most this many times the CPU time of Docker's bridge; stretch: the same
     "connections": {
         case: {"docker": Goal(1 / most, 1.0)}

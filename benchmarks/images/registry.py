@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import json
 import random
 import shutil
 import subprocess
@@ -61,6 +62,19 @@ def running_registry(storage: Path, folder: Path, port: int, enter: Sequence[str
     argv = [*enter, tool("docker-registry", "docker-registry"), "serve", str(config)]
     with child(argv, folder / "registry.log") as process:
         yield process
+
+
+def layer_files(storage: Path, image: str) -> list[Path]:
+    """Return the compressed layers of NAME:TAG in a registry's storage."""
+    name, tag = image.split(":")
+    root = storage / "docker" / "registry" / "v2"
+
+    def blob(digest: str) -> Path:
+        number = digest.removeprefix("sha256:")
+        return root / "blobs" / "sha256" / number[:2] / number / "data"
+
+    manifest = blob((root / "repositories" / name / "_manifests" / "tags" / tag / "current" / "link").read_text())
+    return [blob(layer["digest"]) for layer in json.loads(manifest.read_bytes())["layers"]]
 
 
 def big_images() -> list[Any]:

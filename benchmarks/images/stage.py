@@ -11,7 +11,7 @@ from pathlib import Path
 
 from rig.namespaces import Namespaces
 
-from benchmarks.children import output_of, tool, wait_until
+from benchmarks.children import load_tools, output_of, tool, wait_until
 from benchmarks.images.registry import registry_storage, running_registry
 from benchmarks.plan import MeasureError, Notes, Plan
 
@@ -24,6 +24,7 @@ class Stage:
     """Use `opened` to set up the namespaces, and `fresh` for an empty folder for each measurement."""
 
     space: Namespaces
+    storage: Path  # the registry's
 
     def __init__(self) -> None:
         self._folder = Path()
@@ -38,10 +39,11 @@ class Stage:
             "containerd": output_of(["containerd", "--version"], timeout_s=CALL_S).split()[2],
         }
         self._folder = plan.folder
-        storage = registry_storage(plan.say)
+        load_tools("pull_floor")
+        self.storage = registry_storage(plan.say)
         self.space = Namespaces()
         try:
-            with running_registry(storage, plan.folder, PORT, self.space.enter([])):
+            with running_registry(self.storage, plan.folder, PORT, self.space.enter([])):
                 wait_until(self._registry_listens, "docker-registry to listen", plan.folder / "registry.log")
                 yield
         finally:

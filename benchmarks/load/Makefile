@@ -3,7 +3,7 @@
 # build/benchmarks. Static, so that the origin also runs as the only file of an image.
 OUT ?= ../../build/benchmarks
 CFLAGS_ALL := -std=gnu11 -O2 -g -D_GNU_SOURCE -Wall -Wextra -Wconversion -Wshadow -Wvla -Werror $(CFLAGS)
-PROGRAMS := $(OUT)/origin $(OUT)/open_loop $(OUT)/tunnels $(OUT)/udp_floor $(OUT)/tls_clients
+PROGRAMS := $(OUT)/origin $(OUT)/open_loop $(OUT)/tunnels $(OUT)/udp_floor $(OUT)/tls_clients $(OUT)/app
 
 all: $(PROGRAMS)
 
@@ -16,7 +16,19 @@ $(OUT)/tls_clients: tls_clients.c net.h Makefile
 	@mkdir -p $(OUT)
 	$(CC) $(CFLAGS_ALL) -o $@ $< -lssl -lcrypto
 
-clean:
-	rm -f $(PROGRAMS)
+# Dynamic: the C library resolves names only then.
+$(OUT)/app: app.c net.h Makefile
+	@mkdir -p $(OUT)
+	$(CC) $(CFLAGS_ALL) -pthread -o $@ $<
 
-.PHONY: all clean
+# Not a part of `all`: only the benchmark of images needs it.
+SHA256 := $(addprefix ../../csrc/blob/sha256,.c _lanes.c _pair.c)
+$(OUT)/pull_floor: pull_floor.c net.h Makefile $(SHA256)
+	@mkdir -p $(OUT)
+	$(CC) $(CFLAGS_ALL) -I../../csrc -I../../csrc/include -pthread -o $@ $< $(SHA256) -lisal -lcrypto
+pull_floor: $(OUT)/pull_floor
+
+clean:
+	rm -f $(PROGRAMS) $(OUT)/pull_floor
+
+.PHONY: all pull_floor clean

@@ -4,6 +4,7 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 
 from benchmarks.plan import Contestant, Plan, Sample
+from benchmarks.runtime.floor import start_crun
 from benchmarks.runtime.peers import start_ctr, start_podman
 from benchmarks.runtime.stage import Stage
 from benchmarks.runtime.zlayer import start_zlayer
@@ -25,13 +26,13 @@ class Start:
 
     @contextlib.contextmanager
     def contestants(self, plan: Plan) -> Iterator[Sequence[Contestant]]:
-        """Yield all three contestants after one unmeasured start each, which loads their programs into the page
-        cache."""
+        """Yield all contestants after one unmeasured start each, which loads their programs into the page cache."""
         count = min(self._count, QUICK_COUNT) if plan.is_quick else self._count
         starts: tuple[tuple[str, Start_], ...] = (
             ("zlayer", start_zlayer),
             ("podman", start_podman),
             ("ctr", start_ctr),
+            ("floor", start_crun),
         )
         for _, start in starts:
             start(self._stage, 1)

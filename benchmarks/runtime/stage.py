@@ -110,18 +110,18 @@ class Stage:
             while running:
                 _reap(running, log)
 
-    def wait_for_200(self, address: str) -> None:
+    def wait_for_200(self, address: str, port: int = PORT) -> None:
         """Poll until the container answers with 200. Raises MeasureError after ANSWER_S."""
         deadline = time.monotonic() + ANSWER_S
-        while self.status(address) != http.HTTPStatus.OK:
+        while self.status(address, port) != http.HTTPStatus.OK:
             if time.monotonic() > deadline:
                 raise MeasureError(f"{address} does not answer 200 in {ANSWER_S:g} s")
             time.sleep(0.001)  # polls: a server does not report that it listens
 
-    def status(self, address: str) -> int | None:
+    def status(self, address: str, port: int = PORT) -> int | None:
         """Return the status of a GET on a new connection; None without a response."""
         try:
-            with self.node.space.connect(address, PORT, timeout_s=1.0) as channel:
+            with self.node.space.connect(address, port, timeout_s=1.0) as channel:
                 channel.sendall(b"GET / HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")
                 head = channel.recv(64)
         except OSError:

@@ -12,8 +12,9 @@ from typing import Any
 
 import msgspec
 import pytest
+from rig.node.image_rig import build
 
-from benchmarks.children import load_tools, raise_descriptors
+from benchmarks.children import load_tool, load_tools, output_of, raise_descriptors
 from benchmarks.plan import ROOT, Contestant, MeasureError, Plan, Sample
 from benchmarks.proxy import half_load, tunnel, wrk
 from benchmarks.proxy.origin import running_origin
@@ -101,3 +102,27 @@ def test_an_earlier_build_can_replace_nginx_as_the_reference(tmp_path: Path) -> 
     assert done.returncode == 0, done.stderr
     [case] = msgspec.json.decode((tmp_path / "proxy.json").read_bytes(), type=Result).cases
     assert set(case.peers) == {"earlier"}
+
+
+@pytest.mark.long
+def test_the_floor_of_a_pull_writes_every_blob_and_file(tmp_path: Path) -> None:
+    load_tools("pull_floor")
+    files = {"app/large": bytes(range(256)) * 5000, "app/empty": b"", "etc/small": b"text"}
+    layer = build.make_layer([build.Entry(name, data) for name, data in files.items()])
+    (tmp_path / "blob").write_bytes(layer.data)
+    (tmp_path / "out").mkdir()
+    output = output_of([load_tool("pull_floor"), str(tmp_path / "out"), str(tmp_path / "blob")], timeout_s=20)
+    written = [path.read_bytes() for path in (tmp_path / "out").rglob("*") if path.is_file()]
+    assert sorted(written) == sorted([layer.data, *files.values()])
+    assert set(msgspec.json.decode(output)["cpu_s"]) == {"inflate", "hash", "write"}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_an_update_is_measured_beside_compose_and_swarm(tmp_path: Path) -> None:
+    words = ["lifecycle-docker", "--quick", "--rounds", "1", "--case", "stack-update", "--out", str(tmp_path)]
+    done = subprocess.run([sys.executable, "-m", "benchmarks", *words], cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    [case] = msgspec.json.decode((tmp_path / "lifecycle-docker.json").read_bytes(), type=Result).cases
+    assert set(case.peers) == {"compose", "swarm"}
+    assert all(used.median > 0 for used in case.beside["cpu s"].values())
