@@ -67,6 +67,7 @@ def test_a_failing_job_fails_the_deploy_and_gives_its_exit_code(shared: Instance
     assert "why: migrate: run 1 failed: exited with code 7" in done.stderr
     assert shared.zlayer("job", "run", "shop/migrate", "--wait", check=False).returncode == 7
     assert shared.zlayer("job", "logs", "shop/migrate/1").stdout == "broken\n"
+    assert shared.zlayer("why", "shop").stdout.endswith(" broken\n")
 
 
 def test_deploying_a_file_again_repeats_its_failed_jobs(shared: Instance) -> None:

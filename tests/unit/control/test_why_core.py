@@ -225,6 +225,10 @@ def test_a_replica_that_waits_for_a_dependency_points_to_it() -> None:
     waiting = replica(1, {"phase": "pulling", "message": "waits until db is healthy"}, desired="prepared")
     view = explain_service(known(waiting, record=record), "web")
     assert (view.cause, view.fix) == ("shop/web/1 waits until db is healthy", "zlayer why shop/db")
+    prepared = {"phase": "waiting", "prepared": True, "message": "prepared: starts later"}
+    waiting = replica(1, prepared, desired="prepared", waits_for="db has failed")
+    view = explain_service(known(waiting, record=record), "web")
+    assert (view.cause, view.fix) == ("shop/web/1 waits: db has failed", "zlayer why shop/db")
 
 
 def test_a_paused_rollout_and_a_waiting_canary_name_the_command_to_continue() -> None:

@@ -16,6 +16,7 @@ from zlayer.base.redact import HIDDEN, hide_options
 from zlayer.config import ApiLimits
 from zlayer.control import find_error_line, with_cache_result
 from zlayer.errors import InvalidError, NotFoundError, UnreachableError
+from zlayer.model.jobs import has_runs
 from zlayer.model.records import Decision
 from zlayer.model.why import WhyView
 from zlayer.node.dataplane import proxy_requests
@@ -107,13 +108,16 @@ async def _secret_values(view: WhyView, deps: ServerDeps) -> set[str]:
 async def _last_lines(view: WhyView, deps: ServerDeps, limits: ApiLimits) -> tuple[str, ...]:
     if not view.log_of:
         return ()
-    deployment, service, replica = view.log_of.split("/")
+    deployment, service, number = view.log_of.split("/")
+    spec = deps.deployments.record(deployment).spec.services.get(service)
+    is_run = spec is not None and has_runs(spec)
     query = LogQuery(
         deployment=deployment,
         service=service,
         lines=_SEARCHED_LINES,
         follow=False,
-        replica=int(replica),
+        replica=0 if is_run else int(number),
+        run=int(number) if is_run else 0,
         allocation=view.log_allocation,
         since=None,
         previous=False,

@@ -105,7 +105,9 @@ def _start_fact(view: AllocationView, service: Service, context: Context) -> Why
         problem = "cannot start" if exited.cause == "never-started" else "has a failed init step"
         return _make_fact("start", "wrong", f"{why}{next_attempt}", f"{name} {problem}: {why}", fix)
     if exited is None and status.phase in ("waiting", "pulling", "creating"):
-        text = status.message or status.phase
+        text, awaited = status.message or status.phase, view.allocation.waits_for
+        if awaited and status.prepared:
+            text = awaited if awaited.startswith("waits") else f"waits: {awaited}"
         if text.startswith("waits"):  # the replica waits for its dependencies
             dependencies = [dependency.service for dependency in service.depends if dependency.service in text.split()]
             fix = f"zlayer why {view.allocation.deployment}/{dependencies[0]}" if dependencies else ""
