@@ -87,7 +87,7 @@ test-arm64: need-root ## C tests and a node on an emulated arm64 server; PARTS="
 
 .PHONY: test-apps
 test-apps: need-root ## real applications from their compose files, judged by their own clients; APPS="gitea django": only these
-	@packaging/bootstrap.sh node build example test apps && packaging/docker.sh
+	@packaging/bootstrap.sh node build example test long apps && packaging/docker.sh
 	@PYTHONPATH=tests $(PYTHON) -m apps $(APPS)
 
 .PHONY: test-cluster

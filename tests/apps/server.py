@@ -1,7 +1,7 @@
 """A machine that looks like a server, and the network of its clients.
 
 The server has only a private address, as in most clouds, and an sshd on port 22. The clients have a public address, and
-a name server that leads every name below example.com to the server. Nothing else is reachable from either.
+a name server that leads all names below example.com and example.net to the server. Nothing else is reachable.
 """
 
 import contextlib
@@ -115,7 +115,7 @@ class Server(Instance):
         self.inside("sh", "-ec", server)
         subprocess.run(self.outside.enter(["sh", "-ec", clients]), check=True, timeout=60)
         names = [need("dnsmasq", "dnsmasq-base"), "--keep-in-foreground", "--conf-file=/dev/null", "--pid-file="]
-        names += ["--no-resolv", "--no-hosts", f"--address=/example.com/{ADDRESS}", "--local=/#/"]
+        names += ["--no-resolv", "--no-hosts", f"--address=/example.com/example.net/{ADDRESS}", "--local=/#/"]
         self._name_server = subprocess.Popen(self.outside.enter(names), stdin=subprocess.DEVNULL)
 
     def start_sshd(self, address: str) -> None:
@@ -155,6 +155,12 @@ class Server(Instance):
         if argv[0] not in ("exec", "certificate") and argv[:2] != ("backup", "key"):
             print(text)
         return done.stdout
+
+    def laptop_variables(self, user: str) -> dict[str, str]:
+        """Return the variables of a user on another machine, who builds with the same Docker Engine."""
+        home = self.base / user
+        home.mkdir(exist_ok=True)
+        return {**self._variables, "HOME": str(home), "XDG_CONFIG_HOME": str(home / ".config")}
 
     @contextlib.contextmanager
     def as_client(self) -> Iterator[None]:
