@@ -4,6 +4,7 @@ from zlayer.control.admission.admission import ANY_REVISION, Admission, Admissio
 from zlayer.control.admission.caller_limits_core import CallerLimits
 from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.control.admission.preview import describe_undo
+from zlayer.control.admission.previews_core import policy_warnings
 from zlayer.control.admission.promotion_core import Promotion, plan_promotion
 from zlayer.control.jobs.job_requests import JobRequests
 from zlayer.control.loops import run_controllers
@@ -51,6 +52,7 @@ __all__ = [
     "find_error_line",
     "is_settled",
     "plan_promotion",
+    "policy_warnings",
     "repository_of",
     "run_controllers",
     "summarize_deployment",

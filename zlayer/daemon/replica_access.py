@@ -32,6 +32,7 @@ def workplace_of(node: Node, api: ASGIApp | None = None) -> WorkRunner:
         volumes=NodeVolumes(node.paths, node.agent.held, node.agent.find_image_volume),
         copies=VolumeCopies(node.paths, node.agent.find_image_volume),
         images=node.images,
+        image_use=node.agent.image_use,
         builds=node.builds,
         data=node.data,
         upgrades=NodeUpgrades(node.paths, node.runtime),

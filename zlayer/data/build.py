@@ -54,6 +54,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     schedule: DataSchedule
     upgrades: MajorUpgrades
     seeds: Seeds
+    previews: Previews
     state_backups: Backups
     state_uploads: StateUploads
     parts: DataParts
@@ -129,6 +130,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         schedule=DataSchedule(tables, cache, backups, restores, clock),
         upgrades=MajorUpgrades(upgrade_parts, backups, restores.exchanges),
         seeds=Seeds(seed_parts),
+        previews=Previews(tables, cache, parts.clock, admission, volumes, nodes),
         state_backups=state_backups,
         state_uploads=state_uploads,
         parts=parts,

@@ -6,7 +6,8 @@ removal continues. Names alone would not do: an unrelated deployment may be call
 
 import contextlib
 import logging
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Sequence
 
 import msgspec
 
@@ -47,8 +48,23 @@ class Previews:
         self._admission = admission
         self._volumes = volumes
         self._nodes = nodes
+        self._deploying = Counter[str]()  # open requests, by the preview's key
         self._ended = cache.changed(tables.deployments, tables.allocations)
         self._scaled = cache.changed(tables.scale)
+
+    @contextlib.asynccontextmanager
+    async def deploying(self, preview: Deployment) -> AsyncIterator[None]:
+        """Remove the built images of a new preview if the context refuses it: no expiry would find them."""
+        self._deploying[preview.key] += 1
+        try:
+            yield
+        except ZlayerError:
+            is_new = not self._cache.is_stale and (preview.key,) not in self._cache.snapshot(self._tables.deployments)
+            if is_new and self._deploying[preview.key] == 1:
+                await self._remove_images(preview.key)
+            raise
+        finally:
+            self._deploying -= Counter([preview.key])
 
     async def watch_ends(self) -> None:
         """One turn of the loop that removes previews."""
@@ -86,12 +102,15 @@ class Previews:
         return self._clock.now() >= preview.expires_at(production)
 
     async def _follow_sleep(self, spec: Deployment) -> None:
-        """Run the services that no request can wake only while one of the others runs."""
+        """Run the services that no request can wake only while a public one runs; without any, while another one
+        does. A worker's own connections keep its queue and its database awake."""
         scales = {
             name: self._cache.find(self._tables.scale, *service_key(spec.key, name)).value for name in spec.services
         }
         services = [one for one in spec.services.values() if one.rtype == "service" and not one.network.share]
-        sleepers = [scales[one.name] for one in services if isinstance(one.scale, AdaptiveScale)]
+        woken = [one for one in services if isinstance(one.scale, AdaptiveScale)]
+        public = [one for one in woken if any(endpoint.is_public for endpoint in one.endpoints)]
+        sleepers = [scales[one.name] for one in public or woken]
         is_asleep = bool(sleepers) and all(scale is not None and scale.wanted == 0 for scale in sleepers)
         for service in services:
             scale = scales[service.name]

@@ -254,7 +254,7 @@ class PullImage(Call[ImageConfig | None], frozen=True, kw_only=True):
 
 
 class RemoveImages(Call[None], frozen=True, kw_only=True):
-    """Remove the names of the images that were built for a deployment. Their layers go with the next clean-up."""
+    """Remove the images that were built for a deployment, and the layers that nothing else needs."""
 
     deployment: str
 

@@ -14,7 +14,7 @@ from zlayer.link import work as w
 from zlayer.link.in_process import call_app
 from zlayer.link.session_frames import find_session, stream_log, stream_session
 from zlayer.model.ids import AllocationId, ContainerId, NodeId
-from zlayer.node.agent import NodeData, NodeUpgrades, NodeVolumes, VolumeCopies
+from zlayer.node.agent import ImageUse, NodeData, NodeUpgrades, NodeVolumes, VolumeCopies
 from zlayer.node.builds import NodeBuilds
 from zlayer.node.images import Images
 from zlayer.node.runtime import CommandSpec, Runtime, Size, is_log_cut, log_disk_size, read_listening_ports
@@ -30,6 +30,7 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     volumes: NodeVolumes | None = None  # None: volumes are not supported
     copies: VolumeCopies | None = None  # None: not supported
     images: Images | None = None  # None: not supported
+    image_use: Callable[[], ImageUse] | None = None  # None: the layers of removed images stay
     data: NodeData | None = None  # None: not supported
     upgrades: NodeUpgrades | None = None  # None: not supported
     builds: NodeBuilds | None = None  # None: not supported
@@ -116,6 +117,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
             case w.RemoveImages(deployment=deployment):
                 if self.images is not None:
                     await self.images.remove_built(deployment)
+                    if self.image_use is not None and (use := self.image_use()).is_known:
+                        await self.images.collect_garbage(use.digests)
             case w.SaveData(place=ref, request=request):
                 await self.wake_and_wait(ref.allocation)
                 yield msgspec.json.encode(await self._data.save(ref.container, request))

@@ -324,7 +324,7 @@ class AdaptiveScale(msgspec.Struct, frozen=True, kw_only=True, tag_field="mode",
     cooldown_s: float = 30.0
     targets: Targets = Targets()
     idle_s: float | None = None  # set when min is 0: the service falls asleep after this time without requests
-    # set when min is 0: a service that was asleep for this time is stopped; 0, in previews: it is never frozen
+    # set when min is 0: a service that was asleep for this time is stopped; 0: it is never frozen
     stop_after_s: float | None = None
     monitors: Monitors = Monitors()  # used when min is 0
 

@@ -123,9 +123,9 @@ SCALE = Variant(
                 ),
                 Field(
                     "stop_after",
-                    duration(),
-                    "With min 0: how long the service sleeps before its container is stopped. The next request "
-                    "starts it again and waits until it is ready.",
+                    duration(or_zero=True),
+                    "With min 0: how long the service sleeps before its container is stopped; 0s: it is stopped "
+                    "without being paused. The next request starts it again and waits until it is ready.",
                     "stop_after_s",
                     default_text="1h when min is 0",
                 ),

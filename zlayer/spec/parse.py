@@ -192,6 +192,8 @@ def _read_file(
         report.add_environment(own, name, written_indexes(root, name), is_whole=is_valid)
         if name == asked.environment:
             draft.filled |= {"base": app, "environment": name, "branch": asked.branch and preview_name(asked.branch)}
+            if name == PREVIEW:  # admission compares it with production's, and does not store it
+                draft.filled["previews"] = selected.filled["previews"]
             selected = draft
     return selected
 

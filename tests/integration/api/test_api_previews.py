@@ -7,12 +7,14 @@ import pytest
 from rig.api.remote import reached
 from rig.control.control_plane import NODE, serving
 
+from zlayer.config import SpecLimits
 from zlayer.data.previews import Previews
 from zlayer.errors import ConflictError
 from zlayer.model.previews import preview_name
 from zlayer.model.records import ScaleRecord
 from zlayer.model.security.access import ApiKeyRequest
 from zlayer.model.storage.volumes import VolumeRecord
+from zlayer.spec import parse
 
 FILE = """\
 version: v1
@@ -77,7 +79,9 @@ async def test_production_decides_the_policy_and_the_branch_the_services(tmp_pat
             .replace("max: 2", "max: 9")
             .replace("10.0.0.0/8", "0.0.0.0/0")
         )
-        assert (await ship(api, own)).status == 201
+        shipped = await ship(api, own)
+        assert "host, max, allow in environments.preview had no effect" in str(shipped.json["warnings"])
+        assert api.deployments.record(NAME).spec.previews is None
         web = api.deployments.record(NAME).spec.services["web"]
         [endpoint] = web.endpoints
         assert (web.env["HOST"], web.env["STAGE"]) == ("cart.preview.example.net", "yes")
@@ -85,6 +89,20 @@ async def test_production_decides_the_policy_and_the_branch_the_services(tmp_pat
         assert (web.scale.min, web.scale.max, web.resources.memory_bytes) == (0, 1, 512 << 20)
         assert [(await ship(api, own, branch)).status for branch in ("b", "cart")] == [201, 200]
         assert f"zlayer down {NAME}" in (await ship(api, own, "c")).json["fix"]
+
+
+async def test_a_branch_may_sleep_sooner_and_its_stored_spec_is_a_valid_file(tmp_path):
+    async with production(tmp_path) as api:
+        for idle, idle_s in (("1m", 60), ("1d", 900)):
+            shipped = await ship(api, with_web(f"scale: {{min: 0, idle: {idle}}}"))
+            assert "no effect" not in str(shipped.json["warnings"])
+            scale = api.deployments.record(NAME).spec.services["web"].scale
+            assert (scale.idle_s, scale.stop_after_s) == (idle_s, 0)
+        stored = (await api.get(f"{PATH}/{NAME}/spec")).body
+        assert parse(stored, source="", limits=SpecLimits()).require().services["web"].scale == scale
+        (tmp_path / "shop.yaml").write_text(FILE)
+        dumped = await api.zlayer("spec", "dump", str(tmp_path / "shop.yaml"), "--env", "preview")
+        assert "branch.preview.example.net" in dumped.out, dumped
 
 
 async def test_a_branch_gets_nothing_outside_its_preview(tmp_path):
@@ -139,8 +157,10 @@ async def test_an_ended_preview_leaves_nothing(tmp_path, end):
 
 
 async def test_workers_run_only_while_their_preview_is_awake(tmp_path):
+    queue = "  queue: {image: {name: registry.test/web:v1}, endpoints: [{name: a, protocol: tcp, port: 81}]}\n"
     async with production(tmp_path) as api:
-        await ship(api)
+        await ship(api, FILE.replace("environments:", f"{queue}environments:"))  # the worker keeps it awake
+        await api.until(lambda: (NAME, "queue") in api.cache.snapshot(api.tables.scale))
         previews, table = previews_of(api), api.tables.scale
         for wanted in (0, 1):
             scale = ScaleRecord(wanted=wanted, by="demand", reason="", at=api.clock.now())

@@ -1,6 +1,7 @@
 """Routes for deployments: list, create, read, watch, restart, delete."""
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import AsyncGenerator
@@ -34,7 +35,7 @@ from zlayer.api.routes.promotions import find_promotion, name_images
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.config import ApiLimits
-from zlayer.control import AdmissionResult
+from zlayer.control import AdmissionResult, policy_warnings
 from zlayer.data import Author
 from zlayer.errors import NotFoundError, StoreUnavailableError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, DeploymentSummary, DeployRequest
@@ -122,7 +123,10 @@ class DeploymentRoutes(Controller):
         revision, upgrading = if_match(request), Author(note=data.note, restores=None, **author)
         upgrades = await upgrade_data(deps, deployment, revision, upgrading, is_confirmed=data.upgrades_data)
         revision = None if upgrades else revision  # each upgrade has made a revision
-        async with deps.data.seeds.copied(deployment, visible_to(request)) as copied:
+        async with (
+            deps.data.previews.deploying(deployment) if deployment.branch and data.built else contextlib.nullcontext(),
+            deps.data.seeds.copied(deployment, visible_to(request)) as copied,
+        ):
             admitted = await deps.admission.admit(
                 deployment,
                 if_revision=revision,
@@ -269,8 +273,9 @@ async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) 
         check_environment(request, deployment)
         check_deployment(request, deployment.name)
     if deployment.branch:  # only now is the app known, whose stored revision has the host
-        host = deps.admission.preview_policy(deployment.base).host
-        deployment, warnings = await asyncio.to_thread(parse_file, data, deps, host)
+        policy = deps.admission.preview_policy(deployment.base)
+        deployment, warnings = await asyncio.to_thread(parse_file, data, deps, policy.host)
+        warnings += policy_warnings(deployment, policy)
         deployment = deps.admission.as_preview(deployment)
     for service in deployment.services.values():
         check_image(request, service.image.name)

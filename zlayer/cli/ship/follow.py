@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator
 
 import click
 
+from zlayer.base.units import format_rounded_duration
 from zlayer.cli.app.answers import check_answers
 from zlayer.cli.app.certificate_warnings import certified_endpoints, wait_for_certificates, warn_of_certificates
 from zlayer.cli.app.deploy import print_late_warnings, wait_for_revision
@@ -33,7 +34,7 @@ def follow(
     took_s = time.monotonic() - started_at
     revision = f"{name} revision {accepted.revision}"
     changed = f"deployed  {revision}, ready in {took_s:.0f} s" if accepted.is_changed else f"unchanged {revision}"
-    click.echo(changed, err=True)
+    click.echo(changed + _describe_end(accepted), err=True)
     wait_for_certificates(client, name)
     certified = certified_endpoints(client)
     for service in state.services:
@@ -49,6 +50,14 @@ def follow(
     with continues_after_interrupt(name, f"zlayer status {name}"):
         warn_of_dns_records(client, state)
         check_answers(client, state)
+
+
+def _describe_end(accepted: DeploymentDetails) -> str:
+    """Return the sentence about a preview's sleep and expiry; nothing for other deployments."""
+    if accepted.expires_at is None:
+        return ""
+    keep = format_rounded_duration(accepted.expires_at - accepted.updated_at)
+    return f". It stops when idle, and is removed {keep} after its last change"
 
 
 class _Handover:

@@ -11,6 +11,7 @@ from zlayer.cli.spec.source_lines import echo_mistakes
 from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
 from zlayer.errors import SpecError
+from zlayer.model.previews import ANY_BRANCH, PREVIEW
 from zlayer.spec import Parsed, check_served, dump, explain, json_schema, parse
 
 FILE = click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path)
@@ -102,6 +103,7 @@ def _parse(file: Path, environment: str = "") -> Parsed:
         folder=folder,
         error_pages=pages,
         environment=environment,
+        branch=ANY_BRANCH if environment == PREVIEW else "",
     )
     echo_mistakes(map(str, parsed.errors), display_name(file), content.decode(errors="replace"))
     for warning in parsed.warnings:

@@ -77,7 +77,15 @@ def as_preview(
         )
         for name, service in spec.services.items()
     }
-    return msgspec.structs.replace(spec, services=services, data_from=data_from)
+    return msgspec.structs.replace(spec, services=services, data_from=data_from, previews=None)
+
+
+def policy_warnings(written: Deployment, policy: PreviewPolicy) -> tuple[str, ...]:
+    """Return a warning if the file of a branch has another policy than production. `written`: the parsed preview."""
+    own = written.previews or policy
+    keys = [name.removesuffix("_s") for name in own.__struct_fields__ if getattr(own, name) != getattr(policy, name)]
+    why = f"only the deployed revision of {written.base} sets these"
+    return (f"this file's {', '.join(keys)} in environments.{PREVIEW} had no effect: {why}",) if keys else ()
 
 
 def _data_of(policy: PreviewPolicy, deployed: DeploymentRecord | None) -> str:
@@ -122,7 +130,8 @@ def _scale_of(service: Service) -> Scale:
     protocols = {endpoint.protocol for endpoint in service.endpoints}
     if not protocols or "udp" in protocols or not service.network.has_own:  # no request could wake it
         return FixedScale(replicas=1)
-    return AdaptiveScale(min=0, max=1, idle_s=_IDLE_S, stop_after_s=0.0)
+    own_idle_s = service.scale.idle_s if isinstance(service.scale, AdaptiveScale) else None
+    return AdaptiveScale(min=0, max=1, idle_s=min(own_idle_s or _IDLE_S, _IDLE_S), stop_after_s=0.0)
 
 
 def check_preview(

@@ -105,7 +105,8 @@ def next_sleep_step(state: SleepState, before: TrafficHistory | None, now: float
         return SleepStep(history=history, wake_at=at)
     why = f"no request for {format_short_duration(rule.idle_s)}"
     if rule.stop_after_s == 0:
-        stop = ScaleRecord(wanted=0, by="demand", reason=f"{why}; a request starts it again", at=now, wakes_to=1)
+        why = f"{why}; a request starts it again"
+        stop = ScaleRecord(wanted=0, by="demand", reason=why, at=now, wakes_to=len(current))
         return SleepStep(history=history, action=Scale(stop))
     return SleepStep(history=history, action=Sleep(tuple(current), why))
 

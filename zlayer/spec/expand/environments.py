@@ -6,7 +6,15 @@ from collections.abc import Iterator
 import msgspec
 
 from zlayer.model.deployment import PRODUCTION, environment_deployment
-from zlayer.model.previews import NONE, PREVIEW, PreviewLogin, PreviewPolicy, preview_deployment, preview_name
+from zlayer.model.previews import (
+    ANY_BRANCH,
+    NONE,
+    PREVIEW,
+    PreviewLogin,
+    PreviewPolicy,
+    preview_deployment,
+    preview_name,
+)
 from zlayer.model.security.certificates import service_host
 from zlayer.spec.document import Mapping, Node, Scalar, Sequence
 from zlayer.spec.expand.nodes import child, items_of, key_index, make_node, maps_of, text_of, value_of, with_entries
@@ -21,7 +29,6 @@ from zlayer.spec.tables import Draft, Field, Table, Variant
 
 MAX_ENVIRONMENTS = 20  # each is checked like a file of its own
 _MAX_DEPLOYMENT_CHARS = 63
-_ANY_BRANCH = "branch"  # with it, files are checked for their previews
 _OF_ZLAYER = re.compile(r"restored|proof-.*|.*-standby")  # zlayer gives its own copies of a deployment these endings
 _KEY_OF_TEXT: dict[Shape | None, str] = {BUILD: "context", STATIC: "folder"}  # maps that may be written as a text
 _WITHOUT_PROXY_HEADER = {"in": None, "both": "out", "both_v1": "out_v1"}  # only public endpoints receive one
@@ -180,7 +187,7 @@ def find_environments(root: Mapping, report: Report) -> list[str]:
             continue
         if name == PREVIEW and not _check_like(declared, report):
             continue
-        if len(_deployment_of(app, name, _ANY_BRANCH)) > _MAX_DEPLOYMENT_CHARS >= len(app):
+        if len(_deployment_of(app, name, ANY_BRANCH)) > _MAX_DEPLOYMENT_CHARS >= len(app):
             text = f"the name of its deployment would have more than {_MAX_DEPLOYMENT_CHARS} characters"
             report.error(key.index, ("environments", name), text, "shorten this name")
         else:
@@ -296,7 +303,7 @@ def apply_environment(
     for layer in _layers(root, name) if isinstance(services, Mapping) else ():
         merged = _merge(merged, layer, shape, ("services",), report)
         overrides = _join(overrides, layer)
-    branch = preview_name(branch or _ANY_BRANCH)
+    branch = preview_name(branch or ANY_BRANCH)
     deployment, example = _deployment_of(app, name, branch), f"{name}.example.com"
     if name == PREVIEW:
         wildcard, example = preview_host or text_of(host), '"*.preview.example.net"'
