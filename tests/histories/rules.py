@@ -296,6 +296,8 @@ class Run:
 
     async def _remove_previews(self) -> None:
         """Make one more preview, and remove all."""
+        for node in sorted(self._removed):  # a kill may have interrupted that, and previews wait for their nodes
+            await self.world.type(f"node rm {node} --force")
         answer = await self._type("ship last")
         if not answer.is_done and "zlayer backup create" not in answer.text:
             raise ViolationError(f"6: all faults have ended, and a new preview is refused: {answer.text}")

@@ -48,6 +48,7 @@ KEPT = {
         Step("move", "other", 45.0),
         Step("return without folder", "home", 45.0),
     ),
+    "a preview without its seed's files": (PLAIN, BACKUP, SHIP, Step("return without folder", "home")),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
 }
 
@@ -86,6 +87,14 @@ def test_a_preview_that_writes_to_the_files_of_production_is_found(monkeypatch: 
 
     monkeypatch.setattr(Replica, "volume", property(mount))
     assert simulate((PLAIN, BACKUP, SHIP, Step("write to previews")), "files")[0].startswith("5:")
+
+
+@pytest.mark.parametrize("wait_s", [0.0, 0.1])
+def test_a_preview_is_not_refused_right_after_a_kill_during_its_copy(wait_s: float) -> None:
+    killed = (Step("ship preview", "a", 1.0), Step("kill leader", "", wait_s))
+    violation, log = simulate((PLAIN, BACKUP, Step("ship preview", "b"), *killed, SHIP))
+    assert not violation
+    assert [line for line in log if line.startswith("ship a")] == ["ship a: the server was killed", "ship a: done"]
 
 
 def test_a_deletion_of_the_last_copy_is_found_and_shrunk(monkeypatch: pytest.MonkeyPatch) -> None:

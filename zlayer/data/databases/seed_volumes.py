@@ -9,6 +9,7 @@ import contextlib
 import logging
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -58,6 +59,7 @@ class SeedVolumes:
         self._cache = parts.cache
         self._claims = parts.restores.exchanges.claims
         self._turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # by production's key
+        self._ending: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()  # by deployment
 
     @contextlib.asynccontextmanager
     async def claim(self, activity: str, *deployments: str) -> AsyncIterator[None]:
@@ -123,12 +125,18 @@ class SeedVolumes:
         for name in sorted({key[0] for key in self._list_marks()} if names is None else names):
             try:
                 await self.end(name)
+            except ConflictError:  # an operation works on them
+                continue
             except ZlayerError as exc:
                 log.info("seed or copy not removed yet", extra={"deployment": name, "why": str(exc)})
 
     async def end(self, name: str) -> None:
         """Remove the marked volumes of a deployment, unless they are the current seed. A copy belongs to its preview
         once that exists. Raises ConflictError while an operation has them, UnreachableError, TimedOutError."""
+        async with self._ending.setdefault(name, asyncio.Lock()):  # a deploy waits for the leader's removal
+            await self._end(name)
+
+    async def _end(self, name: str) -> None:
         marks = {key: mark for key, mark in self._list_marks().items() if key[0] == name}
         if not marks or any(self._is_current(key, mark) for key, mark in marks.items()):
             return
@@ -139,8 +147,9 @@ class SeedVolumes:
             if record is not None and any(mark.state == "copy" for mark in marks.values()):
                 await self.set_marks(dict.fromkeys(marks))
                 return
-            async with self._turns[next(iter(marks.values())).base]:
-                await self.discard(marks)
+            if (first := next(iter(marks.values()))).state == "seed":
+                async with self._turns[first.base]:
+                    await self.discard(marks)
             if record is not None and is_temporary(record.spec):
                 with contextlib.suppress(NotFoundError):
                     await self._parts.admission.delete(name)

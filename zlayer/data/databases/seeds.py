@@ -62,9 +62,11 @@ class Seeds:
         copies, empty = await self._plan(preview, unbuilt)
         reports, waits_for = list[str](), list[str]()
         for copy in copies:
-            seed = self._find_seed(copy)
-            reports.append(_report(copy, max((mark.made_at for mark in seed.values()), default=copy.backup.made_at)))
-            if not seed:
+            if seed := self._find_seed(copy):
+                marks = {key: mark for key in copy.volumes for source, mark in seed.items() if source[1:] == key[1:]}
+                reports += _report_given(copy, marks, empty)
+            else:
+                reports.append(_report(copy, copy.backup.made_at))
                 how = f"restored, and masked by {copy.recipe.job.name}" if copy.recipe.job else "restored"
                 waits_for.append(f"a seed of {copy.recipe.name}: its backup is {how}. Later previews only copy it")
         return Copied(reports=tuple(reports), warnings=_warn(preview, reports, empty), waits_for=tuple(waits_for))
@@ -89,16 +91,14 @@ class Seeds:
             return
         try:
             async with self._volumes.claim("is being copied from a seed", preview.key):
-                yield await self._copy_all(preview, copies, dict(empty), may_read)
+                yield await self._copy_all(preview, copies, empty, may_read)
         finally:
             await asyncio.shield(self._volumes.tidy_up([preview.key]))
 
     def _is_deployed(self, preview: Deployment) -> bool:
         return (preview.key,) in self._cache.snapshot(self._tables.deployments)
 
-    async def _plan(
-        self, preview: Deployment, unbuilt: Collection[str]
-    ) -> tuple[Sequence[Copy], Mapping[VolumeKey, str]]:
+    async def _plan(self, preview: Deployment, unbuilt: Collection[str]) -> tuple[Sequence[Copy], dict[VolumeKey, str]]:
         specs = self._volumes.list_specs()
         source, recipes = find_source(preview.base, preview.data_from, specs), find_recipes(preview.base, specs)
         backups = {one.service.name: self._parts.backups.list(one.source, one.service.name) for one in recipes}
@@ -178,10 +178,8 @@ class Seeds:
             except NotFoundError:  # the seed has lost its files, for example with its disk
                 await self._ensure(copy, may_read)
                 marks = await self._copy(copy, preview)
-            empty |= {key: mark.withheld for key, mark in marks.items() if mark.withheld}
-            if given := tuple(key for key in marks if key not in empty):
-                report = _report(msgspec.structs.replace(copy, volumes=given), marks[given[0]].made_at)
-                reports.append(f"{report}, {self._parts.clock.now() - started_at:.0f} s")
+            took_s = self._parts.clock.now() - started_at
+            reports += [f"{report}, {took_s:.0f} s" for report in _report_given(copy, marks, empty)]
             if recipe.id in self._failed:
                 outdated.append(f"the seed of {recipe.name} could not be renewed: see zlayer events {recipe.source}")
         if not all(self._volumes.is_needed(copy.recipe.base, copy.recipe.id) for copy in copies):
@@ -218,6 +216,13 @@ def _may_differ(seed: Service, asked: Service) -> bool:
 
 def _report(copy: Copy, made_at: float) -> str:
     return f"{copy.title}  from {copy.recipe.source} as of {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(made_at))}"
+
+
+def _report_given(copy: Copy, marks: Mapping[VolumeKey, SeedMark], empty: dict[VolumeKey, str]) -> list[str]:
+    """Return the report of the volumes that the seed does not withhold, if there are any. Add the others to `empty`."""
+    empty |= {key: mark.withheld for key, mark in marks.items() if mark.withheld}
+    given = tuple(key for key in marks if key not in empty)
+    return [_report(msgspec.structs.replace(copy, volumes=given), marks[given[0]].made_at)] if given else []
 
 
 def _warn(preview: Deployment, reports: Sequence[str], empty: Mapping[VolumeKey, str]) -> tuple[str, ...]:

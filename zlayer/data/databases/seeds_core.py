@@ -131,7 +131,7 @@ def find_recipes(base: str, deployments: Mapping[str, Deployment]) -> tuple[Reci
 
 def plan_copies(
     preview: Deployment, source: Deployment, recipes: Sequence[Recipe], backups: Mapping[str, Sequence[DataBackup]]
-) -> tuple[Sequence[Copy], Mapping[VolumeKey, str]]:
+) -> tuple[Sequence[Copy], dict[VolumeKey, str]]:
     """Return what a new preview gets, and why each of its other volumes starts empty.
 
     `backups`: by service, the newest first. Raises ConflictError for a PostgreSQL server without a backup.
