@@ -6,11 +6,12 @@ from apps.clients.gitea import Gitea
 from apps.clients.messages import Mosquitto, Postfix
 from apps.clients.minio import Minio, MinioCluster
 from apps.clients.node import NextJs, NodeRed
+from apps.clients.previews import Previews
 from apps.clients.short_forms import Databases, Shop
 from apps.clients.vite import Vite
 from apps.clients.wordpress import WordPress
 
 # The order of their turns: those that take longest come first.
-_CLASSES = (MongoDb, Gitea, WordPress, MinioCluster, NodeRed, Django, MySql, MongoDbReplicaSet, NextJs, Minio)
-_CLASSES += (Shop, Databases, Vite, Postgres16, Postgres17, Postgres18, Redis, Postfix, Mosquitto)
+_CLASSES = (Previews, MongoDb, Gitea, WordPress, MinioCluster, NodeRed, Django, MySql, MongoDbReplicaSet, NextJs)
+_CLASSES += (Minio, Shop, Databases, Vite, Postgres16, Postgres17, Postgres18, Redis, Postfix, Mosquitto)
 APPS = {app.name: app for app in _CLASSES}
