@@ -49,6 +49,7 @@ class JobDetails(msgspec.Struct, frozen=True, kw_only=True):
     image: str = ""
     open_runs: int = 0  # number of unfinished runs
     last_run: RunDetails | None = None
+    is_failure_obsolete: bool = False  # `last_run` failed in a deploy that a later deploy or an undo has replaced
 
 
 class CronDetails(msgspec.Struct, frozen=True, kw_only=True):

@@ -250,6 +250,17 @@ def test_a_failed_run_that_no_deploy_started_leaves_the_deployment_ready(trigger
     assert job_state(record, cron, of_older_release, [run])[0] == "ready"
 
 
+def test_a_failed_run_of_a_deploy_is_shown_after_its_roll_back_and_not_after_the_next_deploy() -> None:
+    job = Service(name="migrate", rtype="job", image=ImageSpec(name="a"))
+    spec = Deployment(name="shop", services={"migrate": job})
+    run = msgspec.structs.replace(new_run(JobRecord(), "shop", "migrate", 2, "deploy", 2.0)[1], state="failed")
+    for revision, rolled_back_from, message in ((3, 2, "run 1 failed: "), (4, None, ""), (6, 5, "")):
+        record = DeploymentRecord(
+            spec=spec, revision=revision, created_at=1.0, updated_at=3.0, rolled_back_from=rolled_back_from
+        )
+        assert job_state(record, job, JobRecord(revision=revision, outcome="succeeded"), [run]) == ("ready", message)
+
+
 def test_the_failure_of_a_deploys_run_counts_despite_later_manual_runs() -> None:
     head, run = new_run(JobRecord(), "shop", "migrate", 1, "deploy", 1.0)
     failed = msgspec.structs.replace(run, state="failed")

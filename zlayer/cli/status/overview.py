@@ -117,7 +117,7 @@ def find_problems(now: ClusterState, traffic_of: "Mapping[str, Traffic]") -> Ite
     for job in now.jobs:
         run = job.last_run
         name = slashed_name(job.name)
-        if run is not None and run.status == "failed" and name not in reported:
+        if run is not None and run.status == "failed" and name not in reported and not job.is_failure_obsolete:
             command = f"zlayer job logs {name}/{run.run}"
             yield Finding("failed", name, run.message or "the last run failed", command=command)
     yield from map(_describe_backup_problem, now.data.problems if now.data is not None else ())

@@ -128,7 +128,8 @@ def _run_notes(jobs: "Sequence[JobDetails]", crons: "Sequence[CronDetails]") -> 
     for job in jobs:
         run = job.last_run
         age = f" {format_age(run.created_at)} ago" if run and run.created_at else ""
-        yield slashed_name(job.name), f"{run.status}{age}" if run else "never ran"
+        note = f"{run.status}{age}" if run else "never ran"
+        yield slashed_name(job.name), "no run needed" if job.is_failure_obsolete else note
     for cron in crons:
         next_run = f"next run in {format_time_left(cron.next_run)}" if cron.next_run else cron.problem or "disabled"
         yield slashed_name(cron.name), next_run

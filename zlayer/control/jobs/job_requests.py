@@ -11,6 +11,7 @@ from zlayer.config import Config
 from zlayer.control.changes import Change, ChangeWriter, StoredState
 from zlayer.control.jobs.cron import why_run_refused
 from zlayer.control.jobs.cron_core import schedule_problem
+from zlayer.control.jobs.job_status_core import is_obsolete
 from zlayer.control.jobs.jobs import run_operations
 from zlayer.control.jobs.jobs_core import check_other_runs, new_run
 from zlayer.control.nodes.node_reports import read_reports
@@ -289,6 +290,7 @@ class JobRequests:
 
     def _describe_job(self, record: DeploymentRecord, service: Service, views: _Containers) -> JobDetails:
         runs = self._runs_of(record.spec.key, service.name)
+        job = self._cache.find(self._tables.jobs, *service_key(record.spec.key, service.name)).value
         return JobDetails(
             name=f"{record.spec.name}.{service.name}",
             deployment=record.spec.name,
@@ -297,6 +299,7 @@ class JobRequests:
             image=service.image.name,
             open_runs=sum(not run.value.is_over for run in runs),
             last_run=self._describe_run(runs[-1].value, runs, service, views) if runs else None,
+            is_failure_obsolete=bool(runs) and is_obsolete(record, job, runs[-1].value),
         )
 
     def _describe_run(

@@ -35,9 +35,15 @@ def job_state(
         return "deploying", f"run {deploy_run.run} is {deploy_run.state}"
     if job.outcome == "failed" and runs_on_deploy(service):  # records of older releases have it for other jobs, too
         return "failed", _describe_failure(runs)
-    if last is None:
+    if last is None or is_obsolete(record, job, last):
         return "ready", ""
     return "ready", f"run {last.run} {last.state}: {last.message}" if last.state == "failed" else ""
+
+
+def is_obsolete(record: DeploymentRecord, job: JobRecord | None, run: RunRecord) -> bool:
+    """Return whether the run failed in a deploy that a later deploy or undo has replaced, which needed no run."""
+    is_replaced = run.trigger == "deploy" and run.revision not in (record.revision, record.rolled_back_from)
+    return is_replaced and run.state == "failed" and job is not None and job.outcome == "succeeded"
 
 
 class JobProgress(msgspec.Struct, frozen=True, kw_only=True):

@@ -261,7 +261,7 @@ def _find_failed_jobs(jobs: Sequence[JobDetails], failed: Set[str], undecided: s
     """Yield the jobs whose newest run failed. `failed`: deployments whose last deploy failed."""
     for job in jobs:
         name, run = _job_name(job), job.last_run
-        if run is None or run.status == "succeeded":
+        if run is None or run.status == "succeeded" or job.is_failure_obsolete:
             continue
         if run.status != "failed":
             undecided.add(problem_id("job", name))

@@ -58,7 +58,7 @@ export function findings({ node, nodes = [], deployments = [], certificates = []
   const found = [
     ...problems,
     ...certificates.filter((one) => ["warn", "wrong"].includes(levelOf(one.state))).map(ofCertificate),
-    ...jobs.filter((one) => one.last_run?.status === "failed" && !isReported(one)).map(ofJob),
+    ...jobs.filter((one) => one.last_run?.status === "failed" && !one.is_failure_obsolete && !isReported(one)).map(ofJob),
     ...(data?.problems ?? []).map(ofBackup),
     ...deployments.flatMap((one) => inTraffic(one, traffic)),
   ];
