@@ -63,7 +63,6 @@ def test_the_password_of_redis_is_found_in_its_command(command: tuple[str, ...],
     assert save_command("redis", command)[-2:] == words
 
 
-def test_an_estimate_of_rows_is_not_reported_as_a_count():
-    assert describe_size("postgres", 1, 0) == "1 table, 0 rows"
-    assert describe_size("mysql", 2, 0) == "2 tables"
-    assert describe_size("mysql", 2, 990) == "2 tables, about 990 rows"
+def test_tables_and_rows_are_counted_in_words():
+    assert describe_size(1, 0) == "1 table, 0 rows"
+    assert describe_size(2, 1) == "2 tables, 1 row"

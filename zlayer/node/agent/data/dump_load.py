@@ -112,7 +112,7 @@ class DumpLoad:
                     why = f"the database had {part.tables} tables when it was dumped"
                     raise DataBackupError(f"{part.name} has only {counts[0]} tables", why=why)
                 tables, rows = tables + int(counts[0]), rows + int(counts[1])
-        checks = [describe_size(method, tables, rows)] if tables else []
+        checks = [describe_size(tables, rows)] if tables else []
         if request.is_proof and (command := check_files(method)):
             with contextlib.suppress(CommandMissingError):  # before PostgreSQL 14
                 await self._run(command, "tables or indexes are damaged")

@@ -145,9 +145,15 @@ _COUNT_TABLES = f"select count(*) {_USER_TABLES}"
 _COUNT_ROWS = f"""\
 select count(*), coalesce(sum((xpath('/row/n/text()', query_to_xml(
 format('select count(*) as n from %I.%I', nspname, relname), false, true, '')))[1]::text::bigint), 0) {_USER_TABLES}"""  # noqa: S608
+# `table_rows` is only an estimate, and 0 for a new small table
 _COUNT_MYSQL = """\
-select count(*), coalesce(sum(table_rows), 0) from information_schema.tables where table_type = 'BASE TABLE'
-and table_schema not in ('mysql', 'information_schema', 'performance_schema', 'sys')"""
+set sql_mode = '', group_concat_max_len = 1073741824;
+select concat('select count(*) - 1, sum(n) from (select 0 as n', coalesce(group_concat(
+  ' union all select count(*) from `', replace(table_schema, '`', '``'), '`.`', replace(table_name, '`', '``'), '`'
+  separator ''), ''), ') as counts') into @counting
+from information_schema.tables where table_type = 'BASE TABLE'
+and table_schema not in ('mysql', 'information_schema', 'performance_schema', 'sys');
+prepare counting from @counting; execute counting"""
 # The database of the official image's variables, in which the application's tables are
 _QUERY = """\
 PGDATABASE=${PGDATABASE:-$(setting POSTGRES_DB)}
@@ -326,13 +332,12 @@ def count_rows(method: BackupMethod, part: DataPart, password: str = "") -> tupl
     none."""
     if method == "postgres" and part.file != GLOBALS:
         return _postgres("psql", "--no-psqlrc", "-qAt", "-d", _connection(part.name), "-c", _COUNT_ROWS)
-    return _mysql_query(_COUNT_MYSQL, password) if method == "mysql" else ()
+    options = ("--default-character-set=utf8mb4", "--skip-column-names", "--batch")  # names of tables in any script
+    return _mysql("", *options, "--execute", _COUNT_MYSQL, password=password) if method == "mysql" else ()
 
 
-def describe_size(method: BackupMethod, tables: int, rows: int) -> str:
-    """Return the result of `count_rows` for users. MySQL only estimates rows, and reports none for new small tables."""
-    if method == "mysql":
-        return _count(tables, "table") + (f", about {_count(rows, 'row')}" if rows else "")
+def describe_size(tables: int, rows: int) -> str:
+    """Return the result of `count_rows` for users."""
     return f"{_count(tables, 'table')}, {_count(rows, 'row')}"
 
 
