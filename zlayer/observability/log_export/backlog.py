@@ -19,9 +19,9 @@ from zlayer.observability.log_export.lines_core import Line, LineState, finish_l
 
 log = logging.getLogger(__name__)
 
-BATCH_LINES = 4000  # a request costs as much CPU time as several hundred lines
+BATCH_LINES = 8000  # a request costs as much CPU time as a thousand lines
 BATCH_BYTES = 1 << 20  # far below the 4 MB that receivers accept by default
-READ_BYTES = 512 * 1024
+READ_BYTES = 1 << 20
 UNFINISHED_NS = 5 * 10**9  # how long a line waits for its newline
 POSITIONS = "positions.json"
 
@@ -108,8 +108,8 @@ class Backlog:
             bytes_left -= part.offset - entry.offset + sum(map(len, entry.state.begun.values()))
         return parts
 
-    def advance(self, parts: Iterable[Part]) -> None:
-        """Mark a batch as sent. `save` stores that."""
+    def advance(self, parts: Iterable[Part]) -> bool:
+        """Mark a batch as sent, and return whether there is more to read. `save` stores that."""
         for part in parts:
             entry = self._positions.logs.get(part.path)
             if entry is None or entry.inodes[0] != part.inode:  # the file was dropped while its batch was under way
@@ -120,6 +120,7 @@ class Backlog:
                 self._remove_first(part.path, entry)
             if part.is_complete or not part.is_at_end:
                 self._unsent[part.path] = None
+        return bool(self._unsent)
 
     def save(self) -> None:
         """Store the positions if they have changed. Without a sync: older positions only repeat lines."""

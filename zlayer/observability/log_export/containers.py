@@ -64,7 +64,8 @@ class ContainerLogs:
             if lines := sum(len(part.lines) for part in parts):
                 await self.receiver.deliver(body, lines)
             async with self._lock:
-                await in_thread(self._backlog.advance, parts)
+                if not await in_thread(self._backlog.advance, parts):
+                    return
             await self._clock.sleep(max(0.0, started_at + lines / MAX_LINES_PER_S - self._clock.now()))
 
     async def close(self) -> None:

@@ -1,33 +1,62 @@
 """Encodes lines and events as OTLP (opentelemetry-proto 1.x, logs/v1), compressed with gzip. Pure."""
 
 import gzip
+import struct
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
+from operator import itemgetter
 
 from google.protobuf.message import DecodeError
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest, ExportLogsServiceResponse
-from opentelemetry.proto.common.v1.common_pb2 import AnyValue, KeyValue
-from opentelemetry.proto.logs.v1.logs_pb2 import LogRecord, ScopeLogs, SeverityNumber
+from opentelemetry.proto.common.v1.common_pb2 import AnyValue, InstrumentationScope, KeyValue
+from opentelemetry.proto.logs.v1.logs_pb2 import LogRecord, ResourceLogs, ScopeLogs, SeverityNumber
+from opentelemetry.proto.resource.v1.resource_pb2 import Resource
 
 from zlayer import __version__
 from zlayer.base.redact import hide_passwords
 from zlayer.model.records import Decision
 from zlayer.observability.log_export.lines_core import Line
 
+_FIXED64 = struct.Struct("<Q")
 _SEVERITIES = {"warning": SeverityNumber.SEVERITY_NUMBER_WARN, "error": SeverityNumber.SEVERITY_NUMBER_ERROR}
 
 
 def encode_lines(groups: Iterable[tuple[Mapping[str, str], Iterable[Line]]]) -> bytes:
-    """Return an ExportLogsServiceRequest with the lines of each resource."""
-    request = ExportLogsServiceRequest()
+    """Return an ExportLogsServiceRequest with the lines of each resource.
+
+    Encoded messages merge when they are concatenated, so the lines never become objects of the protobuf library.
+    """
+    request = []
     for resource, lines in groups:
-        pieces: list[bytes] = []
-        for at_ns, stream, raw in lines:
-            text = raw if raw.isascii() else raw.decode(errors="replace").encode()
-            before_time, before_text, after_text = _frame(stream, len(text))
-            pieces += (before_time, at_ns.to_bytes(8, "little"), before_text, text, after_text)
-        _add_scope(request, resource, "zlayer.containers").MergeFromString(b"".join(pieces))
-    return _compress(request)
+        scope = ScopeLogs(scope=InstrumentationScope(name="zlayer.containers", version=__version__))
+        group = ResourceLogs(resource=Resource(attributes=_attributes(resource))).SerializeToString()
+        group += _nest(ResourceLogs.SCOPE_LOGS_FIELD_NUMBER, scope.SerializeToString() + _encode_records(list(lines)))
+        request.append(_nest(ExportLogsServiceRequest.RESOURCE_LOGS_FIELD_NUMBER, group))
+    return _compress(b"".join(request))
+
+
+def _encode_records(lines: list[Line]) -> bytes:
+    """Return the field `log_records`. Works on whole columns, which takes a third of the time of a loop over lines."""
+    texts = list(map(itemgetter(2), lines))
+    if not b"".join(texts).isascii():
+        texts = [text.decode(errors="replace").encode() for text in texts]
+    frames = list(map(_frame, map(itemgetter(1), lines), map(len, texts)))
+    pieces = [b""] * (5 * len(lines))
+    pieces[0::5] = map(itemgetter(0), frames)
+    pieces[1::5] = map(_FIXED64.pack, map(itemgetter(0), lines))
+    pieces[2::5] = map(itemgetter(1), frames)
+    pieces[3::5] = texts
+    pieces[4::5] = map(itemgetter(2), frames)
+    return b"".join(pieces)
+
+
+def _nest(field: int, message: bytes) -> bytes:
+    """Return an encoded message as a field of another one: tag, length as a varint, content."""
+    head, length = bytearray([field << 3 | 2]), len(message)
+    while length > 0x7F:
+        head.append(length & 0x7F | 0x80)
+        length >>= 7
+    return bytes(head) + bytes([length]) + message
 
 
 @lru_cache(maxsize=2048)
@@ -59,7 +88,7 @@ def encode_events(events: Iterable[tuple[Mapping[str, str], Decision]]) -> bytes
             body=AnyValue(string_value=hide_passwords(f"{event.kind}: {event.message}".removesuffix(": "))),
             attributes=_attributes(fields),
         )
-    return _compress(request)
+    return _compress(request.SerializeToString())
 
 
 def rejected_lines(response: bytes) -> tuple[int, str]:
@@ -83,5 +112,5 @@ def _attributes(values: Mapping[str, str]) -> list[KeyValue]:
     return [KeyValue(key=name, value=AnyValue(string_value=value)) for name, value in values.items() if value]
 
 
-def _compress(request: ExportLogsServiceRequest) -> bytes:
-    return gzip.compress(request.SerializeToString(), compresslevel=1, mtime=0)
+def _compress(request: bytes) -> bytes:
+    return gzip.compress(request, compresslevel=1, mtime=0)

@@ -11,6 +11,7 @@ import msgspec
 
 LINE_BYTES = 64 * 1024  # a longer line is sent in parts; Loki refuses lines above 256 KB
 _SAME_READ_NS = 1_000_000
+_NO_HEAD = b"\n"  # no record starts with it
 
 Line: TypeAlias = tuple[int, str, bytes]  # Unix nanoseconds, `stdout` or `stderr`, text in any encoding
 _STREAMS = {b"stdout": "stdout", b"stderr": "stderr"}
@@ -32,9 +33,14 @@ def parse_lines(records: list[bytes], state: LineState, since_ns: int) -> tuple[
     lines: list[Line] = []
     last_ns, begun = state.last_ns, dict(state.begun)
     last_stamp, stamp_ns = b"", -1
+    head, head_bytes, stream = _NO_HEAD, 0, ""  # of the last record, if that was a whole line
     for record in records:
-        parts = record.split(b" ", 3)
-        if len(parts) != 4 or (stream := _STREAMS.get(parts[1])) is None:
+        if record.startswith(head):  # most lines of a flood: conmon has read them together
+            last_ns += 1
+            lines.append((last_ns, stream, record[head_bytes:]))
+            continue
+        head, parts = _NO_HEAD, record.split(b" ", 3)
+        if len(parts) != 4 or not (stream := _STREAMS.get(parts[1], "")):
             continue
         stamp, _, tag, text = parts
         if stamp != last_stamp:
@@ -42,6 +48,9 @@ def parse_lines(records: list[bytes], state: LineState, since_ns: int) -> tuple[
         if stamp_ns < since_ns:
             continue
         last_ns = last_ns + 1 if 0 <= last_ns - stamp_ns < _SAME_READ_NS else stamp_ns
+        if tag == b"F":
+            head_bytes = len(record) - len(text)
+            head = record[:head_bytes]
         if begun:
             text = begun.pop(stream, b"") + text
         if tag == b"P" and len(text) < LINE_BYTES:
