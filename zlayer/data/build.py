@@ -13,6 +13,7 @@ from zlayer.data.backups.data_schedule import DataSchedule
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.backups.state_uploads import StateUploads
 from zlayer.data.databases.major_upgrades import MajorUpgrades
+from zlayer.data.databases.passwords import Passwords
 from zlayer.data.databases.seed_volumes import SeedParts
 from zlayer.data.databases.seeds import Seeds
 from zlayer.data.databases.upgrade_switches import UpgradeParts
@@ -53,6 +54,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     restores: DataRestores
     schedule: DataSchedule
     upgrades: MajorUpgrades
+    passwords: Passwords
     seeds: Seeds
     previews: Previews
     state_backups: Backups
@@ -62,14 +64,16 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     def loops(self, store: Store) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return one turn of each of the leader's loops, by name. `store`: the store with the leader's guarded writes.
 
-        Only the loops that decide where a volume is use that store. The others share their objects with the API, since
-        they must know which operations this process runs.
+        Only the loops that decide where a volume is, or change deployments, use that store. The others share their
+        objects with the API, since they must know which operations this process runs.
         """
         parts, tables = self.parts, Tables(store)
         state = (tables, parts.cache, parts.clock, parts.config)
         volumes, moves, standbys = _build_volumes(tables, Admission(store, *state), parts)
         previews = Previews(tables, parts.cache, parts.clock, Admission(store, *state), volumes, parts.nodes)
+        passwords = Passwords(tables, parts.cache, parts.clock, parts.nodes, Admission(store, *state), parts.secrets)
         return {
+            "passwords of databases": passwords.watch,
             "ends of previews": previews.watch_ends,
             "sleep of previews": previews.watch_sleep,
             "seeds of previews": self.seeds.watch,
@@ -131,6 +135,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         upgrades=MajorUpgrades(upgrade_parts, backups, restores.exchanges),
         seeds=Seeds(seed_parts),
         previews=Previews(tables, cache, parts.clock, admission, volumes, nodes),
+        passwords=Passwords(tables, cache, parts.clock, nodes, admission, parts.secrets),
         state_backups=state_backups,
         state_uploads=state_uploads,
         parts=parts,

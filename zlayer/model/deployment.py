@@ -726,6 +726,7 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     borrowed: tuple[str, ...] = ()  # not in the file: names of the volumes whose folders are those of `copy_of`
     restarts: int = 0  # not in the file: how often `zlayer restart` replaced the containers
     secrets: dict[str, int] = {}  # not in the file: the version of each secret in use
+    live_passwords: tuple[str, ...] = ()  # not in the file: secrets whose new value its database gets without a restart
 
     @property
     def initial_replicas(self) -> int:

@@ -62,6 +62,8 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "VolumeRecord.seed": 3,
         "Endpoint.cache": 3,
         "Service.static": 3,
+        "Service.live_passwords": 3,
+        "DeploymentRecord.unset_passwords": 3,
         "Endpoint.sticky": 3,
     }
 )

@@ -49,6 +49,8 @@ class DeploymentRecord(msgspec.Struct, frozen=True, kw_only=True):
     # By service and endpoint with `auth: {oidc: …}`: when its provider or users last changed. Sessions depend on this
     # time, which is not in the spec, so that no roll-back restores ended ones.
     users_since: dict[str, dict[str, float]] = {}
+    # Generated secrets whose value in `spec` the database has yet to get. New replicas of their other users wait.
+    unset_passwords: tuple[str, ...] = ()
 
     def expires_at(self, production: "DeploymentRecord | None") -> float:
         """Return when this preview is removed. `production`: the record of its app, if that exists."""

@@ -65,6 +65,7 @@ def _fingerprint(service: Service) -> str:
     parts |= {"restarts": service.restarts} if service.restarts else {}
     places = service.secret_places if service.secrets else {}  # a new password of an endpoint concerns only the proxy
     secrets = {name: used for name, used in service.secrets.items() if not places.get(name, "").startswith(IN_ENDPOINT)}
+    secrets = {name: used for name, used in secrets.items() if name not in service.live_passwords}
     parts |= {"secrets": secrets} if secrets else {}
     parts |= {"filled": service.filled} if service.filled else {}
     parts["overlays"] = [service.network.overlays.service.enabled, service.network.overlays.global_.enabled]

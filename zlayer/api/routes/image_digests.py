@@ -193,7 +193,9 @@ async def _stored_digest(image: ImageSpec, deps: ServerDeps) -> str:
 def _can_keep_containers(service: Service, current: Service) -> bool:
     """Return whether containers of `current` could stay, apart from the image's digest."""
     image = msgspec.structs.replace(service.image, digest=current.image.digest)
-    same = msgspec.structs.replace(service, image=image, restarts=current.restarts, secrets=current.secrets)
+    same = msgspec.structs.replace(
+        service, image=image, restarts=current.restarts, secrets=current.secrets, live_passwords=current.live_passwords
+    )
     return fingerprint(same) == fingerprint(current)
 
 

@@ -87,7 +87,7 @@ async def _check_passwords(deps: ServerDeps, earlier: Deployment) -> None:
         value = (await deps.secrets.read_values(secret)).get(version)
         try:
             if value is not None:
-                await deps.data.backups.check_secret(secret, value, may_be_stopped=True)
+                await deps.data.passwords.check(secret, value, may_be_stopped=True)
         except ConflictError as exc:
             raise ConflictError(
                 f"that revision has an earlier value of {secret}, which its database refuses",

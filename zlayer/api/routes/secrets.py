@@ -36,9 +36,9 @@ class SecretRoutes(Controller):
         """Create a secret, change its value, or change which deployments may use it.
 
         Omitted fields stay unchanged. 201 for a new version; services that use the secret are then updated by a
-        rollout. 409 when one of them could not start with it, or when a database still has the former password.
+        rollout. 409 when one of them could not start with it, or when a database would keep the former password.
         """
-        view, is_changed = await deps.secrets.put(name.removeprefix("/"), data, deps.data.backups.check_secret)
+        view, is_changed = await deps.secrets.put(name.removeprefix("/"), data, deps.data.passwords.check)
         log_write(request, "put-secret", "", secret=view.name, version=view.version, may_use=view.may_use)
         response = msgspec.structs.replace(view, is_changed=is_changed)
         return Response(response, status_code=201 if is_changed else 200)

@@ -107,12 +107,13 @@ def import_file(file: Path, grant: tuple[str, ...]) -> None:
 def rotate(ctx: click.Context, name: str, from_file: Path | None, is_random: bool, raw: bool) -> None:
     """Change the value of the existing secret NAME, and update the services that use it.
 
-    The old value is kept for roll-backs. The password of a database must be changed in the database first.
+    The old value is kept for roll-backs. A database gets the new value of its generated password; other passwords
+    must be changed in the database first.
 
     \b
     Examples:
       zlayer secret rotate smtp-password
-      zlayer secret rotate session-key --random
+      zlayer secret rotate shop/db --random
     """
     _refuse_value(ctx, name)
     if name not in names_of(connect().get(PATH, list[SecretView])):

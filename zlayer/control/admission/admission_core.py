@@ -22,6 +22,7 @@ from zlayer.model.records import DeploymentRecord, ScaleRecord, VirtualAddress
 from zlayer.model.security.sign_in import normalize_users
 from zlayer.model.storage.data import WITHOUT_DATA
 from zlayer.model.storage.host_folders import with_named_folders
+from zlayer.model.storage.stored_passwords import plan_unset_passwords
 from zlayer.spec import claims_of, conflict_fix, find_conflicts, find_mixed_headers
 
 # A snapshot has 65,536 hosts, and each counts for IPv4 and IPv6 at up to three listeners: http, https and internal.
@@ -94,6 +95,7 @@ def plan_admission(
             restores=restores,
             rolled_back_because=because,
             users_since=_plan_users_since(spec, record, now),
+            unset_passwords=plan_unset_passwords(spec, record),
         )
     is_restore = rolled_back_from is not None or restores is not None
     replaced = record.spec.services if record is not None and is_restore else {}

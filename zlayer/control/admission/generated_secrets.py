@@ -8,12 +8,10 @@ from zlayer.control.secrets.secrets_core import plan_generated
 from zlayer.errors import ConflictError, InvalidError
 from zlayer.model.deployment import Deployment, env_source
 from zlayer.model.security.secrets import SecretRecord, SecretValue, generated_prefix
+from zlayer.model.storage.stored_passwords import DATABASE_FOLDERS, PASSWORD_VARIABLES
 from zlayer.store import Compare, Operation, version_key
 
 Generate: TypeAlias = Callable[[SecretRecord], SecretValue]  # returns a sealed random value
-
-_DATABASE_FOLDERS = ("/var/lib/postgresql", "/var/lib/mysql")
-_PASSWORDS = ("POSTGRES_PASSWORD", "MYSQL_PASSWORD", "MYSQL_ROOT_PASSWORD", "MARIADB_PASSWORD", "MARIADB_ROOT_PASSWORD")
 
 
 def find_new_secrets(stored: StoredState, asked: Deployment, before: Deployment | None) -> Sequence[SecretRecord]:
@@ -63,9 +61,9 @@ def _check_databases_are_new(stored: StoredState, asked: Deployment, new: set[st
     records = stored.cache.snapshot(stored.tables.volumes).items()
     volumes = {key[1] for key, record in records if key[0] == asked.key and not record.value.is_for_preview}
     for service in asked.services.values():
-        used = (one.name for one in service.volumes if one.target.startswith(_DATABASE_FOLDERS))
+        used = (one.name for one in service.volumes if one.target.startswith(DATABASE_FOLDERS))
         volume = next((name for name in used if name in volumes), None)
-        for variable in _PASSWORDS if volume is not None else ():
+        for variable in PASSWORD_VARIABLES if volume is not None else ():
             source, secret = env_source(service.env.get(variable, ""))
             if source == "secret" and secret in new:
                 raise ConflictError(

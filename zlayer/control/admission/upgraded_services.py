@@ -9,6 +9,7 @@ from zlayer.control.admission.revisions import AdmissionResult, accept_proposal,
 from zlayer.control.changes import Change, StoredState, require_service
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.records import DEPLOYED, RevisionRecord
+from zlayer.model.storage.stored_passwords import stored_passwords
 from zlayer.store import Compare, Operation
 
 
@@ -61,11 +62,15 @@ def keep_upgraded(stored: StoredState, good: RevisionRecord) -> RevisionRecord:
 
 
 def with_service(spec: Deployment, service: Service) -> Deployment:
-    """Return the deployment with this service of another revision, which may name services that `spec` lacks."""
+    """Return the deployment with this service of another revision, which may name services that `spec` lacks. A
+    generated password keeps the version that its clients have."""
     known = spec.services
+    present = known.get(service.name, service).secrets
+    passwords = {name: present[name] for name in stored_passwords(spec, service).values() if name in present}
     near = tuple(name for name in service.placement.near if name in known)
     fitting = msgspec.structs.replace(
         service,
+        secrets=service.secrets | passwords,
         depends=tuple(dependency for dependency in service.depends if dependency.service in known),
         placement=msgspec.structs.replace(service.placement, near=near),
     )

@@ -5,7 +5,14 @@ from collections.abc import Mapping, Sequence
 from zlayer.base.clock import Clock
 from zlayer.control.jobs.job_status_core import JobProgress, progress_of
 from zlayer.control.nodes.node_reports import read_reports
-from zlayer.control.replicas.dependencies_core import OPEN, Dependencies, Gate, dependencies_of, evaluate_gate
+from zlayer.control.replicas.dependencies_core import (
+    OPEN,
+    Dependencies,
+    Gate,
+    dependencies_of,
+    evaluate_gate,
+    gate_of_passwords,
+)
 from zlayer.control.replicas.readiness_core import is_ready
 from zlayer.model.allocation import Allocation, AllocationView
 from zlayer.model.deployment import Service
@@ -26,6 +33,9 @@ class DependencyGates:
 
     def gate_for(self, deployment: str, service: Service, waits_since: float) -> Gate:
         """Return whether `service` may start. `waits_since`: since when it has been waiting (Unix seconds)."""
+        record = self._cache.snapshot(self._tables.deployments).get((deployment.lower(),))
+        if record is not None and not (gate := gate_of_passwords(record.value, service)).is_open:
+            return gate
         dependencies = self._dependencies_in(deployment) if service.depends else None
         if dependencies is None:
             return OPEN

@@ -20,6 +20,7 @@ from zlayer.model.ids import replica_name
 from zlayer.model.node import NodeStats
 from zlayer.model.records import DeploymentRecord, ScaleRecord
 from zlayer.model.storage.data import WITHOUT_DATA
+from zlayer.model.storage.stored_passwords import unset_passwords
 from zlayer.model.workload import fingerprint
 
 NOT_REPORTED = "waits until the nodes have reported"
@@ -120,6 +121,15 @@ def evaluate_gate(depends: Sequence[Dependency], dependencies: Dependencies, wai
             times = [gate.ask_at for gate in gates if gate.ask_at is not None]
             return Gate(state=state, why=", and ".join(gate.why for gate in worst), ask_at=min(times, default=None))
     return Gate(why=", and ".join(gate.why for gate in gates), is_warning=any(gate.is_warning for gate in gates))
+
+
+def gate_of_passwords(record: DeploymentRecord, service: Service) -> Gate:
+    """Return whether the databases have the passwords with which the service would start. Databases never wait."""
+    unset = unset_passwords(record)
+    for database, secrets in unset.items() if service.name not in unset else ():
+        if not service.secrets.keys().isdisjoint(secrets):
+            return Gate(state="waiting", why=f"waits until {database} runs and its password is changed")
+    return OPEN
 
 
 def longest_start_s(services: Mapping[str, Service]) -> float:

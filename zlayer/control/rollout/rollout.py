@@ -19,7 +19,7 @@ from zlayer.config import Config
 from zlayer.control.admission.admission import Admission
 from zlayer.control.nodes.node_reports import Liveness, read_reports
 from zlayer.control.replicas.dependencies import progress_of_jobs
-from zlayer.control.replicas.dependencies_core import Dependencies, dependencies_of
+from zlayer.control.replicas.dependencies_core import Dependencies, dependencies_of, gate_of_passwords
 from zlayer.control.replicas.readiness_core import is_gone
 from zlayer.control.rollout.canary_core import apply_canary, canary_decision
 from zlayer.control.rollout.deployment_core import last_good, newly_good, stop_of, upkeep, wants_canary
@@ -196,9 +196,11 @@ class RolloutController:
             return steady[1]
         self._steady_services.pop(key, None)
         state = state_of_service(snapshot, name, self._started_at)
-        state = msgspec.structs.replace(
-            state, gate=gate_of_service(state, dependencies, missing, now), others=others_of(name, startups)
-        )
+        gate = gate_of_service(state, dependencies, missing, now)
+        if gate.is_open and state.spec is not None:
+            passwords = gate_of_passwords(snapshot.record.value, state.spec)
+            gate = gate if passwords.is_open else passwords
+        state = msgspec.structs.replace(state, gate=gate, others=others_of(name, startups))
         wants_canary_now = wants_canary(name, snapshot.record.value, snapshot.specs)
         next_step = apply_canary(
             state, next_rollout_step(state, now, self._config.rollout), now, wants_canary=wants_canary_now

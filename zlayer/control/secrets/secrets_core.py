@@ -15,6 +15,7 @@ from zlayer.model.deployment import IN_ENDPOINT, Deployment
 from zlayer.model.edge.http_rules import BasicAuth
 from zlayer.model.records import DeploymentRecord, RevisionRecord
 from zlayer.model.security.secrets import SecretRecord
+from zlayer.model.storage.stored_passwords import live_passwords
 
 KEPT_VERSIONS = 3  # always kept, even if no revision names them: a revision that does may be about to be written
 
@@ -26,7 +27,9 @@ def with_versions(spec: Deployment, secrets: Mapping[str, SecretRecord]) -> Depl
     check_secrets(spec, secrets)
     services = {
         name: msgspec.structs.replace(
-            service, secrets={secret: secrets[secret].version for secret in service.secret_places}
+            service,
+            secrets={secret: secrets[secret].version for secret in service.secret_places},
+            live_passwords=live_passwords(spec, service),
         )
         for name, service in spec.services.items()
     }

@@ -21,7 +21,7 @@ from zlayer.data.backups.data_core import (
 )
 from zlayer.data.backups.data_places import DataPlaces, Place
 from zlayer.data.backups.repositories import DataTargets
-from zlayer.data.databases.passwords import ReadValues, check_password, restore_passwords
+from zlayer.data.databases.passwords import ReadValues, restore_passwords
 from zlayer.errors import ConflictError, DataBackupError, NotFoundError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import (
@@ -309,10 +309,6 @@ class DataBackups:
             snapshots += [backup.content for backup in there]
             await self._nodes.ask(node, CleanRepository(repository=repository, snapshots=tuple(snapshots)))
             await self._cache.write(self._tables, (), [records.op_delete(keys[backup.id]) for backup in there])
-
-    async def check_secret(self, name: str, value: bytes, *, may_be_stopped: bool = False) -> None:
-        """Raise ConflictError if the secret is a password inside a database that does not accept the value."""
-        await check_password(self._tables, self._cache, self._nodes, name, value, may_be_stopped=may_be_stopped)
 
     async def restore_passwords(self, deployment: str, service: str, read_values: ReadValues) -> Sequence[str]:
         """Give a database with older data its present passwords. Return the secrets that it still refuses."""

@@ -1,12 +1,21 @@
 """Keeps a secret and a database's password equal, so that no client is locked out. See passwords_core.py."""
 
+import asyncio
 import contextlib
+import itertools
+import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+import msgspec
+
+from zlayer.base.clock import Clock
+from zlayer.control import Admission, Secrets
+from zlayer.control.rollout.deployment_core import last_good
 from zlayer.data.backups.data_places import DataPlaces
-from zlayer.data.databases.passwords_core import NEW_VALUE, WANTED_VALUE, Account, find_accounts
+from zlayer.data.databases.passwords_core import NEW_VALUE, WANTED_VALUE, Account, find_accounts, why_not_changed
 from zlayer.data.node_calls import run_command
-from zlayer.errors import ConflictError, ForbiddenError, HostError
+from zlayer.errors import ConflictError, ForbiddenError, HostError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import (
     FindDatabases,
@@ -14,40 +23,128 @@ from zlayer.link.work import (
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.deployment import Service
 from zlayer.model.ids import NodeId
+from zlayer.model.records import Decision, DeploymentRecord, Level
 from zlayer.model.storage.host_folders import folder_keys
+from zlayer.model.storage.stored_passwords import unset_passwords
 from zlayer.model.storage.volumes import VolumeKey, bound_volumes, is_image_volume
-from zlayer.store import Tables, WatchCache, replica_views, service_key
+from zlayer.store import Record, Tables, WatchCache, replica_views, service_key
+
+log = logging.getLogger(__name__)
 
 LOGIN_S = 30.0
+RETRY_S = 1.0
+MAX_REFUSALS = 5  # by one healthy container; one that is being stopped refuses, too
 ReadValues = Callable[[str], Awaitable[Mapping[int, bytes]]]  # returns the kept values of a secret, by version
 
 
-async def check_password(
-    tables: Tables, cache: WatchCache, nodes: Nodes, secret: str, value: bytes, *, may_be_stopped: bool = False
-) -> None:
-    """Raise ConflictError if the secret is a password inside a database that does not accept the value. Raises
-    UnreachableError when the database's node does not answer. `may_be_stopped`: only healthy databases count."""
-    for record in cache.snapshot(tables.deployments).values():
-        deployment = record.value.spec
-        for spec in deployment.services.values():
-            is_copy = bool(spec.follows or spec.copy_of)
-            accounts = [] if is_copy or record.value.deleting else list(find_accounts(spec, secret))
-            if not accounts or not await _has_database(tables, cache, nodes, deployment.name, spec):
-                continue
-            views = replica_views(cache, tables).get(service_key(deployment.name, spec.name), ())
-            running = [view.status for view in views if view.status is not None and view.status.phase == "running"]
-            name = f"{deployment.name}/{spec.name}"
-            if may_be_stopped and not any(status.is_ready for status in running):
-                continue
-            for account in accounts:
-                if not (running and await _can_log_in(nodes, running[0], account, value)):
-                    start = "" if running else f"zlayer start {name}; "
-                    raise ConflictError(
-                        f"{secret} was not changed: it is a password inside the database {name}",
-                        why="the database keeps the password that it was created with, so its clients would be refused",
-                        fix=f"change it there first: {start}`zlayer exec -it {name} -- {account.client}`, and type "
-                        f"`{account.statement}`. Then store the same value: zlayer secret set {secret}",
-                    )
+class Passwords:
+    """Checks new values of secrets, and gives databases the generated passwords of their deployment's revision.
+
+    A revision with another password names it in `unset_passwords`, whether a rotation, an undo or a roll-back stored
+    it. The name stays until the database accepts the value, so the next process completes an interrupted change.
+    """
+
+    def __init__(
+        self, tables: Tables, cache: WatchCache, clock: Clock, nodes: Nodes, admission: Admission, secrets: Secrets
+    ) -> None:
+        self._tables = tables
+        self._cache = cache
+        self._clock = clock
+        self._nodes = nodes
+        self._admission = admission
+        self._read_values = secrets.read_values
+        self._changed = cache.changed(tables.deployments)
+        self._refusals: Counter[tuple[int, str]] = Counter()  # by revision of the store and container
+
+    async def check(self, secret: str, value: bytes, *, may_be_stopped: bool = False) -> None:
+        """Raise ConflictError if the secret is a password inside a database that does not accept the value, and will
+        not get it. Raises UnreachableError. `may_be_stopped`: only healthy databases count."""
+        tables, cache = self._tables, self._cache
+        records = [record.value for record in cache.snapshot(tables.deployments).values()]
+        specs = [record.spec for record in records if not record.deleting]
+        for deployment in specs:
+            for spec in deployment.services.values():
+                accounts = [] if spec.follows or spec.copy_of else list(find_accounts(spec, secret))
+                if not accounts or not await _has_database(tables, cache, self._nodes, deployment.name, spec):
+                    continue
+                running = _running(tables, cache, deployment.name, spec.name)
+                if may_be_stopped and not any(status.is_ready for status in running):
+                    continue
+                name, why = f"{deployment.name}/{spec.name}", why_not_changed(deployment, spec, secret, value, specs)
+                what = f"{secret} was not changed: it is a password inside the database {name}"
+                if not why and not running:
+                    raise ConflictError(what, why="the database does not run", fix=f"zlayer start {name}")
+                values = [value] if why else [*_newest_first(await self._read_values(secret)), value]
+                for account in accounts:
+                    if not (running and await _accepts_any(self._nodes, running[0], account, values)):
+                        start = "" if running else f"zlayer start {name}; "
+                        raise ConflictError(
+                            what,
+                            why=why or "the database refuses the present value",
+                            fix=f"change it there first: {start}`zlayer exec -it {name} -- {account.client}`, and "
+                            f"type `{account.statement}`. Then store the same value: zlayer secret set {secret}",
+                        )
+
+    async def watch(self) -> None:
+        """One turn of the leader's loop that changes passwords."""
+        await self._cache.reached(1)
+        records = () if self._cache.is_stale else self._cache.snapshot(self._tables.deployments).values()
+        due = [record for record in records if record.value.unset_passwords and not record.value.deleting]
+        await asyncio.gather(*map(self._change, due))
+        if not due:
+            self._refusals.clear()
+        await self._changed.wait(RETRY_S if due else None)
+
+    async def _change(self, record: Record[DeploymentRecord]) -> None:
+        """Set the deployment's unset passwords, if their databases are healthy."""
+        spec = record.value.spec
+        try:
+            for name, secrets in unset_passwords(record.value).items():
+                replicas = _running(self._tables, self._cache, spec.name, name)
+                if not replicas or any(replica.health != "healthy" for replica in replicas):
+                    return
+                for replica, secret in itertools.product(replicas, secrets):
+                    if not await self._set(replica, spec.services[name], secret):
+                        self._refusals[record.mod_revision, replica.container] += 1
+                        if self._refusals[record.mod_revision, replica.container] >= MAX_REFUSALS:
+                            await self._give_up(record, f"{name} refuses the change of its password {secret}")
+                        return
+            names = " and ".join(record.value.unset_passwords)
+            await self._finish(record, f"the database has this revision's value of {names}", "info")
+        except (ZlayerError, TimeoutError) as exc:
+            log.warning("password not changed yet", extra={"deployment": spec.name, "why": str(exc)})
+
+    async def _set(self, replica: AllocationStatus, service: Service, secret: str) -> bool:
+        values = dict(await self._read_values(secret))
+        wanted = values.pop(service.secrets[secret], None)
+        for account in find_accounts(service, secret):
+            if wanted is None or not await _set_password(self._nodes, replica, account, wanted, _newest_first(values)):
+                return False
+        return True
+
+    async def _give_up(self, record: Record[DeploymentRecord], why: str) -> None:
+        """Go back to the revision whose password the database still has, unless this is such a roll-back."""
+        kept = self._cache.snapshot(self._tables.revisions).items()
+        revisions = {one.value.revision: one.value for key, one in kept if key[0] == record.value.spec.key}
+        good = last_good(record.value, revisions)
+        if good is None or record.value.rolled_back_from is not None:
+            await self._finish(record, why, "error")
+        else:
+            await self._admission.roll_back(record, good, why)
+
+    async def _finish(self, record: Record[DeploymentRecord], message: str, level: Level) -> None:
+        """Let the waiting replicas start. After a conflict, the next turn sets the passwords of the newer revision."""
+        tables, done = self._tables, msgspec.structs.replace(record.value, unset_passwords=())
+        event = Decision(
+            at=self._clock.now(),
+            kind="password",
+            deployment=done.spec.name,
+            revision=done.revision,
+            message=message,
+            level=level,
+        )
+        writes = (tables.deployments.op_put(record.key, done), tables.op_put_decision(event))
+        await self._cache.write(tables, (tables.deployments.compare(record),), writes)
 
 
 async def restore_passwords(
@@ -57,8 +154,7 @@ async def restore_passwords(
     changed secrets whose present value it still refuses."""
     record = cache.find(tables.deployments, deployment.lower()).value
     spec = record.spec.services.get(service) if record is not None else None
-    views = replica_views(cache, tables).get(service_key(deployment, service), ())
-    running = [view.status for view in views if view.status is not None and view.status.phase == "running"]
+    running = _running(tables, cache, deployment, service)
     if spec is None or not running:
         return ()
     refused = []
@@ -71,6 +167,22 @@ async def restore_passwords(
                 if not await _set_password(nodes, running[0], account, values[version], others):
                     refused.append(secret)
     return refused
+
+
+def _running(tables: Tables, cache: WatchCache, deployment: str, service: str) -> list[AllocationStatus]:
+    views = replica_views(cache, tables).get(service_key(deployment, service), ())
+    return [view.status for view in views if view.status is not None and view.status.phase == "running"]
+
+
+def _newest_first(values: Mapping[int, bytes]) -> list[bytes]:
+    return [values[version] for version in sorted(values, reverse=True)]
+
+
+async def _accepts_any(nodes: Nodes, replica: AllocationStatus, account: Account, values: Sequence[bytes]) -> bool:
+    for value in values:
+        if await _can_log_in(nodes, replica, account, value):
+            return True
+    return False
 
 
 async def _set_password(

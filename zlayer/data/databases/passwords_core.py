@@ -4,12 +4,13 @@ The official images read their password variables only when they create the data
 the database with the old password, and its clients with the new one.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from zlayer.model.deployment import Service, env_source
+from zlayer.model.deployment import Deployment, Service, env_source
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN, SETTING
+from zlayer.model.storage.stored_passwords import stored_passwords
 
 NEW_VALUE = "TESTED_PASSWORD"  # the variable with the value to test
 WANTED_VALUE = "WANTED_PASSWORD"  # the variable with the value that replaces it
@@ -25,9 +26,12 @@ password: '$(printf %s "${NEW_VALUE}" | sed "s/'/''/g")'
 end
 """
 # The scripts that change a password log in with NEW_VALUE. The wanted one is in no argument and no log.
+# The socket of PostgreSQL needs no password by default, so its password may be one that no secret has.
 _CHANGE_POSTGRES = f"""\
-{POSTGRES_LOGIN}PGPASSWORD=${NEW_VALUE} exec psql --no-psqlrc -w -h "$1" -d postgres -v ON_ERROR_STOP=1 <<'end'
-set log_statement = none; set log_min_duration_statement = -1;
+{POSTGRES_LOGIN}PGPASSWORD=${NEW_VALUE}
+psql --no-psqlrc -w -d postgres -c "select 1" || export PGHOST="$1"
+exec psql --no-psqlrc -w -d postgres -v ON_ERROR_STOP=1 <<'end'
+set log_statement = none; set log_min_duration_statement = -1; set log_min_error_statement = panic;
 \\set wanted `printf %s "${WANTED_VALUE}"`
 alter role current_user password :'wanted';
 end
@@ -97,3 +101,16 @@ def find_accounts(spec: Service, secret: str) -> Iterator[Account]:
             client, statement = client.replace("mysql", "mariadb", 1), statement.replace("= 'NEW'", "= PASSWORD('NEW')")
         change = account.change.replace("STATEMENT", statement.replace("'NEW'", "'$wanted'"))
         yield msgspec.structs.replace(account, change=change, client=client, statement=statement)
+
+
+def why_not_changed(spec: Deployment, service: Service, secret: str, value: bytes, specs: Iterable[Deployment]) -> str:
+    """Return why zlayer does not set this password in the database itself; empty: it does. `specs`: all deployments."""
+    if secret not in stored_passwords(spec, service).values():
+        return "the database keeps the password that it was created with, so its clients would be refused"
+    if not (value.isascii() and value.decode().isprintable()):  # clients and shells may alter other characters
+        return "zlayer sets only passwords of printable ASCII characters"
+    for other in specs:
+        users = (one for one in other.services.values() if not (one.follows or one.copy_of))
+        if other.key != spec.key and any(secret in one.secrets for one in users):
+            return f"{other.name} uses it, too, and would be locked out by a roll-back of {spec.name}"
+    return ""
