@@ -10,6 +10,7 @@ import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Literal
 
 from rig.cli.docker_engine import DockerEngine
 from rig.images import NOBODY, PORT, start_registry
@@ -80,12 +81,13 @@ class Server(Instance):
         self.start_sshd("0.0.0.0")
         self.start(warm=False)  # Ctrl-C ends the parent of warm processes, and the node must still be removed
 
-    def start_docker(self) -> None:
+    def start_docker(self, store: Literal["classic", "containerd"] = "containerd") -> None:
         """Start the Docker Engine that builds images for `zlayer ship`. Its images outlast `replace_machine`, like
-        those of a laptop."""
+        those of a laptop. Replaces an engine that runs."""
+        self._docker.close()
         mirror = {"registry-mirrors": [f"http://127.0.0.1:{PORT}"]}
-        # This store keeps layers compressed; the classic one needs minutes to compress them again.
-        engine = DockerEngine(self.space, store="containerd", has_bridge=False, settings=mirror)
+        # The store of containerd keeps layers compressed; the classic one compresses them again.
+        engine = DockerEngine(self.space, store=store, has_bridge=False, settings=mirror)
         self._variables |= self._docker.enter_context(engine).env
 
     def uninstall(self) -> str:

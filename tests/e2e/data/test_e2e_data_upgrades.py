@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from apps.images.publish import write_layout
+from rig.data.kill_points import AFTER_SWITCH, BEFORE_SWITCH, kill_at, prepare_kills, wait_for_kill
 from rig.data.postgres_writer import Writer
 from rig.instance import Instance
 from rig.specs import deployment
@@ -27,26 +28,6 @@ PASSWORD = "it's $1: #x"
 OLD_TARGET, NEW_TARGET = "/var/lib/postgresql/data", "/var/lib/postgresql"
 PORT = 15432
 
-# The node sends SIGKILL to itself at the point that the file names
-KILLS = """
-import asyncio, os, pathlib
-from zlayer.data.databases.upgrade_switches import UpgradeSwitch as Switch
-def reach(point):
-    wanted = pathlib.Path({file!r})
-    if wanted.exists() and point.startswith(wanted.read_text()):
-        wanted.unlink()
-        if "copied" in point:
-            asyncio.get_running_loop().call_later(1.5, os.kill, os.getpid(), 9)
-        else:
-            os.kill(os.getpid(), 9)
-def report(method, point):
-    async def run(self, *words, **fields):
-        await method(self, *words, **fields)
-        reach(point or "".join(words[1:2]))
-    return run
-Switch.advance = report(Switch.advance, "")
-Switch._give, Switch._switch = report(Switch._give, "exchanged"), report(Switch._switch, "revision stored")
-"""
 # Through the container's socket. The acknowledged numbers go to a file beside the database.
 LOCAL_WRITER = """
 n=$(date +%s%N)
@@ -113,7 +94,7 @@ class Shop:
 @pytest.fixture
 def shop(images: Path) -> Iterator[Shop]:
     with Instance() as node:
-        node.preparation = KILLS.format(file=str(node.base / "kill"))
+        prepare_kills(node)
         node.start()
         node.zlayer("secret", "set", "db", "--grant", "shop", piped=PASSWORD)
         yield Shop(node, images)
@@ -241,21 +222,18 @@ def test_no_acknowledged_row_is_lost_when_the_node_is_killed_at_each_step(shop: 
     proxied = Writer("proxied", lambda: node.space.connect("127.0.0.1", PORT), "shop", PASSWORD)
     direct = Writer("direct", connect_directly, "shop", PASSWORD)
     points = (
-        *((point, 17, 16) for point in ("PostgreSQL 17 starts beside", "stops", "its databases are copied")),
-        *((point, 17, 16) for point in ("checked", "its volumes are exchanged", "exchanged")),
-        ("revision stored", 17, 17),
-        ("starts with", 18, 18),
+        *((point.format(major=17), 17, 16) for point in BEFORE_SWITCH),
+        *((point, major, major) for point, major in zip(AFTER_SWITCH, (17, 18), strict=True)),
     )
     pauses, majors = {}, {16}
     with proxied, direct, contextlib.ExitStack() as ending:
         wait_for_rows()
         for point, major, expected in points[-KILLS_AT_MOST:]:
             started_at = time.monotonic()
-            (node.base / "kill").write_text(point)
+            kill_at(node, point)
             with contextlib.suppress(AssertionError):  # the client loses its connection
                 shop.run("deploy", "--yes", shop.file(major))
-            assert node.server is not None
-            assert node.server.wait(timeout=30) == -9, point
+            wait_for_kill(node)
             node.start()
             wait_for_rows()
             pauses[point] = proxied.longest_pause_s(started_at)
