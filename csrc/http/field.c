@@ -132,7 +132,7 @@ int zl_fields_parse(struct zl_headers *h, const uint8_t *p, const uint8_t *end, 
         max_count = ZL_HEADERS_ROOM;
     for (;;) {
         const uint8_t *name = p;
-        p = zl_skip(p, end, ZL_CHAR_TOKEN);
+        p = zl_skip_token(p, end);
         if (p == end)
             return 0;
         if (p == name) { /* the empty line; or an invalid line: obs-fold, an empty name, a bare LF */

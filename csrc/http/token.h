@@ -7,6 +7,10 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#ifdef __SSE2__
+#include <emmintrin.h>
+#endif
+
 #include "base/str.h"
 
 #define ZL_CHAR_TOKEN  1u  /* tchar, RFC 9110 §5.6.2 */
@@ -29,10 +33,41 @@ static inline const uint8_t *zl_skip(const uint8_t *p, const uint8_t *end, unsig
     return p;
 }
 
+#ifdef __SSE2__
+/* Set the bytes of the result for which `bytes` has a value from `first` to `last`. */
+static inline __m128i zl_bytes_between(__m128i bytes, uint8_t first, uint8_t last) {
+    __m128i above_first = _mm_sub_epi8(bytes, _mm_set1_epi8((char)first));
+    return _mm_cmpeq_epi8(_mm_min_epu8(above_first, _mm_set1_epi8((char)(last - first))), above_first);
+}
+#endif
+
+/* Return the first byte in [p, end) that is not allowed in a token, or end. With SSE2, letters and '-' are skipped 16
+ * at a time: the processor mispredicts the end of a loop over single bytes for nearly every name. */
+static inline const uint8_t *zl_skip_token(const uint8_t *p, const uint8_t *end) {
+#ifdef __SSE2__
+    for (int count = 16; count == 16 && end - p >= 16; p += count) {
+        __m128i bytes = _mm_loadu_si128((const void *)p);
+        __m128i letters = zl_bytes_between(_mm_or_si128(bytes, _mm_set1_epi8(0x20)), 'a', 'z');
+        int usual = _mm_movemask_epi8(_mm_or_si128(letters, _mm_cmpeq_epi8(bytes, _mm_set1_epi8('-'))));
+        count = __builtin_ctz(~(unsigned)usual);
+    }
+#endif
+    return zl_skip(p, end, ZL_CHAR_TOKEN);
+}
+
 /* Return the first byte in [p, end) that is not allowed in a field value (control characters except HTAB, and DEL), or
- * end. Compares eight bytes at a time, since values are the largest part of a head. */
+ * end. Compares 16 or 8 bytes at a time, since values are the largest part of a head. */
 static inline const uint8_t *zl_skip_value(const uint8_t *p, const uint8_t *end) {
     const uint64_t ones = UINT64_C(0x0101010101010101), high = UINT64_C(0x8080808080808080);
+#ifdef __SSE2__
+    for (; end - p >= 16; p += 16) {
+        __m128i bytes = _mm_loadu_si128((const void *)p);
+        __m128i controls = _mm_or_si128(zl_bytes_between(bytes, 0, 0x1f), _mm_cmpeq_epi8(bytes, _mm_set1_epi8(0x7f)));
+        int refused = _mm_movemask_epi8(_mm_andnot_si128(_mm_cmpeq_epi8(bytes, _mm_set1_epi8('\t')), controls));
+        if (refused != 0)
+            return p + __builtin_ctz((unsigned)refused);
+    }
+#endif
     while (end - p >= 8) {
         uint64_t x, del;
         memcpy(&x, p, sizeof x);

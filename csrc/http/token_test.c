@@ -35,6 +35,16 @@ ZL_TEST(the_fast_value_scan_finds_what_the_slow_one_finds) {
         ZL_EQ(zl_skip_value(copy, copy + len) - copy, zl_skip(copy, copy + len, ZL_CHAR_VALUE) - copy);
     }
 }
+ZL_TEST(the_fast_scans_judge_every_byte_at_every_place) {
+    for (size_t at = 0; at < 35; at++)
+        for (int c = 0; c < 256; c++) {
+            uint8_t bytes[] = "Accept-Language-az-AZ-Content-Types";
+            bytes[at] = (uint8_t)c;
+            const uint8_t *end = bytes + sizeof bytes - 1;
+            ZL_EQ(zl_skip_token(bytes, end) - bytes, zl_skip(bytes, end, ZL_CHAR_TOKEN) - bytes);
+            ZL_EQ(zl_skip_value(bytes, end) - bytes, zl_skip(bytes, end, ZL_CHAR_VALUE) - bytes);
+        }
+}
 ZL_TEST(hex_digits_have_their_values) {
     for (int i = 0; i < 16; i++) {
         ZL_EQ(zl_hex_value((uint8_t)"0123456789abcdef"[i]), i);

@@ -37,6 +37,10 @@ static inline void zl_recorder_put(struct zl_recorder_lane *lane, const struct z
         atomic_store_explicit(&slot[i], words[i], memory_order_release);
     atomic_store_explicit(&slot[0], 2 * number + 2, memory_order_release);
     atomic_store_explicit(&lane->count, number + 1, memory_order_relaxed);
+    /* The next slot was last used thousands of requests ago, so it has left the processor's caches. */
+    const zl_counter *next = (zl_counter *)(lane + 1) + ((number + 1) & (ZL_RECORDER_SLOTS - 1)) * ZL_RECORD_WORDS;
+    for (uint32_t i = 0; i < ZL_RECORD_WORDS; i += 8)
+        __builtin_prefetch(next + i, 1);
 }
 
 #endif
