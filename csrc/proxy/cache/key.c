@@ -58,10 +58,10 @@ static struct zl_str take_until(struct zl_str *rest, const char *separators) {
 }
 
 static void put_lower(struct zl_text *t, struct zl_str text) {
-    size_t start = t->len;
+    uint8_t *p = t->out + t->len;
     zl_text_put(t, text);
-    for (size_t i = start; i < t->len; i++)
-        t->out[i] = zl_ascii_lower(t->out[i]);
+    for (const uint8_t *end = t->out + t->len; p < end; p++)
+        *p = zl_ascii_lower(*p);
 }
 
 /* --- the key --- */
@@ -71,6 +71,20 @@ static void put_keyed(struct zl_text *t, const struct zl_header *field) {
     put_lower(t, field->name);
     zl_text_put(t, ZL_STR(":"));
     zl_text_put(t, field->value);
+}
+
+/* The same for the fields that every request has, without a loop over the name. Returns false for other fields. */
+static bool put_usual_keyed(struct zl_text *t, const struct zl_header *field) {
+    if (field->id == ZL_HEADER_HOST)
+        zl_text_put(t, ZL_STR("\nhost:"));
+    else if (field->id == ZL_HEADER_X_FORWARDED_PROTO)
+        zl_text_put(t, ZL_STR("\nx-forwarded-proto:"));
+    else if (field->id == ZL_HEADER_X_FORWARDED_HOST)
+        zl_text_put(t, ZL_STR("\nx-forwarded-host:"));
+    else
+        return false;
+    zl_text_put(t, field->value);
+    return true;
 }
 
 /* Write Forwarded (RFC 7239) without the addresses of clients and proxies. */
@@ -102,12 +116,9 @@ struct zl_cache_traits zl_cache_read_request(const struct zl_request *r, struct 
     for (uint32_t i = 0; i < r->fields.count; i++) {
         const struct zl_header *field = &r->fields.headers[i];
         if (field->id == ZL_HEADER_X_FORWARDED_FOR || field->id == ZL_HEADER_X_REAL_IP ||
-            field->id == ZL_HEADER_X_REQUEST_ID)
+            field->id == ZL_HEADER_X_REQUEST_ID || put_usual_keyed(context, field))
             continue;
-        if (field->id == ZL_HEADER_HOST || field->id == ZL_HEADER_X_FORWARDED_PROTO ||
-            field->id == ZL_HEADER_X_FORWARDED_HOST) /* in every request: found without comparing names */
-            put_keyed(context, field);
-        else if (field->id == ZL_HEADER_FORWARDED)
+        if (field->id == ZL_HEADER_FORWARDED)
             put_forwarded(context, field->value);
         else if (IS_AMONG(field->name, CREDENTIALS))
             traits.has_credentials = true;

@@ -80,9 +80,23 @@ bool zl_background_is_wanted(const struct zl_thread *t, const struct zl_exchange
            (is_awaited || (use->is_filling && !use->is_overflowed)) && zl_background_is_possible(t, x);
 }
 
+static bool copy_use(struct zl_thread *t, struct zl_exchange *copy, const struct zl_cache_use *from,
+                     struct zl_str request) {
+    struct zl_cache_use *use = zl_cache_use_new(t, copy, from->key.url.len + from->key.context.len);
+    if (use == NULL)
+        return false;
+    use->key = from->key;
+    use->key.url.ptr = memcpy(use->text, from->key.url.ptr, from->key.url.len);
+    use->key.context.ptr = memcpy(use->text + from->key.url.len, from->key.context.ptr, from->key.context.len);
+    use->defaults = from->defaults;
+    use->traits.has_credentials = from->traits.has_credentials;
+    use->last_purge = from->last_purge;
+    use->step = ZL_CACHE_STEP_FORWARDED;
+    return zl_cache_use_keep_request(t, use, request);
+}
+
 /* Return an exchange with the route and the key of `x`, and with `request` as its buffer's content; or NULL. */
 static struct zl_exchange *copy_exchange(struct zl_thread *t, const struct zl_exchange *x, struct zl_str request) {
-    const struct zl_cache_use *from = x->cache;
     struct zl_exchange *copy = zl_slab_alloc(&t->exchanges->slab);
     if (copy == NULL)
         return NULL;
@@ -100,21 +114,13 @@ static struct zl_exchange *copy_exchange(struct zl_thread *t, const struct zl_ex
     zl_list_init(&copy->backend.wait_node);
     zl_record_init(&copy->record, copy->start_ns);
     copy->record.endpoint_key = x->record.endpoint_key;
-    struct zl_cache_use *use = zl_cache_use_new(t, copy, from->key.url.len + from->key.context.len);
-    if (use == NULL || zl_pending_append(&use->request, &t->blocks, request.ptr, request.len) != ZL_OK ||
+    if (!copy_use(t, copy, x->cache, request) ||
         zl_pending_append(&copy->request.buffer, &t->blocks, request.ptr, request.len) != ZL_OK) {
-        if (use != NULL)
+        if (copy->cache != NULL)
             zl_cache_use_end(t, copy);
         zl_slab_free(&t->exchanges->slab, copy);
         return NULL;
     }
-    use->key = from->key;
-    use->key.url.ptr = memcpy(use->text, from->key.url.ptr, from->key.url.len);
-    use->key.context.ptr = memcpy(use->text + from->key.url.len, from->key.context.ptr, from->key.context.len);
-    use->defaults = from->defaults;
-    use->traits.has_credentials = from->traits.has_credentials;
-    use->last_purge = from->last_purge;
-    use->step = ZL_CACHE_STEP_FORWARDED;
     return copy;
 }
 

@@ -112,10 +112,9 @@ static bool ask_if_changed(struct zl_thread *t, struct zl_exchange *x, const str
 
 static void forward_miss(struct zl_thread *t, struct zl_exchange *x, const struct zl_request *r) {
     struct zl_cache_use *use = x->cache;
-    struct zl_str head = zl_pending_str(&x->request.buffer);
     use->step = ZL_CACHE_STEP_FORWARDED;
     x->record.cache = ZL_CACHE_FAILED; /* until a response arrives */
-    if (zl_pending_append(&use->request, &t->blocks, head.ptr, head.len) != ZL_OK ||
+    if (!zl_cache_use_keep_request(t, use, zl_pending_str(&x->request.buffer)) ||
         (use->entry != NULL && r->method_id == ZL_METHOD_GET && !ask_if_changed(t, x, r)))
         zl_cache_use_end(t, x);
 }

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "proxy/exchange/cache_state.h"
 
+#include "zl/err.h"
+
 struct zl_cache_use *zl_cache_use_new(struct zl_thread *t, struct zl_exchange *x, size_t text_bytes) {
     size_t capacity;
     struct zl_cache_use *use = zl_block_alloc(&t->blocks, sizeof *use + text_bytes, &capacity);
@@ -10,6 +12,15 @@ struct zl_cache_use *zl_cache_use_new(struct zl_thread *t, struct zl_exchange *x
     zl_list_init(&use->node);
     x->cache = use;
     return use;
+}
+
+bool zl_cache_use_keep_request(struct zl_thread *t, struct zl_cache_use *use, struct zl_str head) {
+    size_t key_bytes = use->key.url.len + use->key.context.len;
+    if (head.len <= use->capacity - sizeof *use - key_bytes)
+        use->request = zl_str_of(memcpy(use->text + key_bytes, head.ptr, head.len), head.len);
+    else if (zl_pending_append(&use->long_request, &t->blocks, head.ptr, head.len) == ZL_OK)
+        use->request = zl_pending_str(&use->long_request);
+    return use->request.len > 0;
 }
 
 void zl_cache_use_end_fetch(struct zl_thread *t, struct zl_cache_use *use, enum zl_fetch_state state) {
@@ -26,8 +37,8 @@ void zl_cache_use_end(struct zl_thread *t, struct zl_exchange *x) {
         zl_cache_use_end_fetch(t, use, x->record.reason == ZL_REASON_CLIENT_GONE ? ZL_FETCH_OVER : ZL_FETCH_FAILED);
     zl_cache_entry_release(t->cache, use->entry);
     zl_list_remove(&use->node);
-    if (use->request.len > 0)
-        zl_pending_drop(&use->request, &t->blocks);
+    if (use->long_request.len > 0)
+        zl_pending_drop(&use->long_request, &t->blocks);
     zl_block_free(&t->blocks, use, use->capacity);
     x->cache = NULL;
 }
@@ -45,7 +56,7 @@ void zl_cache_use_add_pass(struct zl_thread *t, const struct zl_exchange *x) {
 static void apply_conditions(struct zl_cache_use *use, const struct zl_request *request) {
     struct zl_request saved;
     struct zl_response stored;
-    if (request == NULL && zl_cache_parse_request(zl_pending_str(&use->request), &saved))
+    if (request == NULL && zl_cache_parse_request(use->request, &saved))
         request = &saved;
     if (request != NULL && zl_cache_parse_entry(use->entry, &stored))
         use->answer = zl_cache_choose_answer(&stored, use->entry->body->len, request);

@@ -34,7 +34,8 @@ struct zl_cache_use {
     struct zl_cache_entry *entry;     /* a reference, or NULL */
     struct zl_cache_entry *fetch;     /* a reference, or NULL; the exchange's own unless it is WAITING */
     const struct zl_cache_body *copy; /* SENDING: a compressed copy in place of the entry's body, or NULL */
-    struct zl_pending request;        /* the head for the backend, with the client's conditions; kept after a miss */
+    struct zl_str request;            /* the head for the backend, with the client's conditions; kept after a miss */
+    struct zl_pending long_request;   /* has the bytes of `request` if they do not fit into `text` */
     struct zl_cache_answer answer;    /* SENDING; `start` is the next byte to send */
     struct zl_body source;            /* while filling: the body as the backend frames it */
     uint8_t step;                     /* enum zl_cache_step */
@@ -44,7 +45,7 @@ struct zl_cache_use {
     bool has_length;    /* while filling: the body's length is answer.end */
     bool is_overflowed; /* the body is not stored: its buffer only carries bytes to this client */
     bool is_launch_due; /* in the background */
-    uint8_t text[];     /* of the key */
+    uint8_t text[];     /* of the key, then of `request` */
 };
 
 static inline bool zl_cache_is_sending(const struct zl_exchange *x) {
@@ -76,6 +77,9 @@ static inline bool zl_cache_is_usable(const struct zl_thread *t, struct zl_cache
 
 /* Return the state for an exchange, with `text_bytes` for its key; NULL without memory. */
 struct zl_cache_use *zl_cache_use_new(struct zl_thread *t, struct zl_exchange *x, size_t text_bytes);
+
+/* Copy the head to use->request, once the key is complete. Returns false without memory. */
+bool zl_cache_use_keep_request(struct zl_thread *t, struct zl_cache_use *use, struct zl_str head);
 
 /* Release everything, also the requests that wait for this one. x->cache is NULL afterwards. */
 void zl_cache_use_end(struct zl_thread *t, struct zl_exchange *x);

@@ -80,7 +80,7 @@ static struct zl_cache_entry *make_entry(struct zl_thread *t, const struct zl_ex
     const struct zl_cache_use *use = x->cache;
     struct zl_text text = {.out = t->scratch, .capacity = ZL_SCRATCH_BYTES};
     struct zl_request request;
-    if (!zl_cache_parse_request(zl_pending_str(&use->request), &request) ||
+    if (!zl_cache_parse_request(use->request, &request) ||
         !zl_cache_write_variant(&r->fields, &request.fields, &text)) {
         *result = *result == ZL_CACHE_STORED ? ZL_CACHE_VARY : *result;
         text = (struct zl_text){.out = t->scratch, .capacity = ZL_SCRATCH_BYTES};
@@ -211,7 +211,7 @@ static enum zl_cache_result begin_fill(struct zl_thread *t, struct zl_exchange *
  * and video players do, no entry would ever be made: so fetch the whole response if it can be stored. */
 static void fetch_whole(struct zl_thread *t, struct zl_exchange *x, const struct zl_cache_rule *rule,
                         const struct zl_response *r) {
-    struct zl_str head = zl_pending_str(&x->cache->request);
+    struct zl_str head = x->cache->request;
     struct zl_response whole = *r;
     struct zl_cache_terms terms;
     struct zl_request request;

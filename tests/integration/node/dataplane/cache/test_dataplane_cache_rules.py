@@ -338,6 +338,15 @@ async def test_a_variant_is_made_of_the_fields_that_the_app_gets(plane: Plane) -
         assert [await site.result("/z", "Accept-Encoding: gzip"), await site.result("/z")] == ["stored"] * 2
 
 
+async def test_variants_and_ranges_work_with_request_heads_of_any_size(plane: Plane) -> None:
+    async with cached_site(plane, FRESH, "Vary: X-Tenant") as site:
+        for size in (*range(1200, 1700, 23), 9000):  # the copy of a short head shares a block with the key
+            path, padding = f"/{size}", "X-Padding: " + "p" * size
+            for tenant in ("X-Tenant: ann", "X-Tenant: bob"):
+                assert await site.twice(path, padding, tenant) == STORED, size
+            assert (await site.get(path, padding, tenant, "Range: bytes=0-0")).status == 206
+
+
 async def test_ignored_parameters_are_removed_from_the_key_and_the_request(plane: Plane) -> None:
     async with cached_site(plane, FRESH, cache=Cache(ignore_query=("utm_*", "fbclid"))) as site:
         targets = ("/?utm_source=a&page=2&fbclid", "/?page=2", "/?fbclid=1", "/", "/?fbclid2=1")
