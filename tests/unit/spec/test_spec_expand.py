@@ -91,6 +91,12 @@ def test_every_name_of_a_deployment_gives_a_valid_login_and_secret(name, login, 
     assert (env["MYSQL_USER"], env["MYSQL_PASSWORD"]) == (login, f"$S:{secret}")
 
 
+@pytest.mark.parametrize("name", ["my shop", "", "[shop]"])
+def test_a_wrong_name_of_the_deployment_is_one_mistake(name):
+    result = parsed(SHOP.replace("deployment: shop", f"deployment: {name}"))
+    assert (len(result.errors), result.warnings) == (1, ())
+
+
 def test_urls_of_other_services():
     env = (
         read(

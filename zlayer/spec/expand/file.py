@@ -9,6 +9,8 @@ from zlayer.spec.expand.nodes import child, maps_of, text_of, with_entries
 from zlayer.spec.expand.references import References, warn_of_references
 from zlayer.spec.expand.release import expand_releases
 from zlayer.spec.mistakes import Report
+from zlayer.spec.scalar_shapes import DEPLOYMENT_NAME
+from zlayer.spec.scalars import ScalarError
 from zlayer.spec.shapes import Flag
 from zlayer.spec.tables import Field
 
@@ -62,6 +64,14 @@ def _has_short_form(service: Mapping) -> bool:
     return bool(engine_of(service)) or "release" in service.entries
 
 
+def _valid_name(root: Mapping) -> str:
+    """Return the deployment's name, or a substitute: a wrong name is one mistake, not one for each generated secret."""
+    try:
+        return str(DEPLOYMENT_NAME.parse(text_of(root, "deployment")))
+    except ScalarError:
+        return "unnamed"
+
+
 def expand_file(root: Mapping, app: str, report: Report, *, has_references: bool) -> Expanded:
     """Return the file with its short forms expanded. `app`: the `deployment` of production."""
     services = child(root, "services")
@@ -72,7 +82,7 @@ def expand_file(root: Mapping, app: str, report: Report, *, has_references: bool
         return Expanded(root)
     databases = {name: expand_database(name, service, app, report) for name, service in maps_of(services).items()}
     services = with_entries(services, databases, services.index)
-    references = References(text_of(root, "deployment"), services, report)
+    references = References(_valid_name(root), services, report)
     expanded = {name: references.expand(name, service) for name, service in databases.items()}
     services, jobs = expand_releases(with_entries(services, expanded, services.index), report)
     return Expanded(with_entries(root, {"services": services}, root.index), tuple(sorted(references.generated)), jobs)
