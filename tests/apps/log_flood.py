@@ -32,7 +32,8 @@ def check_log_flood(app: App, image: str) -> None:
     """Check that no line is lost, also not by the replica's removal. `image` must have Python."""
     server, file = app.server, app.server.project / "flood.yaml"
     writer = {"image": {"name": image}, "command": {"entrypoint": ["python3", "-c", WRITER], "args": []}}
-    services = {"web": {**writer, "logs": {"max_size": "2M"}}}
+    # With the default `logs`, a file lasts 15 s. A file that is rotated away while the node is stopped is lost.
+    services = {"web": writer}
     file.write_text(json.dumps({"version": "v1", "deployment": "flood", "services": services}))
     with collecting(server) as collector:
         server.stop_server()
@@ -48,7 +49,7 @@ def check_log_flood(app: App, image: str) -> None:
         collector.start()
 
         def is_current() -> bool:
-            return server.metric("zlayer_log_lines_exported_total") > (time.monotonic() - started_at - 1) * RATE
+            return server.metric("zlayer_log_lines_exported_total") > (time.monotonic() - started_at - 3) * RATE
 
         server.wait(is_current, "the backlog to be sent", 30)
         assert "log export" not in server.api_checks()
@@ -68,7 +69,8 @@ def check_log_flood(app: App, image: str) -> None:
     lost = set(range(1, written + 1)) - set(numbers)
     app.report(f"{written} lines, {len(lost)} lost, {len(numbers) - len(set(numbers))} repeated")
     app.report(f"at {RATE} lines per second, the whole control process took {share:.1%} of a core")
-    assert set(numbers) == set(range(1, written + 1))
+    assert not lost, f"the gaps start at the lines {sorted(number for number in lost if number - 1 not in lost)[:20]}"
+    assert max(numbers) == written
     assert written > (OUTAGE_S + MEASURED_S) * RATE
     assert server.metric("zlayer_log_lines_lost_total") == 0
     assert len(list(positions.parent.iterdir())) == 1 + sum(

@@ -23,6 +23,7 @@ class Collector:
         assert ROTEL.exists(), "Rotel is missing: make setup-long"
         argv = [str(ROTEL), "start", "--otlp-http-endpoint", "127.0.0.1:4318", "--otlp-grpc-endpoint", "127.0.0.1:4317"]
         argv += ["--otlp-exporter-endpoint", "http://127.0.0.1:4319", "--otlp-exporter-protocol", "http"]
+        argv += ["--logs-batch-max-size", "1000000"]  # when Rotel splits a batch, one part loses its resource
         self._child = subprocess.Popen(self._instance.space.enter(argv))
 
     def stop(self) -> None:
