@@ -127,6 +127,7 @@ async def test_a_branch_gets_nothing_outside_its_preview(tmp_path):
             assert stored.status < 300, stored.json
         for fields, why in refused.items():
             assert why in str((await ship(api, with_web(fields))).json), fields
+        assert (await ship(api, with_web("env: {A: $S:shop/key}"))).json["fix"].startswith("write $R:key ")
         assert keys(api, api.tables.deployments) == ["shop"]
         assert (await ship(api, with_web("env: {A: $S:test}"))).status == 201
 

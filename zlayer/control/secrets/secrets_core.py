@@ -14,7 +14,7 @@ from zlayer.model.allocation import Allocation, AllocationView
 from zlayer.model.deployment import IN_ENDPOINT, Deployment
 from zlayer.model.edge.http_rules import BasicAuth
 from zlayer.model.records import DeploymentRecord, RevisionRecord
-from zlayer.model.security.secrets import SecretRecord
+from zlayer.model.security.secrets import SecretRecord, generated_prefix
 from zlayer.model.storage.stored_passwords import live_passwords
 
 KEPT_VERSIONS = 3  # always kept, even if no revision names them: a revision that does may be about to be written
@@ -59,6 +59,9 @@ def check_secrets(spec: Deployment, secrets: Mapping[str, SecretRecord]) -> None
             user = source if source and record is not None and record.lets(source.lower()) else spec.name
             grantee = spec.grantee if spec.branch else user
             problem = _find_problem(secret, record, user, grantee, in_text=secret in service.text_secrets)
+            if problem is not None and spec.branch and secret.startswith(generated_prefix(spec.base)):
+                own = secret.removeprefix(generated_prefix(spec.base))
+                problem = problem[0], f"write $R:{own} for a value of its own; {secret} is production's"
             if problem is not None:
                 problems.setdefault(secret, (f"{problem[0]} (services.{name}.{place})", problem[1]))
     if problems:
