@@ -50,8 +50,8 @@ host = st.lists(label, min_size=2, max_size=3).map(".".join)
 REDIRECTS = {"/old/*": Redirect(to="https://a.test/*"), "/x/": Redirect(to="/y", status=302)}
 AUTHS = (
     BasicAuth(secret="staging"),
-    ForwardAuth(service="login.sso", path="/verify", open_paths=("/a", "/b")),
-    OidcAuth(provider="google", users=("@example.com", "group:ops team"), open_paths=("/a",)),
+    ForwardAuth(service="login.sso", path="/verify", open_paths=("/open/a", "/open/b")),
+    OidcAuth(provider="google", users=("@example.com", "group:ops team"), open_paths=("/open/a",)),
 )
 CACHE = Cache(
     paths={
