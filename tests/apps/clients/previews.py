@@ -264,6 +264,7 @@ class Previews(App):
         self.report(f"a preview with {size_mb:.0f} MB answers {took_s:.1f} s after its build")
         self.report(f"queries to production: {len(queries)}")
         assert size_mb >= DATA_MB
+        assert int(self._sql("shop-preview-fix-cart", "select sum(size) from pg_ls_waldir()")) < 100e6
         assert queries == []
         databases = ("shop-preview-fix-cart", "shop", "shop-preview-earlier", "shop-preview-later")
         assert [self._sql(name, HAS_COUPON) for name in databases] == ["1", "0", "0", "0"]

@@ -11,6 +11,7 @@ import msgspec
 from zlayer.base.redact import hide_values, without_controls
 from zlayer.data.databases.seed_volumes import SeedParts, SeedVolumes
 from zlayer.data.databases.seeds_core import (
+    BEGIN,
     FINISH,
     START_S,
     STRIP,
@@ -133,6 +134,7 @@ class SeedMaking:
             await self._prepare(with_job(raw, recipe, recipe.job, self._password, usable), recipe.job)
         source, target = [await self._wait_until_ready(one.name, service) for one in (raw, seed)]
         await run_command(nodes, source, STRIP, {}, START_S)
+        await run_command(nodes, target, BEGIN, {}, START_S)
         call = TransferDatabases(source=ContainerRef.of(source), target=ContainerRef.of(target), is_trial=False)
         await nodes.ask(target.node, call)
         await run_command(nodes, target, FINISH, {}, START_S)

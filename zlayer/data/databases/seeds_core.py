@@ -54,7 +54,11 @@ end
 done
 """  # noqa: E501, S608
 STRIP = ("sh", "-c", _STRIP)
-FINISH = ("sh", "-c", f'{POSTGRES_LOGIN}{_PSQL} -d postgres -c checkpoint && : >"${{PGDATA:?}}/{SEED_MARK}"')
+_SQL = f"{POSTGRES_LOGIN}{_SESSION}{_PSQL} -d postgres"
+# A server keeps used log files for reuse, up to 1 GB, which each preview would copy. Before version 12, it always does.
+BEGIN = ("sh", "-c", f"{_SQL} -c 'alter system set wal_recycle = off' -c 'select pg_reload_conf()' || true")
+_RESET = f"{_PSQL} -d postgres -c 'alter system reset wal_recycle'"
+FINISH = ("sh", "-c", f'{_SQL} -c checkpoint && {{ {_RESET}; : >"${{PGDATA:?}}/{SEED_MARK}"; }}')
 
 
 class Recipe(msgspec.Struct, frozen=True, kw_only=True):
