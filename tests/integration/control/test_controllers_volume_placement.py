@@ -1,6 +1,7 @@
 """A named volume is on one node. Replicas that mount it run there or wait; they never start elsewhere with an empty
 volume."""
 
+import contextlib
 from functools import partial
 from pathlib import Path
 
@@ -194,10 +195,13 @@ async def test_a_restore_fails_if_the_volume_was_used_meanwhile(
     async with running(tmp_path) as cluster:
         with pytest.raises(ConflictError, match="volume shop/data was used by others"):
             async with cluster.volumes.lock(("shop", "data"), "is being restored", NODE):
-                with monkeypatch.context() as meanwhile:
-                    meanwhile.setattr(cluster.volumes, "_tables", unreachable_tables(cluster))
-                    await cluster.until(lambda: cluster.volumes.get(("shop", "data")).problem == "")
-                await cluster.volumes.release("shop/data")
+                for _ in range(10):
+                    with monkeypatch.context() as meanwhile:
+                        meanwhile.setattr(cluster.volumes, "_tables", unreachable_tables(cluster))
+                        await cluster.until(lambda: cluster.volumes.get(("shop", "data")).problem == "")
+                    with contextlib.suppress(ConflictError):  # the lock was renewed first
+                        await cluster.volumes.release("shop/data")
+                        break
         assert [volume.node for volume in cluster.volumes.list()] == [""]
 
 
