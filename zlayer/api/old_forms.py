@@ -1,5 +1,6 @@
 """What earlier releases called the API's dependencies, with the parameters of that time. See zlayer/renamed.py."""
 
+import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator
 from types import SimpleNamespace
 from typing import Any
@@ -10,6 +11,7 @@ from zlayer.api.app import create_server_app
 from zlayer.api.deps import NodeDeps, ServerDeps
 from zlayer.api.middleware import ApiMiddleware
 from zlayer.config import ApiLimits, SpecLimits
+from zlayer.data.databases.seeds import Copied
 from zlayer.errors import NotServedError
 from zlayer.link import LogRequest, Nodes
 from zlayer.link.work import Work
@@ -46,6 +48,9 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             moves=self.volume_moves,
             volumes=self.volumes,
             upgrades=_NoUpgrades(),
+            seeds=_NoSeeds(),
+            previews=_Absent(),
+            passwords=_NoPasswords(),
         )
         derived = {"data": data, "nodes": _OldNodes(self), "diagnostics": self.reasons, "cluster_nodes": self.roster}
         for name, value in derived.items():
@@ -99,6 +104,23 @@ class _NoUpgrades:
         return None
 
     async def find_former(self, *_: object) -> None:
+        return None
+
+
+class _NoSeeds:
+    """`Seeds` of a program that copies no data for previews."""
+
+    def copied(self, *_: object) -> contextlib.nullcontext[Copied]:
+        return contextlib.nullcontext(Copied())
+
+    async def describe(self, *_: object, **__: object) -> Copied:
+        return Copied()
+
+
+class _NoPasswords:
+    """`Passwords` of a program that changes no passwords in databases."""
+
+    async def check(self, *_: object, **__: object) -> None:
         return None
 
 
