@@ -99,9 +99,9 @@ def test_only_layers_that_the_node_lacks_are_exported(shared: Instance, docker: 
     wrapper.write_text(f'#!/bin/sh\n{PROGRAMS}/bin/docker "$@" && {{ [ "$2" != build ] || du -sk . >{written}; }}\n')
     wrapper.chmod(0o755)
 
-    def ship(page: str) -> int:
+    def ship(page: str, *options: str) -> int:
         (shop / "www" / "index.html").write_text(page)
-        run(shared, docker.env | {"PATH": f"{wrapper.parent}:{docker.env['PATH']}"}, "ship", str(shop))
+        run(shared, docker.env | {"PATH": f"{wrapper.parent}:{docker.env['PATH']}"}, "ship", str(shop), *options)
         assert shared.get("/") == (200, page.encode())
         return int(written.read_text().split()[0])
 
@@ -114,6 +114,10 @@ def test_only_layers_that_the_node_lacks_are_exported(shared: Instance, docker: 
         other.start()
         run(other, docker.env, "ship", str(shop))
         assert other.get("/") == (200, b"three")
+    with (shop / "zlayer.yaml").open("a") as file:
+        file.write("environments: {staging: {host: staging.example.com}}\n")
+    assert ship("three", "--env", "staging") < 500
+    run(shared, docker.env, "down", "shop-staging")
 
 
 @pytest.mark.long

@@ -134,7 +134,8 @@ class ProgramBuilder:
         def run(words: list[str]) -> Finished:
             return run_program(words, folder, lambda text: line.show(printable(text)))
 
-        result, key = folder / ARCHIVE, f"{order.name} {platform}"
+        # without the image's name: all environments and previews of a folder share their layers
+        result, key = folder / ARCHIVE, f"{order.context} {order.file} {order.target} {platform}"
         if self._docker_builder is not None and needs_store(self._docker_builder):
             finished = run(build_into_store(order, platform))
         elif self._docker_builder is not None and can_write_layout(self._docker_builder):
