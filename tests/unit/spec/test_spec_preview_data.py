@@ -26,6 +26,7 @@ def file(preview, on_deploy="register", staging=None):
         (file({"data": "production", "prepare": "none"}), "to everyone"),
         (file({"prepare": "mask"}), "no data to prepare"),
         (file({"data": "staging", "prepare": "db"}), "there is no job"),
+        (file({"data": "staging", "prepare": "maks"}), "did you mean mask?"),
         (file({"data": "production", "prepare": "mask", **ALLOW}, "run"), "on the real data"),
         (file({"data": "staging", "prepare": "mask"}, staging={"mask": {"job": {"on_deploy": "run"}}}), "real data"),
         (file({"data": "staging", "prepare": "mask"}, staging={"mask": {"job": None}}), "real data"),

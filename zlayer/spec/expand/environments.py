@@ -51,6 +51,8 @@ class Previews(PreviewPolicy, frozen=True, kw_only=True):
 def _check_name(name: str) -> str:
     if name == PRODUCTION:
         raise ScalarError("the file itself is production", "write its values in services at the top of the file")
+    if name == f"{PREVIEW}s":
+        raise ScalarError("too close to the entry for previews", f"write `{PREVIEW}`")
     if name.startswith(f"{PREVIEW}-"):
         raise ScalarError("reserved for the previews of branches", "choose another name")
     if _OF_ZLAYER.fullmatch(name):
@@ -200,7 +202,7 @@ def _check_like(declared: Mapping, report: Report) -> bool:
     like, others = child(declared, PREVIEW, "like"), tuple(name for name in declared.entries if name != PREVIEW)
     if like is None or text_of(like) in others:
         return True
-    close = did_you_mean(text_of(like), others)
+    close = did_you_mean(text_of(like), others, 0.6)
     fix = f"did you mean {close}?" if close else "add that environment, or remove like"
     text = f"there is no other environment {show_text(text_of(like))}"
     report.error(like.index, ("environments", PREVIEW, "like"), text, fix)
@@ -249,7 +251,9 @@ def check_preview_data(root: Mapping, policy: PreviewPolicy, report: Report) -> 
     if policy.data == NONE:
         refuse("prepare", "there is no data to prepare", "add `data`, or remove prepare")
     elif text_of(root, "services", policy.prepare, "rtype") != "job":
-        refuse("prepare", f"there is no job {show_text(policy.prepare)}", "add it to services, with `rtype: job`")
+        close = did_you_mean(policy.prepare, tuple(set(maps_of(root, "services")) - {policy.prepare}), 0.6)
+        fix = f"did you mean {close}?" if close else "add it to services, with `rtype: job`"
+        refuse("prepare", f"there is no job {show_text(policy.prepare)}", fix)
     elif not all(isinstance(job, Mapping) and text_of(job, "on_deploy") == "register" for job in jobs):
         text = f"a deploy would run {policy.prepare} on the real data"
         refuse("prepare", text, f"write `job: {{on_deploy: register}}` in services.{policy.prepare}")
@@ -317,6 +321,9 @@ def apply_environment(
         if hosts.missing:
             text = f"the key host is missing; {hosts.missing} is public, and cannot have the host of production"
             report.error(index, ("environments", name, "host"), text, f"add e.g. `host: {example}`")
+        if name != PREVIEW and host is not None and text_of(host).lower() in hosts.of_production:
+            text = f"{show_text(text_of(host))} is a host of production"
+            report.error(host.index, ("environments", name, "host"), text, f"write another, e.g. `host: {example}`")
         for key, service in separate.items():
             _check_folders(key, service, child(overrides, key), (name, index), report)
     values = {"deployment": deployment, "services": merged, "environments": None}
@@ -388,6 +395,7 @@ class _Hosts:
         for key, service in maps_of(services).items():
             for endpoint in filter(is_public_http, items_of(service, "endpoints")):
                 self._assign(key, endpoint)
+        self.of_production = frozenset(self._counterparts) - {""}
 
     def replace(self, service: str, endpoint: Mapping, *, is_override: bool) -> Mapping:
         """Return a public endpoint with its host in the environment. Hosts that only the environment has stay."""
