@@ -197,6 +197,7 @@ class RealWorld:
         }
         masking = f"{_TABLE}; update orders set n = replace(n, 'row-', 'row--')"  # noqa: S608
         mask = {"rtype": "job", "job": {"on_deploy": "register"}, "image": {"name": self._image}}
+        mask["depends"] = [{"service": "db"}]
         mask["command"] = {"entrypoint": ["psql", "-h", "db", "-c", masking]}
         policy = {"data": "production", "prepare": "mask", "allow": ["10.0.0.0/8"], "keep": f"{KEEP_S:.0f}s"}
         changed = {"db": {"placement": None, "env": {"CHANGE": str(next(self._changes))}}}

@@ -58,7 +58,7 @@ services:
     placement: {{nodes: [{", ".join(WORKERS)}], singleton: true}}
     backup: {{schedule: never, method: {method}}}
     {STANDBY[kind]}
-  mask: {{rtype: job, job: {{on_deploy: register}}, image: {{name: "postgres:17"}}}}
+  mask: {{rtype: job, job: {{on_deploy: register}}, image: {{name: "postgres:17"}}, depends: [{{service: db}}]}}
 environments:
   preview:
     data: production

@@ -11,7 +11,7 @@ PATH = "/api/v1/deployments"
 LOGIN = "data: production, prepare: none, allow: 10.0.0.0/8"
 WEB = "web: {image: {name: registry.test/web:v1}, volumes: [{name: uploads, target: /uploads}]}"
 MASKED = """db: {postgres: 17, image: {name: registry.test/web:v1}},
-  mask: {rtype: job, job: {on_deploy: register}, image: {name: registry.test/web:v1}}"""
+  mask: {rtype: job, job: {on_deploy: register}, image: {name: registry.test/web:v1}, depends: [{service: db}]}"""
 
 
 def body(services, policy, branch=""):

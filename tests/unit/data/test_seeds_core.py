@@ -2,16 +2,18 @@
 
 import json
 
+import msgspec
 import pytest
 
 from zlayer.config import SpecLimits
-from zlayer.data.databases.seeds_core import check_space, choose_node, find_recipes, plan_copies
+from zlayer.data.databases.seeds_core import check_space, choose_node, find_recipes, plan_copies, warn_of_earlier_data
 from zlayer.errors import ConflictError
 from zlayer.model.machine import MachineUsage
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.storage.data import DataBackup, DataPart
 from zlayer.spec import parse
 
+UNCONNECTED_JOB = {"rtype": "job", "image": {"name": "a:1"}, "job": {"on_deploy": "register"}}
 METHODS = {"db": "postgres", "cache": "redis", "blog": "mysql", "web": "files"}
 
 
@@ -26,7 +28,7 @@ def shop(prepare="none", branch="", **changed):
         "blog": {"mysql": "8.4"},
         "agent": mounting("uploads", "db"),  # it has no backup
         "web": mounting("uploads"),
-        "mask": {"rtype": "job", "image": {"name": "a:1"}, "job": {"on_deploy": "register"}},
+        "mask": {**UNCONNECTED_JOB, "depends": [{"service": "db"}]},
     }
     preview = {"data": "production", "prepare": prepare, "allow": ["10.0.0.0/8"]}
     file = {"version": "v1", "deployment": "shop", "services": services | changed, "environments": {"preview": preview}}
@@ -67,6 +69,21 @@ def test_the_files_of_postgres_are_not_copied_from_the_backup_of_another_service
     copied, empty = plan(methods=METHODS | {"agent": "files"} | methods, **changed)
     assert "db" not in copied
     assert "shop/db" in empty["db"]
+
+
+def test_a_job_that_does_not_know_the_database_is_no_mask() -> None:
+    with pytest.raises(ConflictError, match="no job mask that depends on"):
+        find_recipes("shop", {"shop": shop("mask", mask=UNCONNECTED_JOB)})
+
+
+def test_a_new_mask_names_the_previews_that_keep_their_data() -> None:
+    preview = msgspec.structs.replace(shop("mask", "a"), data_from="production")
+    deployed = {"shop": shop("mask"), preview.key: preview}
+    corrected = shop("mask", mask={**UNCONNECTED_JOB, "command": {"args": ["mask-all"]}})
+    assert warn_of_earlier_data(shop("mask", web=mounting("other")), deployed) == ()
+    assert warn_of_earlier_data(corrected, {"shop": shop("mask")}) == ()
+    assert warn_of_earlier_data(corrected, deployed)[0].endswith("zlayer down shop-preview-a")
+    assert warn_of_earlier_data(shop("mask"), deployed | {"shop": shop("none")})
 
 
 def test_only_postgres_is_refused_without_a_backup() -> None:

@@ -15,7 +15,15 @@ from zlayer.data.databases.major_upgrades_core import Server, find_server
 from zlayer.data.databases.major_versions import IMAGE_S
 from zlayer.data.databases.seed_making import SeedMaking
 from zlayer.data.databases.seed_volumes import SeedParts, SeedVolumes
-from zlayer.data.databases.seeds_core import Copy, Recipe, check_server, find_recipes, find_source, plan_copies
+from zlayer.data.databases.seeds_core import (
+    Copy,
+    Recipe,
+    check_server,
+    find_recipes,
+    find_source,
+    plan_copies,
+    warn_of_earlier_data,
+)
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.link.work import CopyVolume
 from zlayer.model.deployment import Deployment, Service
@@ -73,8 +81,8 @@ class Seeds:
 
     @contextlib.asynccontextmanager
     async def copied(self, preview: Deployment, may_read: Callable[[str], bool]) -> AsyncIterator[Copied]:
-        """Copy the seeds for a new preview. The caller deploys it within the context, else the copies are removed. Does
-        nothing for other deployments.
+        """Copy the seeds for a new preview. The caller deploys it within the context, else the copies are removed.
+        Other deployments get at most a warning.
 
         `may_read`: whether the caller may read a deployment. Raises ConflictError, and as a restore does.
         """
@@ -82,7 +90,7 @@ class Seeds:
             await self._volumes.end(preview.key)  # of an interrupted deploy
             await self._parts.admission.preview(preview)  # a refusal should not wait for a seed
         if not preview.data_from or self._is_deployed(preview):
-            yield Copied()
+            yield Copied(warnings=warn_of_earlier_data(preview, self._volumes.list_specs()) if preview.previews else ())
             return
         copies, empty = await self._plan(preview, ())
         await asyncio.gather(*(self._ensure(copy, may_read) for copy in copies))

@@ -119,18 +119,34 @@ def find_recipes(base: str, deployments: Mapping[str, Deployment]) -> tuple[Reci
     if policy.prepare not in ("", NONE):
         job, databases = source.services.get(policy.prepare), [one for one in services if is_postgres(one)]
         needed = {one.service for one in job.depends} if job is not None else set()
-        services = [one for one in databases if one.name in needed or len(databases) == 1]
+        services = [one for one in databases if one.name in needed]
         if job is None or job.rtype != "job" or len(services) != 1:
             raise ConflictError(
                 f"{source.name} has no job {policy.prepare} that depends on exactly one PostgreSQL server",
                 why="`prepare` names it, and no preview gets data that it has not prepared",
-                fix=f"add the job, and deploy {source.name}",
+                fix=f"add the job with `${{URL:SERVER}}` in its env, or with `depends`; deploy {source.name}",
             )
     return tuple(
         Recipe(base=production.key, source=source.name, service=service, job=job)
         for service in services
         if service.rtype == "service" and volume_keys(service, source.key, 1)
     )
+
+
+def warn_of_earlier_data(asked: Deployment, deployments: Mapping[str, Deployment]) -> tuple[str, ...]:
+    """Return a warning if production gets another masking job, which has not run on the data of existing previews."""
+    before, mask = deployments.get(asked.key), _describe_mask(asked)
+    names = sorted(one.name for one in deployments.values() if one.data_from and one.base.lower() == asked.key)
+    if before is None or mask is None or mask == _describe_mask(before) or not names:
+        return ()
+    commands = "; ".join(f"zlayer down {name}" for name in names)
+    return (f"the job in `prepare` has changed, but existing previews keep their data. To remove them: {commands}",)
+
+
+def _describe_mask(production: Deployment) -> tuple[object, ...] | None:
+    """Without the image, which may be new in each deploy."""
+    job = production.services.get(production.previews.prepare) if production.previews is not None else None
+    return None if job is None else (job.command, job.env)
 
 
 def plan_copies(
