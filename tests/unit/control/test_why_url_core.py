@@ -4,6 +4,7 @@ import contextlib
 import time
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -219,3 +220,5 @@ def test_the_cache_result_is_that_of_the_same_path_and_query(target: str, expect
     asked, fact = f"http://a.test{target}", WhyFact(name="cache", state="ok", text="unknown")
     view = WhyView(target=parse_url(asked).url, state="ok", cause="served", facts=(fact,))
     assert with_cache_result(view, asked, requests).facts[0].text.startswith(expected)
+    deployment = msgspec.structs.replace(view, target="shop")  # its service `cache` has a fact of that name
+    assert with_cache_result(deployment, "shop", requests) == deployment

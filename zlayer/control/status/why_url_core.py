@@ -245,6 +245,8 @@ def _follow_rule(
 def with_cache_result(view: WhyView, asked: str, requests: Iterable[ProxyRequest]) -> WhyView:
     """Return the view of a URL with what the cache did with its latest GET. `asked`: the URL with its query, which the
     view lacks. `requests`: the newest first."""
+    if "://" not in view.target:  # a deployment with a service that is named cache
+        return view
     url, query = parse_url(view.target), urlsplit(asked.strip()).query
     target = quote(f"{url.path}?{query}" if query else url.path, safe=string.punctuation)
     results = (request.cache for request in requests if _is_get_of(url.host, target, request))
