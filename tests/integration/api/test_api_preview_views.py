@@ -129,3 +129,6 @@ async def test_down_finds_a_preview_by_its_branch_and_nothing_else(tmp_path):
         deleted = [one.name for one in api.deployments.list() if one.status == "deleting"]
         assert deleted == [f"shop-preview-{preview_name('fix/cart')}"]
         assert {"shop", "shop-preview-own"} < set(keys(api, api.tables.deployments))
+        await ship(api, branch="stays")
+        named = (await api.zlayer("down", "shop", "--no-wait")).err
+        assert ("shop-preview-stays" in named, "shop-preview-own" in named) == (True, False), named

@@ -143,6 +143,8 @@ def print_late_warnings(client: ApiClient, accepted: DeploymentDetails, *, is_fi
     Raises DeployFailedError if the app answers with a server error, and its earlier revision did not; with
     `is_first_judged`, also if its first revision answered visitors with one."""
     events = client.get("/api/v1/events", list[Decision], deployment=accepted.name, limit=MAX_EVENTS)
+    # A deleted deployment with the same name may have left some
+    events = [event for event in events if event.at > accepted.created_at]
     warnings = {
         (event.service, event.message): None
         for event in events
@@ -150,8 +152,6 @@ def print_late_warnings(client: ApiClient, accepted: DeploymentDetails, *, is_fi
     }
     for service, message in warnings:
         click.echo(f"warning: services.{service}: {printable(message)}", err=True)
-    # A deleted deployment with the same name may have left some
-    events = [event for event in events if event.at > accepted.created_at]
     broken = {event.service for event in events if (event.kind, event.revision) == ("site-error", 1)}
     for event in (event for event in events if event.revision == accepted.revision):
         if event.kind == "new-server-error":

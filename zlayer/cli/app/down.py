@@ -1,5 +1,6 @@
 """`zlayer down DEPLOYMENT`: deletes a deployment."""
 
+import contextlib
 import sys
 from http import HTTPStatus
 
@@ -66,6 +67,16 @@ def down(deployment: str, if_revision: int | None, preview: str | None, wait: bo
                 if exc.status != HTTPStatus.FORBIDDEN:
                     raise
     click.echo(f"{deployment} is {'deleted' if wait else 'being deleted'}")
+    if preview is None:
+        _name_environments(client, deployment)
+
+
+def _name_environments(client: ApiClient, app: str) -> None:
+    """Name the environments and previews that keep running, perhaps with copies of the app's data."""
+    with contextlib.suppress(ApiError):  # a limited key may have lost its access
+        following = client.get("/api/v1/deployments", list[DeploymentSummary], after=app.lower())
+        if names := [one.name for one in following if one.base.lower() == app.lower()]:
+            click.echo(f"These stay until you delete them, too: {', '.join(names)}", err=True)
 
 
 def _has_preview(client: ApiClient, app: str, branch: str) -> bool:
