@@ -20,13 +20,13 @@ ANY_SCALAR: tuple[Kind, ...] = ("str", "int", "float", "bool")
 _DURATION_FIX = "write e.g. `30s`, `1m30s` or `500ms`"
 
 
-def duration(*, or_zero: bool = False) -> Quantity:
-    """Return the shape of a duration. `or_zero`: 0s is allowed."""
+def duration(*, or_zero: bool = False, unit: str = "s") -> Quantity:
+    """Return the shape of a duration. `or_zero`: 0s is allowed. `unit`: suggested for a number without one."""
     allowed = f"a duration{' of 0s or more' if or_zero else ' above 0s'}, such as 30s or 1m30s"
     return Quantity(
         allowed,
         _DURATION_FIX,
-        scalars.parse_duration,
+        lambda text: scalars.parse_duration(text, unit),
         low=0 if or_zero else 1e-9,
         show=lambda value: scalars.show_duration(cast(float, value)),
         pattern=r"^\s*([0-9]+ *[A-Za-z]+ *)+$",

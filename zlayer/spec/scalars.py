@@ -95,10 +95,12 @@ class ScalarError(ValueError):
         self.fix = fix
 
 
-def parse_duration(text: str) -> float:
+def parse_duration(text: str, suggested_unit: str = "s") -> float:
     """Return the seconds of `90s`, `1m30s` or `1h 30m`: whole numbers with units, the largest first."""
     if text.isdigit():
-        raise ScalarError("a number without a unit", f"write e.g. `{text[:9] if text.strip('0') else 10}s`")
+        raise ScalarError(
+            "a number without a unit", f"write e.g. `{text[:9] if text.strip('0') else 10}{suggested_unit}`"
+        )
     if not _DURATION.fullmatch(text):
         if re.search(r"[0-9][.,][0-9]", text):
             raise ScalarError(

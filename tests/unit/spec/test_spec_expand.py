@@ -260,6 +260,7 @@ IN_STAGING = "environments.staging.services.web"
         (PLAIN, "environments: {preview: {host: a.io}}", 5, "environments.preview.host", "no wildcard"),
         (PLAIN, "environments: {preview: {like: s}}", 5, "environments.preview.like", "no other environment"),
         (PLAIN, "environments: {preview: {max: 0}}", 5, "environments.preview.max", "from 1 to 100"),
+        (PLAIN, "environments: {preview: {keep: 7}}", 5, "environments.preview.keep", "`7d`"),
         (PLAIN, "environments: {previews: {}}", 5, "environments.previews", "write `preview`"),
         (
             A + f"endpoints: [{WEB}]}}",

@@ -154,7 +154,9 @@ PREVIEWS = Table(
             "A job of that environment that masks or cuts the data first, or `none`.",
             default_text="none; required with `data: production`",
         ),
-        Field("keep", duration(), "A preview is removed with its data so long after its last change.", "keep_s"),
+        Field(
+            "keep", duration(unit="d"), "A preview is removed with its data so long after its last change.", "keep_s"
+        ),
         Field("max", Integer(1, 100), "How many previews may exist."),
         Field("auth", _LOGIN, "Replaces `auth` of all public endpoints.", default_text="none"),
         Field("allow", _NETWORKS, "Replaces `allow` of all public endpoints.", default_text="none"),
