@@ -301,7 +301,7 @@ class Run:
         answer = await self._type("ship last")
         if not answer.is_done and "zlayer backup create" not in answer.text:
             raise ViolationError(f"6: all faults have ended, and a new preview is refused: {answer.text}")
-        await self.world.sleep(10.0)
+        await self.world.sleep(10.0)  # time in which the leader's loops must do no damage; no event marks its end
         await self._check()
         for branch in (*BRANCHES, "last"):
             await self._type(f"down shop-preview-{branch}")

@@ -70,7 +70,7 @@ def test_random_histories_break_no_rule(first: int) -> None:
     ("method", "broken", "rule"),
     [
         ("_remove_volumes", lambda real: lambda self, name: real(self, "shop"), "1:"),
-        ("_prepare", lambda real: lambda *_: asyncio.sleep(0), "6:"),
+        ("_prepare", lambda real: lambda *_: asyncio.sleep(0), "6:"),  # a coroutine that does nothing
     ],
 )
 def test_a_preview_that_harms_production_or_shows_its_rows_is_found(monkeypatch, method, broken, rule) -> None:

@@ -344,7 +344,7 @@ class FindSecret(Call[str], frozen=True, kw_only=True):
     """Search the files of a volume for secrets and databases. The answer names the first file with one; empty: none."""
 
     volume: VolumeKey
-    values: tuple[tuple[str, bytes], ...]  # each with the name of its secret
+    values: tuple[tuple[str, bytes], ...]  # pairs of a secret's name and one of its values
 
     def __repr__(self) -> str:
         return f"FindSecret({self.volume!r})"

@@ -354,7 +354,7 @@ class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):
     upgrades: tuple[str, ...] = ()  # reports about databases whose major version the request has changed
     base: str = ""  # of an environment: the deployment of production
     environment: str = ""
-    branch: str = ""  # of a preview, as in its name
+    branch: str = ""  # the branch of a preview, spelt as in the preview's name
     expires_at: float | None = None  # when a preview is removed, unless it gets another revision
     note: str = ""  # of the deploy that the current revision stems from, such as a git commit
     is_asleep: bool = False  # it is ready, and nothing runs until the next request

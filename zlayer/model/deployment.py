@@ -821,7 +821,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     base: str = ""
     environment: str = ""
     generated: tuple[str, ...] = ()  # the secrets that the file names by `$R:`; admission creates missing ones
-    previews: PreviewPolicy | None = None  # of production; None: it has none
+    previews: PreviewPolicy | None = None  # production's policy for previews; None: the app has no previews
     branch: str = ""  # of a preview: the last part of its name
     data_from: str = ""  # of a preview: the environment whose data it has started with; empty: none
 

@@ -94,7 +94,7 @@ class Seeds:
             return
         copies, empty = await self._plan(preview, ())
         await asyncio.gather(*(self._ensure(copy, may_read) for copy in copies))
-        if self._is_deployed(preview):  # by a request that has waited for the same seeds
+        if self._is_deployed(preview):  # another request has deployed the preview during the wait
             yield Copied()
             return
         try:

@@ -87,7 +87,7 @@ class Copy(msgspec.Struct, frozen=True, kw_only=True):
     """The volumes that a new preview gets from one seed."""
 
     recipe: Recipe
-    backup: DataBackup  # the newest one that can be used
+    backup: DataBackup  # the newest backup from which a seed can be made
     volumes: tuple[VolumeKey, ...]  # of the preview
 
     @property
@@ -144,7 +144,7 @@ def warn_of_earlier_data(asked: Deployment, deployments: Mapping[str, Deployment
 
 
 def _describe_mask(production: Deployment) -> tuple[object, ...] | None:
-    """Without the image, which may be new in each deploy."""
+    """Return the masking job's command and variables. Its image is left out: each deploy may build a new one."""
     job = production.services.get(production.previews.prepare) if production.previews is not None else None
     return None if job is None else (job.command, job.env)
 
@@ -175,7 +175,7 @@ def plan_copies(
         backup = _choose_dump(recipe, preview, keys, found) if is_dump else _choose_files(recipe, found)
         if isinstance(backup, str):
             empty |= dict.fromkeys(keys, backup)
-            undecided -= set(keys) if is_dump or found else set()  # else another service may have a backup of them
+            undecided -= set(keys) if is_dump or found else set()  # another service's backup may have the volumes
             continue
         saved = {part.volume for part in backup.parts}
         missing = [] if is_dump else [key for key in keys if key[1:] not in saved]

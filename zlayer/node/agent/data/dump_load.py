@@ -69,7 +69,7 @@ class DumpLoad:
         failure = f"table {table} was not restored"
         try:
             await self._feed(load.argv, part, failure)
-        except CommandFailedError:  # a column may have a type of its own, such as an enum
+        except CommandFailedError:  # the table may need a user-defined type, such as an enum
             await self._feed(load_types(part.name), part, failure, may_fail=True)
             await self._feed(load.argv, part, failure)
         # pg_restore reports no error for a table that the dump does not have
