@@ -439,8 +439,9 @@ ERRORS = Table(
                     Field(
                         "action",
                         Choice("restart", "shutdown", "isolate"),
-                        "restart: start it again, after 1s at first, then after doubling delays up to 60s; 5 "
-                        "minutes of running reset the delay. shutdown: leave it stopped until the service is "
+                        "restart: start it again at once, or after 1s if it ran for less than that; then after "
+                        "2s and doubling delays up to 60s; 5 minutes of running reset the delay. "
+                        "shutdown: leave it stopped until the service is "
                         "deployed or restarted. isolate: start it again, and keep the container that exited last "
                         "for `zlayer cp --isolated`.",
                     ),

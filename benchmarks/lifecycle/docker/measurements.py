@@ -20,6 +20,7 @@ from benchmarks.lifecycle.docker.projects import HEALTH_INTERVAL_S, PORT, REPLIC
 from benchmarks.plan import MeasureError, Sample
 
 AFTER_S = 1.0  # the load continues after a change: a proxy may still use the addresses of removed replicas
+BEFORE_KILL_S = 2.0  # a replica has served for a while when it is killed; a crash at the start is another case
 WRK_S = 3
 MB = 1e6
 CPU, FAILED = "cpu s", "failed requests"
@@ -65,6 +66,7 @@ def recover(platform: Platform, project: Project) -> Sample:
     """Return the seconds from SIGKILL for one replica until its successor has answered through the proxy."""
     platform.remove()  # all platforms wait longer after a replica's second crash
     provide(platform, project)
+    time.sleep(BEFORE_KILL_S)
     with _under_load(platform, project) as (load, beside):
         pid = platform.app_pids()[0]
         begun = time.monotonic()

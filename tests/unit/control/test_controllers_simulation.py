@@ -253,7 +253,7 @@ class World:
             due = restart_core.next_attempt(view, self.record.spec.services["web"], self.now, RestartLimits())
             if due is not None and not self._killed():
                 assert due.allocation.attempt == view.allocation.attempt + 1
-                assert 0 < due.delay_s <= 60.0
+                assert 0 < due.delay_s <= 60.0 or (due.delay_s, due.allocation.failures) == (0.0, 1)
                 self.rev += 1
                 self.allocations[view.allocation.id] = (due.allocation, self.rev)
 

@@ -33,8 +33,20 @@ def after(
     return next_attempt(AllocationView(allocation=allocation, status=status), spec, now, LIMITS)
 
 
-def test_the_first_restart_is_a_second_after_the_exit() -> None:
+def test_the_first_restart_of_a_replica_that_has_run_is_at_once() -> None:
     due = after(now=100.2)
+    assert due is not None
+    assert (due.allocation.attempt, due.allocation.start_at, due.allocation.failures, due.delay_s) == (2, 0.0, 1, 0.0)
+
+
+def test_the_second_restart_waits() -> None:
+    due = after(msgspec.structs.replace(ALLOCATION, failures=1))
+    assert due is not None
+    assert due.allocation.start_at == 102.0
+
+
+def test_a_crash_at_the_start_is_restarted_a_second_after_the_exit() -> None:
+    due = after(status=msgspec.structs.replace(EXITED, started_at=99.5), now=100.2)
     assert due is not None
     assert (due.allocation.attempt, due.allocation.start_at, due.allocation.failures) == (2, 101.0, 1)
     assert due.why == "exited with 1"
@@ -56,7 +68,7 @@ def test_no_delay_exceeds_the_cap(failures: int) -> None:
 def test_five_minutes_of_running_reset_the_delay() -> None:
     due = after(msgspec.structs.replace(ALLOCATION, failures=9), msgspec.structs.replace(EXITED, started_at=-200.0))
     assert due is not None
-    assert (due.allocation.failures, due.delay_s) == (1, 1.0)
+    assert (due.allocation.failures, due.delay_s) == (1, 0.0)
 
 
 def test_a_clean_exit_of_a_service_is_restarted_too() -> None:
@@ -71,16 +83,18 @@ def test_an_attempt_that_never_started_is_restarted_too() -> None:
 
 
 def test_an_exit_in_the_future_counts_as_now() -> None:
-    due = after(status=msgspec.structs.replace(EXITED, exit=ExitRecord(code=1, at=10_000.0)))
+    status = msgspec.structs.replace(EXITED, exit=ExitRecord(code=1, at=10_000.0))
+    due = after(msgspec.structs.replace(ALLOCATION, failures=1), status)
     assert due is not None
-    assert due.allocation.start_at == 101.0
+    assert due.allocation.start_at == 102.0
 
 
 def test_an_exit_before_the_start_counts_as_now() -> None:
     """The kernel recorded the exit by a clock that was set back after this process started."""
-    due = after(status=msgspec.structs.replace(EXITED, exit=ExitRecord(code=1, at=100.0 - 7200.0)))
+    status = msgspec.structs.replace(EXITED, exit=ExitRecord(code=1, at=100.0 - 7200.0))
+    due = after(msgspec.structs.replace(ALLOCATION, failures=1), status)
     assert due is not None
-    assert due.allocation.start_at == 101.0
+    assert due.allocation.start_at == 102.0
 
 
 def test_an_exit_is_answered_once() -> None:

@@ -70,7 +70,8 @@ class RestartController:
             restart = self._check_dependencies(restart, service, now)
             when = f"in {restart.delay_s:g} s" if restart.delay_s else "at once"
             why = f"attempt {restart.allocation.attempt} {when}: {restart.why}"
-            level: Level = "warning" if restart.delay_s else "info"
+            is_interruption = restart.allocation.interruptions > allocation.interruptions
+            level: Level = "info" if is_interruption else "warning"
             event = decided(allocation, "restarted", why, at=now, level=level)
             put = self._tables.allocations.op_put(allocation.id, restart.allocation)
             status = unchanged(self._tables.status.store_key(allocation.id), view.status_revision)

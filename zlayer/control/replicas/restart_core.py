@@ -2,8 +2,9 @@
 
 Containers that exited, that never started, or that failed their health check with `on_unhealthy: restart` are treated
 alike: the next attempt starts after `first_s`, and the delay doubles up to `cap_s`. After `reset_after_s` of running,
-the delay starts again at `first_s`. The exit code does not matter, since a service is meant to keep running. The node
-stops an attempt as soon as it sees a later one.
+the delay starts again at `first_s`. The first delay is skipped for a container that had run for at least as long: a
+single crash is no loop. The exit code does not matter, since a service is meant to keep running. The node stops an
+attempt as soon as it sees a later one.
 
 A service may declare that a process that exited stays stopped (`on_panic: shutdown`), or that a replica stays stopped
 after a failed init step (`on_init_failure: fail`), until a user deploys or restarts the service.
@@ -74,9 +75,13 @@ def next_attempt(
         )
         return Restart(interrupted, why, 0.0)
     failures = 0 if ran_s >= limits.reset_after_s else allocation.failures
-    delay_s = min(limits.first_s * 2.0 ** min(failures, _MAX_DOUBLINGS), limits.cap_s)
+    if failures == 0 and ran_s >= limits.first_s:
+        delay_s, start_at = 0.0, 0.0  # no time at all, since the node's clock may be behind
+    else:
+        delay_s = min(limits.first_s * 2.0 ** min(failures, _MAX_DOUBLINGS), limits.cap_s)
+        start_at = ended_at + delay_s
     updated = msgspec.structs.replace(
-        allocation, attempt=allocation.attempt + 1, start_at=ended_at + delay_s, failures=failures + 1
+        allocation, attempt=allocation.attempt + 1, start_at=start_at, failures=failures + 1
     )
     return Restart(updated, why, delay_s)
 
