@@ -7,7 +7,7 @@ import re
 import socket
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
 
@@ -271,7 +271,7 @@ def lacking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def setup(folder: Path, *argv: str, code: int = 0) -> subprocess.CompletedProcess[str]:
+def setup(folder: Path, *argv: str, code: int = 0, stdout=subprocess.PIPE) -> subprocess.CompletedProcess[str]:
     """Run `zlayer setup` on a machine without conmon."""
     script = (
         "import pathlib, sys; from zlayer.cli.node import packages, setup; packages.MORE_PATH = '';"
@@ -280,7 +280,8 @@ def setup(folder: Path, *argv: str, code: int = 0) -> subprocess.CompletedProces
     )
     return subprocess.run(
         [sys.executable, "-c", script, "setup", *argv],
-        capture_output=True,
+        stdout=stdout,
+        stderr=subprocess.PIPE,
         text=True,
         timeout=20,
         stdin=subprocess.DEVNULL,
@@ -291,14 +292,15 @@ def setup(folder: Path, *argv: str, code: int = 0) -> subprocess.CompletedProces
 
 def test_setup_waits_for_another_apt_get(lacking: Path) -> None:
     """A new server installs its updates at the first boot; `apt-get update` would fail at once."""
-    with (lacking / "lock").open("w") as lock, ThreadPoolExecutor(1) as pool:
+    output, waiting = lacking / "output", f"waiting for another apt-get, which holds {lacking / 'lock'}"
+    with (lacking / "lock").open("w") as lock, output.open("w") as stdout, ThreadPoolExecutor(1) as pool:
         fcntl.lockf(lock, fcntl.LOCK_EX)
-        done = pool.submit(setup, lacking, "--yes")
-        with pytest.raises(TimeoutError):
-            done.result(timeout=1.5)
+        done = pool.submit(setup, lacking, "--yes", stdout=stdout)
+        while waiting not in output.read_text():  # `setup` has a timeout
+            assert not wait([done], timeout=0.05).done, output.read_text()
         assert not (lacking / "log").exists()
         fcntl.lockf(lock, fcntl.LOCK_UN)
-        assert f"waiting for another apt-get, which holds {lacking / 'lock'}" in done.result().stdout
+        assert done.result().returncode == 0
     assert (lacking / "log").read_text().startswith("update\ninstall")
 
 
