@@ -33,6 +33,7 @@ from rig.node.dataplane.proxy import (
     until,
 )
 
+from zlayer import __version__
 from zlayer.errors import DataPlaneError
 from zlayer.node.dataplane import control, layout
 from zlayer.node.dataplane.supervisor import binary_path
@@ -95,6 +96,11 @@ def test_a_second_supervisor_is_refused(plane: Plane) -> None:
 def test_invalid_arguments_are_a_usage_error(argv: list[str], text: str) -> None:
     done = subprocess.run([str(binary_path()), *argv], capture_output=True, text=True, timeout=CALL_S)
     assert (done.returncode, text in done.stderr) == (2, True)
+
+
+def test_the_program_has_the_version_of_the_release() -> None:
+    done = subprocess.run([str(binary_path()), "--version"], capture_output=True, text=True, timeout=CALL_S)
+    assert done.stdout == f"zlayer-dataplane {__version__}\n"
 
 
 async def test_a_killed_worker_is_replaced(plane: Plane) -> None:
