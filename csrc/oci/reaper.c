@@ -27,7 +27,8 @@
 
 #include "oci/reaper.h"
 
-#define SWEEP_S             1   /* after this time zlayer kills the whole control group */
+#define SWEEP_S             1 /* after this time zlayer kills the whole control group */
+#define SIZE_WAIT_MS        1000
 #define EXIT_NOT_FOUND      127 /* the same exit codes as a shell's */
 #define EXIT_NOT_EXECUTABLE 126
 
@@ -119,6 +120,14 @@ static void clear_arguments(int argc, char **argv) {
     memcpy(argv[0], ZL_REAPER_NAME, len < sizeof ZL_REAPER_NAME ? len : sizeof ZL_REAPER_NAME);
 }
 
+/* Wait until the terminal has a size, or SIZE_WAIT_MS have passed. crun and containerd set the size from outside after
+ * the start, and a command may read it only once. */
+static void wait_for_terminal_size(void) {
+    struct winsize size;
+    for (int ms = 0; ms < SIZE_WAIT_MS && ioctl(STDIN_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_row == 0; ms++)
+        usleep(1000);
+}
+
 int main(int argc, char **argv) {
     if (argc < 2)
         return EXIT_NOT_FOUND;
@@ -138,8 +147,10 @@ int main(int argc, char **argv) {
     prctl(PR_SET_NAME, ZL_REAPER_NAME); /* once it sees this name, zlayer sends SIGTERM and lets this process exit */
 
     bool has_terminal = tcgetpgrp(STDIN_FILENO) != -1;
-    if (has_terminal)
+    if (has_terminal) {
+        wait_for_terminal_size();
         ioctl(STDIN_FILENO, TIOCNOTTY); /* the terminal is for the command; the SIGHUP that this sends stays blocked */
+    }
     pid_t command = fork();
     if (command <= 0) {
         if (command == 0) {

@@ -4,6 +4,7 @@ import contextlib
 import os
 import socket
 import subprocess
+import termios
 import time
 from pathlib import Path
 
@@ -60,6 +61,17 @@ def test_leftover_processes_are_killed_before_the_reaper_exits():
 def test_the_reapers_command_line_hides_the_commands_arguments():
     script = "tr '\\0' ' ' </proc/$PPID/cmdline; cat /proc/$PPID/comm"
     assert reaped("sh", "-c", script)[1].split() == [b"zlayer-reaper", b"zlayer-reaper"]
+
+
+def test_a_command_starts_when_its_terminal_has_a_size():
+    """crun sets the size after the reaper's start."""
+    ours, its = os.openpty()
+    words = ["setsid", "--ctty", PROGRAMS / "zlayer-reaper", "stty", "size"]
+    with open(ours), open(its), subprocess.Popen(words, stdin=its, stdout=subprocess.PIPE) as reaper:
+        with pytest.raises(subprocess.TimeoutExpired):
+            reaper.wait(timeout=0.2)
+        termios.tcsetwinsize(ours, (31, 97))
+        assert reaper.communicate(timeout=20)[0] == b"31 97\n"
 
 
 def test_a_symlink_and_a_script_both_start_the_runtime(tmp_path):

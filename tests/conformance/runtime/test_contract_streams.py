@@ -120,11 +120,8 @@ async def test_a_terminal_is_one(runtime, container):
         assert text.split("\r\n") == ["/dev/pts/0", "in", "err", "xterm", ""]
 
 
-async def test_a_terminal_has_the_size_and_follows_it(runtime, container, kind):
-    look = "stty size"
-    if kind == "containerd-crun":  # its terminal gets a size only after the start
-        look = "until stty size 2>&- | grep .; do :; done"  # stty also exits with 0 without a size
-    script = f"trap 'stty size' WINCH; {look}; echo ready; while :; do sleep 0.05; done"
+async def test_a_terminal_has_the_size_and_follows_it(runtime, container):
+    script = "trap 'stty size' WINCH; stty size; echo ready; while :; do sleep 0.05; done"
     async with opened(runtime, container, "sh", "-c", script, terminal=Size(97, 31)) as session:
         await session.see("ready")
         await session.command.resize(Size(120, 40))
