@@ -67,7 +67,7 @@ def test_a_command_starts_when_its_terminal_has_a_size():
     """crun sets the size after the reaper's start."""
     ours, its = os.openpty()
     words = ["setsid", "--ctty", PROGRAMS / "zlayer-reaper", "stty", "size"]
-    with open(ours), open(its), subprocess.Popen(words, stdin=its, stdout=subprocess.PIPE) as reaper:
+    with os.fdopen(ours), os.fdopen(its), subprocess.Popen(words, stdin=its, stdout=subprocess.PIPE) as reaper:
         with pytest.raises(subprocess.TimeoutExpired):
             reaper.wait(timeout=0.2)
         termios.tcsetwinsize(ours, (31, 97))
