@@ -73,7 +73,8 @@ test-sanitized: need-root setup-test ## the data plane's tests with its ASan, UB
 	    setarch -R $(PYTEST) -q $(XDIST) -m 'not long' tests/integration/node/dataplane $(ALL_THROUGH_THE_PLANE) || exit 1; done
 
 test-all: need-root setup-long setup-debian13 lint test-native test-sanitized ## `test`, the long tests, and `test-sanitized`
-	$(PYTEST) $(XDIST) tests
+	$(PYTEST) $(XDIST) -m 'not long' tests
+	@$(MAKE) --no-print-directory soak
 
 .PHONY: test-server
 test-server: need-root ## tests on Debian servers in QEMU, from install to uninstall; PARTS="ufw join": only these; RELEASE=trixie or bullseye: Debian 13 or 11; DIST=dist: an archive of `make release`; DIST=source: none
@@ -154,8 +155,8 @@ fuzz: setup-test ## fuzz all parsers with libFuzzer, ASan and UBSan, two at a ti
 	@packaging/bootstrap.sh fuzz
 	$(MAKE) -C csrc FUZZ=1 fuzz
 
-soak: need-root setup-long setup-debian13 ## only the long tests
-	$(PYTEST) -m long tests
+soak: need-root setup-long setup-debian13 ## only the long tests; those that measure run last, one at a time
+	$(PYTEST) $(XDIST) -m 'long and not quiet' tests; status=$$?; $(PYTEST) -s -m quiet tests && exit $$status
 
 faults: need-root setup-long setup-debian13 ## inject faults under load and write tests/FAULTS.md
 	$(PYTEST) -q -s -m long tests/integration/node/dataplane/test_dataplane_faults.py tests/cluster/test_cluster_faults.py \

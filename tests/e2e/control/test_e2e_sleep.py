@@ -162,6 +162,7 @@ def wakes(node: Instance, count: int, *, stopped: bool = False) -> list[float]:
 
 
 @pytest.mark.long
+@pytest.mark.quiet
 @pytest.mark.timeout(3600)
 def test_500_wakes_from_memory_take_20_ms_at_p95(shared: Instance) -> None:
     shared.deploy(sleeper(idle="10ms"))
@@ -169,6 +170,7 @@ def test_500_wakes_from_memory_take_20_ms_at_p95(shared: Instance) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.quiet
 @pytest.mark.timeout(3600)
 def test_100_starts_of_stopped_services_take_a_second_at_p95(shared: Instance) -> None:
     # `web` listens immediately, so its own start time does not count

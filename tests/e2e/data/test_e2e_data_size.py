@@ -14,7 +14,7 @@ from rig.data.rest_target import PASSWORD, USER, rest_server
 from rig.instance import Instance
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.quiet, pytest.mark.timeout(2400)]
 
 MIB = 1 << 20
 ROWS = 7_000_000

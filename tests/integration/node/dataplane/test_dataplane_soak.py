@@ -35,7 +35,7 @@ from benchmarks.children import load_tool, load_tools
 from benchmarks.plan import SCRATCH
 from benchmarks.proxy.origin import running_origin
 
-pytestmark = [pytest.mark.root, pytest.mark.long]
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.quiet]
 
 SOAK_S = float(os.environ.get("ZLAYER_SOAK_S", "1800"))
 SLICE_S = 20.0  # duration of one run of the open-loop client; all have the same rate

@@ -26,7 +26,7 @@ from benchmarks.plan import SCRATCH
 from benchmarks.proxy.origin import running_origin
 from zlayer.model.security.certificates import NodeCertificates
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.quiet, pytest.mark.timeout(240)]
 
 ROUNDS = 5
 WINDOW_S = 4.0
