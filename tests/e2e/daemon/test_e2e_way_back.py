@@ -11,6 +11,7 @@ from rig.instance import ROOT, Instance
 from rig.specs import deployment, endpoint, service
 
 from zlayer import __version__
+from zlayer.model.editions import KNOWN
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1200)]
 
@@ -42,8 +43,8 @@ def test_the_release_without_backups_needs_no_restore(tmp_path: Path) -> None:
         node.deploy(deployment("shop", web=service("web:v2")))
 
 
-@pytest.mark.parametrize(("commit", "needs_restore"), [("6c3f2ec7", True), ("d4f9d75b", False)])
-def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str, needs_restore: bool) -> None:
+@pytest.mark.parametrize("commit", ["6c3f2ec7", "d4f9d75b"])
+def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str) -> None:
     old = earlier_release(tmp_path, commit)
     with Instance() as node:
         node.program = old
@@ -60,27 +61,23 @@ def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str, 
         upgrade, daily = node.json("backup", "ls")
         assert (upgrade["version"], daily["version"]) == (__version__, "0.1.0")
         node.wait(node._is_ready, "the new release to be ready", 60)
-        if needs_restore:
-            node.wait(lambda: "supports a later edition" in node.log_end(100_000), "the next edition", 30)
+        node.wait(lambda: f"later edition edition={KNOWN.newest}" in node.log_end(100_000), "the next edition", 30)
         switch(node, ROOT)
         assert len(node.json("backup", "ls")) == 2, "a restart is no upgrade"
 
-        if needs_restore:
-            node.stop_server()
-            words = ["backup", "restore", upgrade["path"], *node.folders(), "--config-dir", str(node.config)]
-            words += ["--instance", node.tag, "--yes"]
-            restored = subprocess.run(
-                node.space.enter([sys.executable, "-P", "-m", "zlayer", *words]),
-                env={**os.environ, "PYTHONPATH": str(old)},
-                capture_output=True,
-                text=True,
-                timeout=120,
-            )
-            assert restored.returncode == 0, restored.stderr
-            node.program = old
-            node.start(ready=False)
-        else:
-            switch(node, old)
+        node.stop_server()
+        words = ["backup", "restore", upgrade["path"], *node.folders(), "--config-dir", str(node.config)]
+        words += ["--instance", node.tag, "--yes"]
+        restored = subprocess.run(
+            node.space.enter([sys.executable, "-P", "-m", "zlayer", *words]),
+            env={**os.environ, "PYTHONPATH": str(old)},
+            capture_output=True,
+            text=True,
+            timeout=120,
+        )
+        assert restored.returncode == 0, restored.stderr
+        node.program = old
+        node.start(ready=False)
         node.wait(node._is_ready, "the earlier release to be ready again", 60)
         assert node.json("get", "node")["version"] == "0.1.0"
         node.wait(lambda: pids(node) == before, "the same containers", 30)
