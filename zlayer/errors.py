@@ -244,7 +244,8 @@ class DataBackupError(ZlayerError):
 
 
 class BackupTargetError(DataBackupError):
-    """A target for backups does not answer, refuses the credentials, or is full. Existing backups are not damaged."""
+    """A target for backups does not answer, refuses the credentials, or is full; or restic was killed. Existing backups
+    are not damaged."""
 
     code = "backup-target"
 

@@ -148,6 +148,16 @@ def test_what_is_killed_during_a_backup_leaves_no_bad_one(shop: Instance) -> Non
 
 
 @pytest.mark.long
+def test_a_restic_that_is_killed_during_a_proof_does_not_count_against_the_dump(shop: Instance) -> None:
+    shop.zlayer("backup", "create", "shop/db")
+    client = shop.spawn("backup", "verify", "shop/db", stderr=subprocess.PIPE)
+    shop.wait(lambda: kill_process(shop, "restic"), "restic", 30)
+    error = client.communicate(timeout=120)[1].decode()
+    assert "shop/db: postgres" in shop.zlayer("backup", "create", "shop/db").stdout
+    assert (client.returncode, "was killed by signal 9" in error) == (1, True)
+
+
+@pytest.mark.long
 def test_first_backups_at_the_same_time_do_not_damage_the_repository(shop: Instance, image: str) -> None:
     volumes = [{"name": "data", "target": "/data"}]
     db = {"image": {"name": image}, "volumes": volumes, "backup": {"method": "files", "schedule": "never"}}

@@ -358,6 +358,11 @@ class ResticProcess:
                 why=failed[-1] if failed else "the target does not answer",
                 fix="check that it is reachable; the next backup tries again",
             )
+        if (code := self._child.returncode) is not None and code < 0:  # reveals nothing about the stored data
+            return BackupTargetError(
+                f"restic {self._argv[1]} was killed by signal {-code}",
+                fix="try again; if the node lacked memory, `dmesg` says so",
+            )
         reason = _reason(printed)
         is_target = _REFUSED.search(reason) or _UNREACHABLE.search(reason)
         error = BackupTargetError if is_target else DataBackupError
