@@ -143,6 +143,7 @@ def back_up(server: Instance) -> bool:
     done = server.zlayer("backup", "create", "shop/db", check=False)
     reasons = ("is being backed up", "is not connected", "does not run", "is being restored")
     assert done.returncode == 0 or any(reason in done.stderr for reason in reasons), done.stderr
+    assert "instead of a dump" not in done.stdout, done.stdout
     return done.returncode == 0
 
 
