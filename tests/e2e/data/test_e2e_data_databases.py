@@ -176,7 +176,7 @@ def test_a_database_without_a_known_login_is_backed_up_as_files(server: Instance
         return shell(server, "blog/db", 'MYSQL_PWD=$2 mariadb -ublog -N blog -e "$1"', text, PASSWORD)
 
     sql("create table posts as select 7 as n")
-    assert "files were copied instead of a dump: all databases was not" in slow(server, "backup", "create", "blog/db")
+    assert "files were copied instead of a dump: the tables cannot be" in slow(server, "backup", "create", "blog/db")
     assert "instead of a dump" in server.zlayer("events", "blog").stdout
     sql("drop table posts")
     slow(server, "restore", "blog/db", "--yes")
