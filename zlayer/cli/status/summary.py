@@ -51,7 +51,7 @@ def render_summary(
         count = f"{volumes} {'volume' if volumes == 1 else 'volumes'}"
         missing = f"the backup does not contain the data in {count}: zlayer volume backup NAME -o FILE\n"
         last = printable(format_last_backup(now.node))
-        if not now.node.backup_at and data is not None and data.good and data.proven is not None:
+        if not now.node.backup_at and data is not None and data.has_backups:
             last = "at the target, with the last backup of data"
         backups = f"last backup of the cluster's state: {last}\n{missing if volumes else ''}"
     if data is not None and data.total:

@@ -107,6 +107,7 @@ class DataSchedule:
             problems=problems,
             message=next((plan.problem for plan in services.values() if plan.problem), ""),
             unprotected=tuple(sorted(unprotected)),
+            has_backups=bool(self._cache.snapshot(self._tables.data_backups)),
         )
 
     def plans(self) -> Mapping[ServiceKey, DataPlan]:

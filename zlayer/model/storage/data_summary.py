@@ -25,3 +25,4 @@ class DataSummary(msgspec.Struct, frozen=True, kw_only=True):
     message: str = ""  # why the last backup of a service failed, even if it will be tried again soon
     unprotected: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE with a volume and without `backup`
     proven: int | None = None  # good ones whose service was healthy on a restored backup; None: an older server
+    has_backups: bool = False  # of any service, also without a schedule; their targets have the cluster's state
