@@ -31,7 +31,7 @@ def current_release(cache: Path) -> Path:
         raise ServerError(
             f"{dist} has {len(archives)} releases for amd64 instead of one: type 'make release UNTESTED=1'"
         )
-    files = [dist / "install.sh", *archives]
+    files = [dist / "install.sh", dist / "release.json", *archives]
     sums = [hashlib.sha256(path.read_bytes()).hexdigest() for path in files]
     return cached_folder(cache, "release", sums, partial(_copy_files, files))
 
