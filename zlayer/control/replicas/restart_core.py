@@ -76,7 +76,7 @@ def next_attempt(
         return Restart(interrupted, why, 0.0)
     failures = 0 if ran_s >= limits.reset_after_s else allocation.failures
     if failures == 0 and ran_s >= limits.first_s:
-        delay_s, start_at = 0.0, 0.0  # no time at all, since the node's clock may be behind
+        delay_s, start_at = 0.0, 0.0  # with `ended_at`, a node whose clock is behind would wait
     else:
         delay_s = min(limits.first_s * 2.0 ** min(failures, _MAX_DOUBLINGS), limits.cap_s)
         start_at = ended_at + delay_s
