@@ -48,7 +48,7 @@ from zlayer.node.runtime import Phase
 from zlayer.observability import DeploymentsCollector, with_environment
 from zlayer.observability.notifications import NoticesCollector
 from zlayer.security.keys import read_enrolment
-from zlayer.store import FIRST_REVISION, WatchCache
+from zlayer.store import FIRST_REVISION
 
 log = logging.getLogger(__name__)
 
@@ -57,6 +57,7 @@ log = logging.getLogger(__name__)
 SWITCH_INTERVAL_S = 0.0005
 REFUSED_S = 60.0
 KNOWN_WITHIN_S = 3.0  # reading the whole store takes much less than a second
+REPORTED_WITHIN_S = 5.0
 
 
 async def serve(settings: Settings, read: Callable[[], Settings]) -> None:
@@ -195,7 +196,7 @@ async def run_server(server: Server, shutdown: Shutdown) -> None:
             for name, turn in loops.items():
                 group.create_task(supervise(name, turn, node.clock, node.config.loop), name=name)
             api = partial(serve_app, app, listener, node.config.api)
-            group.create_task(_once_known(server.cache, api), name="api")
+            group.create_task(_once_known(server, api), name="api")
             log.info("serving", extra={"socket": str(node.paths.socket), "node": node.record.name})
             notify_systemd("READY=1")
     finally:
@@ -245,10 +246,12 @@ async def _check_not_lost(server: Server) -> None:
         )
 
 
-async def _once_known(cache: WatchCache, serve: Callable[[], Awaitable[None]]) -> None:
-    """Serve once the state was read; requests wait in the listener's queue until then. If the store cannot be read in
-    time, requests get a 503."""
-    with contextlib.suppress(TimeoutError):
+async def _once_known(server: Server, serve: Callable[[], Awaitable[None]]) -> None:
+    """Serve once the state was read and the agent has updated it: after a power cut, the store still calls the replicas
+    ready. Requests wait in the listener's queue until then. If the store cannot be read in time, they get a 503."""
+    with contextlib.suppress(TimeoutError, ZlayerError):
         async with asyncio.timeout(KNOWN_WITHIN_S):
-            await cache.reached(1)
+            await server.cache.reached(1)
+        async with asyncio.timeout(REPORTED_WITHIN_S):
+            await server.node.agent.wait_until_reported()
     await serve()

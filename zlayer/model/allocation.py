@@ -176,6 +176,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     error: Answer | None = None  # the last answer of a healthy replica, if it is an error
     # the node admits and counts connections that do not pass the proxy (model.direct_path); earlier releases do not
     takes_direct: bool = False
+    boot: str = ""  # the start of the machine's boot id; empty: unknown
 
     @property
     def order(self) -> tuple[int, int]:
@@ -186,6 +187,20 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     def is_ready(self) -> bool:
         """Whether the routing may contain the replica."""
         return self.phase == "running" and self.health == "healthy" and not self.frozen
+
+    def with_report(self, report: "AllocationStatus") -> "AllocationStatus | None":
+        """Return what replaces this stored status when its node sends `report`; None: the report is outdated.
+
+        In a power cut, a node can lose its record of a start, and then repeats the attempt. Its reports look outdated
+        until the container runs again, but they show that the stored health is not true any more.
+        """
+        if report.order >= self.order:
+            return report
+        if self.phase != "running" or not (self.boot and report.boot) or self.boot == report.boot:
+            return None
+        return msgspec.structs.replace(
+            self, health="unknown", healthy_since=None, pid=0, message="starts again: the node was restarted"
+        )
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True):

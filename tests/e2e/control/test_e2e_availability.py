@@ -200,6 +200,29 @@ def test_a_reboot_brings_services_back_without_a_command(node: Instance) -> None
     assert "at once: the container is gone: the node was restarted" in node.zlayer("events", "shop").stdout
 
 
+@pytest.mark.parametrize("is_start_lost", [False, True])
+def test_after_a_power_cut_no_replica_is_ready_before_it_runs(node: Instance, is_start_lost: bool) -> None:
+    node.deploy(web() + "    init: {steps: [{id: slow, uses: init.run, with: {command: [sleep, '1']}}]}\n")
+    node.kill_server()
+    node.simulate_reboot()
+    if is_start_lost:
+        for path in (node.data / "agent" / "allocations").glob("*.json"):
+            path.write_bytes(b"")
+    (node.base / "boot_id").write_text("11111111-0000-0000-0000-000000000000\n")
+    node.inside("mount", "--bind", str(node.base / "boot_id"), "/proc/sys/kernel/random/boot_id")
+    node.start(ready=False)
+
+    def is_ready() -> bool:
+        try:
+            answer = node.api("GET", "/api/v1/deployments/shop/services/web")
+        except OSError:
+            return False
+        return answer.status == 200 and any(one["is_ready"] for one in json.loads(answer.body)["instances"])
+
+    node.wait(is_ready, "a ready replica", 30)
+    assert node.get("/")[0] == 200
+
+
 def _status(node: Instance) -> str:
     done = node.zlayer("get", "deployments", "-o", "json", check=False)
     return str(json.loads(done.stdout)[0]["status"]) if done.returncode == 0 else ""

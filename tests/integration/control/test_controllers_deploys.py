@@ -508,6 +508,22 @@ async def test_a_stale_or_unknown_status_is_dropped(tmp_path: Path) -> None:
         assert (await cluster.tables.status.get("0" * 12)).value is None
 
 
+async def test_a_replica_whose_start_was_lost_in_a_power_cut_is_not_ready(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        await cluster.admission.admit(shop(scale=FixedScale(replicas=1)))
+        await cluster.settled("shop")
+        (view,) = cluster.deployments.allocations("shop")
+
+        async def is_ready_after(**fields) -> bool:
+            await cluster.upstream.report_status([msgspec.structs.replace(view.status, **fields)])
+            return (await cluster.tables.status.get(view.allocation.id)).value.is_ready
+
+        assert await is_ready_after(boot="first")
+        assert await is_ready_after(boot="first", phase="pulling"), "a delayed report"
+        assert not await is_ready_after(boot="second", phase="pulling")
+        assert await is_ready_after(boot="second")
+
+
 async def test_ten_replicas_are_ordered_within_two_seconds(tmp_path: Path) -> None:
     async with running(tmp_path) as cluster:
         began = time.monotonic()

@@ -271,10 +271,11 @@ class StoreUpstream:
                 if allocation is None or allocation.value.node != status.node:
                     log.info("status of an unknown allocation dropped", extra={"allocation": status.id})
                     continue
-                if stored is not None and stored.value.order > status.order:
+                newest = status if stored is None else stored.value.with_report(status)
+                if newest is None:
                     log.info("stale status dropped", extra={"allocation": status.id, "order": status.order})
                     continue
-                put = tables.status.op_put(status.id, status)
+                put = tables.status.op_put(status.id, newest)
                 guards += [
                     exists(tables.allocations.store_key(status.id)),
                     unchanged(put.key, stored.mod_revision if stored is not None else 0),

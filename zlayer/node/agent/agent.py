@@ -161,7 +161,7 @@ class Agent:
         self._is_adopted = False
         self._orphans = Orphans(runtime, network, self._owns)
         self._is_shutting_down = False
-        self._has_orders = False
+        self._has_orders = asyncio.Event()
         self._note_orders = note_orders
         self._declared_services: frozenset[tuple[str, str]] = frozenset()  # (deployment, service) of the whole cluster
         self._cleaned_for: frozenset[tuple[str, str]] | None = None
@@ -185,6 +185,11 @@ class Agent:
                 self._start_task(allocation, replica)
             for name, turn in self._loops():
                 group.create_task(supervise(name, turn, self._clock, loop), name=name)
+
+    async def wait_until_reported(self) -> None:
+        """Return when the servers have this process's status of each replica. Raises ZlayerError."""
+        await self._has_orders.wait()
+        await self._statuses.flush()
 
     async def shut_down(self) -> None:
         """Stop all replicas at once, each by its stop signal and grace period, without draining: the machine shuts
@@ -232,7 +237,7 @@ class Agent:
     def awaits_orders(self, service: Service) -> bool:
         """Whether the service must not start before the first orders: its standby may have taken over meanwhile. That
         matters on servers, which have no fence."""
-        return not self._has_orders and service.standby is not None
+        return not self._has_orders.is_set() and service.standby is not None
 
     def ended_before(self, allocation: Allocation) -> tuple[AllocationId, ...]:
         """Return the stopped allocations of the same replica number on this node, the newest first."""
@@ -374,8 +379,8 @@ class Agent:
                 replica.set_assignment(assignment)
         for allocation in self._replicas.keys() - listed.keys():
             self._replicas[allocation].set_assignment(None)
-        if not self._has_orders:
-            self._has_orders = True
+        if not self._has_orders.is_set():
+            self._has_orders.set()
             self._recheck_replicas()
 
     def _start_replica(self, allocation: AllocationId, assignment: Assignment) -> None:
@@ -407,7 +412,7 @@ class Agent:
             self._routing.update_policy_soon()
 
     def _note_status(self, status: AllocationStatus) -> None:
-        self._statuses.note(status)
+        self._statuses.note(msgspec.structs.replace(status, boot=self._node.boot_id[:8]))
         self._stats.note(status)
 
     def wake_replica(self, allocation: AllocationId) -> bool:

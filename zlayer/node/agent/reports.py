@@ -47,6 +47,7 @@ class StatusReporter:
         self._pending: dict[AllocationId, AllocationStatus] = {}
         self._wake = Wakeup()
         self._is_urgent = asyncio.Event()
+        self._sending = asyncio.Lock()
 
     def note(self, status: AllocationStatus) -> None:
         """Queue `status`; it replaces an older one of the same allocation."""
@@ -56,7 +57,7 @@ class StatusReporter:
             self._is_urgent.set()
 
     async def turn(self) -> None:
-        """Send the queued statuses; after an error they stay queued."""
+        """Wait for statuses, and send them."""
         await self._wake.wait()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(
@@ -64,14 +65,20 @@ class StatusReporter:
             ):
                 await self._is_urgent.wait()
         self._is_urgent.clear()
-        batch, self._pending = self._pending, {}
-        try:
-            await self._upstream.report_status(tuple(batch.values()))
-        except BaseException:  # also on cancellation: the statuses must not be lost
-            self._pending = batch | self._pending
-            self._wake.notify()
-            self._is_urgent.set()
-            raise
+        await self.flush()
+
+    async def flush(self) -> None:
+        """Return when the servers have all statuses noted so far. After an error, they stay queued."""
+        async with self._sending:
+            batch, self._pending = self._pending, {}
+            try:
+                if batch:
+                    await self._upstream.report_status(tuple(batch.values()))
+            except BaseException:  # also on cancellation: the statuses must not be lost
+                self._pending = batch | self._pending
+                self._wake.notify()
+                self._is_urgent.set()
+                raise
 
 
 class StatsReporter:
