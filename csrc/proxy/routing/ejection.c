@@ -80,3 +80,16 @@ bool zl_ejection_record_failure(void *counters, const struct zl_snapshot *s, uin
     atomic_fetch_add_explicit(&backend->ejections, 1, memory_order_relaxed);
     return true;
 }
+
+void zl_ejection_expire_added(void *counters, const struct zl_snapshot *previous, const struct zl_snapshot *next,
+                              uint64_t now_ns) {
+    bool was_used[ZL_COUNTERS_BACKEND_SLOTS] = {false};
+    for (uint32_t i = 0; i < zl_snapshot_count(previous, ZL_SECTION_BACKENDS); i++)
+        was_used[previous->backends[i].slot] = true;
+    for (uint32_t i = 0; i < zl_snapshot_count(next, ZL_SECTION_BACKENDS); i++) {
+        uint32_t slot = next->backends[i].slot;
+        zl_counter *until = &zl_counters_backend_at(counters, slot)->ejected_until_ns;
+        if (!was_used[slot] && load_counter(until) > now_ns)
+            store_counter(until, now_ns | ZL_EJECTION_UNANSWERED); /* its next request is a probe */
+    }
+}

@@ -99,4 +99,9 @@ static inline void zl_ejection_claim_probe(struct zl_counters_backend *backend, 
 bool zl_ejection_record_failure(void *counters, const struct zl_snapshot *snapshot, uint32_t set, uint32_t slot,
                                 enum zl_fault fault, enum zl_reason reason, uint64_t now_ns);
 
+/* Let the ejections of backends expire that `next` has and `previous` lacks: they have passed a health check since. A
+ * restarted replica keeps its key, and would otherwise get no requests because of the process before it. */
+void zl_ejection_expire_added(void *counters, const struct zl_snapshot *previous, const struct zl_snapshot *next,
+                              uint64_t now_ns);
+
 #endif

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 
 #include "base/clock.h"
+#include "proxy/routing/ejection.h"
 #include "proxy/supervisor/log.h"
 #include "proxy/supervisor/quarantine.h"
 #include "proxy/supervisor/state.h"
@@ -32,8 +33,18 @@ static void finish_snapshot(struct zl_supervisor *supervisor, struct zl_queued_s
     free(queued);
 }
 
+static void expire_ejections(struct zl_supervisor *supervisor, const struct zl_queued_snapshot *queued) {
+    struct zl_snapshot previous, next;
+    if (supervisor->snapshot.fd == -1)
+        return;
+    zl_snapshot_view(&previous, supervisor->snapshot.block);
+    zl_snapshot_view(&next, queued->snapshot.block);
+    zl_ejection_expire_added(supervisor->counters, &previous, &next, zl_clock_now_ns());
+}
+
 /* The last applied snapshot is kept in case no worker can apply this one. */
 static void apply_snapshot(struct zl_supervisor *supervisor, struct zl_queued_snapshot *queued) {
+    expire_ejections(supervisor, queued);
     if (supervisor->snapshot.is_proven) {
         zl_stored_snapshot_release(&supervisor->proven);
         supervisor->proven = zl_stored_snapshot_move(&supervisor->snapshot);

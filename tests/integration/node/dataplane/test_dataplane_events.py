@@ -150,6 +150,30 @@ async def backend_on(port: int) -> AsyncIterator[None]:
         yield
 
 
+async def test_a_backend_that_is_routed_again_is_not_ejected_for_earlier_failures(plane: Plane) -> None:
+    async with observed_events(plane) as events_of, http_backend() as good:
+        async with http_backend() as killed:
+            restarted = backend(killed.port)
+        both = route(restarted, backend(good.port), retries=1, lb="round_robin")
+        plane.serve(both)
+        async with asyncio.timeout(20):
+            while plane.backend_state(restarted)["ejections_in_row"] < 2:  # the second ejection lasts 2 s
+                assert (await get(plane.port)).status == 200
+                await asyncio.sleep(0.01)
+
+        async def has_returned() -> bool:
+            for _ in range(10):
+                assert (await get(plane.port)).status == 200
+            return bool(events_of("backend-returned"))
+
+        async with backend_on(restarted.port):
+            plane.serve(both)
+            assert not await has_returned(), "another snapshot alone changes nothing"
+            plane.serve(route(backend(good.port)))
+            plane.serve(both)
+            assert await has_returned()
+
+
 async def test_ejected_tcp_and_udp_backends_are_reported(plane: Plane) -> None:
     async with observed_events(plane) as events_of:
         with tcp_backend(echo) as port:
