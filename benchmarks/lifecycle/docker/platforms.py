@@ -96,11 +96,17 @@ class Docker(Platform):
     def __init__(self, engine: DockerEngine, meter: Meter) -> None:
         super().__init__(engine.space, meter, engine.base / "compose.yaml")
         self._engine = engine
+        self._images: dict[str, str] = {}  # IDs by name: Swarm would ask a registry for a name before each start
         mounts = {TRAEFIK.resolve(): "/traefik", engine.base / "docker.sock": "/var/run/docker.sock"}
         self._traefik_options = [
             *(f"--mount=type=bind,source={source},target={target},readonly" for source, target in mounts.items()),
             *("--detach", "--name=traefik", f"--network={NETWORK}", "--entrypoint=/traefik"),
         ]
+
+    def load(self, name: str, archive: Path) -> None:
+        """Load an image."""
+        self.run("load", "--input", str(archive))
+        self._images[name] = self.run("image", "inspect", "--format={{.Id}}", name).strip()
 
     @abc.abstractmethod
     def start_proxy(self) -> None:
@@ -146,7 +152,7 @@ class Compose(Docker):
 
     def _write(self, project: Project) -> None:
         self.project = project
-        self._file.write_text(json.dumps(docker_file(project, is_swarm=False)))
+        self._file.write_text(json.dumps(docker_file(project, self._images, is_swarm=False)))
 
     def _compose(self, *argv: str) -> str:
         return self.run("compose", "--project-name", NAME, "--file", str(self._file), *argv)
@@ -162,12 +168,13 @@ class Swarm(Docker):
         self.run("swarm", "init", "--advertise-addr", ADDRESS, "--listen-addr", ADDRESS)
         self.run("network", "create", "--driver=overlay", NETWORK)
         options = ["--no-resolve-image", "--endpoint-mode=dnsrr", f"--publish=mode=host,published={PORT},target={PORT}"]
-        self.run("service", "create", *self._traefik_options, *options, APP_IMAGE, *traefik_arguments(is_swarm=True))
+        image = self._images[APP_IMAGE]
+        self.run("service", "create", *self._traefik_options, *options, image, *traefik_arguments(is_swarm=True))
 
     def deploy(self, project: Project) -> None:
         """Run `docker stack deploy`."""
         self.project = project
-        self._file.write_text(json.dumps(docker_file(project, is_swarm=True)))
+        self._file.write_text(json.dumps(docker_file(project, self._images, is_swarm=True)))
         self.run("stack", "deploy", "--detach", "--resolve-image=never", "--compose-file", str(self._file), NAME)
 
     def _remove(self) -> None:
@@ -182,9 +189,9 @@ def running_platforms(folder: Path, versions: dict[str, str]) -> Iterator[list[P
     if not (PROGRAMS / "complete").exists() or not TRAEFIK.exists():
         raise MeasureError("Docker or Traefik is missing: make bench-lifecycle-docker installs them, with micromamba")
     images = {APP_IMAGE: _write_app_image(folder / "app"), DATABASE_IMAGE: write_postgres_image(folder / "postgres")}
-    archives = [folder / f"{number}.tar" for number in range(len(images))]
-    for (name, layout), archive in zip(images.items(), archives, strict=True):
-        copy = [tool("skopeo", "skopeo"), "--insecure-policy", "copy", layout, f"docker-archive:{archive}:{name}"]
+    archives = {name: folder / f"{number}.tar" for number, name in enumerate(images)}
+    for name, archive in archives.items():
+        copy = [tool("skopeo", "skopeo"), "--insecure-policy", "copy", images[name], f"docker-archive:{archive}:{name}"]
         output_of(copy, timeout_s=COMMAND_S)
     with (
         _running_zlayer(images) as zlayer,
@@ -211,14 +218,14 @@ def _running_zlayer(images: dict[str, str]) -> Iterator[Platform]:
 
 
 @contextlib.contextmanager
-def _running_docker(kind: type[Compose | Swarm], archives: list[Path]) -> Iterator[Docker]:
+def _running_docker(kind: type[Compose | Swarm], archives: dict[str, Path]) -> Iterator[Docker]:
     engine = DockerEngine()
     meter = Meter(engine.tag)
     with meter.opened(), engine:
         meter.add_daemons(engine.space)
         platform = kind(engine, meter)
-        for archive in archives:
-            platform.run("load", "--input", str(archive))
+        for name, archive in archives.items():
+            platform.load(name, archive)
         try:
             platform.start_proxy()
             with contextlib.closing(Connection(engine.space)) as connection:

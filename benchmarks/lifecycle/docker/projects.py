@@ -49,8 +49,8 @@ def zlayer_file(project: Project, images: dict[str, str]) -> Document:
     return {"version": "v1", "deployment": NAME, "services": services}
 
 
-def docker_file(project: Project, *, is_swarm: bool) -> Document:
-    """Return the compose file, or the stack file for Swarm."""
+def docker_file(project: Project, images: dict[str, str], *, is_swarm: bool) -> Document:
+    """Return the compose file, or the stack file for Swarm. `images` maps names to image IDs."""
     services: Document = {}
     for name in project.names:
         labels = {
@@ -61,11 +61,11 @@ def docker_file(project: Project, *, is_swarm: bool) -> Document:
             f"traefik.http.services.{name}.loadbalancer.server.port": str(PORT),
         }
         check = ["wget", "-q", "-O", "/dev/null", f"http://127.0.0.1:{PORT}/"]
-        service = services[name] = _docker_service(APP_IMAGE, check, REPLICAS, is_swarm=is_swarm)
+        service = services[name] = _docker_service(images[APP_IMAGE], check, REPLICAS, is_swarm=is_swarm)
         service["environment"] = {"VERSION": str(project.version)}
         (service["deploy"] if is_swarm else service)["labels"] = labels
     if project.has_database:
-        services["db"] = _docker_service(DATABASE_IMAGE, ["pg_isready"], 1, is_swarm=is_swarm)
+        services["db"] = _docker_service(images[DATABASE_IMAGE], ["pg_isready"], 1, is_swarm=is_swarm)
     return {"services": services, "networks": {NETWORK: {"external": True}}}
 
 
