@@ -16,6 +16,8 @@ class Summary(BaseModel):
     service_count: int
     created_at: float
     revision: int
+    base: str
+    environment: str
 
 
 def make(desk: Desk, raw: bytes) -> App:

@@ -18,6 +18,8 @@ class Summary(msgspec.Struct):
     service_count: int
     created_at: float
     revision: int
+    base: str
+    environment: str
 
 
 def make(desk: Desk, raw: bytes) -> App:
