@@ -226,6 +226,8 @@ class _Place(msgspec.Struct, frozen=True):
 
     async def check_starvation(self) -> str:
         """Sample the build's CPU time. Return a line for the client when the build has become starved."""
+        if not self.starvation.is_due(time.monotonic()):
+            return ""
         was_starved = self.starvation.share is not None
         self.starvation.add(await in_thread(sample_cpu, self.group.members, time.monotonic()))
         share = self.starvation.share

@@ -6,6 +6,7 @@ from pathlib import Path
 import msgspec
 
 WINDOW_S = 20.0
+SAMPLE_EVERY_S = 4.0  # a sample reads several files for each process, on the cores of the services
 LEAST_SHARE = 0.05  # of one core
 TICKS_PER_S = 100  # USER_HZ, the unit of /proc/PID/stat on x86-64 and arm64
 
@@ -24,6 +25,10 @@ class Starvation:
     def __init__(self) -> None:
         self._window: list[CpuSample] = []
         self.share: float | None = None  # of one core in the last window, if the build was starved; else None
+
+    def is_due(self, now: float) -> bool:
+        """Return whether it is time for the next sample."""
+        return not self._window or now - self._window[-1].at >= SAMPLE_EVERY_S
 
     def add(self, sample: CpuSample) -> None:
         """Add a sample, and update `share` if it completes a window."""

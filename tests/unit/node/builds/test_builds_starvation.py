@@ -25,3 +25,12 @@ def test_a_sample_has_the_time_of_the_processes_that_still_exist(tmp_path: Path)
     sample = sample_cpu(tmp_path / "cgroup.procs", 1.0)
     assert sample.is_runnable
     assert time.process_time() - 0.5 < sample.used_s <= sum(os.times()[:4]) + 0.05
+
+
+def test_a_few_samples_decide_a_window() -> None:
+    starvation, sampled = Starvation(), []
+    for second in range(int(WINDOW_S) + 1):
+        if starvation.is_due(second):
+            sampled.append(second)
+            starvation.add(CpuSample(second, 0.0, is_runnable=True))
+    assert (sampled, starvation.share) == ([0, 4, 8, 12, 16, 20], 0.0)
