@@ -230,6 +230,7 @@ async def test_a_node_that_changes_its_server_is_found_there(tmp_path: Path) -> 
         async with answering(pair.second, member, fake_node):
             await pair.follows(node, pair.second.node)
             assert await asked == b"70000"
+        await until(lambda: not pair.second.link.reverse_calls.has(node))  # else it would accept the next call
         asked = asyncio.create_task(pair.work(node, WriteFiles(place=PLACE, path="/a"), archive(1)))
         async with answering(pair.first, member, fake_node):
             await pair.follows(node, pair.first.node)
