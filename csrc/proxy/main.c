@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <unistd.h>
 
 #include "proxy/formats/formats.h"
@@ -157,6 +158,7 @@ static int run_worker(int argc, char **argv) {
 }
 
 int main(int argc, char **argv) {
+    prctl(PR_SET_NAME, "zlayer-dataplane"); /* after an exec of /proc/self/exe, top(1) would show "exe" */
     if (argc >= 2 && strcmp(argv[1], "--version") == 0) {
         puts("zlayer-dataplane " ZL_DATAPLANE_VERSION);
         return 0;

@@ -66,6 +66,12 @@ def test_the_worker_keeps_only_the_capability_for_addresses_of_clients(plane: Pl
     assert Path(f"/proc/{plane.hello().worker_pid}/environ").stat().st_uid == 0
 
 
+def test_top_shows_the_programs_name_for_both_processes(plane: Plane) -> None:
+    plane.serve(route())  # the worker has finished its start when it has answered
+    for reply in (plane.hello(), plane.upgrade_supervisor()):
+        assert {status_of(pid)["Name"] for pid in (reply.supervisor_pid, reply.worker_pid)} == {"zlayer-dataplan"}
+
+
 def test_only_the_owner_can_use_the_sockets(plane: Plane) -> None:
     for name in ("control.sock", "worker.sock", "keeper.lock"):
         assert (plane.folder / name).stat().st_mode & 0o777 == 0o600, name
