@@ -54,7 +54,10 @@ def test_the_key_of_a_host_folder_contains_its_path() -> None:
         ({"health": "unhealthy"}, 40, True, "unknown"),
         ({"phase": "stopped", "exit": ExitRecord(code=1)}, 5, False, "wait"),
         ({"phase": "stopped", "exit": ExitRecord(code=1), "attempt": 3}, 9, False, "faulty"),
-        ({"phase": "stopped", "exit": ExitRecord(code=1)}, 5, True, "unknown"),
+        ({"phase": "stopped", "exit": ExitRecord(code=1)}, 5, True, "wait"),  # Postfix renames its files, and exits
+        ({"last_exit": ExitRecord(code=1), "attempt": 2}, 5, True, "wait"),
+        ({"phase": "stopped", "exit": ExitRecord(code=1)}, 61, True, "unknown"),
+        ({"phase": "stopped", "exit": ExitRecord(code=1), "attempt": 3}, 9, True, "unknown"),
         ({"phase": "stopped", "exit": ExitRecord(oom_killed=True)}, 5, False, "unknown"),
     ],
 )

@@ -57,12 +57,14 @@ def judge_start(
     if ended and ended.oom_killed and spec.resources.memory_bytes is None:
         return Verdict(text="health not tested: the copy ran out of memory; set `resources.memory`")
     is_late = waited_s > spec.update.healthy_deadline_s
+    # Some programs exit after they have repaired restored files, so one exit decides nothing
+    has_given_up = bool(status and status.exit and (status.attempt >= MAX_ATTEMPTS or not status.exit.temporary))
     if needs_others:
-        has_failed = bool(ended) or (status is not None and status.health == "unhealthy")
-        is_over = has_failed or is_late or (waited_s > NEEDING_S and status is not None and status.phase == "running")
+        has_run = status is not None and (status.phase == "running" or bool(ended))
+        has_failed = has_given_up or (status is not None and status.health == "unhealthy")
+        is_over = has_failed or is_late or (waited_s > NEEDING_S and has_run)
         return Verdict(text="health not tested: the service needs its network") if is_over else None
-    is_final = status is not None and status.exit is not None
-    if not (is_late or (is_final and status and (status.attempt >= MAX_ATTEMPTS or not (ended and ended.temporary)))):
+    if not (is_late or has_given_up):
         return None
     why = (status and status.message) or (ended and ended.reason) or "it did not start"
     return Verdict(text=why, is_faulty=True)
