@@ -152,6 +152,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         images=NodeImages(nodes, node.images, find_credential),
         sealer=certificates.sealer,
         secrets=secrets,
+        is_restored=paths.restored.exists(),
     )
     return Server(
         node=node,

@@ -10,6 +10,7 @@ from zlayer.control import Admission, Secrets
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.data_schedule import DataSchedule
+from zlayer.data.backups.later_backups import LaterBackups
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.backups.state_uploads import StateUploads
 from zlayer.data.databases.major_upgrades import MajorUpgrades
@@ -42,6 +43,7 @@ class DataParts(msgspec.Struct, frozen=True, kw_only=True):
     images: NodeImages
     sealer: Sealer
     secrets: Secrets
+    is_restored: bool = False  # this process started on a restored state
 
 
 class Data(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,7 +74,9 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
         volumes, moves, standbys = _build_volumes(tables, Admission(store, *state), parts)
         previews = Previews(tables, parts.cache, parts.clock, Admission(store, *state), volumes, parts.nodes)
         passwords = Passwords(tables, parts.cache, parts.clock, parts.nodes, Admission(store, *state), parts.secrets)
+        later = LaterBackups(tables, parts.cache, self.backups, parts.clock)
         return {
+            **({"later backups of data": later.turn} if parts.is_restored else {}),
             "passwords of databases": passwords.watch,
             "ends of previews": previews.watch_ends,
             "sleep of previews": previews.watch_sleep,

@@ -68,3 +68,22 @@ def test_a_backup_restores_the_node_on_an_empty_machine(node: Instance) -> None:
     assert "B=green" in shown
     assert replica["health"] == "healthy"
     assert node.deploy(text).returncode == 0  # the restored node accepts deployments
+
+
+def test_backups_of_data_that_are_newer_than_a_restored_state_are_found(node: Instance) -> None:
+    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    web = service("web:v1", volumes=[{"name": "data", "target": "/data"}], backup={"schedule": "never"})
+    node.deploy(deployment("shop", web=web))
+    (node.data / "volumes/shop/data/order").write_text("7")
+    file = node.base / "node.zlbackup"
+    node.zlayer("backup", "create", "-o", str(file))
+    node.zlayer("backup", "create", "shop/web")
+    (later,) = node.json("backup", "ls", "shop/web")
+    node.stop_server()
+
+    restore(node, str(file))
+    node.start()
+    (found,) = node.wait(lambda: node.json("backup", "ls", "shop/web"), "the later backup", 30)
+    assert found["id"] == later["id"]
+    node.zlayer("restore", "shop/web", "--at", later["id"], "--file", "order", "--to", str(node.base))
+    assert (node.base / "order").read_text() == "7"

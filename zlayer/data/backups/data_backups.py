@@ -43,7 +43,7 @@ from zlayer.model.storage.data import (
     RepositoryRecord,
     SaveRequest,
 )
-from zlayer.store import Tables, WatchCache, replica_views, service_key
+from zlayer.store import Found, Tables, WatchCache, replica_views, service_key
 
 log = logging.getLogger(__name__)
 
@@ -105,8 +105,10 @@ class DataBackups:
             for backup in listed:
                 key = (*service_key(deployment, backup.service), backup.id)
                 found = msgspec.structs.replace(backup, target=view.name)
-                await self._cache.write(self._tables, (), (records.op_put(key, found),))
-                count += 1
+                is_unknown = records.compare(
+                    Found(key, None, 0)
+                )  # a record that was written meanwhile may have a proof
+                count += bool(await self._cache.write(self._tables, (is_unknown,), (records.op_put(key, found),)))
         if errors and len(errors) == len(self.targets.list()):
             raise errors[0]
         return count
