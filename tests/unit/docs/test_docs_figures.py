@@ -48,13 +48,15 @@ def agents_row(nodes):
 
 MEMORY = f"{median('api', 'idle-20-services'):.0f} MB"
 DEPLOY = case("lifecycle-docker", "stack-deploy")
+STACK_MEMORY = case("lifecycle-docker", "stack-idle-memory")
 SCHEDULER, NODES = SchedulerLimits(), NodeLimits()
 ADDRESSES, SERVICES = (IPv4Network(text) for text in (NetworkConfig().overlay_prefix4, NetworkConfig().service_prefix4))
 MAX_NODES = (ADDRESSES.num_addresses - SERVICES.num_addresses) // 256 - 1  # a /24 for each, except the first
 QUOTES = [
     ("README.md", f"20 services answer {DEPLOY['zlayer']['median']:.1f} s after"),
     ("README.md", f"with Docker Compose and Traefik, after {DEPLOY['peers']['compose']['median']:.0f} s"),
-    ("README.md", f"{MEMORY} of memory with 20 idle services"),
+    ("README.md", f"need {STACK_MEMORY['zlayer']['median']:.0f} MB of memory"),
+    ("README.md", f"with Docker Compose and Traefik, {STACK_MEMORY['peers']['compose']['median']:.0f} MB"),
     ("README.md", quoted_faults()),
     ("README.md", f"{MAX_NODES} nodes; {SCHEDULER.addresses_of_node} containers on each node"),
     ("docs/comparison.md", f"it uses {MEMORY} |"),
