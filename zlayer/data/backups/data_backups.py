@@ -105,9 +105,8 @@ class DataBackups:
             for backup in listed:
                 key = (*service_key(deployment, backup.service), backup.id)
                 found = msgspec.structs.replace(backup, target=view.name)
-                is_unknown = records.compare(
-                    Found(key, None, 0)
-                )  # a record that was written meanwhile may have a proof
+                # A record that was written meanwhile stays: it may have a proof
+                is_unknown = records.compare(Found(key, None, 0))
                 count += bool(await self._cache.write(self._tables, (is_unknown,), (records.op_put(key, found),)))
         if errors and len(errors) == len(self.targets.list()):
             raise errors[0]
