@@ -88,9 +88,10 @@ class DataBackups:
         backups = [record.value for stored, record in records.items() if stored[:2] == key]
         return sort_backups((backup for backup in backups if not backup.is_expired), self._clock.now())
 
-    async def refresh(self, deployment: str) -> int:
+    async def refresh(self, deployment: str, *, needs_all: bool = False) -> int:
         """Add the backups at all targets that this cluster does not know, for example after a restore of its state.
-        Return their number. Raises DataBackupError, MissingToolError, if no target can be read."""
+        Return their number. Raises DataBackupError, MissingToolError, if no target can be read; with `needs_all`, if
+        one cannot."""
         records, count = self._tables.data_backups, 0
         known = tuple(key[2] for key in self._cache.snapshot(records) if key[0] == deployment.lower())
         errors: list[ZlayerError] = []
@@ -108,7 +109,7 @@ class DataBackups:
                 # A record that was written meanwhile stays: it may have a proof
                 is_unknown = records.compare(Found(key, None, 0))
                 count += bool(await self._cache.write(self._tables, (is_unknown,), (records.op_put(key, found),)))
-        if errors and len(errors) == len(self.targets.list()):
+        if errors and (needs_all or len(errors) == len(self.targets.list())):
             raise errors[0]
         return count
 

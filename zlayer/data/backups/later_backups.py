@@ -15,7 +15,7 @@ RETRY_S = 300.0
 
 
 class LaterBackups:
-    """Reads the targets once for each deployment with data."""
+    """Reads the targets for each deployment with data, until all of them answer."""
 
     def __init__(self, tables: Tables, cache: WatchCache, backups: DataBackups, clock: Clock) -> None:
         self._tables = tables
@@ -31,7 +31,7 @@ class LaterBackups:
             self._unread = self._deployments_with_data()
         for name in tuple(self._unread):
             try:
-                await self._backups.refresh(name)
+                await self._backups.refresh(name, needs_all=True)
             except ZlayerError as exc:
                 log.warning("later backups not listed", extra={"deployment": name, "why": str(exc)})
             else:

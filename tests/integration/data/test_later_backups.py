@@ -1,0 +1,59 @@
+"""Backups of data that are newer than a restored state, at targets that fail."""
+
+from pathlib import Path
+
+import msgspec
+from rig.control.control_plane import NODE, serving, shop
+
+from zlayer.base.clock import WallClock
+from zlayer.data import DataBackups, DataTargets
+from zlayer.data.backups.later_backups import LaterBackups
+from zlayer.errors import DataBackupError
+from zlayer.model.storage.data import DataBackup, TargetRequest
+
+SPEC = shop(replicas=1) + "    volumes: [{name: data, target: /data}]\n"
+BACKUP = DataBackup(id="", deployment="shop", service="web", method="files", made_at=1.0, target="", parts=())
+
+
+class Targets:
+    """Answers as `Nodes` does. Each target has one backup, with the target's name as id."""
+
+    own = NODE
+
+    def __init__(self):
+        self.down = {"far"}
+        self.reads = 0
+
+    async def ask(self, node, call):
+        self.reads += 1
+        name = call.repository.address.split("/")[1]
+        if name in self.down:
+            raise DataBackupError("the connection was refused")
+        return (msgspec.structs.replace(BACKUP, id=name),)
+
+
+class NoWait(WallClock):
+    async def sleep(self, seconds):
+        pass
+
+
+async def test_a_target_that_failed_is_read_again_although_another_answered(tmp_path: Path) -> None:
+    async def check(repository):
+        return 0.1
+
+    async with serving(tmp_path) as plane:
+        await plane.deployed(SPEC)
+        state, clock, nodes = (plane.tables, plane.cache), WallClock(), Targets()
+        targets = DataTargets(*state, plane.certificates.sealer, clock, plane.backups.recovery_keys, check)
+        for name in ("near", "far"):
+            await targets.put(name, TargetRequest(address=f"/{name}"))
+        later = LaterBackups(*state, DataBackups(*state, targets, clock, nodes), NoWait())
+
+        await later.turn()
+        assert {key[2] for key in plane.cache.snapshot(plane.tables.data_backups)} == {"near"}
+        nodes.down.clear()
+        await later.turn()
+        assert {key[2] for key in plane.cache.snapshot(plane.tables.data_backups)} == {"near", "far"}
+        reads = nodes.reads
+        await later.turn()
+        assert nodes.reads == reads
