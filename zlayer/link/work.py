@@ -407,6 +407,7 @@ class ListBackups(Call[tuple[DataBackup, ...]], frozen=True, kw_only=True):
 
     repository: Repository
     known: tuple[str, ...] = ()  # IDs to leave out
+    must_exist: bool = False  # a missing repository is an error, instead of an empty list
 
 
 class CleanRepository(Call[None], frozen=True, kw_only=True):

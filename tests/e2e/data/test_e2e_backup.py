@@ -1,5 +1,7 @@
 """Backup and restore on a real node: while its containers run, and on an empty machine."""
 
+import json
+
 import pytest
 from rig.instance import Instance
 from rig.specs import deployment, endpoint, service
@@ -87,3 +89,49 @@ def test_backups_of_data_that_are_newer_than_a_restored_state_are_found(node: In
     assert found["id"] == later["id"]
     node.zlayer("restore", "shop/web", "--at", later["id"], "--file", "order", "--to", str(node.base))
     assert (node.base / "order").read_text() == "7"
+
+
+def save_state_and_stop(node: Instance, *later: tuple[str, ...]) -> str:
+    """Back up the state and the data of a service, run the commands `later`, and stop. Return the state's file."""
+    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    web = service("web:v1", volumes=[{"name": "data", "target": "/data"}], backup={"schedule": "never"})
+    node.deploy(deployment("shop", web=web))
+    (node.data / "volumes/shop/data/order").write_text("7")
+    node.zlayer("backup", "create", "-o", str(node.base / "node.zlbackup"))
+    for words in later:
+        node.zlayer(*words)
+    node.stop_server()
+    return str(node.base / "node.zlbackup")
+
+
+def test_a_recovery_key_that_is_newer_than_a_restored_state_stays(node: Instance) -> None:
+    restore(node, save_state_and_stop(node, ("backup", "key", "--new"), ("backup", "create", "shop/web")))
+    node.start()
+    node.wait(lambda: node.json("backup", "ls", "shop/web"), "the later backup", 30)
+    node.zlayer("restore", "shop/web", "--file", "order", "--to", str(node.base))
+    assert (node.base / "order").read_text() == "7"
+
+
+def test_a_folder_that_is_not_mounted_after_a_restore_is_reported_and_read_later(node: Instance) -> None:
+    restore(node, save_state_and_stop(node, ("backup", "create", "shop/web")))
+    (node.base / "nas").rename(node.base / "away")
+    (node.base / "nas").mkdir()
+    node.start()
+    node.wait(lambda: "later backups not listed" in node.log.read_text(), "a warning", 30)
+    assert json.loads(node.api("POST", "/api/v1/data-backups/shop/refresh").body) == {"added": 0, "unread": 1}
+
+    (node.base / "nas").rmdir()
+    (node.base / "away").rename(node.base / "nas")
+    node.zlayer("restore", "shop/web", "--file", "order", "--to", str(node.base))
+    assert (node.base / "order").read_text() == "7"
+
+
+def test_a_listed_backup_that_its_target_has_lost_is_named_as_removed(node: Instance) -> None:
+    save_state_and_stop(node, ("backup", "create", "shop/web"))
+    for snapshot in (node.base / "nas/shop/snapshots").iterdir():
+        snapshot.unlink()
+    node.start()
+    refused = node.zlayer("restore", "shop/web", "--yes", check=False)
+    assert refused.returncode == 1
+    assert "this backup was removed from its target" in refused.stderr
+    assert (node.data / "volumes/shop/data/order").read_text() == "7"

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import random
 from pathlib import Path
 
 import msgspec
@@ -16,6 +17,7 @@ from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.deployment import Deployment, ImageSpec, Service, Volume
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.records import DeploymentRecord, ScaleRecord
+from zlayer.model.security.certificate_records import place_of
 from zlayer.model.security.sealed import Sealed
 from zlayer.model.storage.data import PROOF_LABEL, RestoreRecord
 from zlayer.model.storage.volumes import VolumeRecord
@@ -268,3 +270,54 @@ async def test_services_whose_volumes_are_missing_can_stay_stopped(tmp_path: Pat
     machine_paths(tmp_path / "new").volumes.joinpath("shop", "data").mkdir(parents=True)  # the volume was copied
     done = await restore(Path(view.path), machine_paths(tmp_path / "new"), (key,), SteadyClock(), ())
     assert done.services_without_data == ()
+
+
+async def test_a_new_recovery_key_opens_the_newest_backup(tmp_path: Path) -> None:
+    await make_backup(tmp_path)
+    async with BackupServer(tmp_path).running() as server:
+        key = read_key((await server.backups.show_key(is_new=True)).word)
+        newest = Path(server.backups.last.path)
+    await restore_backup(newest, machine_paths(tmp_path / "new"), key)
+
+
+async def test_later_recovery_keys_stay_also_if_the_sealing_key_has_changed(tmp_path: Path) -> None:
+    file, key, _ = await make_backup(tmp_path)
+    async with BackupServer(tmp_path).running() as server:
+        ring = KeyringFile(server.paths.sealing_keys)
+        await server.backups.show_key(is_new=True)
+        await server.backups.show_key(is_new=True)
+        keys = [one.secret for one in await server.backups.recovery_keys()]
+        present, later = ring.load(), new_key(0.0)
+        records = server.tables.backup_keys
+        for record in await records.all():
+            sealed = present.rewrap(record.value.key, place_of(records.store_key(record.key), "key"), later)
+            await records.put(record.key, msgspec.structs.replace(record.value, key=sealed))
+        ring.keep(msgspec.structs.replace(present, keys=(later,)))
+    await restore_backup(file, machine_paths(tmp_path), key)
+    async with BackupServer(tmp_path).running() as server:
+        restored = [one.secret for one in await server.backups.recovery_keys()]
+    assert (restored[0], set(restored), len(keys)) == (keys[0], set(keys), 3)
+
+
+async def test_the_recovery_key_of_another_cluster_is_replaced(tmp_path: Path) -> None:
+    file, key, _ = await make_backup(tmp_path / "old")
+    await make_backup(tmp_path / "new")
+    await restore_backup(file, machine_paths(tmp_path / "new"), key)
+    async with BackupServer(tmp_path / "new").running() as server:
+        assert [one.secret for one in await server.backups.recovery_keys()] == [key.secret]
+
+
+async def test_no_damage_of_the_present_store_stops_a_restore(tmp_path: Path) -> None:
+    file, key, _ = await make_backup(tmp_path)
+    paths, rng = machine_paths(tmp_path), random.Random(53)
+    whole, ring = paths.store.read_bytes(), paths.sealing_keys.read_bytes()
+    for number in range(40):
+        damaged = bytearray(whole)
+        for _ in range(rng.choice((3, 30, 300))):
+            damaged[rng.randrange(len(damaged))] = rng.randrange(256)
+        machine = machine_paths(tmp_path / f"machine-{number}")
+        machine.sealing_keys.parent.mkdir(parents=True, mode=0o700)
+        machine.sealing_keys.touch(0o600)
+        machine.sealing_keys.write_bytes(ring)
+        machine.store.write_bytes(damaged[: rng.choice((len(whole), len(whole), len(whole) // 2))])
+        await restore_backup(file, machine, key)

@@ -37,23 +37,44 @@ class NoWait(WallClock):
         pass
 
 
-async def test_a_target_that_failed_is_read_again_although_another_answered(tmp_path: Path) -> None:
+def later_backups(plane):
     async def check(repository):
         return 0.1
 
+    state, clock, nodes = (plane.tables, plane.cache), WallClock(), Targets()
+    targets = DataTargets(*state, plane.certificates.sealer, clock, plane.backups.recovery_keys, check)
+    return LaterBackups(*state, DataBackups(*state, targets, clock, nodes), NoWait()), targets, nodes
+
+
+def listed(plane):
+    return {key[2] for key in plane.cache.snapshot(plane.tables.data_backups)}
+
+
+async def test_a_target_that_failed_is_read_again_although_another_answered(tmp_path: Path) -> None:
     async with serving(tmp_path) as plane:
         await plane.deployed(SPEC)
-        state, clock, nodes = (plane.tables, plane.cache), WallClock(), Targets()
-        targets = DataTargets(*state, plane.certificates.sealer, clock, plane.backups.recovery_keys, check)
+        later, targets, nodes = later_backups(plane)
         for name in ("near", "far"):
             await targets.put(name, TargetRequest(address=f"/{name}"))
-        later = LaterBackups(*state, DataBackups(*state, targets, clock, nodes), NoWait())
 
         await later.turn()
-        assert {key[2] for key in plane.cache.snapshot(plane.tables.data_backups)} == {"near"}
+        assert listed(plane) == {"near"}
         nodes.down.clear()
         await later.turn()
-        assert {key[2] for key in plane.cache.snapshot(plane.tables.data_backups)} == {"near", "far"}
+        assert listed(plane) == {"near", "far"}
         reads = nodes.reads
         await later.turn()
         assert nodes.reads == reads
+
+
+async def test_a_deployment_and_a_target_that_are_added_again_are_read(tmp_path: Path) -> None:
+    async with serving(tmp_path) as plane:
+        later, targets, _ = later_backups(plane)
+        await targets.put("one", TargetRequest(address="/one"))
+        await later.turn()
+        await plane.deployed(SPEC)
+        await later.turn()
+        assert listed(plane) == {"one"}
+        await targets.put("two", TargetRequest(address="/two"))
+        await later.turn()
+        assert listed(plane) == {"one", "two"}

@@ -1,5 +1,6 @@
 """Backups of one service's data: `zlayer backup create|ls DEPLOYMENT/SERVICE`, and `zlayer restore`."""
 
+import contextlib
 import itertools
 import re
 import shlex
@@ -19,7 +20,7 @@ from zlayer.cli.output import Rows, format_age, format_local_time, print_respons
 from zlayer.cli.storage.download import save_download
 from zlayer.client.api_client import ApiClient
 from zlayer.client.target import parse_target
-from zlayer.errors import DataBackupError, NotFoundError
+from zlayer.errors import DataBackupError, NotFoundError, ZlayerError
 from zlayer.model.storage.data import (
     BackupRequest,
     DataBackup,
@@ -36,6 +37,7 @@ from zlayer.model.storage.volumes import VolumeView
 SERVICE = "DEPLOYMENT/SERVICE"
 FUTURE_S = 86400.0  # a backup that is dated so far ahead was made with a wrong clock, and is not the newest
 UNITS_S = {"m": 60, "h": 3600, "d": 86400, "w": 604800}
+_ID = re.compile(r"[a-z][a-z0-9]{5}")
 _AGO = re.compile(r"(\d{1,6}) ?([mhdw])[a-z]*( ago)?")
 
 
@@ -140,7 +142,7 @@ def restore(
             raise click.UsageError("--undo brings back former data; it takes no other option than --at")
         _undo(client, name, replica, at, yes=yes)
         return
-    backup = select_backup(client.get(_path(name, "backups"), list[DataBackup]), at, time.time(), name)
+    backup = select_backup(_list_for_restore(client, name, at), at, time.time(), name)
     is_proven = backup.proof is not None and not backup.proof.problem
     described = (
         f"Backup {backup.id} of {format_local_time(backup.made_at)} is {format_age(backup.made_at)} old"
@@ -217,6 +219,17 @@ def _restore_file(client: ApiClient, name: str, backup: DataBackup, file: str, f
             raise click.UsageError(f"{target} exists already: give another folder with --to")
         save_download(target, itertools.chain((head,), pieces))
     click.echo(f"{file} of {format_local_time(backup.made_at)} is in {target}")
+
+
+def _list_for_restore(client: ApiClient, name: str, at: str) -> Sequence[DataBackup]:
+    """Return the service's backups. If there is none, or none with the ID `at`, the node first looks at its targets:
+    they may have backups that are newer than a restored state."""
+    backups = client.get(_path(name, "backups"), list[DataBackup])
+    if backups and (not _ID.fullmatch(at) or any(backup.id == at for backup in backups)):
+        return backups
+    with contextlib.suppress(ZlayerError):  # the caller reports that the backup is missing
+        client.raw("POST", f"/api/v1/data-backups/{quote(parse_target(name).deployment)}/refresh")
+    return client.get(_path(name, "backups"), list[DataBackup])
 
 
 def select_backup(backups: Sequence[DataBackup], at: str, now: float, name: str) -> DataBackup:

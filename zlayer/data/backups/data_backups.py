@@ -35,6 +35,7 @@ from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.ids import AllocationId
 from zlayer.model.records import Decision
 from zlayer.model.storage.data import (
+    CLUSTER_REPOSITORY,
     WITHOUT_DATA,
     DataBackup,
     DataPlan,
@@ -88,13 +89,14 @@ class DataBackups:
         backups = [record.value for stored, record in records.items() if stored[:2] == key]
         return sort_backups((backup for backup in backups if not backup.is_expired), self._clock.now())
 
-    async def refresh(self, deployment: str, *, needs_all: bool = False) -> int:
+    async def refresh(self, deployment: str) -> tuple[int, Sequence[ZlayerError]]:
         """Add the backups at all targets that this cluster does not know, for example after a restore of its state.
-        Return their number. Raises DataBackupError, MissingToolError, if no target can be read; with `needs_all`, if
-        one cannot."""
+        Return their number, and an error for each target that was not read. Raises DataBackupError, MissingToolError,
+        if all targets fail."""
         records, count = self._tables.data_backups, 0
         known = tuple(key[2] for key in self._cache.snapshot(records) if key[0] == deployment.lower())
         errors: list[ZlayerError] = []
+        absent: list[ZlayerError] = []
         for view in self.targets.list():
             _, repository = await self.targets.open(view.name, deployment)
             try:
@@ -103,15 +105,28 @@ class DataBackups:
                 log.warning("backups not listed", extra={"target": view.name, "why": str(exc)})
                 errors.append(exc)
                 continue
+            if not listed and (absence := await self._find_absence(view.name)) is not None:
+                absent.append(absence)
             for backup in listed:
                 key = (*service_key(deployment, backup.service), backup.id)
                 found = msgspec.structs.replace(backup, target=view.name)
                 # A record that was written meanwhile stays: it may have a proof
                 is_unknown = records.compare(Found(key, None, 0))
                 count += bool(await self._cache.write(self._tables, (is_unknown,), (records.op_put(key, found),)))
-        if errors and (needs_all or len(errors) == len(self.targets.list())):
+        if errors and len(errors) == len(self.targets.list()):
             raise errors[0]
-        return count
+        return count, (*errors, *absent)
+
+    async def _find_absence(self, target: str) -> ZlayerError | None:
+        """Return an error if a target lacks the repository that it got when it was added. A folder that is not mounted
+        would otherwise look like a target without backups."""
+        _, repository = await self.targets.open(target, CLUSTER_REPOSITORY)
+        try:
+            await self._nodes.ask(self._nodes.own, ListBackups(repository=repository, must_exist=True))
+        except ZlayerError as exc:
+            log.warning("backups not listed", extra={"target": target, "why": str(exc)})
+            return exc
+        return None
 
     async def create(self, deployment: str, service: str, target: str = "") -> DataBackup:
         """Back up a service now. Continues when the caller is cancelled, because its client may have disconnected.

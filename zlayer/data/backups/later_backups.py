@@ -15,27 +15,30 @@ RETRY_S = 300.0
 
 
 class LaterBackups:
-    """Reads the targets for each deployment with data, until all of them answer."""
+    """Reads the targets for each deployment with data, until all of them answer, and again when a target changes."""
 
     def __init__(self, tables: Tables, cache: WatchCache, backups: DataBackups, clock: Clock) -> None:
         self._tables = tables
         self._cache = cache
         self._backups = backups
         self._clock = clock
-        self._unread: list[str] | None = None  # None: before the first turn
+        self._read: dict[str, float] = {}  # by deployment: `changed_at` of the targets that were read
 
     async def turn(self) -> None:
         """One turn of the leader's loop: add the backups of the remaining deployments, then wait."""
         await self._cache.reached(1)
-        if self._unread is None:
-            self._unread = self._deployments_with_data()
-        for name in tuple(self._unread):
+        changed_at = self._backups.targets.changed_at
+        for name in self._deployments_with_data():
+            if self._read.get(name) == changed_at:
+                continue
             try:
-                await self._backups.refresh(name, needs_all=True)
+                _, errors = await self._backups.refresh(name)
             except ZlayerError as exc:
-                log.warning("later backups not listed", extra={"deployment": name, "why": str(exc)})
+                errors = (exc,)
+            if errors:
+                log.warning("later backups not listed", extra={"deployment": name, "why": str(errors[0])})
             else:
-                self._unread.remove(name)
+                self._read[name] = changed_at
         await self._clock.sleep(RETRY_S)
 
     def _deployments_with_data(self) -> list[str]:

@@ -44,6 +44,7 @@ MAX_WAIT_S = 3600.0  # longest wait before the wall clock is read again
 COPY_S = 600.0
 UPGRADE_S = 15.0  # after an upgrade, the start waits this long for the backup of the old state
 IN_MEMORY_BYTES = 8 << 20  # larger backups are verified on disk, because the run folder is in memory
+NEW_KEY_S = 30.0  # a new recovery key is shown after this time, even if its backup is not finished
 COPY_DELAYED = "it waits until the node has started"
 NO_BACKUP = BackupRecord()
 FORMER = "former-"  # start of the keys of earlier recovery keys in the store
@@ -353,8 +354,8 @@ class Backups:
         return record is not None and record.value.shown_at > 0
 
     async def show_key(self, *, is_new: bool = False) -> BackupKey:
-        """Return the recovery key and record that it was shown. `is_new` replaces it first. Raises SealError,
-        StoreError."""
+        """Return the recovery key and record that it was shown. `is_new` replaces it first, and makes a backup
+        that it opens. Raises SealError, StoreError."""
         key = await self.recovery_key(is_new=is_new)
         records = self._tables.backup_keys
         try:
@@ -364,6 +365,10 @@ class Backups:
                 await self._cache.write(self._tables, (records.compare(record),), (records.op_put(BACKUP_KEY, shown),))
         except StoreError as exc:  # show the key all the same: the operator can ask for it again
             log.warning("not stored that the recovery key was shown", extra={"why": str(exc)})
+        if is_new:
+            with contextlib.suppress(ZlayerError, TimeoutError):  # the backup record has the error for `zlayer status`
+                async with asyncio.timeout(NEW_KEY_S):
+                    await self.create()
         return BackupKey(id=key.id, word=write_key(key), made_at=key.made_at)
 
     async def recovery_key(self, *, is_new: bool = False) -> SealingKey:

@@ -313,13 +313,15 @@ class NodeData:
             await saving.finish_saving()
         await restic.run("forget", "--prune", "--tag", STATE, "--group-by", "host", *STATE_KEPT)
 
-    async def list_contents(self, repository: Repository, known: Sequence[str]) -> Sequence[DataBackup]:
+    async def list_contents(
+        self, repository: Repository, known: Sequence[str], *, must_exist: bool = False
+    ) -> Sequence[DataBackup]:
         """Return the complete backups in a repository whose IDs are not `known`. Raises DataBackupError."""
         restic = self._restic(repository)
         try:
             await restic.prepare()
         except DataBackupError as exc:
-            if NO_REPOSITORY in exc.why:  # nothing was backed up to this target yet
+            if NO_REPOSITORY in exc.why and not must_exist:  # nothing was backed up to this target yet
                 return ()
             raise
         snapshots = msgspec.json.decode(await restic.run("snapshots", "--json"), type=list[Snapshot])

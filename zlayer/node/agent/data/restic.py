@@ -49,6 +49,7 @@ LOCKED = "repository is already locked"
 WRONG_PASSWORD = "wrong password or no key found"  # noqa: S105 - a message of restic
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 DIG_S = 3600.0
+_NO_SNAPSHOT = "no matching ID found"
 _NO_SPARSE = "unknown flag: --sparse"  # before restic 0.15
 # Arguments of find(1). A new hole changes a file's time, and would remove the privileges of a program.
 _DIG_HOLES = (
@@ -496,7 +497,12 @@ def _advice(printed: str) -> str:
     if LOCKED in printed:
         return "wait until the other restic has finished"
     if WRONG_PASSWORD in printed:
-        return "the repository was made with another recovery key: use another folder or bucket"
+        return (
+            "the repository was made with another recovery key: use another folder or bucket, "
+            "or restore a state of the cluster that has that key"
+        )
+    if _NO_SNAPSHOT in printed:
+        return "this backup was removed from its target: choose another one of `zlayer backup ls DEPLOYMENT/SERVICE`"
     if _REFUSED.search(printed):
         return "check the credentials: `zlayer backup target add NAME ADDRESS` asks for them again"
     if _UNREACHABLE.search(printed):
