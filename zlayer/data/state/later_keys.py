@@ -50,7 +50,7 @@ async def _read_present_keys(present: Paths, scratch: Path, clock: Clock) -> _Ke
             if path.exists():
                 await in_thread(shutil.copyfile, path, scratch / path.name)
         return await _read_keys(scratch / present.store.name, present.sealing_keys, clock)
-    except Exception as exc:  # a damaged store can raise anything, and is the usual reason for a restore
+    except Exception as exc:  # noqa: BLE001 - a damaged store can raise anything, and must not stop its restore
         log.info("the recovery key of the present state cannot be read", extra={"why": str(exc)})
         return {}
     finally:
