@@ -402,12 +402,17 @@ class SaveState(Call[None], frozen=True, kw_only=True):
     repository: Repository
 
 
+class OpenRepository(Call[None], frozen=True, kw_only=True):
+    """Check that a repository exists, and that its password opens it."""
+
+    repository: Repository
+
+
 class ListBackups(Call[tuple[DataBackup, ...]], frozen=True, kw_only=True):
     """List the backups in a repository."""
 
     repository: Repository
     known: tuple[str, ...] = ()  # IDs to leave out
-    must_exist: bool = False  # a missing repository is an error, instead of an empty list
 
 
 class CleanRepository(Call[None], frozen=True, kw_only=True):

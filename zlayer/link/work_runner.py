@@ -166,10 +166,12 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._data.clean(repository, snapshots)
             case w.CreateRepository(repository=repository):
                 await self._data.create_repository(repository)
+            case w.OpenRepository(repository=repository):
+                await self._data.open_repository(repository)
             case w.SaveState(repository=repository):
                 await self._data.save_state(repository, chunks)
-            case w.ListBackups(repository=repository, known=known, must_exist=must_exist):
-                yield msgspec.json.encode(await self._data.list_contents(repository, known, must_exist=must_exist))
+            case w.ListBackups(repository=repository, known=known):
+                yield msgspec.json.encode(await self._data.list_contents(repository, known))
             case w.CheckTarget(repository=repository):
                 yield msgspec.json.encode(await self._data.test_target(repository))
             case w.OpenCommand() | w.OpenPort() | w.Attach() | w.ReadFiles() | w.ReadVolume():

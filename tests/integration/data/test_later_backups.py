@@ -78,3 +78,10 @@ async def test_a_deployment_and_a_target_that_are_added_again_are_read(tmp_path:
         await targets.put("two", TargetRequest(address="/two"))
         await later.turn()
         assert listed(plane) == {"one", "two"}
+
+
+async def test_refresh_returns_the_number_of_added_backups(tmp_path: Path) -> None:
+    async with serving(tmp_path) as plane:
+        _, targets, nodes = later_backups(plane)
+        await targets.put("one", TargetRequest(address="/one"))
+        assert await DataBackups(plane.tables, plane.cache, targets, WallClock(), nodes).refresh("shop") == 1

@@ -109,7 +109,7 @@ async def refresh_data_backups(name: FromPath[str], deps: Deps, request: Caller)
     After a restore of the cluster's state, later backups are missing in its list.
     """
     log_write(request, "refresh-data-backups", name)
-    added, errors = await deps.data.backups.refresh(name)
+    added, errors = await deps.data.backups.search_targets(name)
     return {"added": added, "unread": len(errors)}
 
 

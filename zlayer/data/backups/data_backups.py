@@ -29,6 +29,7 @@ from zlayer.link.work import (
     ContainerRef,
     CreateRepository,
     ListBackups,
+    OpenRepository,
     SaveData,
 )
 from zlayer.model.allocation import Allocation, AllocationStatus
@@ -89,7 +90,12 @@ class DataBackups:
         backups = [record.value for stored, record in records.items() if stored[:2] == key]
         return sort_backups((backup for backup in backups if not backup.is_expired), self._clock.now())
 
-    async def refresh(self, deployment: str) -> tuple[int, Sequence[ZlayerError]]:
+    async def refresh(self, deployment: str) -> int:
+        """Like `search_targets`, but return only the number of added backups."""
+        added, _ = await self.search_targets(deployment)
+        return added
+
+    async def search_targets(self, deployment: str) -> tuple[int, Sequence[ZlayerError]]:
         """Add the backups at all targets that this cluster does not know, for example after a restore of its state.
         Return their number, and an error for each target that was not read. Raises DataBackupError, MissingToolError,
         if all targets fail."""
@@ -122,7 +128,7 @@ class DataBackups:
         would otherwise look like a target without backups."""
         _, repository = await self.targets.open(target, CLUSTER_REPOSITORY)
         try:
-            await self._nodes.ask(self._nodes.own, ListBackups(repository=repository, must_exist=True))
+            await self._nodes.ask(self._nodes.own, OpenRepository(repository=repository))
         except ZlayerError as exc:
             log.warning("backups not listed", extra={"target": target, "why": str(exc)})
             return exc

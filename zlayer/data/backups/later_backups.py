@@ -32,7 +32,7 @@ class LaterBackups:
             if self._read.get(name) == changed_at:
                 continue
             try:
-                _, errors = await self._backups.refresh(name)
+                _, errors = await self._backups.search_targets(name)
             except ZlayerError as exc:
                 errors = (exc,)
             if errors:

@@ -313,15 +313,13 @@ class NodeData:
             await saving.finish_saving()
         await restic.run("forget", "--prune", "--tag", STATE, "--group-by", "host", *STATE_KEPT)
 
-    async def list_contents(
-        self, repository: Repository, known: Sequence[str], *, must_exist: bool = False
-    ) -> Sequence[DataBackup]:
+    async def list_contents(self, repository: Repository, known: Sequence[str]) -> Sequence[DataBackup]:
         """Return the complete backups in a repository whose IDs are not `known`. Raises DataBackupError."""
         restic = self._restic(repository)
         try:
             await restic.prepare()
         except DataBackupError as exc:
-            if NO_REPOSITORY in exc.why and not must_exist:  # nothing was backed up to this target yet
+            if NO_REPOSITORY in exc.why:  # nothing was backed up to this target yet
                 return ()
             raise
         snapshots = msgspec.json.decode(await restic.run("snapshots", "--json"), type=list[Snapshot])
@@ -332,6 +330,10 @@ class NodeData:
                 backup = msgspec.json.decode(content, type=BackupContent).backup
                 found.append(msgspec.structs.replace(backup, content=snapshot.id))
         return found
+
+    async def open_repository(self, repository: Repository) -> None:
+        """Raise DataBackupError or MissingToolError unless the repository can be opened."""
+        await self._restic(repository).prepare()
 
     async def create_repository(self, repository: Repository) -> None:
         """Create the repository if it does not exist. Raises DataBackupError, MissingToolError."""
