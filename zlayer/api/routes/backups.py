@@ -58,7 +58,7 @@ async def read_backup(name: FromPath[str], deps: Deps, streams: OpenStreams) -> 
 async def show_backup_key(data: JSONBody[BackupKeyRequest], deps: Deps, request: Caller) -> BackupKey:
     """Return the recovery key, which opens backups on any machine.
 
-    `is_new` replaces the key first. The new one opens only later backups.
+    `is_new` replaces the key first, and backs up the state. The new key opens no earlier backup of the state.
     """
     log_write(request, "new-backup-key" if data.is_new else "show-backup-key", "")
     return await deps.data.state_backups.show_key(is_new=data.is_new)

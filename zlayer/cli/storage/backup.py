@@ -114,7 +114,7 @@ def list_backups(service: str | None, output: str) -> None:
 
 
 @backup.command(epilog=see_also("backup key"))
-@click.option("--new", "is_new", is_flag=True, help="Create a new key. Only it opens later backups.")
+@click.option("--new", "is_new", is_flag=True, help="Create a new key for later backups, and back up the state.")
 @click.option(
     "--restic",
     "deployment",
