@@ -258,6 +258,8 @@ class Node:
                 return [ExecResult(0, self._run(self._find_replica(work).folder, work.argv).encode(), b"")]
             case "PullImage" | "CreateRepository" | "SaveState" | "CopyFiles" | "AddFiles" | "RemoveImages":
                 pass
+            case "CheckOrders" | "CheckSnapshots":
+                pass
             case _:
                 raise NotServedError("the node cannot do this yet", why=kind)
         return [None]

@@ -170,6 +170,11 @@ class Paths(msgspec.Struct, frozen=True):
         """Marks a state that was restored from a backup, until this node has applied its orders."""
         return self.agent / "restored.json"
 
+    @property
+    def later_backups(self) -> Path:
+        """Marks a restored state, until the backup targets were searched for backups of data that are newer."""
+        return self.agent / "later-backups"
+
     # run: created again after a reboot
     @property
     def lock(self) -> Path:

@@ -152,7 +152,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         images=NodeImages(nodes, node.images, find_credential),
         sealer=certificates.sealer,
         secrets=secrets,
-        is_restored=paths.restored.exists(),
+        later_backups_mark=paths.later_backups if paths.later_backups.exists() else None,
     )
     return Server(
         node=node,
@@ -289,6 +289,8 @@ def server_view(server: Server) -> NodeView:
     view = view_of(node, first=first, certificates=server.certificates.problem())
     if backups := server.data.state_backups.problem():
         view.checks["backups"] = backups
+    if later := server.data.later_backups.problem():
+        view.checks["later backups"] = later
     if unsent := server.notices.problem():
         view.checks["notifications"] = unsent
     if server.authority is not None and server.authority.problem:

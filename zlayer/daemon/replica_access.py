@@ -37,6 +37,7 @@ def workplace_of(node: Node, api: ASGIApp | None = None) -> WorkRunner:
         data=node.data,
         upgrades=NodeUpgrades(node.paths, node.runtime),
         api=api,
+        restored_mark=node.paths.restored,
     )
 
 

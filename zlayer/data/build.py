@@ -1,6 +1,7 @@
 """Creates all parts of the data package, and names the loops that the leader runs."""
 
 from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
 
 import msgspec
 
@@ -43,7 +44,7 @@ class DataParts(msgspec.Struct, frozen=True, kw_only=True):
     images: NodeImages
     sealer: Sealer
     secrets: Secrets
-    is_restored: bool = False  # this process started on a restored state
+    later_backups_mark: Path | None = None  # None: the targets have no backups that are newer than the state
 
 
 class Data(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,6 +54,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     moves: VolumeMoves
     standbys: Standbys
     backups: DataBackups
+    later_backups: LaterBackups
     restores: DataRestores
     schedule: DataSchedule
     upgrades: MajorUpgrades
@@ -74,9 +76,8 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
         volumes, moves, standbys = _build_volumes(tables, Admission(store, *state), parts)
         previews = Previews(tables, parts.cache, parts.clock, Admission(store, *state), volumes, parts.nodes)
         passwords = Passwords(tables, parts.cache, parts.clock, parts.nodes, Admission(store, *state), parts.secrets)
-        later = LaterBackups(tables, parts.cache, self.backups, parts.clock)
         return {
-            **({"later backups of data": later.turn} if parts.is_restored else {}),
+            **({"later backups of data": self.later_backups.turn} if parts.later_backups_mark else {}),
             "passwords of databases": passwords.watch,
             "ends of previews": previews.watch_ends,
             "sleep of previews": previews.watch_sleep,
@@ -134,6 +135,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         moves=moves,
         standbys=standbys,
         backups=backups,
+        later_backups=LaterBackups(tables, cache, backups, parts.clock, parts.later_backups_mark),
         restores=restores,
         schedule=DataSchedule(tables, cache, backups, restores, clock),
         upgrades=MajorUpgrades(upgrade_parts, backups, restores.exchanges),

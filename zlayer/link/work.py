@@ -356,6 +356,10 @@ class CheckFolder(Call[None], frozen=True, kw_only=True):
     volume: VolumeKey
 
 
+class CheckOrders(Call[None], frozen=True, kw_only=True):
+    """Fail if the node has not applied the orders of a restored state yet."""
+
+
 class CountOffline(Call[int], frozen=True, kw_only=True):
     """Count the refused packets of offline containers. Answered by their number."""
 
@@ -406,6 +410,13 @@ class OpenRepository(Call[None], frozen=True, kw_only=True):
     """Check that a repository exists, and that its password opens it."""
 
     repository: Repository
+
+
+class CheckSnapshots(Call[None], frozen=True, kw_only=True):
+    """Read the folders of snapshots from the target, and not from the node's cache."""
+
+    repository: Repository
+    snapshots: tuple[str, ...]
 
 
 class ListBackups(Call[tuple[DataBackup, ...]], frozen=True, kw_only=True):

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 from litestar.types import ASGIApp
 
-from zlayer.errors import HostError, NotFoundError, NotServedError, RuntimeFailedError, TimedOutError
+from zlayer.errors import ConflictError, HostError, NotFoundError, NotServedError, RuntimeFailedError, TimedOutError
 from zlayer.link import work as w
 from zlayer.link.in_process import call_app
 from zlayer.link.session_frames import find_session, stream_log, stream_session
@@ -18,6 +18,18 @@ from zlayer.node.agent import ImageUse, NodeData, NodeUpgrades, NodeVolumes, Vol
 from zlayer.node.builds import NodeBuilds
 from zlayer.node.images import Images
 from zlayer.node.runtime import CommandSpec, Runtime, Size, is_log_cut, log_disk_size, read_listening_ports
+
+# Work that relies on the state to know which replicas use a volume
+_NEEDS_ORDERS = (
+    w.CheckOrders,
+    w.CopyVolume,
+    w.ExchangeVolumes,
+    w.FinishCopy,
+    w.ReadChanges,
+    w.RemoveVolume,
+    w.ShiftFormer,
+    w.WriteVolume,
+)
 
 
 class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
@@ -36,9 +48,16 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     builds: NodeBuilds | None = None  # None: not supported
     api: ASGIApp | None = None  # this node's API, for requests that a server forwards; None: not supported
     count_offline: Callable[[], Awaitable[int]] | None = None  # see `CountOffline`; None: not supported
+    restored_mark: Path | None = None  # exists while replicas may run that a restored state does not contain
 
     async def do(self, work: w.Work, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
         """Yield the answer in chunks. Raises the runtime's errors, and HostError when a system call fails."""
+        if isinstance(work, _NEEDS_ORDERS) and self.restored_mark is not None and self.restored_mark.exists():
+            raise ConflictError(
+                "the volume's node does not follow the restored state yet",
+                why="a replica that this state does not contain may use the volume",
+                fix="if `zlayer status` there asks for it, type there: zlayer node confirm; then repeat this",
+            )
         try:
             async with contextlib.aclosing(self._run(work, chunks)) as answer_chunks:
                 async for chunk in answer_chunks:
@@ -136,6 +155,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self._data.identify(volume))
             case w.CheckFolder(volume=volume):
                 await self._data.check_folder(volume)
+            case w.CheckOrders():
+                pass  # `do` has checked it
             case w.CountOffline():
                 if self.count_offline is None:
                     raise NotServedError("this process has no network")
@@ -168,6 +189,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._data.create_repository(repository)
             case w.OpenRepository(repository=repository):
                 await self._data.open_repository(repository)
+            case w.CheckSnapshots(repository=repository, snapshots=snapshots):
+                await self._data.check_snapshots(repository, snapshots)
             case w.SaveState(repository=repository):
                 await self._data.save_state(repository, chunks)
             case w.ListBackups(repository=repository, known=known):

@@ -126,6 +126,13 @@ def test_a_folder_that_is_not_mounted_after_a_restore_is_reported_and_read_later
     assert (node.base / "order").read_text() == "7"
 
 
+def test_the_backup_of_a_removed_target_names_the_command_that_adds_it_again(node: Instance) -> None:
+    node.zlayer("backup", "target", "add", "first", str(node.base / "first"))
+    save_state_and_stop(node, ("backup", "create", "shop/web", "--to", "nas"), ("backup", "target", "rm", "nas", "-y"))
+    node.start()
+    assert "zlayer backup target add nas ADDRESS" in node.zlayer("restore", "shop/web", "--yes", check=False).stderr
+
+
 def test_a_listed_backup_that_its_target_has_lost_is_named_as_removed(node: Instance) -> None:
     save_state_and_stop(node, ("backup", "create", "shop/web"))
     for snapshot in (node.base / "nas/shop/snapshots").iterdir():
@@ -135,3 +142,61 @@ def test_a_listed_backup_that_its_target_has_lost_is_named_as_removed(node: Inst
     assert refused.returncode == 1
     assert "this backup was removed from its target" in refused.stderr
     assert (node.data / "volumes/shop/data/order").read_text() == "7"
+
+
+def test_no_volume_changes_under_a_replica_that_waits_for_node_confirm(node: Instance) -> None:
+    file = save_state_and_stop(node, ("backup", "create", "shop/web"), ("restart", "shop/web"))
+    order = node.data / "volumes/shop/data/order"
+    order.write_text("8")
+    restore(node, file)
+    node.start(ready=False)
+    node.wait(lambda: node.api_checks().get("restored"), "the node to ask for a confirmation", 20)
+
+    refused = node.zlayer("restore", "shop/web", "--yes", check=False)
+    assert (refused.returncode, order.read_text()) == (1, "8")
+    assert "zlayer node confirm" in refused.stderr
+
+    node.zlayer("node", "confirm")
+    node.wait(lambda: node.api_checks().get("agent") == "ok", "the restored orders", 30)
+    node.zlayer("restore", "shop/web", "--yes")
+    assert order.read_text() == "7"
+
+
+def test_an_unfinished_search_for_later_backups_is_reported_and_outlasts_a_restart(node: Instance) -> None:
+    save_state_and_stop(node, ("backup", "create", "shop/web"))
+    node.start()
+    node.zlayer("backup", "create", "-o", str(node.base / "later.zlbackup"))
+    (node.data / "volumes/shop/data/order").write_text("8")
+    node.zlayer("backup", "create", "shop/web")
+    node.stop_server()
+    restore(node, str(node.base / "later.zlbackup"))
+    (node.base / "nas").rename(node.base / "away")
+    node.start()
+    node.stop_server()
+    node.start()
+    node.wait(lambda: "backups of shop may be missing" in node.zlayer("status", check=False).stdout, "a warning", 30)
+    read = ("restore", "shop/web", "--file", "order", "--to", str(node.base))
+    assert "may have newer backups" in node.zlayer(*read, check=False).stderr
+
+    (node.base / "away").rename(node.base / "nas")
+    assert "may have newer backups" not in node.zlayer(*read).stderr
+    assert (node.base / "order").read_text() == "8"
+    assert "may be missing" not in node.zlayer("status", check=False).stdout
+
+
+@pytest.mark.long  # restic asks for a missing file for up to a minute
+@pytest.mark.timeout(400)
+def test_a_proof_fails_if_the_target_has_lost_a_file_that_the_node_has_cached(node: Instance) -> None:
+    save_state_and_stop(node, ("backup", "create", "shop/web"))
+    node.start()
+    node.zlayer("backup", "verify", "shop/web")
+    cached = {path.name for path in (node.data / "backup-cache").glob("*/data/*/*")}  # the packs with folders
+    lost = [path for path in (node.base / "nas/shop/data").glob("*/*") if path.name in cached]
+    assert lost
+    for path in lost:
+        path.unlink()
+
+    refused = node.zlayer("backup", "verify", "shop/web", check=False, timeout_s=300)
+    assert refused.returncode == 1
+    assert "the target has lost files of the repository" in refused.stderr
+    assert not list((node.data / "backup-staging").iterdir())

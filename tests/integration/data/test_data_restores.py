@@ -56,6 +56,8 @@ class Disk:
         match call:
             case w.RestoreVolume():
                 return await self.restore_volume(call.volume)
+            case w.CheckOrders() | w.CheckSnapshots():
+                return None
             case w.MeasureVolumes():
                 return [VolumeUse(folder="", is_empty=self.volumes.get(volume) == "") for volume in call.volumes]
             case w.IdentifyVolume() if self.is_lost:

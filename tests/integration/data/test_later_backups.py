@@ -37,13 +37,13 @@ class NoWait(WallClock):
         pass
 
 
-def later_backups(plane):
+def later_backups(plane, mark):
     async def check(repository):
         return 0.1
 
     state, clock, nodes = (plane.tables, plane.cache), WallClock(), Targets()
     targets = DataTargets(*state, plane.certificates.sealer, clock, plane.backups.recovery_keys, check)
-    return LaterBackups(*state, DataBackups(*state, targets, clock, nodes), NoWait()), targets, nodes
+    return LaterBackups(*state, DataBackups(*state, targets, clock, nodes), NoWait(), mark), targets, nodes
 
 
 def listed(plane):
@@ -53,15 +53,20 @@ def listed(plane):
 async def test_a_target_that_failed_is_read_again_although_another_answered(tmp_path: Path) -> None:
     async with serving(tmp_path) as plane:
         await plane.deployed(SPEC)
-        later, targets, nodes = later_backups(plane)
+        later, targets, nodes = later_backups(plane, tmp_path / "mark")
         for name in ("near", "far"):
             await targets.put(name, TargetRequest(address=f"/{name}"))
 
+        (tmp_path / "mark").touch()
         await later.turn()
         assert listed(plane) == {"near"}
+        assert "the connection was refused" in later.problem()
+        assert later.is_unread("Shop")
+        assert (tmp_path / "mark").exists()
         nodes.down.clear()
         await later.turn()
         assert listed(plane) == {"near", "far"}
+        assert (later.problem(), later.is_unread("Shop"), (tmp_path / "mark").exists()) == ("", False, False)
         reads = nodes.reads
         await later.turn()
         assert nodes.reads == reads
@@ -69,7 +74,7 @@ async def test_a_target_that_failed_is_read_again_although_another_answered(tmp_
 
 async def test_a_deployment_and_a_target_that_are_added_again_are_read(tmp_path: Path) -> None:
     async with serving(tmp_path) as plane:
-        later, targets, _ = later_backups(plane)
+        later, targets, _ = later_backups(plane, tmp_path / "mark")
         await targets.put("one", TargetRequest(address="/one"))
         await later.turn()
         await plane.deployed(SPEC)
@@ -82,6 +87,6 @@ async def test_a_deployment_and_a_target_that_are_added_again_are_read(tmp_path:
 
 async def test_refresh_returns_the_number_of_added_backups(tmp_path: Path) -> None:
     async with serving(tmp_path) as plane:
-        _, targets, nodes = later_backups(plane)
+        _, targets, nodes = later_backups(plane, tmp_path / "mark")
         await targets.put("one", TargetRequest(address="/one"))
         assert await DataBackups(plane.tables, plane.cache, targets, WallClock(), nodes).refresh("shop") == 1

@@ -103,14 +103,19 @@ async def create_data_backup(
     responses=problems(400, 404, 409),
     opt={"role": "operator", "scope": "name"},
 )
-async def refresh_data_backups(name: FromPath[str], deps: Deps, request: Caller) -> dict[str, int]:
+async def refresh_data_backups(
+    name: FromPath[str], deps: Deps, request: Caller, if_unread: FromQuery[bool] = False
+) -> dict[str, int]:
     """Look for backups of a deployment at the targets, and add those that the cluster does not know.
 
-    After a restore of the cluster's state, later backups are missing in its list.
+    After a restore of the cluster's state, later backups are missing in its list. With `if_unread`, the targets are
+    read only if they were not read since such a restore.
     """
+    if if_unread and not deps.data.later_backups.is_unread(name):
+        return {"added": 0, "unread": 0}
     log_write(request, "refresh-data-backups", name)
-    added, errors = await deps.data.backups.search_targets(name)
-    return {"added": added, "unread": len(errors)}
+    added, unread = await deps.data.later_backups.search(name)
+    return {"added": added, "unread": unread}
 
 
 @post(

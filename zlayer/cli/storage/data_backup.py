@@ -1,6 +1,6 @@
 """Backups of one service's data: `zlayer backup create|ls DEPLOYMENT/SERVICE`, and `zlayer restore`."""
 
-import contextlib
+import http
 import itertools
 import re
 import shlex
@@ -16,9 +16,9 @@ from zlayer.base.units import format_size
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect, read_response
 from zlayer.cli.families import see_also
-from zlayer.cli.output import Rows, format_age, format_local_time, print_response
+from zlayer.cli.output import Rows, format_age, format_local_time, print_response, printable
 from zlayer.cli.storage.download import save_download
-from zlayer.client.api_client import ApiClient
+from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.target import parse_target
 from zlayer.errors import DataBackupError, NotFoundError, ZlayerError
 from zlayer.model.storage.data import (
@@ -222,14 +222,25 @@ def _restore_file(client: ApiClient, name: str, backup: DataBackup, file: str, f
 
 
 def _list_for_restore(client: ApiClient, name: str, at: str) -> Sequence[DataBackup]:
-    """Return the service's backups. If there is none, or none with the ID `at`, the node first looks at its targets:
-    they may have backups that are newer than a restored state."""
+    """Return the service's backups. The node first looks at its targets if it has not done so since its state was
+    restored, if there is no backup, or if there is none with the ID `at`."""
     backups = client.get(_path(name, "backups"), list[DataBackup])
-    if backups and (not _ID.fullmatch(at) or any(backup.id == at for backup in backups)):
+    if any(backup.id == at for backup in backups):
         return backups
-    with contextlib.suppress(ZlayerError):  # the caller reports that the backup is missing
-        client.raw("POST", f"/api/v1/data-backups/{quote(parse_target(name).deployment)}/refresh")
+    if why := _search_targets(client, parse_target(name).deployment, if_unread=bool(backups) and not _ID.fullmatch(at)):
+        click.echo(f"warning: a target may have newer backups of {name}: {printable(why)}", err=True)
     return client.get(_path(name, "backups"), list[DataBackup])
+
+
+def _search_targets(client: ApiClient, deployment: str, *, if_unread: bool) -> str:
+    """Let the node list the backups at its targets. Return why one was not read; empty: all were."""
+    query: dict[str, object] = {"if_unread": "true"} if if_unread else {}
+    try:
+        raw = client.raw("POST", f"/api/v1/data-backups/{quote(deployment)}/refresh", query=query)
+    except ZlayerError as exc:
+        is_forbidden = isinstance(exc, ApiError) and exc.status == http.HTTPStatus.FORBIDDEN  # a reader's token
+        return "" if is_forbidden else exc.summary
+    return "it cannot be read; `zlayer status` may say why" if read_response(raw, dict[str, int]).get("unread") else ""
 
 
 def select_backup(backups: Sequence[DataBackup], at: str, now: float, name: str) -> DataBackup:

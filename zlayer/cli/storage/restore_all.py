@@ -65,7 +65,9 @@ def _find_waiting(client: ApiClient, deployment: str) -> list[str]:
 def _restore_deployment(client: ApiClient, deployment: str, names: list[str]) -> Iterator[tuple[str, str]]:
     """Restore these services, each after its dependencies. Yield those that were started, each with a description of
     its data; print why the others were not."""
-    client.raw("POST", f"/api/v1/data-backups/{quote(deployment)}/refresh", timeout_s=None)
+    searched = client.raw("POST", f"/api/v1/data-backups/{quote(deployment)}/refresh", timeout_s=None)
+    if read_response(searched, dict[str, int]).get("unread"):
+        click.echo(f"warning: a target may have newer backups of {deployment}: it cannot be read", err=True)
     text = client.raw("GET", deployment_path(deployment, "/spec")).decode()
     spec = parse(text, source=deployment, limits=SpecLimits()).deployment  # None: the node is newer than this client
     services = spec.services if spec is not None else {}

@@ -50,6 +50,8 @@ from zlayer.link import Nodes
 from zlayer.link.work import (
     AddFiles,
     CheckFolder,
+    CheckOrders,
+    CheckSnapshots,
     ContainerRef,
     FindDatabases,
     IdentifyVolume,
@@ -162,6 +164,7 @@ class DataRestores:
             _, repository = await self._backups.targets.open(backup.target, deployment)
             spec = present or await self._read_spec(repository, backup)
             found, verdict = await self._test(backup, spec, name, query)
+            await self._check_snapshots(repository, backup)
             proof = Proof(at=now, found=f"{found}; {verdict.text}", is_healthy=verdict.is_healthy)
         except BackupTargetError:  # reveals nothing about the backup
             raise
@@ -194,6 +197,13 @@ class DataRestores:
             volumes = await self._restore_volumes(backup, spec, name)
             verdict = await self._start.run(started, spec, is_dump=False)
         return f"all files of {', '.join(volume.partition('/')[2] for volume in volumes)}", verdict
+
+    async def _check_snapshots(self, repository: Repository, backup: DataBackup) -> None:
+        """Read from the target what a restore takes from restic's cache: a new machine has no such cache."""
+        snapshots = (backup.content, *(part.snapshot for part in (*backup.parts, *backup.files)))
+        call = CheckSnapshots(repository=repository, snapshots=tuple(filter(None, snapshots)))
+        with contextlib.suppress(NotServedError):  # the node is older
+            await self._nodes.ask(self._find_service_node(backup), call)
 
     async def restore_table(self, deployment: str, service: str, backup_id: str, table: str) -> TableRestored:
         """Restore one table of PostgreSQL into the database `NAME_restored` of the running server.
@@ -310,6 +320,9 @@ class DataRestores:
             ExchangedVolume(volume=key, kept=(copy.lower(), *end), node=self._volumes.node_of(key))
             for key, end in restored_volumes(backup, present, data_folders(spec)).items()
         ]
+        for node in {one.node for one in exchanges}:
+            with contextlib.suppress(NotServedError):  # the node is older
+                await self._nodes.ask(node, CheckOrders())
         spec = await self._with_sizes(spec, exchanges)
         found, is_dump = "", backup.method not in FILE_METHODS
         async with self._exchanges.loading(deployment, service, exchanges, backup.id):
@@ -487,6 +500,9 @@ class DataRestores:
         """Return the volume's node, else the node with the service's data, else this server."""
         with contextlib.suppress(NotFoundError, ConflictError):
             return self._volumes.node_of(volume)
+        return self._find_service_node(backup)
+
+    def _find_service_node(self, backup: DataBackup) -> NodeId:
         with contextlib.suppress(NotFoundError, ConflictError):
             return self._backups.places.find(backup.deployment, backup.service)[0].node
         return self._server

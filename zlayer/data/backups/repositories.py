@@ -139,7 +139,9 @@ class DataTargets:
             if name in ("", record.key[0]):
                 return record
         raise NotFoundError(
-            f"there is no target {name}", why=f"there are: {', '.join(record.key[0] for record in targets)}"
+            f"there is no target {name}",
+            why=f"there are: {', '.join(record.key[0] for record in targets)}",
+            fix=f"if it was removed, add it with the same name: zlayer backup target add {name} ADDRESS",
         )
 
     def _sorted(self) -> Sequence[Record[TargetRecord]]:

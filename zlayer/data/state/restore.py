@@ -93,6 +93,7 @@ async def restore(
         mark = RestoredMark(made_at=header.made_at, restored_at=clock.now())
         make_folder(new.agent)
         write_atomically(new.restored, msgspec.json.encode(mark))
+        write_atomically(new.later_backups, b"")
         differing_settings = tuple(
             entry.path for entry in opened.files if entry.folder == "config" and _differs(paths.config, entry)
         )

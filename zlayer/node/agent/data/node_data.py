@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import re
+import secrets
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
@@ -334,6 +335,16 @@ class NodeData:
     async def open_repository(self, repository: Repository) -> None:
         """Raise DataBackupError or MissingToolError unless the repository can be opened."""
         await self._restic(repository).prepare()
+
+    async def check_snapshots(self, repository: Repository, snapshots: Sequence[str]) -> None:
+        """Read the index and all folders of these snapshots with an empty cache. Raises DataBackupError."""
+        await self._remove_leftovers()
+        cache = self._paths.backup_staging / f"cache-{secrets.token_hex(4)}"
+        await run_in_volume_thread(make_folder, cache)
+        try:
+            await Restic(repository, cache).run("stats", "--mode", "raw-data", *snapshots)
+        finally:
+            await asyncio.shield(run_in_volume_thread(remove_tree, cache))
 
     async def create_repository(self, repository: Repository) -> None:
         """Create the repository if it does not exist. Raises DataBackupError, MissingToolError."""

@@ -50,6 +50,7 @@ WRONG_PASSWORD = "wrong password or no key found"  # noqa: S105 - a message of r
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 DIG_S = 3600.0
 _NO_SNAPSHOT = "no matching ID found"
+_NO_PACK = re.compile(r"<data/\w+>.*(no such file|not exist|\b404\b)|not found in repository")
 _NO_SPARSE = "unknown flag: --sparse"  # before restic 0.15
 # Arguments of find(1). A new hole changes a file's time, and would remove the privileges of a program.
 _DIG_HOLES = (
@@ -363,6 +364,12 @@ class ResticProcess:
             return BackupTargetError(
                 f"restic {self._argv[1]} was killed by signal {-code}",
                 fix="try again; if the node lacked memory, `dmesg` says so",
+            )
+        if missing := next((line for line in reversed(printed.splitlines()) if _NO_PACK.search(line)), ""):
+            return DataBackupError(
+                "the target has lost files of the repository",
+                why=missing[:1000],
+                fix="use another backup or target; `restic check` lists the damage",
             )
         reason = _reason(printed)
         is_target = _REFUSED.search(reason) or _UNREACHABLE.search(reason)
