@@ -31,3 +31,18 @@ def test_a_full_disk_is_reported_by_every_status_command() -> None:
             second.wait(lambda: not {"disk", "own copy"} & second.api_checks().keys(), "all to recover", 60)
         finally:
             disk._image.unlink(missing_ok=True)
+
+
+def test_replicas_placed_before_a_full_disk_is_reported_start_on_other_nodes() -> None:
+    with cluster_of(3) as cluster:
+        first, second, _ = cluster.machines
+        second.uninstall_words = ["--keep-data"]
+        disk = Disk(second.space, second.data)
+        try:
+            cluster.start_servers(3)
+            first.wait(lambda: first.cluster_status()["may_fail"] == 1, "three to vote", 30)
+            with disk.full():
+                first.deploy(deployment("shop", web=service(replicas=6)))
+                assert {replica["node"] for replica in first.replicas("shop/web")} == {"node-1", "node-3"}
+        finally:
+            disk._image.unlink(missing_ok=True)

@@ -16,6 +16,7 @@ __all__ = [
     "HOLDER",
     "PHASES",
     "READ_OUTPUT",
+    "STATE_UNWRITTEN",
     "WAITS_FOR_VOLUME",
     "Allocation",
     "AllocationStatus",
@@ -42,6 +43,7 @@ BY_THE_MACHINE: frozenset[EndCause] = frozenset({"gone", "cut-off", "shut-down"}
 HOLDER = "/.zlayer-holder"  # in the container of an interactive run: waits, and starts commands
 READ_OUTPUT = "--zlayer-read"  # the command of a session that reads the output of a streamed run
 
+STATE_UNWRITTEN = "cannot write the allocation's state"  # start of a status message
 WAITS_FOR_VOLUME = "waits: volume"  # start of `Allocation.unplaced` while a move or a restore has locked a volume
 
 PHASES: tuple[Phase, ...] = ("waiting", "pulling", "creating", "running", "stopping", "stopped")

@@ -437,6 +437,35 @@ def test_a_clock_that_was_set_back_neither_fails_nor_blocks_a_rollout() -> None:
 
 
 OTHER = NodeId("n2")
+FULL = (msgspec.structs.replace(STATS[0], full_disk="the disk of /x is full"),)
+
+
+def stuck(message: str = "cannot write the allocation's state (/x): No space left on device", **more: object):
+    """Return a replica that was placed before its node reported a full disk."""
+    placed = view(1, health="unknown", phase="pulling", **more)
+    return msgspec.structs.replace(placed, status=msgspec.structs.replace(placed.status, message=message))
+
+
+def test_a_replica_that_cannot_start_on_a_full_disk_is_placed_again() -> None:
+    halt = Halt(stuck(), "the disk of its node is full", was_idle=True)
+    assert actions(state(stuck(), view(2), stats=FULL)) == (halt, Create(1))
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        state(stuck(), view(2)),
+        state(stuck("pulling web:1"), view(2), stats=FULL),
+        state(stuck(), view(2), stats=FULL, spec=OWN),
+        state(stuck(inherits_data=True), view(2), stats=FULL),
+        state(stuck(attempt=2), view(2), stats=FULL),
+    ],
+    ids=["not reported", "its pull fills the disk", "own volume", "inherited data", "it has run"],
+)
+def test_other_replicas_stay_on_a_full_disk(given: ServiceState) -> None:
+    assert actions(given) == ()
+
+
 DRAINED = frozenset({NODE})
 AWAY = "its node is drained"
 

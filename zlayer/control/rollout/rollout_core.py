@@ -46,7 +46,14 @@ from zlayer.control.replicas.readiness_core import (
     yield_ends_at,
 )
 from zlayer.control.rollout.progress_core import deadline_of, update_progress
-from zlayer.control.rollout.service_core import Groups, ServiceState, is_available, is_untried, must_wait
+from zlayer.control.rollout.service_core import (
+    Groups,
+    ServiceState,
+    is_available,
+    is_stuck_on_full_disk,
+    is_untried,
+    must_wait,
+)
 from zlayer.model.allocation import AllocationView
 from zlayer.model.records import RolloutRecord
 
@@ -258,6 +265,8 @@ def _select_stops(state: ServiceState, groups: Groups, goal: int, now: float) ->
 
 
 def _why_evicted(view: AllocationView, state: ServiceState) -> str:
+    if is_stuck_on_full_disk(view, state):
+        return "the disk of its node is full"
     return _DRAINED if view.allocation.node in state.drained else "the replica with its network is on another node"
 
 

@@ -7,7 +7,7 @@ import msgspec
 from zlayer.control.replicas.dependencies_core import OPEN, Gate
 from zlayer.control.replicas.readiness_core import available_at, is_due, is_gone, is_healthy, is_ready
 from zlayer.control.rollout.startup_core import Others
-from zlayer.model.allocation import AllocationView
+from zlayer.model.allocation import STATE_UNWRITTEN, AllocationView
 from zlayer.model.deployment import Service, Stop
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeStats
@@ -57,7 +57,8 @@ class Groups:
         # Live, of another workload, or on a drained node until a successor is ready
         self.old: list[AllocationView] = []
         self.unneeded: list[AllocationView] = []  # prepared replicas of another workload, which never ran
-        # Live replicas on a drained node that no successor can replace, or not beside the replica with their network
+        # Live replicas on a drained node that no successor can replace, or not beside the replica with their network,
+        # or unable to start on a full disk
         self.evicted: list[AllocationView] = []
         self.draining: list[AllocationView] = []
         self.stopping: list[AllocationView] = []
@@ -71,7 +72,7 @@ class Groups:
                 self.lost.append(view)
             elif view.allocation.draining_since is not None:
                 self.draining.append(view)
-            elif view.allocation.node not in (None, state.homes.get(view.allocation.replica, view.allocation.node)):
+            elif _is_apart_from_network(view, state) or is_stuck_on_full_disk(view, state):
                 self.evicted.append(view)
             elif view.allocation.node in state.drained:
                 if _can_move(view, state) and unplaced == 0:
@@ -97,6 +98,22 @@ def _can_move(view: AllocationView, state: ServiceState) -> bool:
     """Return whether a replica on a drained node serves until its successor on another node does. An unhealthy one need
     not stay, and data on the node cannot move."""
     return state.spec is not None and not state.has_own_data and is_healthy(view)
+
+
+def _is_apart_from_network(view: AllocationView, state: ServiceState) -> bool:
+    return view.allocation.node not in (None, state.homes.get(view.allocation.replica, view.allocation.node))
+
+
+def is_stuck_on_full_disk(view: AllocationView, state: ServiceState) -> bool:
+    """Return whether a new replica was placed before its node reported a full disk, and could start elsewhere.
+
+    A pull that fills the disk does not count: its end frees the space, and the replica would be placed there again.
+    """
+    allocation, status = view.allocation, view.status
+    if status is None or status.phase != "pulling" or not status.message.startswith(STATE_UNWRITTEN):
+        return False
+    may_have_data = allocation.attempt > 1 or allocation.inherits_data or state.has_own_data
+    return not may_have_data and any(node.full_disk for node in state.stats if node.node == allocation.node)
 
 
 def _is_unplaceable(view: AllocationView, state: ServiceState) -> bool:

@@ -20,7 +20,7 @@ from zlayer.base.aio import in_thread
 from zlayer.base.files import make_folder, remove_quietly, write_atomically
 from zlayer.base.formats import FileFormat
 from zlayer.errors import NodeStateError
-from zlayer.model.allocation import Allocation, Answer, Assignment, ExitRecord, HealthState, Phase
+from zlayer.model.allocation import STATE_UNWRITTEN, Allocation, Answer, Assignment, ExitRecord, HealthState, Phase
 from zlayer.model.ids import AllocationId
 from zlayer.node.agent.replica.init_core import InitProgress
 
@@ -97,7 +97,7 @@ class StateFolder:
             await in_thread(partial(write_atomically, path, self._encoder.encode(state), is_durable=is_durable))
         except OSError as exc:
             raise NodeStateError(
-                "cannot write the allocation's state",
+                STATE_UNWRITTEN,
                 where=str(path),
                 why=exc.strerror or str(exc),
                 fix="free some space on that disk; containers keep running",
