@@ -49,6 +49,7 @@ def test_requests_add_a_replica_and_status_explains_it(node: Instance) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.quiet  # the number of requests depends on the free CPU time
 @pytest.mark.timeout(900)
 def test_twenty_scalings_under_load_fail_no_request(node: Instance) -> None:
     node.deploy(web())
