@@ -72,3 +72,25 @@ def test_no_command_succeeds_while_a_service_lacks_its_data_or_is_not_ready(node
     assert restored.stdout == "shop/reader runs with the restored volumes of other services\n", restored.stderr
     assert "shop/web has the data of" in restored.stderr
     assert "but is not ready" in restored.stderr
+
+
+@pytest.mark.long
+def test_restoring_everything_warns_of_a_target_that_cannot_be_read(node: Instance) -> None:
+    target, disk, key = node.base / "offsite", node.base / "disk", node.base / "key"
+    node.zlayer("backup", "target", "add", "offsite", str(target))
+    node.zlayer("backup", "target", "add", "disk", str(disk))
+    web = service("web:v1", volumes=[{"name": "data", "target": "/data"}], backup={"schedule": "never"})
+    node.deploy(deployment("shop", web=web))
+    (node.data / "volumes/shop/data/orders").write_text("7")
+    key.write_text(node.zlayer("backup", "key").stdout)
+    node.zlayer("backup", "create", "shop/web")
+    node.stop_server()
+    node.uninstall()
+    disk.rename(node.base / "unplugged")
+    folders = [*node.folders(), "--config-dir", str(node.config), "--instance", node.tag, "--yes"]
+    node.zlayer("backup", "restore", "--from", str(target), "--key-file", str(key), *folders)
+    node.start()
+
+    restored = node.zlayer("restore", "--all", timeout_s=200)
+    assert "warning: a target may have newer backups of shop: it cannot be read" in restored.stderr
+    assert (node.data / "volumes/shop/data/orders").read_text() == "7"
