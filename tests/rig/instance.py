@@ -265,9 +265,9 @@ class Instance:
         """Return the processes in containers: these have other namespaces, but belong to the instance's control
         groups."""
         found: set[int] = set()
-        for path in [path for folder in cgroups_of(self.tag) for path in folder.glob("**/cgroup.procs")]:
+        for group in [group for folder in cgroups_of(self.tag) for group, _, _ in os.walk(folder)]:
             with contextlib.suppress(OSError):  # the group was removed meanwhile
-                found.update(map(int, path.read_text().split()))
+                found.update(map(int, Path(group, "cgroup.procs").read_text().split()))
         return found
 
     def _registry_pids(self) -> set[int]:

@@ -87,7 +87,7 @@ def test_each_problem_of_a_target_is_one_message_and_one_when_it_is_solved(
     with S3Server(disk / "files", instance.space) as server:
         added = instance.zlayer("backup", "target", "add", "s3", server.address, "--all", piped=f"{KEY}\n{SECRET}\n")
         assert "All services with data" in added.stdout
-        instance.wait(lambda: "data backups: 1 of 1 good" in instance.zlayer("status").stdout, "a backup", 30)
+        instance.wait(lambda: "data backups: 1 of 1 good" in instance.zlayer("status", check=False).stdout, "it", 30)
 
         def restart(secret: str) -> None:
             server.stop()

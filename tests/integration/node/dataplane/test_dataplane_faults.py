@@ -322,6 +322,7 @@ async def test_a_slow_backend_fails_no_request(fault_runner: FaultRunner) -> Non
     fault_runner.row("backend takes 300 ms", 1, outcome)
 
 
+@pytest.mark.quiet
 async def test_swapping_the_snapshot_fails_no_request(fault_runner: FaultRunner) -> None:
     async with origin() as good, origin() as other:
         with running_plane(threads=2) as plane:
