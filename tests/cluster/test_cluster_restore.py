@@ -178,3 +178,49 @@ def test_a_worker_of_several_servers_follows_the_restored_machine(tmp_path: Path
         new.wait(
             lambda: {node["name"]: node["state"] for node in new.json("node", "ls")}["node-3"] == "ready", "it", 30
         )
+
+
+def test_no_volume_changes_on_a_worker_that_waits_for_node_confirm(tmp_path: Path) -> None:
+    with cluster_of(2) as cluster:
+        cluster.start()
+        server, worker = cluster.machines
+        server.zlayer("node", "label", "node-2", "disk=ssd")
+        server.zlayer("backup", "target", "add", "nas", str(tmp_path / "nas"))
+        for name in ("old", "shop"):
+            volumes, placement = [{"name": "data", "target": "/data"}], {"node_selector": {"disk": "ssd"}}
+            web = service(volumes=volumes, placement=placement, endpoints=[], health={}, backup={"schedule": "never"})
+            server.deploy(deployment(name, web=web))
+        server.zlayer("down", "old", "--yes")
+        order = worker.data / "volumes/shop/data/order"
+        order.write_text("7")
+        server.zlayer("backup", "create", "shop/web")
+        server.zlayer("restore", "shop/web", "--yes")
+        server.zlayer("backup", "create", "-o", str(tmp_path / "state.zlbackup"))
+        server.zlayer("restart", "shop/web")
+        order.write_text("8")
+        server.stop_server()
+        restore(server, tmp_path / "state.zlbackup")
+        server.start()
+        worker.wait(lambda: "was restored" in worker.zlayer("status", check=False).stdout, "the refusal", 30)
+        server.zlayer("node", "label", "node-1", "disk=ssd")
+
+        for words in (
+            ("volume", "rm", "old/data", "--yes"),
+            ("restore", "shop/web", "--yes"),
+            ("restore", "shop/web", "--undo", "--yes"),
+            ("restore", "shop/web", "--beside"),
+            ("backup", "verify", "shop/web"),
+            ("volume", "move", "shop/data", "node-1"),
+        ):
+            refused = server.zlayer(*words, check=False, timeout_s=30)
+            assert (refused.returncode, "zlayer node confirm" in refused.stderr) == (1, True), (words, refused.stderr)
+        assert order.read_text() == "8"
+        assert (worker.data / "volumes/old/data").exists()
+        assert "zlayer node confirm" in worker.zlayer("status", check=False).stdout
+
+        worker.zlayer("node", "confirm")
+        server.wait(lambda: server.zlayer("volume", "rm", "old/data", "-y", check=False).returncode == 0, "it", 30)
+        server.wait(lambda: server.zlayer("exec", "shop/web", "--", "true", check=False).returncode == 0, "it", 30)
+        server.zlayer("restore", "shop/web", "--yes", timeout_s=60)
+        assert order.read_text() == "7"
+        server.zlayer("backup", "verify", "shop/web")

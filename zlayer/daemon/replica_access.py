@@ -8,7 +8,7 @@ from litestar.types import ASGIApp
 
 from zlayer.daemon.node import Node
 from zlayer.errors import UnreachableError
-from zlayer.link import LocalNode, LogRequest, Nodes
+from zlayer.link import LinkUpstream, LocalNode, LogRequest, Nodes
 from zlayer.link.wire_core import ImageName
 from zlayer.link.work import ContainerRef, Measure
 from zlayer.link.work_runner import WorkRunner
@@ -21,8 +21,12 @@ from zlayer.node.runtime import LogLine, read_listening_ports
 ANSWER_S = 2.0  # timeout for the answer of another node; `zlayer why` then omits it
 
 
-def workplace_of(node: Node, api: ASGIApp | None = None) -> WorkRunner:
-    """`api` handles requests that other nodes forward."""
+def workplace_of(node: Node, api: ASGIApp | None = None, upstream: LinkUpstream | None = None) -> WorkRunner:
+    """`api` handles requests that other nodes forward. `upstream`: of a worker; None: the node is a server."""
+
+    async def has_applied_restore() -> bool:
+        return not node.paths.restored.exists()
+
     return WorkRunner(
         node=node.record.id,
         runtime=node.runtime,
@@ -37,7 +41,7 @@ def workplace_of(node: Node, api: ASGIApp | None = None) -> WorkRunner:
         data=node.data,
         upgrades=NodeUpgrades(node.paths, node.runtime),
         api=api,
-        restored_mark=node.paths.restored,
+        is_following=has_applied_restore if upstream is None else upstream.is_following,
     )
 
 

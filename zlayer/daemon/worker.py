@@ -131,7 +131,7 @@ async def run_worker(worker: Worker, shutdown: Shutdown) -> None:
             image_users=dict,  # only servers know the replicas of all nodes
             proxy=node.dataplane,
             settings=lambda: node.reloading.views(node.config),
-            confirm=upstream.confirm,
+            confirm=partial(_confirm, worker),
             history=node.agent.machine.history,
         )
         app = create_worker_app(deps, node.config.api)
@@ -153,7 +153,10 @@ async def run_worker(worker: Worker, shutdown: Shutdown) -> None:
                 "metrics listener": metrics.turn,
                 "settings": partial(node.reloading.turn, node.config, effects),
                 "questions": partial(
-                    upstream.answer, partial(read_logs, node), workplace_of(node, app).do, node.agent.wake_replica
+                    upstream.answer,
+                    partial(read_logs, node),
+                    workplace_of(node, app, upstream).do,
+                    node.agent.wake_replica,
                 ),
             }
             for name, turn in loops.items():
@@ -170,14 +173,23 @@ async def run_worker(worker: Worker, shutdown: Shutdown) -> None:
             await upstream.close()
 
 
+def _confirm(worker: Worker) -> str:
+    """Follow the servers' state; return why it was refused. Raises ConflictError if there is nothing to confirm."""
+    why = worker.upstream.confirm()
+    worker.node.agent.report_replicas()
+    return why
+
+
 def worker_view(worker: Worker) -> NodeView:
     """Return the node's status. A worker without a server is still ready: it keeps serving what it has."""
     problems = "; ".join(f"{name}: {why}" for name, why in sorted(worker.unsealer.problems.items()))
     view = view_of(worker.node, first={}, certificates=problems)
+    fix = "; to follow that state, and stop the replicas that it lacks: zlayer node confirm"
+    server = worker.upstream.problem + (fix if worker.upstream.can_confirm else "")
     return msgspec.structs.replace(
         view,
         store="none",
         role="worker",
         servers=(worker.upstream.server,),
-        checks={"server": worker.upstream.problem or "ok", **view.checks},
+        checks={"server": server or "ok", **view.checks},
     )

@@ -5,9 +5,9 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TypeAlias
 
-from zlayer.errors import HostError, NotServedError, ZlayerError
+from zlayer.errors import HostError, NotServedError, UnreachableError, ZlayerError
 from zlayer.link import Nodes
-from zlayer.link.work import ContainerRef, MeasureVolumes, PullImage, RunCommand
+from zlayer.link.work import CheckOrders, ContainerRef, MeasureVolumes, PullImage, RunCommand
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.deployment import ImageSpec
 from zlayer.model.ids import NodeId
@@ -26,6 +26,13 @@ Pull: TypeAlias = Callable[[NodeId, ImageSpec], Awaitable[object]]
 async def measure_volume(nodes: Nodes, node: NodeId, volume: VolumeKey) -> VolumeUse:
     """Return the disk usage of one volume."""
     return (await nodes.ask(node, MeasureVolumes(volumes=(volume,))))[0]
+
+
+async def check_orders(nodes: Nodes, asked: Iterable[NodeId]) -> None:
+    """Raise ConflictError if one of the nodes waits for `zlayer node confirm`: it starts and stops no replica."""
+    for node in set(asked):
+        with contextlib.suppress(NotServedError, UnreachableError):  # it is older, or the step that needs it fails
+            await nodes.ask(node, CheckOrders())
 
 
 async def run_command(

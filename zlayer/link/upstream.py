@@ -100,6 +100,7 @@ class LinkUpstream:
         self._credentials = credentials
         self._node: NodeRecord | None = None
         self._connected = asyncio.Event()
+        self._has_orders_of_stream = asyncio.Event()  # accepted or refused
         self._refused: NodeOrders | None = None
         self._stream: grpc.aio.UnaryStreamCall[bytes, bytes] | None = None
         self.problem = "no server has answered yet"  # empty: orders arrive and are accepted
@@ -144,6 +145,7 @@ class LinkUpstream:
                 why = _describe_failure(exc)
             finally:
                 self._connected.clear()
+                self._has_orders_of_stream.clear()
                 stream.cancel()
             if self._refused is None:
                 why += _MOVED_HINT if self._connection.has_failed_everywhere else ""
@@ -161,6 +163,7 @@ class LinkUpstream:
         return method(encode(greeting))
 
     def _accept(self, orders: NodeOrders) -> bool:
+        self._has_orders_of_stream.set()
         reason = refusal_reason(self._followed, orders)
         if reason:
             if self.problem != reason:
@@ -178,6 +181,20 @@ class LinkUpstream:
         self._save_state()
         return True
 
+    async def is_following(self) -> bool:
+        """Return whether the node accepts its server's orders. After a new connection, waits for the first ones."""
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._has_orders_of_stream.wait(), self._limits.connect_s)
+        return not self.problem
+
+    @property
+    def can_confirm(self) -> bool:
+        """Whether the node refuses orders that `confirm` would accept."""
+        refused = self._refused
+        if refused is None or refused.cluster != self._followed.cluster:
+            return False
+        return not find_edition_conflict(KNOWN, refused.edition)
+
     def confirm(self) -> str:
         """Accept the refused orders, because an operator confirms the server's state. Returns why they were refused.
 
@@ -194,6 +211,7 @@ class LinkUpstream:
             raise ConflictError("orders for another release of zlayer cannot be confirmed", why=why)
         self._followed = accept_orders(self._followed, refused)
         self._refused = None
+        self._has_orders_of_stream.clear()
         self._save_state(is_last=True)
         if self._stream is not None:
             self._stream.cancel()  # the next stream begins with the newest orders

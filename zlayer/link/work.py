@@ -357,7 +357,7 @@ class CheckFolder(Call[None], frozen=True, kw_only=True):
 
 
 class CheckOrders(Call[None], frozen=True, kw_only=True):
-    """Fail if the node has not applied the orders of a restored state yet."""
+    """Fail if the node does not apply its orders, as after a restore of the state until an operator confirms it."""
 
 
 class CountOffline(Call[int], frozen=True, kw_only=True):
@@ -413,7 +413,8 @@ class OpenRepository(Call[None], frozen=True, kw_only=True):
 
 
 class CheckSnapshots(Call[None], frozen=True, kw_only=True):
-    """Read the folders of snapshots from the target, and not from the node's cache."""
+    """Read the folders of a backup's snapshots from the target, and not from the node's cache. The first snapshot is
+    the backup's description, which is read whole."""
 
     repository: Repository
     snapshots: tuple[str, ...]

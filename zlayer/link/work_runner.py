@@ -48,14 +48,15 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     builds: NodeBuilds | None = None  # None: not supported
     api: ASGIApp | None = None  # this node's API, for requests that a server forwards; None: not supported
     count_offline: Callable[[], Awaitable[int]] | None = None  # see `CountOffline`; None: not supported
-    restored_mark: Path | None = None  # exists while replicas may run that a restored state does not contain
+    # False while replicas may run that the servers' state does not contain; None: never
+    is_following: Callable[[], Awaitable[bool]] | None = None
 
     async def do(self, work: w.Work, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
         """Yield the answer in chunks. Raises the runtime's errors, and HostError when a system call fails."""
-        if isinstance(work, _NEEDS_ORDERS) and self.restored_mark is not None and self.restored_mark.exists():
+        if isinstance(work, _NEEDS_ORDERS) and self.is_following is not None and not await self.is_following():
             raise ConflictError(
-                "the volume's node does not follow the restored state yet",
-                why="a replica that this state does not contain may use the volume",
+                "the volume's node does not follow the state of its servers",
+                why="after a restore, a replica that this state does not contain may use the volume",
                 fix="if `zlayer status` there asks for it, type there: zlayer node confirm; then repeat this",
             )
         try:

@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from rig.connections import program
 from rig.instance import Instance
 from rig.specs import deployment, endpoint, service
 
@@ -200,3 +201,68 @@ def test_a_proof_fails_if_the_target_has_lost_a_file_that_the_node_has_cached(no
     assert refused.returncode == 1
     assert "the target has lost files of the repository" in refused.stderr
     assert not list((node.data / "backup-staging").iterdir())
+
+
+def test_a_proof_fails_if_the_target_has_lost_the_description_of_the_backup(node: Instance) -> None:
+    save_state_and_stop(node, ("backup", "create", "shop/web"))
+    node.start()
+    node.zlayer("backup", "verify", "shop/web")
+    (backup,) = node.json("backup", "ls", "shop/web")
+    (description,) = (node.base / "nas/shop/snapshots").glob(f"{backup['content']}*")
+    description.unlink()
+
+    refused = node.zlayer("backup", "verify", "shop/web", check=False)
+    assert refused.returncode == 1
+    assert "the target no longer has this backup" in refused.stderr
+
+
+def test_the_backup_of_the_only_target_names_the_command_that_adds_it_again(node: Instance) -> None:
+    save_state_and_stop(node, ("backup", "create", "shop/web"), ("backup", "target", "rm", "nas", "-y"))
+    node.start()
+    assert "zlayer backup target add nas ADDRESS" in node.zlayer("restore", "shop/web", "--yes", check=False).stderr
+
+
+def test_a_service_that_waits_for_its_data_and_has_no_backup_can_be_started(node: Instance) -> None:
+    key = node.base / "key"
+    key.write_text(node.zlayer("backup", "key").stdout)
+    file = save_state_and_stop(node)
+    node.uninstall()
+    restore(node, file, "--key-file", str(key), "--stopped")
+    node.start()
+
+    refused = node.zlayer("restore", "--all", check=False)
+    assert refused.returncode == 1
+    assert "start it without data: zlayer start shop/web" in refused.stderr
+    node.zlayer("start", "shop/web")
+    node.wait(lambda: node.try_get("/") == 200, "the service", 30)
+
+
+# Needs 4 s to stop, as a database may, and leaves a mark if another process uses the volume
+LOCKS_ITS_VOLUME = """
+import fcntl, os, signal, time
+signal.signal(signal.SIGTERM, lambda *_: (time.sleep(4), os._exit(0)))
+lock = open("/data/lock", "w")
+try:
+    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+except OSError:
+    open("/data/shared", "w").close()
+print("started", file=open("/data/starts", "a"), flush=True)
+time.sleep(600)
+"""
+
+
+def test_a_replica_of_a_restored_state_starts_only_after_the_unknown_one_has_stopped(node: Instance) -> None:
+    volumes, folder = [{"name": "data", "target": "/data"}], node.data / "volumes/shop/data"
+    db = service(command=program(LOCKS_ITS_VOLUME), volumes=volumes, endpoints=[], health={}, stop={"grace": "10s"})
+    node.deploy(deployment("shop", db=db))
+    node.wait((folder / "starts").exists, "the first start", 20)
+    node.zlayer("backup", "create", "-o", str(node.base / "node.zlbackup"))
+    node.zlayer("restart", "shop/db")
+    node.wait(lambda: (folder / "starts").read_text().count("started") == 2, "the second start", 20)
+    node.stop_server()
+    restore(node, str(node.base / "node.zlbackup"))
+    node.start(ready=False)
+    node.wait(lambda: node.zlayer("node", "confirm", check=False).returncode == 0, "the confirmation", 20)
+
+    node.wait(lambda: (folder / "starts").read_text().count("started") == 3, "the third start", 60)
+    assert not (folder / "shared").exists()

@@ -13,7 +13,7 @@ from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
 
 _MESSAGES = {
     "joined": "the node has joined but not started: run `zlayer serve` on it",
-    "behind": "the node's proxy does not apply new routing: see the log of `zlayer serve` there",
+    "behind": "the node's proxy does not apply new routing: see `zlayer status` and the log of `zlayer serve` there",
     "unknown": "the node does not report; its replicas may still run",
     "lost": "the node does not report; its replicas were replaced on other nodes where possible",
     "gone": "the node does not report; if it will not return: zlayer node rm {name} --force",

@@ -18,6 +18,7 @@ from zlayer.control import Admission
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_core import id_at, restore_record, restored_name
 from zlayer.data.backups.restored_copies import RestoredCopies
+from zlayer.data.node_calls import check_orders
 from zlayer.data.volumes.former_copies import RunningTime, read_original
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import (
@@ -96,7 +97,7 @@ class DataExchanges:
     ) -> AsyncIterator[None]:
         """Refuse all other operations on these volumes of a service until the context ends.
 
-        Raises ConflictError while another one runs, or if a volume is on a node that was removed.
+        Raises ConflictError while another one runs, or if a volume's node was removed or waits for a confirmation.
         """
         key = service_key(deployment, service)
         if key in self._active:
@@ -106,6 +107,7 @@ class DataExchanges:
             await self._claims.drop_abandoned()
             async with self._claims.hold(volumes, activity):
                 self._check_nodes(volumes)
+                await check_orders(self._nodes, map(self._volumes.node_of, volumes))
                 yield
         finally:
             self._active.discard(key)

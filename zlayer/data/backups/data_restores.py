@@ -33,7 +33,7 @@ from zlayer.data.backups.data_exchanges import DataExchanges
 from zlayer.data.backups.proof_core import Verdict
 from zlayer.data.backups.proof_start import ProofStart
 from zlayer.data.backups.restored_copies import RestoredCopies
-from zlayer.data.node_calls import measure_volume, write_checkpoints
+from zlayer.data.node_calls import check_orders, measure_volume, write_checkpoints
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import (
     BackupTargetError,
@@ -50,7 +50,6 @@ from zlayer.link import Nodes
 from zlayer.link.work import (
     AddFiles,
     CheckFolder,
-    CheckOrders,
     CheckSnapshots,
     ContainerRef,
     FindDatabases,
@@ -66,6 +65,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import (
     FILE_METHODS,
     NOT_TESTED,
+    WITHOUT_DATA,
     DataBackup,
     DataPart,
     DataRestored,
@@ -79,7 +79,7 @@ from zlayer.model.storage.data import (
 )
 from zlayer.model.storage.host_folders import data_folders, with_named_folders
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, volume_name
-from zlayer.store import Tables, WatchCache
+from zlayer.store import Tables, WatchCache, service_key
 
 log = logging.getLogger(__name__)
 Result = TypeVar("Result")
@@ -151,9 +151,11 @@ class DataRestores:
     async def prove(self, deployment: str, service: str, backup_id: str = "", query: str = "") -> DataBackup:
         """Restore a backup as a test, start the service on it, and remove the copy. Return the backup with the result.
 
-        `query` must return true in the restored database. Raises NotFoundError, BackupTargetError, StoreError.
+        `query` must return true in the restored database. Raises NotFoundError, BackupTargetError, StoreError, and
+        ConflictError while the service's node waits for a confirmation.
         """
         backup, now = self._find_backup(deployment, service, backup_id), self._clock.now()
+        await check_orders(self._nodes, [self._find_service_node(backup)])
         present = self._backups.places.find_service(deployment, service)  # a restore would run this definition
         name = f"{deployment[:40]}-proof-{id_at(now)}"
         while name.lower() in self._proofs:  # of another service
@@ -200,8 +202,8 @@ class DataRestores:
 
     async def _check_snapshots(self, repository: Repository, backup: DataBackup) -> None:
         """Read from the target what a restore takes from restic's cache: a new machine has no such cache."""
-        snapshots = (backup.content, *(part.snapshot for part in (*backup.parts, *backup.files)))
-        call = CheckSnapshots(repository=repository, snapshots=tuple(filter(None, snapshots)))
+        snapshots = (part.snapshot for part in (*backup.parts, *backup.files))
+        call = CheckSnapshots(repository=repository, snapshots=(backup.content, *filter(None, snapshots)))
         with contextlib.suppress(NotServedError):  # the node is older
             await self._nodes.ask(self._find_service_node(backup), call)
 
@@ -278,6 +280,7 @@ class DataRestores:
         started_at, name = self._clock.now(), restored_name(deployment)
         backup = self._find_backup(deployment, service, backup_id)
         self._copies.check_unused(name)
+        await check_orders(self._nodes, [self._find_service_node(backup)])
         _, repository = await self._backups.targets.open(backup.target, deployment)
         spec = await self._read_spec(repository, backup)
         volumes: tuple[str, ...] = ()
@@ -320,9 +323,6 @@ class DataRestores:
             ExchangedVolume(volume=key, kept=(copy.lower(), *end), node=self._volumes.node_of(key))
             for key, end in restored_volumes(backup, present, data_folders(spec)).items()
         ]
-        for node in {one.node for one in exchanges}:
-            with contextlib.suppress(NotServedError):  # the node is older
-                await self._nodes.ask(node, CheckOrders())
         spec = await self._with_sizes(spec, exchanges)
         found, is_dump = "", backup.method not in FILE_METHODS
         async with self._exchanges.loading(deployment, service, exchanges, backup.id):
@@ -478,6 +478,12 @@ class DataRestores:
     def _find_backup(self, deployment: str, service: str, backup_id: str) -> DataBackup:
         backups = self._backups.list(deployment, service)
         backup = next((backup for backup in backups if backup_id in ("", backup.id)), None)
+        scale = self._cache.find(self._tables.scale, *service_key(deployment, service)).value
+        if not backups and scale is not None and scale.reason == WITHOUT_DATA:  # it cannot be backed up either
+            raise NotFoundError(
+                f"{deployment}/{service} has no backup",
+                fix=f"add the target with its backups, or start it without data: zlayer start {deployment}/{service}",
+            )
         if backup is None:
             raise NotFoundError(
                 f"{deployment}/{service} has no backup {backup_id}".rstrip(),

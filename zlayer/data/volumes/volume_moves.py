@@ -15,7 +15,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import Config
-from zlayer.data.node_calls import Pull
+from zlayer.data.node_calls import Pull, check_orders
 from zlayer.data.volumes.former_copies import FormerCopies
 from zlayer.data.volumes.former_returns import FormerReturns
 from zlayer.data.volumes.move_plans import MovePlan, MovePlans
@@ -111,6 +111,7 @@ class VolumeMoves:
         for (deployment, service, _), restore in self._cache.snapshot(self._tables.data_restores).items():
             if restore.value.is_switching and any(one.volume in plan.volumes for one in restore.value.exchanges):
                 raise ConflictError(f"{deployment}/{service} is being restored", fix="wait until this has finished")
+        await check_orders(self._nodes, (plan.source, node))
         stored = self._cache.find(self._tables.volume_moves, *volume)
         if stored.value is not None:
             await self._note_formers(volume, stored.value)

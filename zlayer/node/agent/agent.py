@@ -107,6 +107,7 @@ class Agent:
         has_fence = node.role == "worker" or node.is_fenced
         self._fence = Fence(paths.run / "fence.json", config.nodes, self._recheck_replicas) if has_fence else None
         self._replicas: dict[AllocationId, Replica] = {}
+        self._strays: dict[AllocationId, str] = {}  # deployments of replicas that still ran when the orders lacked them
         self.machine = MachineMeter(paths.data, clock)
         self._stats = StatsReporter(
             node,
@@ -238,6 +239,10 @@ class Agent:
         """Whether the service must not start before the first orders: its standby may have taken over meanwhile. That
         matters on servers, which have no fence."""
         return not self._has_orders.is_set() and service.standby is not None
+
+    def awaits_stray(self, allocation: Allocation) -> bool:
+        """Whether another replica of the deployment, which the servers do not know, may still use its volumes."""
+        return allocation.deployment in self._strays.values()
 
     def ended_before(self, allocation: Allocation) -> tuple[AllocationId, ...]:
         """Return the stopped allocations of the same replica number on this node, the newest first."""
@@ -377,8 +382,12 @@ class Agent:
                 self._start_replica(allocation, assignment)
             else:
                 replica.set_assignment(assignment)
+                self._drop_stray(allocation)
         for allocation in self._replicas.keys() - listed.keys():
-            self._replicas[allocation].set_assignment(None)
+            replica = self._replicas[allocation]
+            replica.set_assignment(None)
+            if not replica.has_ended:  # as after a restore of the state
+                self._strays[allocation] = replica.state.assignment.allocation.deployment
         if not self._has_orders.is_set():
             self._has_orders.set()
             self._recheck_replicas()
@@ -409,7 +418,17 @@ class Agent:
             await supervise(f"replica {allocation}", turn, self._clock, self._config.loop)
         except _ForgottenError:
             self._replicas.pop(allocation, None)
+            self._drop_stray(allocation)
             self._routing.update_policy_soon()
+
+    def _drop_stray(self, allocation: AllocationId) -> None:
+        if self._strays.pop(allocation, None) is not None:
+            self._recheck_replicas()
+
+    def report_replicas(self) -> None:
+        """Report the status of each replica again: a restored state lacks the reports since its backup."""
+        for replica in self._replicas.values():
+            self._note_status(replica.status())
 
     def _note_status(self, status: AllocationStatus) -> None:
         self._statuses.note(msgspec.structs.replace(status, boot=self._node.boot_id[:8]))

@@ -50,6 +50,9 @@ class NodeReplicas(Protocol):
     def awaits_orders(self, service: Service) -> bool:
         """Whether the service must not start before this process has heard what the servers want."""
 
+    def awaits_stray(self, allocation: Allocation) -> bool:
+        """Whether the replica must not start yet, because one that the servers do not know may use its volumes."""
+
     def ended_before(self, allocation: Allocation) -> tuple[AllocationId, ...]:
         """Return the stopped allocations of the same replica number on this node, the newest first."""
 

@@ -194,6 +194,9 @@ class FakeReplicas:
     def awaits_orders(self, service: Service) -> bool:
         return self._machine.awaits_orders
 
+    def awaits_stray(self, allocation) -> bool:
+        return False
+
     def ended_before(self, allocation: Allocation) -> tuple[AllocationId, ...]:
         return ()
 

@@ -337,12 +337,15 @@ class NodeData:
         await self._restic(repository).prepare()
 
     async def check_snapshots(self, repository: Repository, snapshots: Sequence[str]) -> None:
-        """Read the index and all folders of these snapshots with an empty cache. Raises DataBackupError."""
+        """Read the index, a backup's description in the first snapshot, and the folders of all snapshots with an empty
+        cache. Raises DataBackupError."""
         await self._remove_leftovers()
         cache = self._paths.backup_staging / f"cache-{secrets.token_hex(4)}"
         await run_in_volume_thread(make_folder, cache)
+        restic = Restic(repository, cache)
         try:
-            await Restic(repository, cache).run("stats", "--mode", "raw-data", *snapshots)
+            await restic.run("dump", snapshots[0], f"/{CONTENT_FILE}")  # `stats` skips a snapshot that is missing
+            await restic.run("stats", "--mode", "raw-data", *snapshots)
         finally:
             await asyncio.shield(run_in_volume_thread(remove_tree, cache))
 

@@ -372,6 +372,8 @@ class ResticProcess:
                 fix="use another backup or target; `restic check` lists the damage",
             )
         reason = _reason(printed)
+        if _NO_SNAPSHOT in printed:
+            return DataBackupError("the target no longer has this backup", why=reason, fix=_advice(printed))
         is_target = _REFUSED.search(reason) or _UNREACHABLE.search(reason)
         error = BackupTargetError if is_target else DataBackupError
         return error(f"restic {self._argv[1]} failed", why=reason, fix=_advice(printed))

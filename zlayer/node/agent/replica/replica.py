@@ -213,6 +213,7 @@ class Replica:
             self._is_shutting_down
             or replicas.is_fenced(service)
             or (not is_running and replicas.awaits_orders(service))
+            or (not is_running and self._assignment is not None and replicas.awaits_stray(self._assignment.allocation))
         )
 
     async def _carry_out(self, step: Step) -> None:
