@@ -106,8 +106,8 @@ def _has_only_jobs(deployment: str, deps: ServerDeps) -> bool:
 
 def _log_sources(views: Sequence[AllocationView], query: LogQuery) -> list[_LogSource]:
     if query.previous:  # only of current replicas: those of another revision are not earlier attempts
-        # Stopped replicas first: after a failed rollout they may be newer than the current ones.
-        ended_first = sorted(views, key=lambda view: view.allocation.desired != "stopped")
+        # Stopped replicas first, and those that never ran: in a failed rollout they are newer than the current ones.
+        ended_first = sorted(views, key=lambda view: (view.allocation.desired != "stopped", _has_tried(view)))
         newest = {
             (view.allocation.service, view.allocation.replica): view
             for view in ended_first
@@ -124,7 +124,7 @@ def _log_sources(views: Sequence[AllocationView], query: LogQuery) -> list[_LogS
         for view in views
         if query.replica in (0, view.allocation.replica)
         and query.allocation in ("", view.allocation.id)
-        and (_is_started(view) or view.allocation.attempt > 1)
+        and _has_tried(view)
     ]
 
 
@@ -136,6 +136,10 @@ def _source_name(allocation: Allocation, query: LogQuery) -> str:
 
 def _is_started(view: AllocationView) -> bool:
     return view.status is not None and view.status.started_at is not None
+
+
+def _has_tried(view: AllocationView) -> bool:
+    return _is_started(view) or view.allocation.attempt > 1
 
 
 def _newest_attempt(view: AllocationView) -> int:
