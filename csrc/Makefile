@@ -94,10 +94,6 @@ $(foreach name,$(LIBRARIES),$(eval $(call library_rules,$(name))))
 $(BUILD)/zlayer-dataplane: $(patsubst %.c,$(BUILD)/%.o,$(PROXY_MAIN)) $(call archives,proxy)
 	$(CC) $(LDFLAGS_ALL) -o $@ $^ $(call system_flags,proxy)
 
-# Only for tools/follow_request.py, which compiles this with -finstrument-functions.
-$(BUILD)/proxy/worker/follow: %: %.o $(call archives,proxy)
-	$(CC) $(LDFLAGS_ALL) -o $@ $^ $(call system_flags,proxy)
-
 $(BUILD)/zlayer-logger: $(patsubst %.c,$(BUILD)/%.o,$(LOGS_MAIN)) $(call archives,logs)
 	$(CC) $(LDFLAGS_ALL) -o $@ $^ $(call system_flags,logs)
 
