@@ -8,7 +8,7 @@ BUILD_SITE := PYTHONPATH=build/site-packages $(PYTHON) -m mkdocs build --strict
 XDIST := -n 4 --dist worksteal
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-test run test test-unit test-native test-sanitized test-all lint fmt bench bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-dns bench-api bench-scheduler fuzz soak faults clean dist dist-client docs docs-runtimes need-root
+.PHONY: help setup setup-test run test test-unit test-native test-sanitized test-all lint fmt bench bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-dns bench-api bench-scheduler fuzz soak faults clean dist dist-client docs need-root
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -211,9 +211,6 @@ site: ## the docs as a site with search, into build/site
 
 pictures: need-root setup-long ## take the pictures in docs/pictures from a real node
 	@PYTHONPATH=tests $(PYTHON) -m pictures
-
-docs-runtimes: need-root setup-test ## run the runtimes' contract suite and write its table, tests/RUNTIMES.md
-	$(PYTEST) -q $(XDIST) tests/conformance/runtime --runtimes-page tests/RUNTIMES.md
 
 clean: ## remove all build results (not .venv)
 	$(MAKE) -s -C csrc clean

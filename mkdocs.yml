@@ -40,7 +40,7 @@ extra:
     order.md: updates.md#order
     performance.md: ../benchmarks/PERFORMANCE.md
     rollouts.md: updates.md
-    runtimes.md: ../tests/RUNTIMES.md
+    runtimes.md: runtime.md
     scale.md: ../benchmarks/SCALE.md
     sleep.md: scaling.md#services-that-sleep
     tls.md: https.md#tls-options

@@ -43,7 +43,6 @@ def _keep_kernel_threads() -> Iterator[None]:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the options that write pages from the results."""
-    parser.addoption("--runtimes-page", type=Path, help="write tests/RUNTIMES.md from the contract suite's results")
     parser.addoption("--faults-page", type=Path, help="write tests/FAULTS.md from the results of the faults under load")
 
 
@@ -56,10 +55,6 @@ def pytest_configure(config: pytest.Config) -> None:
     """Register the plugins for these options."""
     if hasattr(config, "workerinput"):
         return
-    if (path := config.getoption("--runtimes-page")) is not None:
-        from rig.node.runtimes_page import RuntimesPage
-
-        config.pluginmanager.register(RuntimesPage(path))
     if (path := config.getoption("--faults-page")) is not None:
         from rig.faults_page import FaultsPage
 

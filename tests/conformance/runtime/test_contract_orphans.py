@@ -100,10 +100,9 @@ async def test_a_command_of_a_killed_process_leaves_it_no_child(machine, runtime
             os.close(descriptor)
 
 
-async def test_a_container_at_its_limit_of_processes_still_takes_a_command(machine, runtime, kind, record_property):
-    if kind.endswith("runc"):
-        record_property("differs", "runc's own threads need room")
-        return
+@pytest.mark.parametrize("kind", ["oci-crun", pytest.param("containerd-crun", marks=pytest.mark.long)])
+async def test_a_container_at_its_limit_of_processes_still_takes_a_command(machine, runtime):
+    """Only with crun: runc's own threads would exceed the limit."""
     spec = machine.sh("echo up; while :; do sleep 1000; done", pids=2)
     await runtime.create(spec)
     await runtime.start(spec.id)
