@@ -12,6 +12,8 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from zlayer.base.privileges import check_privileges
+
 CLONE_NEWNET, CLONE_NEWNS = 0x40000000, 0x20000
 WORKQUEUES = "/sys/devices/virtual/workqueue"
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -62,7 +64,8 @@ class Namespaces:
             answer = ready.readline()
         if answer != "ok\n":
             self._holder.wait()
-            raise AssertionError("cannot make namespaces: root is needed")
+            check_privileges("this test")
+            raise AssertionError("cannot create the namespaces of a test")
         self.pid = self._holder.pid
 
     def enter(self, argv: Sequence[str]) -> list[str]:

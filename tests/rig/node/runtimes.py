@@ -13,6 +13,7 @@ import msgspec
 from rig.node.containerd import Containerd
 from zlayer.base.clock import SteadyClock
 from zlayer.base.paths import Paths
+from zlayer.base.privileges import check_privileges
 from zlayer.config import Config
 from zlayer.node.runtime import ContainerSpec, Exit, LogLine, Runtime, create_runtime
 
@@ -175,7 +176,7 @@ def busybox_layer(root: Path) -> Path:
     for tool, package in TOOLS.items():
         found = shutil.which(tool, path=SEARCH_PATH)
         assert found is not None, f"{tool} is missing: apt-get install -y --no-install-recommends {package}"
-    assert os.geteuid() == 0, "containers need root: sudo make test"
+    check_privileges("this test")
     root.chmod(0o755)
     for name in ("bin", "etc", "tmp", "root", "home/web", "proc", "sys", "dev"):
         (root / name).mkdir(parents=True)

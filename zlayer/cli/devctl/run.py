@@ -20,6 +20,7 @@ from types import FrameType
 
 import click
 
+from zlayer.base.privileges import check_privileges
 from zlayer.cli.app.deploy import follow_deploy
 from zlayer.cli.app.deploy_request import print_mistakes, read_request
 from zlayer.cli.app.progress import show_progress
@@ -33,7 +34,6 @@ from zlayer.errors import (
     AlreadyRunningError,
     HostError,
     MissingToolError,
-    PermissionLackingError,
     UnreachableError,
     ZlayerError,
 )
@@ -88,8 +88,7 @@ def run_example(
       devctl run examples/simple.yaml
       devctl run examples/full-service.yaml
     """
-    if os.geteuid() != 0:
-        raise PermissionLackingError("only root can run a node", fix=f"sudo {sys.argv[0]} run {file}")
+    check_privileges("devctl run")
     for number in END_SIGNALS:
         if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # nohup(1) ignores SIGHUP on purpose
             signal.signal(number, _end)  # also SIGINT, which a shell's `&` ignores although Ctrl-C should work

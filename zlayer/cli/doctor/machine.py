@@ -17,6 +17,7 @@ import msgspec
 
 from zlayer.base.firewall_rules import OWN_CHAIN, RANGE4, RANGE6, find_blocking_chains, suggest_commands
 from zlayer.base.paths import PROGRAMS_FOLDER
+from zlayer.base.privileges import CGROUP_ROOT, find_missing_privileges
 from zlayer.cli.doctor.listeners import find_listener
 from zlayer.cli.node.packages import MORE_PATH, OCI_BINARIES, REQUIREMENTS, Requirement, find, install_commands
 
@@ -28,7 +29,6 @@ COMMAND_TIMEOUT_S = 10.0
 DNS_PORT = 53
 OWN_ROUTES, OWN_LINKS = "99", ("zlv", "zlm")  # as in zlayer/node/network/layout.py
 UNICAST, LOCAL = "1", "2"  # types of routes (rtnetlink(7)), as `ip -N` prints them
-CGROUP_ROOT = Path("/sys/fs/cgroup")
 KERNEL_COMMAND_LINE = Path("/proc/cmdline")
 PI_COMMAND_LINE = Path("/boot/firmware/cmdline.txt")  # Raspberry Pi OS
 CONNTRACK = Path("/proc/sys/net/netfilter")
@@ -131,7 +131,10 @@ def _run(*argv: str) -> tuple[int, str]:
 
 
 def _root() -> Finding:
-    return _finding("root", os.geteuid() == 0, f"uid {os.geteuid()}", "run zlayer serve as root")
+    missing = find_missing_privileges()
+    if missing is None:
+        return Finding("root", True, f"uid {os.geteuid()}")
+    return Finding("root", False, str(missing), missing.advise("zlayer serve"))
 
 
 def _kernel() -> Finding:
@@ -177,8 +180,10 @@ def _network_namespaces() -> Finding:
 
 def _nftables() -> Finding:
     nft = find(next(entry for entry in REQUIREMENTS if entry.name == "nft"))
-    if nft is None or os.geteuid() != 0:
-        return Finding("nftables", False, "not checked", "run zlayer doctor as root, with nft installed")
+    if (missing := find_missing_privileges()) is not None:
+        return Finding("nftables", False, "not checked", missing.advise("zlayer doctor"))
+    if nft is None:
+        return Finding("nftables", False, "not checked", "install nft: zlayer setup")
     code, text = _run(nft, "list", "tables")
     return _finding("nftables", code == 0, "available" if code == 0 else text, "modprobe nf_tables")
 
@@ -188,7 +193,7 @@ def _firewalls(ranges: Sequence[str]) -> Finding:
     `zlayer serve` adds a rule that accepts them."""
     name = "firewalls"
     nft = find(next(entry for entry in REQUIREMENTS if entry.name == "nft"))
-    if nft is None or os.geteuid() != 0:
+    if nft is None or find_missing_privileges() is not None:
         return Finding(name, True, "not checked")  # the finding `nftables` says why
     code, text = _run(nft, "-j", "list", "ruleset")
     try:

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from zlayer.base.paths import Paths
+from zlayer.base.privileges import find_missing_privileges
 from zlayer.cli.doctor.machine import Finding
 from zlayer.cli.node.packages import MORE_PATH
 from zlayer.model.cluster import MeshState
@@ -24,12 +25,12 @@ _REFUSALS = (["drop"], ["reject"])
 
 
 def mesh_findings(paths: Paths) -> list[Finding]:
-    """Return the results; none on a node without other nodes, or without root."""
+    """Return the results; none on a node without other nodes, or without the privileges of a node."""
     try:
         state = msgspec.json.decode(paths.mesh_state.read_bytes(), type=MeshState)
     except (OSError, msgspec.DecodeError):
         return []
-    if not state.peers or os.geteuid() != 0:
+    if not state.peers or find_missing_privileges() is not None:
         return []
     return [_check_encryption(state.link), _check_peers(state), _check_firewalls(state)]
 

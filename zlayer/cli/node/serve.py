@@ -15,6 +15,7 @@ import click
 from click.core import ParameterSource
 
 from zlayer.base.ca_bundles import import_aiohttp
+from zlayer.base.privileges import check_privileges
 from zlayer.base.settings import PREFIX, Settings, SourcedValue
 from zlayer.cli.deferred_imports import deferring
 from zlayer.cli.lazy import SETTINGS
@@ -62,6 +63,7 @@ def serve(**options: Any) -> None:
         return checked_settings(sources.read())
 
     settings = read_settings()
+    check_privileges("zlayer serve")
 
     # grpc reads this variable at import. The node's children call exec at once, so they need no support for fork.
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")

@@ -211,11 +211,11 @@ def test_doctor_and_setup_work_without_root() -> None:
     may_read = ("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")  # a checkout below /root
     prefix = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", *may_read)
     found = {entry["name"]: entry for entry in json.loads(run("doctor", "-o", "json", prefix=prefix).stdout)}
+    assert found["root"].pop("fix").startswith("run zlayer serve as root")
     assert found["root"] == {
         "name": "root",
         "is_good": False,
-        "found": "uid 65534",
-        "fix": "run zlayer serve as root",
+        "found": "uid 65534 lacks CAP_SYS_ADMIN, CAP_NET_ADMIN and write access to /sys/fs/cgroup",
     }
     assert run("setup", "--print", prefix=prefix).returncode == 0
 

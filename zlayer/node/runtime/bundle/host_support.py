@@ -8,6 +8,7 @@ import resource
 import stat
 from pathlib import Path
 
+from zlayer.base.privileges import read_capability_mask
 from zlayer.errors import ContainerStartError
 from zlayer.node.runtime.bundle.oci_config import ALL_CAPABILITIES, HostDevice
 from zlayer.node.runtime.bundle.sysctls import check_sysctls
@@ -85,7 +86,7 @@ def has_recursive_ro() -> bool:
 @functools.cache
 def own_capabilities() -> frozenset[str]:
     """Return the capabilities that this process can pass on: its bounding set (proc_pid_status(5))."""
-    mask = _mask("CapBnd")
+    mask = read_capability_mask("CapBnd")
     return frozenset(name for name in ALL_CAPABILITIES if mask >> _BITS[name] & 1)
 
 
@@ -136,7 +137,7 @@ def check_rlimits(spec: ContainerSpec, where: str = "") -> None:
 def _highest_limit(name: str) -> tuple[int, str, str]:
     """Return the highest hard limit that can be granted (negative: no limit), the reason, and how to raise it
     (setrlimit(2))."""
-    if not _mask("CapEff") >> CAP_SYS_RESOURCE & 1:
+    if not read_capability_mask("CapEff") >> CAP_SYS_RESOURCE & 1:
         own = resource.getrlimit(getattr(resource, f"RLIMIT_{name.upper()}"))[1] if _is_known(name) else -1
         why = f"zlayer's own hard limit is {own}, and it has no CAP_SYS_RESOURCE to exceed it"
         return own, why, "raise it for zlayer (LimitNOFILE= and the like in its unit)"
@@ -148,11 +149,3 @@ def _highest_limit(name: str) -> tuple[int, str, str]:
 
 def _is_known(name: str) -> bool:
     return hasattr(resource, f"RLIMIT_{name.upper()}")
-
-
-def _mask(field: str) -> int:
-    for line in Path("/proc/self/status").read_text().splitlines():
-        name, _, value = line.partition(":")
-        if name == field:
-            return int(value, 16)
-    return 0
