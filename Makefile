@@ -1,6 +1,7 @@
 # Development tasks. `make run` and `make test` install everything that they need.
 SHELL := /bin/bash
 PYTHON := .venv/bin/python
+PYTHON3 ?= python3
 export PYTHONDONTWRITEBYTECODE =
 PYTEST := $(PYTHON) -m pytest
 BUILD_SITE := PYTHONPATH=build/site-packages $(PYTHON) -m mkdocs build --strict
@@ -8,7 +9,7 @@ BUILD_SITE := PYTHONPATH=build/site-packages $(PYTHON) -m mkdocs build --strict
 XDIST := -n 4 --dist worksteal
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-test run test test-unit test-native test-sanitized test-all lint fmt bench bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-dns bench-api bench-scheduler fuzz soak faults clean dist dist-client docs need-root
+.PHONY: help setup setup-test run test test-more test-long test-unit test-sanitized test-all lint fmt bench bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-dns bench-api bench-scheduler fuzz soak faults clean dist dist-client docs need-root need-privileges
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -37,16 +38,25 @@ setup-long: # further requirements of the tests marked `long`
 	@[ -x build/oauth2-proxy/bin/oauth2-proxy ] || ! command -v micromamba >/dev/null || \
 	    micromamba create -q -y -p build/oauth2-proxy -c conda-forge oauth2-proxy=7.15
 
-run: need-root setup ## build the example images, start zlayer, deploy examples/simple.yaml, show its status; Ctrl-C removes all
+run: need-privileges setup ## build the example images, start zlayer, deploy examples/simple.yaml, show its status; Ctrl-C removes all
 	@exec .venv/bin/devctl run examples/simple.yaml
 
-test: need-root setup-test setup-debian13 ## linters and all tests except the long ones
-	@$(MAKE) --no-print-directory -k -j2 --output-sync=line lint test-native collected
-	$(PYTEST) $(XDIST) --again-alone -m 'not long' tests
+# The C runner and pytest list here each test that needs privileges which this process lacks.
+LEFT_OUT := build/left-out.txt
+test: export ZL_LEFT_OUT = $(CURDIR)/$(LEFT_OUT)
+test: setup-test ## linters, C tests, unit tests, and each main function on real containers; AREA=data: also the other tests of that package
+	@rm -f $(LEFT_OUT)
+	@$(MAKE) --no-print-directory -k -j2 --output-sync=line lint test-c collected TIER=first
+	$(PYTEST) $(XDIST) --again-alone --tier first --area '$(AREA)' tests
+	@[ ! -s $(LEFT_OUT) ] || echo "$$(wc -l <$(LEFT_OUT)) tests were left out ($(LEFT_OUT)), because $$($(CHECK_PRIVILEGES) 2>&1)"
+
+test-more: need-privileges setup-debian13 ## C tests with sanitizers, and all other tests except the long ones
+	@$(MAKE) --no-print-directory -k -j2 --output-sync=line test-c-variants collected TIER=more
+	$(PYTEST) $(XDIST) --again-alone --tier more tests
 
 .PHONY: collected
 collected: setup-test # compiles the tests once; otherwise each worker of a new clone would
-	$(PYTEST) -q --collect-only -m 'not long' tests >/dev/null
+	$(PYTEST) -q --collect-only --tier $(TIER) --area '$(AREA)' tests >build/collected.log || { tail -n 40 build/collected.log; exit 1; }
 
 test-unit: setup-unit ## tests that need neither root nor other programs
 	$(PYTEST) -q -m 'not root' tests/unit
@@ -57,24 +67,41 @@ setup-unit:
 
 # Below another make with -j, its limit applies.
 JOBS = $(if $(findstring jobserver,$(MAKEFLAGS)),,-j2)
-test-native: setup-debian13 ## C unit tests: plain, with ASan and UBSan, threaded ones with TSan; TLS tests also with OpenSSL 3.5
+.PHONY: test-c test-c-variants
+test-c: setup-unit ## C unit tests, and the corpora of the fuzz targets
 	$(MAKE) -s -C csrc $(JOBS) -k test
-	for name in conn_tls tls tls_session; do build/debian13/run csrc/build/release/loop/$${name}_test || exit 1; done
+
+test-c-variants: setup-debian13 # with ASan and UBSan, threaded ones with TSan, those of TLS with OpenSSL 3.5
 	$(MAKE) -s -C csrc $(JOBS) -k check-asan
 	$(MAKE) -s -C csrc $(JOBS) -k check-tsan
+	$(MAKE) -s -C csrc $(JOBS) $(TLS_TESTS)
+	for program in $(TLS_TESTS); do build/debian13/run csrc/$$program || exit 1; done
+TLS_TESTS = $(patsubst %,build/release/loop/%_test,conn_tls tls tls_session)
 
 ALL_THROUGH_THE_PLANE = $(patsubst %,tests/e2e/control/test_e2e_%.py,availability certificates deploy drain on_demand rollout) \
     $(patsubst %,tests/e2e/node/test_e2e_%.py,health layer4 outside routing tls tls_options)
-test-sanitized: need-root setup-test ## the data plane's tests with its ASan, UBSan and TSan builds
+test-sanitized: need-privileges setup-test ## the data plane's tests with its ASan, UBSan and TSan builds
 	$(MAKE) -s -C csrc -j2 SAN=address,undefined all
 	$(MAKE) -s -C csrc -j2 SAN=thread all
 	for variant in address-undefined thread; do \
 	    UBSAN_OPTIONS=print_stacktrace=1 ZLAYER_DATAPLANE=$(CURDIR)/csrc/build/$$variant/zlayer-dataplane \
 	    setarch -R $(PYTEST) -q $(XDIST) -m 'not long' tests/integration/node/dataplane $(ALL_THROUGH_THE_PLANE) || exit 1; done
 
-test-all: need-root setup-long setup-debian13 lint test-native test-sanitized ## `test`, the long tests, and `test-sanitized`
-	$(PYTEST) $(XDIST) -m 'not long' tests
-	@$(MAKE) --no-print-directory soak
+# The tests of these files belong to `soak`, `faults` and `test-cluster`.
+SOAK_TESTS = tests/integration/node/dataplane/test_dataplane_soak.py tests/integration/node/dataplane/hostile/test_dataplane_attacks.py
+FAULT_TESTS = tests/integration/node/dataplane/test_dataplane_faults.py tests/cluster/test_cluster_faults.py \
+    tests/cluster/test_cluster_server_faults.py
+CLUSTER_TESTS = tests/linearizability tests/cluster/test_cluster_chaos.py tests/cluster/test_cluster_lost_servers.py
+OTHER_LONG_TESTS = $(addprefix --ignore=,$(SOAK_TESTS) $(FAULT_TESTS) $(CLUSTER_TESTS)) tests
+# `test` and `test-more` use fixed seeds; the long suites draw new ones, and print them.
+test-all test-long test-sanitized soak faults: export ZLAYER_TEST_SEED ?= new
+test-all: export ZL_SEED ?= $(shell echo $$RANDOM)
+
+test-long: need-privileges setup-long setup-debian13 ## the long tests that have no other target; those that measure run last, one at a time
+	$(PYTEST) $(XDIST) -m 'long and not quiet' $(OTHER_LONG_TESTS); status=$$?; $(PYTEST) -s -m quiet $(OTHER_LONG_TESTS) && exit $$status
+
+test-all: need-privileges setup-long setup-debian13 lint test-c test-c-variants test-sanitized ## both tiers, `test-sanitized` and all long tests, with new seeds; repeats no failed test
+	$(PYTEST) $(XDIST) -m 'not quiet' tests; status=$$?; $(PYTEST) -s -m quiet tests && exit $$status
 
 .PHONY: test-server
 test-server: need-root ## tests on Debian servers in QEMU, from install to uninstall; PARTS="ufw join": only these; RELEASE=trixie or bullseye: Debian 13 or 11; DIST=dist: an archive of `make release`; DIST=source: none
@@ -87,17 +114,17 @@ test-arm64: need-root ## C tests and a node on an emulated arm64 server; PARTS="
 	@PYTHONPATH=tests $(PYTHON) -m machines.arm64 $(PARTS)
 
 .PHONY: test-apps
-test-apps: need-root ## real applications from their compose files, judged by their own clients; APPS="gitea django": only these
+test-apps: need-privileges ## real applications from their compose files, judged by their own clients; APPS="gitea django": only these
 	@packaging/bootstrap.sh node build example test long apps && packaging/docker.sh
 	@PYTHONPATH=tests $(PYTHON) -m apps $(APPS)
 
 .PHONY: test-cluster
-test-cluster: need-root setup-test ## three servers with random faults; SECONDS=60 SEED=7 FAILOVERS=5 change the run
+test-cluster: need-privileges setup-test ## three servers with random faults; SECONDS=60 SEED=7 FAILOVERS=5 change the run
 	CLUSTER_SECONDS=$(SECONDS) CLUSTER_SEED=$(SEED) CLUSTER_FAILOVERS=$(FAILOVERS) \
-	    $(PYTEST) -q -s tests/linearizability tests/cluster/test_cluster_chaos.py tests/cluster/test_cluster_lost_servers.py
+	    $(PYTEST) -q -s $(CLUSTER_TESTS)
 
 .PHONY: test-histories
-test-histories: need-root setup-test ## random operations and faults on a database; SIMULATED=5000 REAL=50 FIRST=0 change the run
+test-histories: need-privileges setup-test ## random operations and faults on a database; SIMULATED=5000 REAL=50 FIRST=0 change the run
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(SIMULATED),5000) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(REAL),50) --real --jobs 8
 
@@ -120,33 +147,33 @@ fmt: setup-test ## format Python and C in place
 
 bench: bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-connections bench-dns bench-api bench-scheduler ## all benchmarks; `make bench-proxy` and so on run a single one
 BENCH = @packaging/bootstrap.sh node build example test bench && $(PYTHON) -m benchmarks
-bench-proxy: need-root
+bench-proxy: need-privileges
 	@packaging/bootstrap.sh bench && packaging/debian13.sh nginx haproxy
 	$(BENCH) proxy $(BENCH_ARGS)
 	$(if $(findstring --case,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks proxy-connections $(BENCH_ARGS))
-bench-images: need-root
+bench-images: need-privileges
 	$(BENCH) images $(BENCH_ARGS)
-bench-runtime: need-root
+bench-runtime: need-privileges
 	$(BENCH) runtime $(BENCH_ARGS)
-bench-lifecycle: need-root
+bench-lifecycle: need-privileges
 	$(if $(findstring ship-,$(BENCH_ARGS))$(findstring stack-,$(BENCH_ARGS)),,$(BENCH) lifecycle $(BENCH_ARGS))
 	$(if $(findstring --case,$(subst --case stack-,,$(BENCH_ARGS))),,@$(MAKE) --no-print-directory bench-lifecycle-docker)
 	$(if $(findstring --case,$(subst --case ship-,,$(BENCH_ARGS))),,@$(MAKE) --no-print-directory bench-lifecycle-ship)
 .PHONY: bench-lifecycle-docker bench-lifecycle-ship
-bench-lifecycle-docker: need-root setup-test setup-long
+bench-lifecycle-docker: need-privileges setup-test setup-long
 	$(PYTHON) -m benchmarks lifecycle-docker $(BENCH_ARGS)
-bench-lifecycle-ship: need-root setup-test
+bench-lifecycle-ship: need-privileges setup-test
 	$(PYTHON) -m benchmarks lifecycle-ship $(BENCH_ARGS)
-bench-netlink: need-root
+bench-netlink: need-privileges
 	$(BENCH) netlink $(BENCH_ARGS)
 .PHONY: bench-connections
-bench-connections: need-root setup-test setup-long
+bench-connections: need-privileges setup-test setup-long
 	$(PYTHON) -m benchmarks connections $(BENCH_ARGS)
-bench-dns: need-root
+bench-dns: need-privileges
 	$(BENCH) dns $(BENCH_ARGS)
-bench-api: need-root
+bench-api: need-privileges
 	$(BENCH) api $(BENCH_ARGS)
-bench-scheduler: need-root
+bench-scheduler: need-privileges
 	$(BENCH) scheduler $(BENCH_ARGS)
 	$(if $(findstring --case,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks scheduler-nodes $(BENCH_ARGS))
 	$(if $(findstring --case,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks scheduler-agents $(BENCH_ARGS))
@@ -155,17 +182,14 @@ fuzz: setup-test ## fuzz all parsers with libFuzzer, ASan and UBSan, two at a ti
 	@packaging/bootstrap.sh fuzz
 	$(MAKE) -C csrc FUZZ=1 fuzz
 
-soak: need-root setup-long setup-debian13 ## only the long tests; those that measure run last, one at a time
-	$(PYTEST) $(XDIST) -m 'long and not quiet' tests; status=$$?; $(PYTEST) -s -m quiet tests && exit $$status
+soak: need-privileges setup-long setup-debian13 ## the data plane for half an hour under load, and under attacks
+	$(PYTEST) -s $(SOAK_TESTS)
 
-faults: need-root setup-long setup-debian13 ## inject faults under load and write tests/FAULTS.md
-	$(PYTEST) -q -s -m long tests/integration/node/dataplane/test_dataplane_faults.py tests/cluster/test_cluster_faults.py \
-	    tests/cluster/test_cluster_server_faults.py \
-	    tests/cluster/test_cluster_chaos.py::test_a_new_leader_decides_and_no_request_fails \
+faults: need-privileges setup-long setup-debian13 ## inject faults under load and write tests/FAULTS.md
+	$(PYTEST) -q -s -m long $(FAULT_TESTS) tests/cluster/test_cluster_chaos.py::test_a_new_leader_decides_and_no_request_fails \
 	    --faults-page tests/FAULTS.md
 
 DIST ?= dist
-PYTHON3 ?= python3
 dist: setup-unit ## a wheel for Python 3.11 and every later one, and the source archive, into dist/
 	rm -rf build/lib* build/bdist*
 	$(PYTHON) -c 'from setuptools.build_meta import build_sdist; build_sdist("$(DIST)")' >build/dist.log
@@ -173,7 +197,7 @@ dist: setup-unit ## a wheel for Python 3.11 and every later one, and the source 
 	@ls $(DIST)/*
 
 .PHONY: install
-install: need-root ## compile this source into /opt/zlayer and start it as this machine's node, or upgrade the node
+install: need-privileges ## compile this source into /opt/zlayer and start it as this machine's node, or upgrade the node
 	@rm -rf build/install
 	@$(PYTHON3) packaging/release/source.py build/install
 	@sh build/install/install.sh
@@ -183,10 +207,17 @@ ARCH ?= amd64 arm64
 RELEASE_URL ?=
 export RELEASE_URL
 .PHONY: release
-release: need-root ## archives with Python for x86-64 and arm64, install.sh and the client's wheel, into dist/; ARCH=amd64: only one; UNTESTED=1: also with outdated test reports
+release: ## all suites whose inputs have changed since they passed, and the archives, into dist/; DRY_RUN=1: only list the suites; SINCE=COMMIT: list those that later changes concern; UNTESTED=1: only the archives; ARCH=amd64: only one
+ifneq ($(DRY_RUN)$(SINCE),)
+	@$(PYTHON3) tools/release_checks.py --dry-run --since '$(SINCE)'
+else ifdef UNTESTED
+	@$(CHECK_ROOT)
 	@packaging/bootstrap.sh build release
-	@$(if $(UNTESTED),,$(PYTHON) tools/stale_reports.py)
 	@packaging/release/build.sh $(ARCH)
+else
+	@$(CHECK_PRIVILEGES)
+	@$(PYTHON3) tools/release_checks.py
+endif
 
 dist-client: ## a wheel with only the command line, for laptops (macOS, Linux), into dist/; PYTHON3=python3.12: another Python
 	@$(PYTHON3) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "This needs Python 3.11 or later. Type: make dist-client PYTHON3=python3.11")'
@@ -209,7 +240,7 @@ site: ## the docs as a site with search, into build/site
 	$(BUILD_SITE)
 	@echo "To read it at http://127.0.0.1:8000/, type: python3 -m http.server -b 127.0.0.1 -d build/site"
 
-pictures: need-root setup-long ## take the pictures in docs/pictures from a real node
+pictures: need-privileges setup-long ## take the pictures in docs/pictures from a real node
 	@PYTHONPATH=tests $(PYTHON) -m pictures
 
 clean: ## remove all build results (not .venv)
@@ -217,5 +248,12 @@ clean: ## remove all build results (not .venv)
 	rm -rf build dist zlayer/_bin zlayer/native/*.so .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache *.egg-info
 	rm -f .venv/native.sha256
 
+CHECK_ROOT = [ "$$(id -u)" = 0 ] || { echo "This needs root: type 'sudo make $(firstword $(MAKECMDGOALS))'." >&2; exit 1; }
 need-root:
-	@[ "$$(id -u)" = 0 ] || { echo "This needs root: type 'sudo make $(firstword $(MAKECMDGOALS))', or 'make test-unit' for what works for anyone." >&2; exit 1; }
+	@$(CHECK_ROOT)
+
+# Runs before the set-up, so with the system's Python.
+CHECK_PRIVILEGES = $(PYTHON3) -B -m zlayer.base.privileges make $(firstword $(MAKECMDGOALS))
+need-privileges:
+	@command -v $(PYTHON3) >/dev/null || { echo "This needs Python: type 'apt-get install -y python3'." >&2; exit 1; }
+	@$(CHECK_PRIVILEGES)

@@ -47,6 +47,8 @@ FUZZ_RUNS ?= 200000
 FUZZ_SEED ?=
 FUZZ_SECONDS ?= 600
 REPLAY_RUNS ?= 2000
+# The seed of tests and of the mutations in a replay; base/test.c has the same default.
+ZL_SEED ?= 1
 TEST_ARGS ?=
 LIBRARY ?= $(LIBRARIES)
 
@@ -126,7 +128,7 @@ NO_ASLR = $(if $(filter thread,$(SAN)),$(shell setarch -R true 2>/dev/null && ec
 %.passed: %
 	@$(NO_ASLR) $< $(TEST_ARGS)
 %.replayed: % %.inputs
-	@$< -runs=$(REPLAY_RUNS) -artifact_prefix=$<. $<.inputs
+	@$< -runs=$(REPLAY_RUNS) -seed=$(ZL_SEED) -artifact_prefix=$<. $<.inputs
 $(BUILD)/%.inputs: %.corpus corpus.py
 	@python3 corpus.py unpack $< $@
 

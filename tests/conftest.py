@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, settings
 from zlayer.base.decoding import prepare_decoders
 from zlayer.node.builds.build_cpus import BuildCpus
 
-pytest_plugins = ["rig.again_alone", "rig.shared_setup"]
+pytest_plugins = ["rig.again_alone", "rig.shared_setup", "rig.tiers"]
 
 # Some shells disable the cache of compiled Python files: then every process of a run would compile everything again.
 sys.dont_write_bytecode = False

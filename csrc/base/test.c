@@ -2,6 +2,7 @@
 /* The test runner. Runs all tests in one process, in the order of the file. A failed check jumps back to main(). */
 #include "base/test.h"
 
+#include <errno.h>
 #include <pthread.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -18,12 +19,14 @@
 
 #define TEST_LIMIT_S 60
 #define GUARDED_MAX  8192
+#define DEFAULT_SEED 1
 
 static struct zl_test *first, **last = &first;
 static const char *running;
 static jmp_buf after_failure;
 static pthread_t main_thread;
 static uint64_t seed;
+static bool is_left_out; /* the running test has called zl_test_leave_out */
 
 struct mapping {
     void *base;
@@ -50,6 +53,18 @@ void zl_test_failed(const char *file, int line, const char *format, ...) {
     va_end(args);
     if (!pthread_equal(pthread_self(), main_thread))
         abort();
+    longjmp(after_failure, 1);
+}
+
+void zl_test_leave_out(const char *reason) {
+    printf("%s: left out: %s\n", running, reason);
+    const char *path = getenv("ZL_LEFT_OUT");
+    FILE *list = path != NULL ? fopen(path, "ae") : NULL;
+    if (list != NULL) {
+        fprintf(list, "%s::%s\n", program_invocation_name, running);
+        fclose(list);
+    }
+    is_left_out = true;
     longjmp(after_failure, 1);
 }
 
@@ -143,7 +158,7 @@ static bool is_selected(const char *name, int argc, char **argv) {
 int main(int argc, char **argv) {
     bool verbose = argc > 1 && strcmp(argv[1], "-v") == 0;
     const char *given = getenv("ZL_SEED");
-    seed = given != NULL ? strtoull(given, NULL, 0) : zl_clock_now_ns();
+    seed = given != NULL ? strtoull(given, NULL, 0) : DEFAULT_SEED;
     main_thread = pthread_self();
     signal(SIGALRM, stop_slow_test);
     volatile int failed = 0, ran = 0; /* volatile: must survive longjmp */
@@ -157,8 +172,9 @@ int main(int argc, char **argv) {
         alarm(TEST_LIMIT_S);
         if (setjmp(after_failure) == 0)
             t->run();
-        else
+        else if (!is_left_out)
             failed++;
+        is_left_out = false;
         alarm(0);
         zl_test_fail_alloc(0);
         release_guarded();

@@ -61,7 +61,11 @@ uint8_t *zl_guarded(const void *ptr, size_t len);
 void zl_test_fail_alloc(uint64_t nth);
 uint64_t zl_test_alloc_calls(void);
 
-/* Return the seed of this run, for base/random.h. It is printed at the end, and can be set with ZL_SEED. */
+/* End the test without a result, because this process lacks a privilege. The runner prints the reason, and appends the
+ * test's name to the file that ZL_LEFT_OUT names. */
+void zl_test_leave_out(const char *reason) __attribute__((noreturn));
+
+/* Return the seed of this run, for base/random.h. It is printed at the end. ZL_SEED replaces the fixed default. */
 uint64_t zl_test_seed(void);
 
 #endif

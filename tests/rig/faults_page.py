@@ -85,7 +85,6 @@ class FaultsPage:
             title = head.partition("\n")[0]
             before = next((f"## {part}" for part in known.split("\n## ")[1:] if f"## {part}".startswith(title)), "")
             rows = self._rows[name]
-            tested = "`csrc`, `zlayer/node/dataplane`" if name == "fault" else "`csrc`, `zlayer`"
-            origin = f"Commit {commit}, {time.strftime('%Y-%m-%d')}. Tested: {tested}."  # for tools/stale_reports.py
+            origin = f"Commit {commit}, {time.strftime('%Y-%m-%d')}."
             parts.append(head + "\n".join(rows) + f"\n\n{origin}\n" if rows else before.rstrip() + "\n")
         self._path.write_text("\n".join(parts))

@@ -143,7 +143,7 @@ async def ask_all(project: Project, case: Case) -> dict[str, Answer]:
 
 
 def _cases() -> Iterator[Any]:
-    """Yield the projects. Debian has no package of Traefik, so the tests with it are not in `make test`."""
+    """Yield the projects. Debian has no package of Traefik, so the tests with it have the mark `long`."""
     for folder in sorted(PROJECTS.iterdir()):
         marks = [pytest.mark.long] if "traefik:" in (folder / "compose.yaml").read_text() else []
         yield pytest.param(folder.name, marks=marks)

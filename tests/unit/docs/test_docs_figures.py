@@ -32,7 +32,8 @@ def per_second(name):
 def quoted_faults():
     [row] = re.findall(r"^\| worker upgraded \|.*", (ROOT / "tests" / "FAULTS.md").read_text(), re.MULTILINE)
     times, requests, failed = (cell.strip() for cell in row.split("|")[2:5])
-    return f"{failed} of {requests} requests failed during {times} upgrades"
+    about = "over 400,000" if int(requests.replace(",", "")) > 400_000 else requests
+    return f"{'none' if failed == '0' else failed} of {about} requests failed during {times} upgrades"
 
 
 def pull_row(program, form):

@@ -1,0 +1,123 @@
+"""`make release` runs each suite once for the same inputs, and continues where it has stopped."""
+
+import runpy
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+TOOL = ROOT / "tools" / "release_checks.py"
+SUITES = runpy.run_path(str(TOOL))["SUITES"]
+TARGETS = [suite.target for suite in SUITES]
+ONLY_FOR_C = {"fuzz", "soak", "test-sanitized"}
+FILES = ("csrc/a.c", "csrc/a_test.c", "csrc/a_fuzz.corpus", "zlayer/data/b.py", "docs/c.md", "tests/FAULTS.md")
+# Each target logs its name, and runs the script build/NAME.sh if there is one.
+MAKEFILE = f"""\
+{" ".join(TARGETS)} release:
+\t@echo $@$(APPS) >>build/log; [ ! -e build/$@.sh ] || sh build/$@.sh
+"""
+
+
+def git(folder, *words):
+    argv = ["git", "-c", "user.name=t", "-c", "user.email=t@example.com", *words]
+    return subprocess.run(argv, cwd=folder, check=True, capture_output=True, text=True).stdout.strip()
+
+
+@pytest.fixture
+def clone(tmp_path):
+    for name, text in {**dict.fromkeys(FILES, "1"), "Makefile": MAKEFILE, ".gitignore": "build"}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    (tmp_path / "build").mkdir()
+    git(tmp_path, "init")
+    git(tmp_path, "add", ".")
+    git(tmp_path, "commit", "-m", "first")
+    return tmp_path
+
+
+def release(clone, *options):
+    """Return the exit code, the targets that ran, and the output."""
+    (clone / "build/log").write_text("")
+    done = subprocess.run([sys.executable, TOOL, *options], cwd=clone, capture_output=True, text=True)
+    return done.returncode, (clone / "build/log").read_text().split(), done.stdout + done.stderr
+
+
+def test_archives_are_built_after_the_suites_that_do_not_need_them(clone):
+    assert release(clone)[:2] == (0, [*TARGETS[:-2], "release", "test-server", "test-arm64"])
+
+
+def test_a_second_run_repeats_no_suite(clone):
+    release(clone)
+    assert release(clone)[:2] == (0, ["release"])
+
+
+def test_a_run_continues_with_the_suite_that_failed(clone):
+    (clone / "build/soak.sh").write_text("exit 1")
+    code, targets, output = release(clone)
+    assert (code, targets[-1], "`make soak` has failed" in output) == (1, "soak", True)
+    (clone / "build/soak.sh").unlink()
+    assert release(clone)[:2] == (0, ["soak", "fuzz", "release", "test-server", "test-arm64"])
+
+
+@pytest.mark.parametrize(
+    ("changed", "due"),
+    [
+        ("zlayer/data/b.py", set(TARGETS) - ONLY_FOR_C),
+        ("zlayer/data/new.py", set(TARGETS) - ONLY_FOR_C),
+        ("csrc/a.c", set(TARGETS)),
+        ("csrc/a_test.c", {"test", "test-more", "test-arm64"}),
+        ("docs/c.md", {"test", "test-more"}),
+        ("csrc/a_fuzz.corpus", set()),
+        ("tests/FAULTS.md", set()),
+    ],
+)
+def test_a_dry_run_lists_the_suites_that_a_change_concerns(clone, changed, due):
+    release(clone)
+    (clone / changed).write_text("2")
+    expected = [f"{target}: {changed} changed" for target in TARGETS if target in due]
+    for options in (["--dry-run"], ["--since", "HEAD"]):
+        code, targets, output = release(clone, *options)
+        assert (code, targets) == (0, [])
+        assert output.splitlines() == (expected or ["all suites have passed with these files"])
+    assert git(clone, "diff", "--cached") == ""
+
+
+def test_an_edit_during_the_run_does_not_count_as_tested(clone):
+    (clone / "build/fuzz.sh").write_text("echo 2 >csrc/a.c")
+    code, _, output = release(clone)
+    assert (code, "fuzz: csrc/a.c changed" in output) == (1, True)
+
+
+def test_a_variable_cannot_narrow_a_suite(clone, monkeypatch):
+    monkeypatch.setenv("APPS", "gitea")
+    assert "test-apps" in release(clone)[1]
+
+
+def test_a_suite_whose_tree_was_collected_runs_again(clone):
+    (clone / "docs/c.md").write_text("2")
+    release(clone)
+    git(clone, "checkout", ".")
+    git(clone, "prune")
+    assert "test: git no longer has" in release(clone, "--dry-run")[2]
+
+
+def test_an_unknown_commit_is_refused(clone):
+    code, _, output = release(clone, "--since", "1234567")
+    assert (code, "no commit 1234567" in output) == (2, True)
+
+
+@pytest.mark.parametrize("suite", SUITES, ids=TARGETS)
+def test_each_suite_names_a_target_and_existing_files(suite):
+    assert f"\n{suite.target}:" in (ROOT / "Makefile").read_text()
+    assert [path for path in suite.inputs if path[0] not in ":." and not any(ROOT.glob(path))] == []
+
+
+def test_make_release_runs_the_checks_unless_it_is_untested():
+    def list_steps(*words):
+        return subprocess.run(["make", "-n", "release", *words], cwd=ROOT, capture_output=True, text=True).stdout
+
+    assert ("release_checks.py" in list_steps(), "release/build.sh" in list_steps()) == (True, False)
+    untested = list_steps("UNTESTED=1")
+    assert ("release_checks.py" in untested, "release/build.sh" in untested) == (False, True)

@@ -1,0 +1,56 @@
+"""Each test that is not long belongs to exactly one tier, and tests that cannot run are listed."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+RIG = Path(__file__).parents[2] / "rig"
+FILES = {
+    "unit/test_a.py": {"unit": "", "unit_long": "long", "unit_root": "root"},
+    "e2e/data/test_b.py": {"smoke": "smoke", "data": "", "data_long": "long"},
+    "e2e/api/test_c.py": {"api": ""},
+}
+LACKING = "from rig import tiers\ntiers.find_missing_privileges = lambda: {!r}\npytest_plugins = ['rig.tiers']\n"
+
+
+def run_pytest(folder, *options, missing=None):
+    """Return the exit code, the tests that passed, and the output."""
+    (folder / "rig").mkdir()
+    shutil.copy(RIG / "tiers.py", folder / "rig")
+    (folder / "conftest.py").write_text(LACKING.format(missing))
+    for name, tests in FILES.items():
+        (folder / name).parent.mkdir(parents=True)
+        parts = (f"@pytest.mark.{mark or 'plain'}\ndef test_{test}(): pass\n" for test, mark in tests.items())
+        (folder / name).write_text("import pytest\n" + "".join(parts))
+    env = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "ZL_LEFT_OUT": str(folder / "left-out")}
+    argv = [sys.executable, "-m", "pytest", "-rp", "-Wignore", ".", *options]
+    done = subprocess.run(argv, cwd=folder, env=env, capture_output=True, text=True)
+    passed = [line.partition("::test_")[2] for line in done.stdout.splitlines() if line.startswith("PASSED")]
+    return done.returncode, passed, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    ("options", "tests"),
+    [
+        (["--tier=first"], ["smoke", "unit", "unit_root"]),
+        (["--tier=more"], ["api", "data"]),
+        (["--tier=first", "--area=data"], ["smoke", "data", "unit", "unit_root"]),
+    ],
+)
+def test_a_tier_has_its_tests(tmp_path, options, tests):
+    assert run_pytest(tmp_path, *options)[:2] == (0, tests)
+    assert not (tmp_path / "left-out").exists()
+
+
+def test_an_unknown_area_is_refused_with_the_known_ones(tmp_path):
+    code, _, output = run_pytest(tmp_path, "--tier=first", "--area=dta")
+    assert (code, "choose from: api data" in output) == (pytest.ExitCode.USAGE_ERROR, True)
+
+
+def test_tests_that_need_privileges_are_left_out_and_listed(tmp_path):
+    assert run_pytest(tmp_path, "--tier=first", missing="uid 0 lacks CAP_NET_ADMIN")[:2] == (0, ["smoke", "unit"])
+    assert (tmp_path / "left-out").read_text() == "unit/test_a.py::test_unit_root\n"

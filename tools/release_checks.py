@@ -1,0 +1,150 @@
+"""Runs all suites of a release and builds its archives: `make release`.
+
+build/release-checks.json has, for each suite, the git tree with which it last passed. A suite runs again only if its
+inputs differ from that tree, so the same command continues after a failure, a fix or an interruption.
+"""
+
+import argparse
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+RECORD = Path("build/release-checks.json")
+GIT_TIMEOUT_S = 120
+# These variables shorten a suite or select a part of it; such a run must not count as a pass.
+NARROWING = (
+    *("MAKEFLAGS", "PYTEST_ADDOPTS", "AREA", "APPS", "PARTS", "RELEASE", "LIBRARY", "FUZZ_SECONDS", "ZLAYER_SOAK_S"),
+    *("SECONDS", "FAILOVERS", "SIMULATED", "REAL", "DATA_MB"),
+)
+
+# Inputs are pathspecs (gitglossary(7)).
+RESULTS = (":!tests/FAULTS.md", ":!*.corpus")  # the suites themselves write these files
+C_PRODUCT = ("csrc", ":!*_test.c", ":!*_bench.c")
+DATA_PLANE = (*C_PRODUCT, "zlayer/node/dataplane", "tests/integration/node/dataplane")
+PRODUCT = (*C_PRODUCT, "zlayer", "client", "packaging", "examples", "setup.py", "pyproject.toml", "requirements.lock")
+ON_NODES = (*PRODUCT, "tests/rig", "tests/conftest.py")
+
+
+class Suite(NamedTuple):
+    """A target of the Makefile, and the files that can change its result."""
+
+    target: str
+    inputs: tuple[str, ...]
+    needs_archives: bool = False
+
+
+# Quick suites come first: a fix for one of their failures would repeat the slow ones.
+SUITES = (
+    Suite("test", (".",)),
+    Suite("test-more", (".",)),
+    Suite("test-sanitized", DATA_PLANE),
+    Suite("test-long", (*PRODUCT, "tests", "tools", "benchmarks/*.py", ":!tests/*.md")),
+    Suite("test-cluster", (*ON_NODES, "tests/cluster", "tests/linearizability")),
+    Suite("faults", (*ON_NODES, *DATA_PLANE, "tests/cluster")),
+    Suite("test-apps", (*ON_NODES, "tests/apps")),
+    Suite("test-histories", (*ON_NODES, "tests/histories")),
+    Suite("soak", DATA_PLANE),
+    Suite("fuzz", C_PRODUCT),
+    Suite("test-server", (*ON_NODES, "tests/machines", "README.md", "docs/install.md"), needs_archives=True),
+    Suite("test-arm64", ("csrc", "zlayer", "packaging", "setup.py", "tests/machines"), needs_archives=True),
+)
+
+
+def main() -> int:
+    """Run or list the suites that are due; return 0 if all have passed with the present files."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--dry-run", action="store_true", help="only list the suites that would run, with the reason")
+    parser.add_argument("--since", metavar="COMMIT", help="a dry run as if all suites had passed at this commit")
+    options = parser.parse_args()
+    if options.since and run_git("rev-parse", "--verify", f"{options.since}^{{tree}}", check=False) is None:
+        parser.error(f"this clone has no commit {options.since}")
+    passed = dict.fromkeys((suite.target for suite in SUITES), options.since) if options.since else read_record()
+    if options.dry_run or options.since:
+        print("\n".join(list_due(passed)) or "all suites have passed with these files")
+        return 0
+    has_archives = False
+    for suite in SUITES:
+        if suite.needs_archives and not has_archives:
+            if not run_make("release", "UNTESTED=1"):
+                return 1
+            has_archives = True
+        tree = write_working_tree()  # before the suite starts: an edit during its run does not count as tested
+        reason = explain_due(suite, passed.get(suite.target), tree)
+        print(f"==> {suite.target}: {reason or 'skipped, because it has passed with the same inputs'}", flush=True)
+        if reason:
+            if not run_make(suite.target, *([f"DIST={os.environ.get('DIST', 'dist')}"] * suite.needs_archives)):
+                return 1
+            passed[suite.target] = tree
+            write_record(passed)
+    if due := list_due(passed):
+        print("Files have changed during the checks. Type `make release` again for:", *due, sep="\n", file=sys.stderr)
+        return 1
+    print("All suites have passed, and the archives are built.")
+    return 0
+
+
+def list_due(passed: dict[str, str]) -> list[str]:
+    """Return a line for each suite that has not passed with the present files."""
+    tree = write_working_tree()
+    reasons = ((suite, explain_due(suite, passed.get(suite.target), tree)) for suite in SUITES)
+    return [f"{suite.target}: {reason}" for suite, reason in reasons if reason]
+
+
+def explain_due(suite: Suite, passed_tree: str | None, tree: str) -> str:
+    """Return why the suite must run; empty if it has passed with the same inputs."""
+    if passed_tree is None:
+        return "has not passed in this clone"
+    changes = run_git("diff-tree", "-r", "--name-only", passed_tree, tree, "--", *suite.inputs, *RESULTS, check=False)
+    if changes is None:
+        return "git no longer has the files with which it passed"  # `git gc` removes trees that no commit has
+    first, *others = changes.splitlines() or [""]
+    return first and f"{first}{f' and {len(others)} more' if others else ''} changed"
+
+
+def write_working_tree() -> str:
+    """Return the ID of a git tree with the present files, committed or not. Leaves the clone's index as it is."""
+    with tempfile.TemporaryDirectory() as folder:
+        index = shutil.copy2(str(run_git("rev-parse", "--git-path", "index")), folder)
+        run_git("add", "--all", index=index)
+        return str(run_git("write-tree", index=index))
+
+
+def read_record() -> dict[str, str]:
+    """Return the tree with which each suite last passed."""
+    return json.loads(RECORD.read_text()) if RECORD.exists() else {}
+
+
+def write_record(passed: dict[str, str]) -> None:
+    """Replace the record in one step, so that an interruption cannot damage it."""
+    RECORD.parent.mkdir(exist_ok=True)
+    draft = RECORD.with_suffix(".new")
+    draft.write_text(json.dumps(passed, indent=2) + "\n")
+    draft.replace(RECORD)
+
+
+def run_make(target: str, *variables: str) -> bool:
+    """Run a target, and return whether it succeeded. Each suite has its own deadlines."""
+    environment = {name: value for name, value in os.environ.items() if name not in NARROWING}
+    is_good = subprocess.run(["make", target, *variables], env=environment, check=False).returncode == 0
+    if not is_good:
+        print(f"`make {target}` has failed. After the fix, `make release` continues.", file=sys.stderr)
+    return is_good
+
+
+def run_git(*words: str, check: bool = True, index: str = "") -> str | None:
+    """Return git's output. If git fails, exit with its message; without `check`, return None."""
+    environment = {**os.environ, **({"GIT_INDEX_FILE": index} if index else {})}
+    argv = ["git", *words]
+    done = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=GIT_TIMEOUT_S, check=False)
+    if done.returncode != 0 and check:
+        sys.exit(f"The checks of a release need a git clone: {done.stderr.strip()}")
+    return done.stdout.strip() if done.returncode == 0 else None
+
+
+if __name__ == "__main__":
+    sys.exit(main())
