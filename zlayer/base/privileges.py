@@ -74,6 +74,6 @@ def read_capability_mask(field: str) -> int:
 
 if __name__ == "__main__":
     try:
-        check_privileges(" ".join(sys.argv[1:]))
+        check_privileges(f"`{' '.join(sys.argv[1:])}`")
     except PermissionLackingError as exc:
         sys.exit(str(exc))

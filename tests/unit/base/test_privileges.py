@@ -67,7 +67,7 @@ def test_root_without_capabilities_is_refused_before_anything_is_created(tmp_pat
 @pytest.mark.parametrize("target", ["run", "test-more"])
 def test_make_refuses_before_its_set_up(target):
     done = run("unshare", "--net", *WITHOUT_CAPABILITIES, "make", target, "MAKEFLAGS=")
-    assert (done.returncode, f"run make {target} " in done.stderr, "need-privileges" in done.stderr) == (2, True, True)
+    assert (done.returncode, f"`make {target}`" in done.stderr, "need-privileges" in done.stderr) == (2, True, True)
 
 
 @pytest.mark.root
