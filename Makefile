@@ -41,14 +41,15 @@ setup-long: # further requirements of the tests marked `long`
 run: need-privileges setup ## build the example images, start zlayer, deploy examples/simple.yaml, show its status; Ctrl-C removes all
 	@exec .venv/bin/devctl run examples/simple.yaml
 
-# The C runner and pytest list here each test that needs privileges which this process lacks.
+# The C runner and pytest list here, with the reason, each test that needs privileges which this process lacks.
 LEFT_OUT := build/left-out.txt
 test: export ZL_LEFT_OUT = $(CURDIR)/$(LEFT_OUT)
 test: setup-test ## linters, C tests, unit tests, and each main function on real containers; AREA=data: also the other tests of that package
 	@rm -f $(LEFT_OUT)
 	@$(MAKE) --no-print-directory -k -j2 --output-sync=line lint test-c collected TIER=first
 	$(PYTEST) $(XDIST) --again-alone --tier first --area '$(AREA)' tests
-	@[ ! -s $(LEFT_OUT) ] || echo "$$(wc -l <$(LEFT_OUT)) tests were left out ($(LEFT_OUT)), because $$($(CHECK_PRIVILEGES) 2>&1)"
+	@[ ! -s $(LEFT_OUT) ] || { $(CHECK_PRIVILEGES); echo "$$(wc -l <$(LEFT_OUT)) tests were left out, as $(LEFT_OUT) lists:"; \
+	    cut -f2 $(LEFT_OUT) | sort | uniq -c; }
 
 test-more: need-privileges setup-debian13 ## C tests with sanitizers, and all other tests except the long ones
 	@$(MAKE) --no-print-directory -k -j2 --output-sync=line test-c-variants collected TIER=more

@@ -2,7 +2,6 @@
 /* The test runner. Runs all tests in one process, in the order of the file. A failed check jumps back to main(). */
 #include "base/test.h"
 
-#include <errno.h>
 #include <pthread.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -16,6 +15,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/left_out.h"
 
 #define TEST_LIMIT_S 60
 #define GUARDED_MAX  8192
@@ -57,13 +57,7 @@ void zl_test_failed(const char *file, int line, const char *format, ...) {
 }
 
 void zl_test_leave_out(const char *reason) {
-    printf("%s: left out: %s\n", running, reason);
-    const char *path = getenv("ZL_LEFT_OUT");
-    FILE *list = path != NULL ? fopen(path, "ae") : NULL;
-    if (list != NULL) {
-        fprintf(list, "%s::%s\n", program_invocation_name, running);
-        fclose(list);
-    }
+    zl_report_left_out(running, reason);
     is_left_out = true;
     longjmp(after_failure, 1);
 }
@@ -161,7 +155,7 @@ int main(int argc, char **argv) {
     seed = given != NULL ? strtoull(given, NULL, 0) : DEFAULT_SEED;
     main_thread = pthread_self();
     signal(SIGALRM, stop_slow_test);
-    volatile int failed = 0, ran = 0; /* volatile: must survive longjmp */
+    volatile int failed = 0, left_out = 0, ran = 0; /* volatile: must survive longjmp */
     uint64_t start_ns = zl_clock_now_ns();
     for (struct zl_test *volatile t = first; t != NULL; t = t->next) {
         if (!is_selected(t->name, argc, argv))
@@ -172,7 +166,9 @@ int main(int argc, char **argv) {
         alarm(TEST_LIMIT_S);
         if (setjmp(after_failure) == 0)
             t->run();
-        else if (!is_left_out)
+        else if (is_left_out)
+            left_out++;
+        else
             failed++;
         is_left_out = false;
         alarm(0);
@@ -180,7 +176,7 @@ int main(int argc, char **argv) {
         release_guarded();
         ran++;
     }
-    printf("%s: %d tests, %d failed, %llu ms, seed %llu\n", argv[0], ran, failed,
+    printf("%s: %d tests, %d failed, %d left out, %llu ms, seed %llu\n", argv[0], ran, failed, left_out,
            (unsigned long long)((zl_clock_now_ns() - start_ns) / ZL_NS_PER_MS), (unsigned long long)seed);
     return failed > 0 || ran == 0 ? 1 : 0;
 }

@@ -61,8 +61,7 @@ uint8_t *zl_guarded(const void *ptr, size_t len);
 void zl_test_fail_alloc(uint64_t nth);
 uint64_t zl_test_alloc_calls(void);
 
-/* End the test without a result, because this process lacks a privilege. The runner prints the reason, and appends the
- * test's name to the file that ZL_LEFT_OUT names. */
+/* End the test without a result, because this process lacks a privilege. See base/left_out.h. */
 void zl_test_leave_out(const char *reason) __attribute__((noreturn));
 
 /* Return the seed of this run, for base/random.h. It is printed at the end. ZL_SEED replaces the fixed default. */

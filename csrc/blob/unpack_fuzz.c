@@ -10,7 +10,9 @@
 #include <unistd.h>
 
 #include "base/fuzz.h"
+#include "base/left_out.h"
 #include "blob/archive.h"
+#include "blob/can_unpack.h"
 #include "zl/blob.h"
 #include "zl/err.h"
 
@@ -67,6 +69,10 @@ static void remove_base(void) {
 static void outside_path(char *out, size_t size) { snprintf(out, size, "%s/outside", base); }
 
 static void create_base(void) {
+    if (!can_unpack()) {
+        zl_report_left_out("corpus", CANNOT_UNPACK);
+        exit(0);
+    }
     char path[64];
     ZL_FUZZ_REQUIRE(mkdtemp(base) != NULL);
     atexit(remove_base);

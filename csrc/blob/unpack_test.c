@@ -15,6 +15,7 @@
 
 #include "base/test.h"
 #include "blob/archive.h"
+#include "blob/can_unpack.h"
 #include "blob/names.h"
 #include "zl/blob.h"
 #include "zl/err.h"
@@ -27,6 +28,8 @@ struct place {
 };
 
 static struct place make_place(void) {
+    if (!can_unpack())
+        zl_test_leave_out(CANNOT_UNPACK);
     struct place p;
     snprintf(p.base, sizeof p.base, "/tmp/zt-unpack-XXXXXX");
     ZL_REQUIRE(mkdtemp(p.base) != NULL);

@@ -23,7 +23,7 @@
 /* Open a socket in a new network namespace; without root, also in a new user namespace. */
 static struct zl_netlink *open_in_new_namespace(void) {
     if (unshare(CLONE_NEWNET) == -1 && unshare(CLONE_NEWUSER | CLONE_NEWNET) == -1)
-        zl_test_leave_out("this process may not create a network namespace");
+        zl_test_leave_out("a network namespace needs CAP_SYS_ADMIN or a user namespace");
     struct zl_netlink *n = zl_netlink_open(NETLINK_ROUTE, 5000, -1);
     ZL_REQUIRE(n != NULL);
     struct zl_net_entry up = {.kind = ZL_NET_LINK, .link = LO, .flags = IFF_UP};

@@ -44,7 +44,7 @@ def check_c_code(pages: str, image: Path) -> None:
             size = server.run("getconf PAGESIZE").strip()
             assert size == str(int(pages.removesuffix("k")) << 10), size
             output = server.run(RUN_TESTS)
-            passed = sum(" 0 failed, " in line for line in output.splitlines())
+            passed = sum(" 0 failed, 0 left out, " in line for line in output.splitlines())
             if passed != len(programs):
                 raise ServerError(f"{passed} of {len(programs)} passed:\n{output}")
 

@@ -61,16 +61,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 class LeftOutList:
-    """Appends the name of each left-out test to a file, whose lines `make test` counts."""
+    """Appends each left-out test with its reason to a file, whose lines `make test` counts."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         """Append the test if it was skipped for lack of privileges."""
-        if report.skipped and f"{LEFT_OUT}: " in report.longreprtext:
+        if isinstance(report.longrepr, tuple) and (reason := report.longrepr[2].partition(f"{LEFT_OUT}: ")[2]):
             with self._path.open("a") as file:
-                file.write(f"{report.nodeid}\n")
+                file.write(f"{report.nodeid}\t{reason}\n")
 
 
 def _choose_tier(item: pytest.Item, first_folders: list[Path]) -> str:

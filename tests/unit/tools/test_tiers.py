@@ -53,4 +53,4 @@ def test_an_unknown_area_is_refused_with_the_known_ones(tmp_path):
 
 def test_tests_that_need_privileges_are_left_out_and_listed(tmp_path):
     assert run_pytest(tmp_path, "--tier=first", missing="uid 0 lacks CAP_NET_ADMIN")[:2] == (0, ["smoke", "unit"])
-    assert (tmp_path / "left-out").read_text() == "unit/test_a.py::test_unit_root\n"
+    assert (tmp_path / "left-out").read_text() == "unit/test_a.py::test_unit_root\tuid 0 lacks CAP_NET_ADMIN\n"
