@@ -113,7 +113,7 @@ enum zl_cache_result {
     ZL_CACHE_NO_LIFETIME = 8,
     ZL_CACHE_SET_COOKIE = 9,
     ZL_CACHE_PRIVATE = 10,     /* private or no-store */
-    ZL_CACHE_CREDENTIALS = 11, /* the request has some, and the response is not public */
+    ZL_CACHE_CREDENTIALS = 11, /* the request has some, and the response is not marked for all */
     ZL_CACHE_VARY = 12,
     ZL_CACHE_STATUS = 13,    /* the status concerns one request, or the response is a stream */
     ZL_CACHE_TOO_LARGE = 14, /* for an entry, or for the free memory */

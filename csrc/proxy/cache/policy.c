@@ -149,7 +149,10 @@ enum zl_cache_result zl_cache_judge(const struct zl_response *r, const struct zl
     allow_stale(terms, control, c->stale_s);
     if (terms->lifetime_s == 0 && terms->refresh_s == 0 && terms->error_s == 0 && !s.has_validator)
         return ZL_CACHE_NO_LIFETIME;
-    if (c->has_credentials && !terms->is_public)
+    /* Frameworks send `public` and `s-maxage` by default, also behind their own login: Next.js with every prerendered
+     * page. So only a setting that was written for this cache lets others have a member's response. */
+    bool is_for_all = source == OWN || (terms->is_public && c->defaults.is_public);
+    if (c->has_credentials && !is_for_all)
         return ZL_CACHE_CREDENTIALS;
     if (control->must_understand && !is_understood(r->status))
         return ZL_CACHE_STATUS;

@@ -10,7 +10,7 @@
 /* What the endpoint's `paths` say about a request. */
 struct zl_cache_defaults {
     uint32_t lifetime_s; /* for status 200 without a lifetime; 0: none */
-    bool is_public;      /* such responses also answer requests with credentials */
+    bool is_public;      /* requests with credentials store and use such responses, and public ones */
     bool is_off;         /* the request bypasses the cache */
 };
 

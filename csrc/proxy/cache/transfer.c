@@ -11,7 +11,7 @@
 #include "proxy/cache/table_internal.h"
 
 /* Raise the version also when key.c or policy.c become stricter: entries of the former rules must not answer. */
-static const uint8_t START[8] = {'Z', 'L', 'C', 'A', 1, 0, 0, 0};
+static const uint8_t START[8] = {'Z', 'L', 'C', 'A', 2, 0, 0, 0};
 
 #define BUFFER_BYTES   ((size_t)64 << 10)
 #define TEXT_MAX_BYTES ((size_t)128 << 10)

@@ -131,8 +131,8 @@ MISSES = {  # why the response was not stored, and what changes that
     "set-cookie": ("the response has Set-Cookie", "let the app set no cookie on this page"),
     "private": ("Cache-Control has private or no-store", "if all may see the page, let the app remove that"),
     "credentials": (
-        "the request has a cookie or login, and the response is not public",
-        "if the page is the same for all, send `Cache-Control: public`",
+        "the request has a cookie or login, so the response may be for its user alone",
+        "if all may see the page, send `Zlayer-Cache-Control: max-age=60`, or set `public: true` in `cache.paths`",
     ),
     "vary": ("the response has `Vary: *`, or the fields that it names are too long", ""),
     "status": ("the response is a part, a stream, or has a status that concerns only its request", ""),

@@ -13,6 +13,7 @@ from zlayer.model.edge.routing import Backend, Route
 
 FRESH = "Cache-Control: max-age=600"
 PUBLIC = "Cache-Control: public, max-age=600"
+FOR_ALL = "Zlayer-Cache-Control: max-age=600"  # also stored for requests with credentials
 EXPIRED = ("Cache-Control: max-age=600", "Age: 700")  # stored, but its lifetime ended 100 s ago
 
 

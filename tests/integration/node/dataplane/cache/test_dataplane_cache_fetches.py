@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from rig.node.dataplane.cache import EXPIRED, FRESH, PUBLIC, Site, cached, cached_site, result_of
+from rig.node.dataplane.cache import EXPIRED, FOR_ALL, FRESH, Site, cached, cached_site, result_of
 from rig.node.dataplane.h2_client import both
 from rig.node.dataplane.proxy import (
     Message,
@@ -170,7 +170,7 @@ async def test_no_copy_is_made_of_a_page_for_one_user_or_against_the_apps_will(p
     async with cached_site(plane, rules=HttpRules(compress=True)) as site:
         site.body = TEXT
         for target, field in (("/user", "Vary: Cookie"), ("/raw", "Cache-Control: no-transform"), ("/all", "A: 1")):
-            site.fields = (field, PUBLIC, "Content-Type: text/plain")
+            site.fields = (field, FOR_ALL, "Content-Type: text/plain")
             for _ in range(4):
                 await site.get(target, GZIP, "Cookie: a=1")
         await until_copied(site, "/all", GZIP)

@@ -6,7 +6,7 @@ import hashlib
 
 import msgspec
 import pytest
-from rig.node.dataplane.cache import EXPIRED, FRESH, PUBLIC, cached, cached_site, result_of
+from rig.node.dataplane.cache import EXPIRED, FOR_ALL, FRESH, PUBLIC, cached, cached_site, result_of
 from rig.node.dataplane.h2_client import both
 from rig.node.dataplane.proxy import (
     Message,
@@ -114,7 +114,7 @@ async def test_nothing_overrides_a_cookie_or_a_ban(plane: Plane) -> None:
         "Vary: *": "vary",
         "Vary: Accept, *": "vary",
     }
-    grants = ((), (PUBLIC,), ("Zlayer-Cache-Control: max-age=600",), ("CDN-Cache-Control: max-age=600",))
+    grants = ((), (PUBLIC,), (FOR_ALL,), ("CDN-Cache-Control: max-age=600",))
     async with cached_site(plane, cache=EVERY_PATH, rules=HttpRules(headers={"Set-Cookie": ""})) as site:
         for ban, result in bans.items():
             for grant in grants:
@@ -193,9 +193,27 @@ async def test_requests_with_credentials_store_and_use_only_public_responses(pla
             assert await site.twice(target) == STORED
             assert await site.result(target, field) == "credentials"
             assert await site.result(target) == "hit"
-        for number, grant in enumerate((PUBLIC, "Cache-Control: s-maxage=600", "CDN-Cache-Control: max-age=600")):
-            site.fields = (grant,)
-            assert [*await site.twice(f"/a{number}", field), await site.result(f"/a{number}")] == [*STORED, "hit"]
+        site.fields = (FOR_ALL,)
+        assert [*await site.twice("/all", field), await site.result("/all")] == [*STORED, "hit"]
+
+
+@pytest.mark.parametrize("grant", [PUBLIC, "Cache-Control: s-maxage=600", "CDN-Cache-Control: max-age=600"])
+async def test_a_frameworks_default_header_does_not_publish_a_members_page(plane: Plane, grant: str) -> None:
+    cache = Cache(paths={"/assets/*": CachedPath(lifetime_s=600, is_public=True)})
+    async with cached_site(plane, grant, cache=cache) as site:
+        for field in ("Cookie: session=ann", "Authorization: Bearer ann", "X-API-Key: ann"):
+            assert await site.twice("/", field) == ["credentials"] * 2
+        assert [await site.result("/"), await site.result("/", "Cookie: session=ann")] == STORED
+        assert await site.twice("/assets/a.js", "Cookie: session=ann") == STORED
+
+
+async def test_a_members_revalidation_does_not_renew_a_page_for_visitors(plane: Plane) -> None:
+    async with cached_site(plane, PUBLIC, "Age: 700", 'ETag: "a"') as site:
+        assert await site.result() == "stored"
+        site.status, site.fields = "304 Not Modified", (PUBLIC, "Age: 0")
+        assert (await site.get("/", "Cookie: session=ann")).body == b"1"
+        site.status, site.fields = "403 Forbidden", ()
+        assert (await site.get()).status == 403
 
 
 async def test_only_the_exact_spelling_of_a_public_path_answers_requests_with_credentials(plane: Plane) -> None:
@@ -235,15 +253,16 @@ async def test_behind_an_auth_service_only_public_responses_are_stored_and_each_
     async with cached_site(plane, FRESH) as site, http_backend(login_service) as login:
         asked = route(backend(login.port), service="login", hosts=("login.test",))
         plane.serve(cached(site.backend, rules=FORWARD), asked)
-        assert await site.twice("/", "User-Agent: ann") == ["credentials"] * 2
-        site.fields = (PUBLIC, "Vary: Remote-User")
+        for site.fields in ((FRESH,), (PUBLIC,)):  # the app may admit only some of the users
+            assert await site.twice("/", "User-Agent: ann") == ["credentials"] * 2
+        site.fields = (FOR_ALL, "Vary: Remote-User")
         assert (await site.get()).status == 403
         assert await site.twice("/", "User-Agent: ann") == await site.twice("/", "User-Agent: bob") == STORED
         for response in await both(plane, "GET", "/", "User-Agent: ann\r\nRemote-User: bob\r\n"):
-            assert (result_of(response), response.body) == ("hit", b"3")
+            assert (result_of(response), response.body) == ("hit", b"5")
         for response in await both(plane, "GET", "/", "Remote-User: ann\r\n"):
             assert (response.status, response.body, response.header("cache-status")) == (403, b"login", None)
-        site.fields = (PUBLIC,)
+        site.fields = (FOR_ALL,)
         renewed, other = await site.get("/a", "User-Agent: renewed"), await site.get("/a", "User-Agent: ann")
         assert (renewed.header("set-cookie"), renewed.header("cache-control")) == ("session=renewed", "no-store")
         assert (result_of(other), other.header("set-cookie")) == ("hit", None)
@@ -269,7 +288,7 @@ async def test_all_rules_run_before_the_lookup(plane: Plane) -> None:
     key = bytes(32)
     login = base64.b64encode(b"ann:secret")
     auth = HttpRules(auth=BasicAuth(secret="s", digests=key + hashlib.sha256(key + login).digest()))
-    async with cached_site(plane, PUBLIC) as site:
+    async with cached_site(plane, FOR_ALL) as site:
         assert await site.twice() == STORED
         for settings, status in (
             ({"rules": HttpRules(deny=("127.0.0.0/8",))}, 403),
