@@ -37,6 +37,11 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True):
     place: int = 0  # index of the endpoint in the caller's list
 
     @property
+    def is_routed(self) -> bool:
+        """Whether the endpoint gets the connections or requests of a shared port by their host and path."""
+        return self.transport in ("http", "https") and not self.is_aside
+
+    @property
     def owner(self) -> str:
         """Return `deployment.service.endpoint`, without unknown parts."""
         return ".".join(name for name in (self.deployment, self.service, self.endpoint) if name)
@@ -110,7 +115,7 @@ def find_conflicts(claims: Iterable[Claim]) -> Iterator[tuple[Claim, Claim, str]
         if first is not claim and (first.transport != claim.transport or claim.transport in ("tcp", "udp")):
             yield first, claim, _why_port(first, claim)
             continue
-        if claim.transport in ("tcp", "udp") or claim.is_aside:
+        if not claim.is_routed:
             continue
         place = (claim.address, claim.listen, claim.host)
         other = passthroughs.get(place) or (by_host.get(place) if claim.passthrough else None)
@@ -131,7 +136,7 @@ def find_mixed_headers(claims: Iterable[Claim]) -> Iterator[tuple[Claim, Claim, 
     header. Claims for redirects are ignored: they work with both."""
     found: dict[tuple[str, int, bool], Claim] = {}
     for claim in claims:
-        if claim.transport in ("tcp", "udp") or claim.is_aside:
+        if not claim.is_routed:
             continue
         found.setdefault((claim.address, claim.listen, claim.has_header), claim)
         other = found.get((claim.address, claim.listen, not claim.has_header))

@@ -132,6 +132,16 @@ async def test_a_branch_gets_nothing_outside_its_preview(tmp_path):
         assert (await ship(api, with_web("env: {A: $S:test}"))).status == 201
 
 
+async def test_a_branch_cannot_make_a_shared_port_expect_a_proxy_header(tmp_path):
+    text = FILE.replace("protocol: http,", "protocol: https, proxy_protocol: in,")
+    plain = "{web: {endpoints: [{name: web, protocol: http, port: 80, expose: public, proxy_protocol: in}]}}"
+    async with production(tmp_path, text) as api:
+        refused = await ship(api, text.replace("max: 2", f"max: 2, services: {plain}"))
+        assert refused.status == 403
+        assert "does not expect a PROXY header" in str(refused.json)
+        assert (await ship(api, text)).status == 201
+
+
 async def test_a_preview_does_not_take_the_volumes_of_an_earlier_deployment(tmp_path):
     async with production(tmp_path) as api:
         await api.cache.write(api.tables, (), [api.tables.volumes.op_put((NAME, "db"), VolumeRecord(node=None))])

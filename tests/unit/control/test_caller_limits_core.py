@@ -68,6 +68,7 @@ def test_every_field_of_the_spec_declares_whether_it_leads_outside_its_deploymen
 BANK = public("host: bank.example")
 FOLDER = "volumes: [{host: /srv/shop, target: /data, read_only: true}]"
 SHARED = "host: bank.example, path: /shop"
+BEHIND_BALANCER = "host: shop.example, protocol: http, proxy_protocol: in"
 FORWARD = "host: shop.example, auth: {forward: web.bank, path: /check}"
 # For each field that leads outside: what shop asks for, what it has, what bank has, and a part of the refusal
 REFUSED = {
@@ -85,6 +86,7 @@ REFUSED = {
     "Endpoint.tls": (public(f"{SHARED}, tls: on_demand"), public(SHARED), BANK, "must stay"),
     "Endpoint.tls_options": (public(SHARED + ", tls_options: {min_version: '1.3'}"), public(SHARED), BANK, "must stay"),
     "Endpoint.redirect_https": (public(f"{SHARED}, redirect_https: false"), public(SHARED), BANK, "must stay"),
+    "Endpoint.proxy_protocol": (public(BEHIND_BALANCER), "", BANK, "port 80 does not expect a PROXY header"),
     "Endpoint.tls_secret": (public("host: a.example, tls: manual, tls_secret: bank"), "", "", "certificate bank"),
     "Endpoint.dns": (public("host: www.example, dns: auto"), public("host: www.example"), "", "DNS records of www"),
     "OidcAuth.provider": (public("host: a.example, auth: {oidc: staff, users: ['@a.example']}"), "", "", "staff"),
@@ -129,6 +131,13 @@ def test_a_limited_caller_keeps_an_outside_name_but_cannot_add_it(field: str) ->
     assert expected in refusal(asked, shop=shop, bank=bank, limits=limits)
     assert refusal(asked, shop=asked, bank=bank, limits=limits) == ""
     assert refusal(asked, shop=shop, bank=bank, limits=UNLIMITED) == ""
+
+
+def test_a_limited_caller_asks_for_a_proxy_header_only_where_the_port_expects_one() -> None:
+    asked, bank = public(BEHIND_BALANCER), "host: bank.example, proxy_protocol: in"
+    assert "port 80 does not expect" in refusal(asked, bank=public(f"{bank}, protocol: https"))  # it only redirects
+    assert refusal(asked, bank=public(f"{bank}, protocol: http")) == ""
+    assert refusal(asked.replace(": in", ": out"), bank=BANK) == ""
 
 
 @pytest.mark.parametrize(

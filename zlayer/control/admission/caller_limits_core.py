@@ -16,7 +16,7 @@ from zlayer.errors import ForbiddenError
 from zlayer.model.cluster import IMAGES_PORT, JOIN_PORT, LINK_PORT, MESH_PORT, PEER_PORT, STORE_PORT
 from zlayer.model.deployment import Deployment, needs_plain_http
 from zlayer.model.previews import PREVIEW
-from zlayer.spec import ANY_HOST, claims_of
+from zlayer.spec import ANY_HOST, Claim, claims_of
 
 _MAX_SHOWN = 5
 
@@ -63,6 +63,7 @@ def check_caller_limits(
         _refuse_new_environment(spec, own, limits),
         _refuse_hosts(spec, own, others, config),
         _refuse_ports(spec, own, config),
+        refuse_proxy_headers(spec, (*own, *others), config),
         _refuse_host_uses(spec, own, others, api_hosts, config),
     )
     for why, where in itertools.chain(*found, _refuse_names(spec, own, others, limits)):
@@ -133,6 +134,23 @@ def _refuse_ports(spec: Deployment, own: Sequence[Deployment], config: Config) -
     """No port is free: the proxy gets it from a program of the machine, such as sshd or the API, when that restarts."""
     kept = {port for one in own for port in _find_ports(one, config)}
     return ((f"port {port} is new", where) for port, where in _find_ports(spec, config).items() if port not in kept)
+
+
+def refuse_proxy_headers(spec: Deployment, deployed: Iterable[Deployment], config: Config) -> Iterator[tuple[str, str]]:
+    """Yield reason and place for each endpoint that would make a port of HTTP or HTTPS expect a PROXY header. The port
+    would then refuse the visitors of all deployments, also those that it only redirects to https."""
+
+    def find_claims(one: Deployment) -> Iterator[Claim]:
+        claims = claims_of(one, http_port=config.http_port, https_port=config.https_port)
+        return (claim for claim in claims if claim.has_header and claim.is_routed)
+
+    asked = list(find_claims(spec))
+    trusted = (one for one in deployed if asked and not one.branch)
+    expecting = {(claim.address, claim.listen) for one in trusted for claim in find_claims(one)}
+    for claim in asked:
+        if (claim.address, claim.listen) not in expecting:
+            why = f"port {claim.listen} does not expect a PROXY header, and all its clients would have to send one"
+            yield why, f"services.{claim.service}.endpoints.{claim.endpoint}.proxy_protocol"
 
 
 def _refuse_names(

@@ -21,7 +21,7 @@ Kind: TypeAlias = Literal["image", "login", "certificate", "dns", "provider", "s
 _SYSTEM_PATHS = frozenset({"/usr", "/usr/share/zoneinfo", "/etc/localtime", "/etc/timezone", "/etc/ssl/certs"})
 
 # "app": caller_limits_core checks who may create an environment.
-# "host": caller_limits_core compares hosts by the requests that they get, and public ports.
+# "host": caller_limits_core compares hosts by the requests that they get, public ports, and their PROXY headers.
 # "secret": secrets_core checks the secret's grants, for every caller.
 OUTSIDE: Mapping[str, Kind | Literal["app", "host", "secret"]] = MappingProxyType(
     {
@@ -46,6 +46,7 @@ OUTSIDE: Mapping[str, Kind | Literal["app", "host", "secret"]] = MappingProxyTyp
         "Endpoint.tls": "host",
         "Endpoint.tls_options": "host",
         "Endpoint.redirect_https": "host",
+        "Endpoint.proxy_protocol": "host",
         "Endpoint.tls_secret": "certificate",
         "Endpoint.dns": "dns",
         "OidcAuth.provider": "provider",
@@ -92,7 +93,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Overlay": "enabled encrypted isolated",
         "Join": "mode scope",
         "Endpoint": "name strip_prefix for_cluster lb hash_on upstream upstream_tls timeouts limits retries "
-        "proxy_protocol access_log access_log_sample trace_sample hidden sticky canonical_host redirects headers "
+        "access_log access_log_sample trace_sample hidden sticky canonical_host redirects headers "
         "request_headers security_headers compress add_prefix respond robots allow deny auth cors error_pages cache",
         "Cache": "paths stale_s ignore_query",
         "CachedPath": "lifetime_s is_public",

@@ -8,6 +8,8 @@ from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
+from zlayer.config import Config
+from zlayer.control.admission.caller_limits_core import refuse_proxy_headers
 from zlayer.control.admission.outside_names_core import find_outside_names, repository_of
 from zlayer.errors import ConflictError, ForbiddenError
 from zlayer.model.deployment import (
@@ -135,7 +137,12 @@ def _scale_of(service: Service) -> Scale:
 
 
 def check_preview(
-    spec: Deployment, records: Mapping[str, DeploymentRecord], api_hosts: Collection[str], *, has_leftovers: bool
+    spec: Deployment,
+    records: Mapping[str, DeploymentRecord],
+    api_hosts: Collection[str],
+    config: Config,
+    *,
+    has_leftovers: bool,
 ) -> None:
     """Raise ForbiddenError if a preview reaches beyond itself, and ConflictError if it cannot be created.
 
@@ -147,9 +154,10 @@ def check_preview(
     if spec.key not in records:
         _check_new(spec, policy, records, has_leftovers=has_leftovers)
     _check_data(spec, policy, records.get(spec.key))
-    others = (record.spec for key, record in records.items() if key != spec.key)
+    others = [record.spec for key, record in records.items() if key != spec.key]
     taken = {*api_hosts, *(host for other in others for _, endpoint in _endpoints(other) for host in endpoint.hosts)}
     refusals = dict(_refuse_names(spec, production.spec))
+    refusals |= {where: why for why, where in refuse_proxy_headers(spec, others, config)}
     for service, endpoint in _endpoints(spec):
         if why := _refuse_endpoint(endpoint, production.spec, policy) or _refuse_hosts(
             spec, service, endpoint, policy, taken

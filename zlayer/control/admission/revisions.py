@@ -132,7 +132,7 @@ def check_limits(stored: StoredState, spec: Deployment, limits: CallerLimits) ->
     own_hosts = api_hosts(record.value for record in providers)
     if spec.branch:
         records = {key[0]: record.value for key, record in stored.cache.snapshot(stored.tables.deployments).items()}
-        check_preview(spec, records, own_hosts, has_leftovers=_has_leftovers(stored, spec.key))
+        check_preview(spec, records, own_hosts, stored.config, has_leftovers=_has_leftovers(stored, spec.key))
     check_caller_limits(spec, deployed, limits, stored.config, own_hosts)
 
 
