@@ -3,6 +3,7 @@
 import msgspec
 
 LABEL = "builder"  # a node builds images only if it has this label
+FOR_PREVIEWS = "previews"  # with this value, the label also admits callers who may deploy only previews
 ORDER_FILE = "order.json"  # names in the archive that the client sends
 CONTEXT_FOLDER = "context"
 SECRETS_FOLDER = "secrets"
@@ -55,6 +56,8 @@ class BuilderView(msgspec.Struct, frozen=True, kw_only=True):
     node: str
 
 
-def may_build(labels: dict[str, str]) -> bool:
-    """Return whether a node with these labels builds images. Pure."""
-    return labels.get(LABEL, "no").lower() not in ("no", "false", "0")
+def may_build(labels: dict[str, str], *, is_deployer: bool = True) -> bool:
+    """Return whether a node with these labels builds a caller's images. Pure. `is_deployer`: False for a caller who may
+    deploy only previews. A build has the node's network, so it reaches production."""
+    value = labels.get(LABEL, "no").lower()
+    return value not in ("no", "false", "0") if is_deployer else value == FOR_PREVIEWS

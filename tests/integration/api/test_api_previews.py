@@ -206,6 +206,25 @@ async def test_a_token_for_previews_changes_nothing_else(tmp_path):
         assert statuses == [403, 403, 403, 204, 204]
 
 
+async def test_a_key_for_previews_builds_only_on_a_node_whose_label_admits_it(tmp_path):
+    async with production(tmp_path) as api, reached(api) as remote:
+        asked = ApiKeyRequest(name="agent", deployments=("shop",), previews=True)
+        agent, app = (await api.access.create_key(asked, "root")).key, await remote.token("deployer", "shop")
+        [node] = [record.value.name for record in api.cache.snapshot(api.tables.nodes).values()]
+        await api.until(lambda: api.cache.snapshot(api.tables.stats))
+
+        async def find_builder(token):
+            return [(await remote.get(f"/api/v1/builds/builder?builder={name}", token)).status for name in ("", node)]
+
+        await api.zlayer("node", "label", node, "builder=yes")
+        assert (await find_builder(agent), await find_builder(app)) == ([404, 403], [200, 200])
+        for name, status in (("", 404), (node, 403)):
+            refused = await remote.request("PUT", f"/api/v1/builds?builder={name}", token=agent)
+            assert (refused.status, "builder=previews" in refused.json["fix"]) == (status, True)
+        await api.zlayer("node", "label", node, "builder=previews")
+        assert await find_builder(agent) == await find_builder(app) == [200, 200]
+
+
 @pytest.mark.long
 async def test_ship_previews_the_branch_that_is_checked_out(tmp_path):
     (folder := tmp_path / "app").mkdir()

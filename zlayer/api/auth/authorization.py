@@ -80,12 +80,16 @@ def is_own_preview(request: Request[Any, Any, Any], spec: Deployment) -> bool:
     return isinstance(principal, Principal) and may_deploy_preview(principal, spec)
 
 
+def has_route_role(request: Request[Any, Any, Any]) -> bool:
+    """Return whether the caller has the route's role; False: it came to the route only by its previews."""
+    principal = request.scope.get(PRINCIPAL)
+    return not isinstance(principal, Principal) or principal.may(request.scope["route_handler"].opt["role"])
+
+
 def check_role(request: Request[Any, Any, Any], spec: Deployment) -> None:
     """Raise ForbiddenError if the caller came to the route only by its previews, and `spec` is none of them."""
     principal = request.scope.get(PRINCIPAL)
-    if not isinstance(principal, Principal) or principal.may(request.scope["route_handler"].opt["role"]):
-        return
-    if not may_deploy_preview(principal, spec):
+    if isinstance(principal, Principal) and not has_route_role(request) and not may_deploy_preview(principal, spec):
         raise ForbiddenError(
             f"{principal.name} may not change {spec.name}",
             why=f"this {principal.kind} may only change the previews of {', '.join(principal.previews)}",

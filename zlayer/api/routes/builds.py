@@ -9,14 +9,14 @@ import msgspec
 from litestar import Controller, Request, Response, get, put
 from litestar.params import FromQuery
 
-from zlayer.api.auth.authorization import limits_of
+from zlayer.api.auth.authorization import has_route_role, limits_of
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import Deps, ServerDeps
 from zlayer.api.problems import problems
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
-from zlayer.errors import ConflictError, InvalidError, NotFoundError, ZlayerError
+from zlayer.errors import ConflictError, ForbiddenError, InvalidError, NotFoundError, ZlayerError
 from zlayer.link.work import BuildImage
-from zlayer.model.builds import BuilderView, BuildLine, BuiltImage, may_build
+from zlayer.model.builds import FOR_PREVIEWS, BuilderView, BuildLine, BuiltImage, may_build
 from zlayer.model.node import NodeRecord
 from zlayer.node.builds import FrameKind, encode_frame, read_frames
 from zlayer.node.images import Images
@@ -32,12 +32,14 @@ class BuildRoutes(Controller):
     opt = {"role": "deployer", "scope": "own", "previews": True}  # noqa: RUF012
 
     @get("/builder", responses=problems(404, 409))
-    async def get_builder(self, deps: Deps, builder: FromQuery[str] = "") -> BuilderView:
+    async def get_builder(
+        self, deps: Deps, request: Request[Any, Any, Any], builder: FromQuery[str] = ""
+    ) -> BuilderView:
         """Return the node that would build an image: `builder`, or the first one with the label `builder`.
 
-        409 if that node lacks the label.
+        409 if that node lacks the label. A caller who may deploy only previews needs a node with `builder=previews`.
         """
-        return BuilderView(node=_find_builder(deps, builder).name)
+        return BuilderView(node=_find_builder(deps, builder, is_deployer=has_route_role(request)).name)
 
     @put(
         "",
@@ -54,7 +56,7 @@ class BuildRoutes(Controller):
         The body is a tar archive with `order.json`, the folder `context`, and files of secrets in `secrets`. The
         response is a stream of JSON lines; the last one has the image or the error.
         """
-        node = _find_builder(deps, builder)
+        node = _find_builder(deps, builder, is_deployer=has_route_role(request))
         log_write(request, "build-image", "", node=node.name)
         answer = deps.nodes.stream(node.id, BuildImage(), (sender := _Sender(request.stream())).chunks())
         lines = await start_stream(_stream_lines(answer, sender, deps.node.images, limits_of(request)))
@@ -77,21 +79,30 @@ class _Sender:
         yield encode_frame(FrameKind.WANTED, msgspec.json.encode(await self.wanted))
 
 
-def _find_builder(deps: ServerDeps, name: str) -> NodeRecord:
-    """Return the node called `name`, else any that builds images. Raises NotFoundError, ConflictError."""
+def _find_builder(deps: ServerDeps, name: str, *, is_deployer: bool) -> NodeRecord:
+    """Return the node called `name`, else any that builds the caller's images. Raises NotFoundError, ConflictError,
+    ForbiddenError."""
+    label = f"builder={'yes' if is_deployer else FOR_PREVIEWS}"
     if name:
         node = deps.cluster_nodes.find(name)
         if not may_build(node.labels):
             raise ConflictError(
                 f"{node.name} builds no images",
                 why="it lacks the label `builder`: a build runs foreign programs as root beside its services",
-                fix=f"zlayer node label {node.name} builder=yes",
+                fix=f"zlayer node label {node.name} {label}",
+            )
+        if not may_build(node.labels, is_deployer=is_deployer):
+            raise ForbiddenError(
+                f"you may not build on {node.name}",
+                why="you may deploy only previews, and a build reaches the node and the services of production",
+                fix=f"build here, without --builder; or, to allow that: zlayer node label {node.name} {label}",
             )
         return node
     reporting = (node for node, stats in deps.deployments.nodes() if stats is not None)
-    found = next((node for node in reporting if may_build(node.labels)), None)
+    found = next((node for node in reporting if may_build(node.labels, is_deployer=is_deployer)), None)
     if found is None:
-        raise NotFoundError("the cluster has no builder node", fix="zlayer node label NODE builder=yes")
+        what = "the cluster has no builder node" + ("" if is_deployer else " for previews")
+        raise NotFoundError(what, fix=f"zlayer node label NODE {label}")
     return found
 
 

@@ -39,8 +39,8 @@ def choose_builder(client: ApiClient, name: str = "") -> Builder:
             raise
         try:
             return NodeBuilder(client, client.get(f"{PATH}/builder", BuilderView).node)
-        except ApiError:
-            fix = f"{exc.fix}; or let a node build: zlayer node label NODE builder=yes"
+        except ApiError as refusal:
+            fix = f"{exc.fix}; or let a node build: {refusal.fix}"
             raise MissingToolError(exc.what, why=exc.why, fix=fix) from None
 
 
