@@ -389,6 +389,7 @@ OCI_HOLDER = oci/holder.c oci/relay.c
 FILES_SOURCES = \
     files/etag.c \
     files/fields.c \
+    files/guards.c \
     files/media_type.c \
     files/site.c \
 

@@ -2,6 +2,7 @@
 /* The input is a request. No decoded name leaves the site or is hidden, and no part lies outside the file. */
 #include "base/fuzz.h"
 #include "files/fields.h"
+#include "files/guards.h"
 #include "files/media_type.h"
 
 static void check_name(struct zl_str path) {
@@ -12,6 +13,7 @@ static void check_name(struct zl_str path) {
     ZL_FUZZ_REQUIRE(strstr(name, "//") == NULL && strstr(name, "/.") == NULL);
     ZL_FUZZ_REQUIRE(name[0] != '.' || strcmp(name, ".well-known") == 0 || strncmp(name, ".well-known/", 12) == 0);
     ZL_FUZZ_REQUIRE(zl_files_is_below(name, name) && zl_files_is_below(name, "/"));
+    ZL_FUZZ_REQUIRE(!zl_guards_admit(ZL_STR("o/,c/"), name, name) && zl_guards_admit(ZL_STR("l/"), name, name));
     ZL_FUZZ_REQUIRE(strchr(zl_files_media_type(name), '/') != NULL);
 }
 
@@ -20,6 +22,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *in, size_t in_len) {
     const struct zl_http_limits limits = ZL_HTTP_LIMITS_DEFAULT;
     struct zl_request r;
     check_name(zl_str_of(in, in_len));
+    zl_guards_admit(zl_str_of(in, in_len), "a/b", "a/b.html.gz");
     if (zl_request_parse(&r, in, in_len, &limits) <= 0)
         return 0;
     check_name(r.path);

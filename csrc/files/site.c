@@ -15,6 +15,7 @@
 
 #include "base/assert.h"
 #include "files/fields.h"
+#include "files/guards.h"
 #include "files/media_type.h"
 #include "zl/err.h"
 
@@ -33,6 +34,8 @@ struct search {
     struct zl_site *site;
     const struct zl_request *request;
     struct zl_site_answer *answer;
+    const char *name;     /* in the request; NULL: no file can have it */
+    struct zl_str guards; /* see guards.h */
     struct file file;
     int error; /* errno of a file that may exist, but could not be opened; 0: none */
     bool is_immutable;
@@ -60,8 +63,18 @@ static int open_file(struct file *file, int folder_fd, const char *name, const c
     return ENOENT;
 }
 
+/* As open_file. A file whose rules the request has not passed counts as missing. */
+static int open_admitted(const struct search *s, struct file *file, int folder_fd, const char *name,
+                         const char *suffix) {
+    int error = open_file(file, folder_fd, name, suffix);
+    if (error != 0 || zl_guards_admit(s->guards, s->name, file->name))
+        return error;
+    close(file->fd);
+    return ENOENT;
+}
+
 static bool find(struct search *s, int folder_fd, const char *name, const char *suffix) {
-    int error = open_file(&s->file, folder_fd, name, suffix);
+    int error = open_admitted(s, &s->file, folder_fd, name, suffix);
     bool is_missing = error == ENOENT || error == ENOTDIR || error == ENAMETOOLONG || error == EXDEV ||
                       error == ELOOP || error == ENXIO;
     if (error != 0 && !is_missing)
@@ -183,7 +196,7 @@ static const char *choose_coding(struct search *s, bool *has_codings) {
     const struct zl_headers *h = &s->request->fields;
     struct file other;
     for (size_t i = 0; i < sizeof CODINGS / sizeof *CODINGS; i++) {
-        if (open_file(&other, s->file.folder_fd, s->file.name, CODINGS[i][1]) != 0)
+        if (open_admitted(s, &other, s->file.folder_fd, s->file.name, CODINGS[i][1]) != 0)
             continue;
         *has_codings = true;
         if (zl_files_accepts(h, ZL_STR("accept-encoding"), zl_str_of(CODINGS[i][0], strlen(CODINGS[i][0])))) {
@@ -257,8 +270,7 @@ static enum outcome find_named(struct search *s, const char *name) {
 
 static enum outcome find_any(struct search *s) {
     const struct zl_site *site = s->site;
-    char name[ZL_FILE_NAME_MAX_BYTES];
-    enum outcome outcome = zl_files_decode_name(s->request->path, name) ? find_named(s, name) : FOUND_NOTHING;
+    enum outcome outcome = s->name != NULL ? find_named(s, s->name) : FOUND_NOTHING;
     if (outcome != FOUND_NOTHING || s->error != 0)
         return outcome;
     s->depends_on_accept = site->fallback != NULL;
@@ -269,7 +281,13 @@ static enum outcome find_any(struct search *s) {
 }
 
 void zl_site_answer(struct zl_site *site, const struct zl_request *r, struct zl_site_answer *answer) {
-    struct search s = {.site = site, .request = r, .answer = answer};
+    char name[ZL_FILE_NAME_MAX_BYTES];
+    const struct zl_header *guards = zl_headers_find_name(&r->fields, ZL_STR("zlayer-guards"));
+    struct search s = {.site = site,
+                       .request = r,
+                       .answer = answer,
+                       .name = zl_files_decode_name(r->path, name) ? name : NULL,
+                       .guards = guards != NULL ? guards->value : ZL_STR("")};
     bool has_body = r->body == ZL_BODY_CHUNKED || (r->body == ZL_BODY_LENGTH && r->body_bytes > 0);
     answer->ends_connection = has_body || !r->keep_alive || r->minor == 0; /* no body is ever read */
     if (r->method_id != ZL_METHOD_GET && r->method_id != ZL_METHOD_HEAD) {

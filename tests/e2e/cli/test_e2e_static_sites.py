@@ -50,6 +50,17 @@ def test_a_folder_is_shipped_without_a_builder(node: Instance, tmp_path: Path) -
     assert "unchanged shop revision 1" in node.zlayer("ship", str(tmp_path / "shop/dist")).stderr
 
 
+def test_a_page_behind_a_login_has_no_public_name(node: Instance, tmp_path: Path) -> None:
+    file = Path(build(tmp_path, 1))
+    (tmp_path / "dist/members.html").write_text("list of members")
+    members = "{name: members, protocol: http, path: /members, expose: public, auth: {basic: users}}"
+    file.write_text(file.read_text().replace(", cache: false}", f"}}, {members}"))
+    node.zlayer("secret", "set", "users", "--grant", "shop", piped="al:x\n")
+    node.zlayer("ship", str(file))
+    assert node.ask("/members", login="al:x").body == b"list of members"
+    assert [node.get(path)[0] for path in ("/", "/members", "/members.html")] == [200, 401, 404]
+
+
 @pytest.mark.long
 def test_a_site_below_a_prefix_and_behind_a_login(node: Instance, tmp_path: Path) -> None:
     file = Path(build(tmp_path, 1))

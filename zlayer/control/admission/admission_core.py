@@ -16,6 +16,7 @@ from zlayer.errors import AddressesExhaustedError, ConflictError, InvalidError
 from zlayer.model.deployment import AdaptiveScale, Deployment, FixedScale, PerNodeScale, Service
 from zlayer.model.edge.dns_zones import find_zone
 from zlayer.model.edge.http_rules import ForwardAuth, OidcAuth
+from zlayer.model.edge.site_guards import MAX_GUARDS_CHARS, describe_guards
 from zlayer.model.jobs import has_runs
 from zlayer.model.network import UNTRUSTED_ADDRESS
 from zlayer.model.records import DeploymentRecord, ScaleRecord, VirtualAddress
@@ -80,6 +81,7 @@ def plan_admission(
             _check_volumes(spec, record.spec)
     _check_host_count(spec, existing)
     _check_claims(spec, existing, config)
+    _check_site_guards(spec)
     # When a user deploys the spec that a roll-back restored, the spec becomes the desired one: the deployment no longer
     # counts as rolled back.
     was_rolled_back = record is not None and (rolled_back_from is not None or record.rolled_back_from is not None)
@@ -318,6 +320,19 @@ def _check_claims(spec: Deployment, existing: ExistingRecords, config: Config) -
                 why=f"{why} by {first.owner}",
                 fix=f"{conflict_fix(first, claim)}, or take the other deployment down",
             )
+
+
+def _check_site_guards(spec: Deployment) -> None:
+    """Raise InvalidError when the file server of a static site could not be told all its guarded paths."""
+    for service in spec.services.values():
+        for endpoint in service.endpoints if service.static is not None else ():
+            if endpoint.is_public and (chars := len(describe_guards(endpoint, service.endpoints))) > MAX_GUARDS_CHARS:
+                raise InvalidError(
+                    f"the static site {service.name} has too many paths with rules",
+                    where=f"services.{service.name}.endpoints.{endpoint.name}",
+                    why=f"its paths and `except` have {chars} characters, at most {MAX_GUARDS_CHARS} are allowed",
+                    fix="write the folder that contains several of them",
+                )
 
 
 def _plan_scale(

@@ -55,6 +55,7 @@ from zlayer.model.edge.cache import CacheState
 from zlayer.model.edge.direct_path import why_proxied
 from zlayer.model.edge.http_rules import NO_RULES, BasicAuth, ForwardAuth, HttpRules, OidcAuth, Redirect, RedirectTable
 from zlayer.model.edge.routing import Backend, BackendProtocol, Listener, ListenerKind, Route, Routing, UpstreamTls
+from zlayer.model.edge.site_guards import CLOSED_SITE, GUARDS_HEADER, MAX_GUARDS_CHARS, describe_guards
 from zlayer.model.edge.static import GUARDED_HEADER
 from zlayer.model.ids import AllocationId
 from zlayer.model.records import CanaryRecord, PauseRecord, ScaleRecord, VirtualAddress
@@ -321,14 +322,19 @@ def _http_rules(endpoint: Endpoint, source: _RouteSource) -> HttpRules:
         oidc = msgspec.structs.replace(rules.auth, users_since=source.users_since.get(endpoint.name, 0.0))
         rules = msgspec.structs.replace(rules, auth=oidc)
     if source.service.static is not None:
-        rules = _with_site_rules(rules, endpoint)
+        rules = _with_site_rules(rules, endpoint, source.service)
     return rules if endpoint.is_public and rules != NO_RULES else NO_RULES
 
 
-def _with_site_rules(rules: HttpRules, endpoint: Endpoint) -> HttpRules:
-    """Add what a static site's file server cannot see: the endpoint's login, and a missing slash after a prefix that is
-    stripped. Without that slash, relative links would leave the site."""
-    headers = {**rules.request_headers, GUARDED_HEADER: "1" if rules.auth is not None else ""}
+def _with_site_rules(rules: HttpRules, endpoint: Endpoint, service: Service) -> HttpRules:
+    """Add what a static site's file server cannot see: the endpoint's login, the guarded paths, and a missing slash
+    after a prefix that is stripped. Without that slash, relative links would leave the site."""
+    guards = describe_guards(endpoint, service.endpoints)
+    headers = {
+        **rules.request_headers,
+        GUARDED_HEADER: "1" if rules.auth is not None else "",
+        GUARDS_HEADER: guards if len(guards) <= MAX_GUARDS_CHARS else CLOSED_SITE,  # admitted by an earlier release
+    }
     path, redirects = endpoint.path, rules.redirects
     has_own_rule = path in rules.respond or RedirectTable(redirects).find(unquote(path)) or f"{path}/" in redirects
     if endpoint.strip_prefix and path != "/" and not has_own_rule:

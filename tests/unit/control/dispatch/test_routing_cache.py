@@ -1,15 +1,19 @@
 """Which responses a route's cache may store and use, and how purges add up."""
 
 import msgspec
+import pytest
 
 from zlayer.config import Config
+from zlayer.control.admission.admission_core import ExistingRecords, plan_admission
 from zlayer.control.dispatch.cluster_state_core import ClusterState
 from zlayer.control.dispatch.orders_core import orders_of
+from zlayer.errors import InvalidError
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView
 from zlayer.model.deployment import Deployment, Endpoint, FixedScale, ImageSpec, Service
 from zlayer.model.edge.cache import MAX_PURGES, Cache, CacheState, Purge, PurgeRecord, PurgeRequest
 from zlayer.model.edge.http_rules import BasicAuth, HttpRules, Redirect
 from zlayer.model.edge.routing import Route
+from zlayer.model.edge.site_guards import CLOSED_SITE, GUARDS_HEADER
 from zlayer.model.edge.static import GUARDED_HEADER, Static
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.records import CanaryRecord, DeploymentRecord, RevisionRecord, ScaleRecord, VirtualAddress
@@ -79,8 +83,16 @@ def test_a_site_below_a_prefix_redirects_to_its_folder_unless_the_file_has_a_rul
 
 
 def test_only_the_proxy_tells_a_site_that_it_has_a_login() -> None:
-    assert site_rules(auth=BasicAuth(secret="users")).request_headers == {GUARDED_HEADER: "1"}
-    assert site_rules().request_headers == {GUARDED_HEADER: ""}
+    assert site_rules(auth=BasicAuth(secret="users")).request_headers == {GUARDED_HEADER: "1", GUARDS_HEADER: ""}
+    assert site_rules().request_headers == {GUARDED_HEADER: "", GUARDS_HEADER: ""}
+
+
+def test_a_site_with_more_guarded_paths_than_a_header_takes_is_refused_or_closed() -> None:
+    auth = BasicAuth(secret="users", open_paths=tuple(f"/{number:020}" for number in range(1000)))
+    assert site_rules(auth=auth).request_headers[GUARDS_HEADER] == CLOSED_SITE
+    site = replace(NEW, static=Static(path="/site"), endpoints=(replace(HTTP, auth=auth),))
+    with pytest.raises(InvalidError, match="too many paths"):
+        plan_admission(Deployment(name="shop", services={"web": site}), ExistingRecords(), 1.0, Config())
 
 
 def test_a_list_of_tags_also_stands_for_its_parts() -> None:
