@@ -89,6 +89,8 @@ def test_previews_get_masked_copies_with_their_own_password(tmp_path) -> None:
         with rest_server(node.base / "offsite", node.space.enter([])) as address:
             node.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
             run("backup", "create", "shop/db")
+            run("restore", "shop/db", "--table", "people", "--yes")  # into a second database, which no job masks
+            run("backup", "create", "shop/db")
             assert 'relation "persons" does not exist' in run("ship", str(file), "--preview", "a", code=1)
             assert 'relation "persons" does not exist' in run("events", "shop")
             assert not seeds()
@@ -97,6 +99,7 @@ def test_previews_get_masked_copies_with_their_own_password(tmp_path) -> None:
             printed = run("ship", str(file), "--preview", "a")
             assert "waiting for a seed of shop/db" in printed
             assert "copied db from shop as of" in printed
+            assert "the database shop_restored of db is left out" in printed
             assert sql("shop-preview-a", "select email from people") == "masked"
             assert sql("shop-preview-a", "select rolname from pg_authid where rolpassword is not null") == "shop"
             assert sql("shop-preview-a", "select count(*) from pg_subscription") == "0"

@@ -5,7 +5,7 @@ from rig.control.control_plane import serving
 
 from zlayer.data.databases.seed_making import SeedMaking
 from zlayer.errors import ConflictError
-from zlayer.model.storage.data import DataBackup
+from zlayer.model.storage.data import DataBackup, DataPart
 
 PATH = "/api/v1/deployments"
 LOGIN = "data: production, prepare: none, allow: 10.0.0.0/8"
@@ -52,3 +52,17 @@ async def test_only_readers_of_the_source_see_why_its_data_was_not_masked(tmp_pa
         assert "contains ada" not in str(refused.json) + str((await remote.get("/api/v1/events", job)).json)
         assert "contains ada" in str((await api.request("POST", PATH, asked)).json)
         assert "contains ada" in str((await api.get("/api/v1/events?deployment=shop")).json)
+
+
+async def test_ship_names_the_databases_that_a_masked_preview_lacks(tmp_path):
+    policy, tables = LOGIN.replace("none", "mask"), {"postgres": 0, "shop": 3, "shop_restored": 1}
+    parts = tuple(DataPart(name=name, file=f"{name}.dump", tables=count) for name, count in tables.items())
+    backup = DataBackup(id="1", deployment="shop", service="db", method="postgres", made_at=1.0, parts=parts)
+    async with serving(tmp_path) as api:
+        await api.use_newest_edition()
+        assert (await api.request("POST", PATH, body(MASKED, policy))).status == 201
+        await api.cache.write(api.tables, (), (api.tables.data_backups.op_put(("shop", "db", "1"), backup),))
+        warnings = (await api.request("POST", "/api/v1/plan", body(MASKED, policy, "a"))).json["warnings"]
+        assert [text for text in warnings if "left out" in text] == [
+            "the database shop_restored of db is left out: the job mask has no URL for it, so it would not be masked"
+        ]

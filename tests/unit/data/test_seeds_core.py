@@ -71,6 +71,48 @@ def test_the_files_of_postgres_are_not_copied_from_the_backup_of_another_service
     assert "shop/db" in empty["db"]
 
 
+def load(prepare="mask", job=None, databases=("postgres", "shop", "shop_restored", "stats 1"), **server):
+    """Return the parts of the dump that a seed is made of."""
+    changed = {
+        "db": {"postgres": 17, **server},
+        "mask": {**UNCONNECTED_JOB, "depends": [{"service": "db"}], **(job or {})},
+    }
+    source = shop(prepare, **changed)
+    dumps = (DataPart(name=name, file=f"{number}.dump") for number, name in enumerate(databases))
+    backup = msgspec.structs.replace(
+        backup_of("db", "postgres"), parts=(DataPart(name="roles", file="globals.sql"), *dumps)
+    )
+    backups = {name: [] for name in source.services} | {"db": [backup]}
+    [copy], _ = plan_copies(shop(prepare, "a", **changed), source, find_recipes("shop", {"shop": source}), backups)
+    return [part.name for part in copy.backup.parts]
+
+
+@pytest.mark.parametrize(
+    ("job", "server", "expected"),
+    [
+        ({"env": {"URL": "${URL:db}"}}, {}, ["shop"]),
+        ({"env": {"URL": "${URL:db}?sslmode=disable"}}, {"env": {"POSTGRES_DB": "postgres"}}, ["postgres"]),
+        ({"env": {"URL": "${URL:db}", "STATS": "jdbc:postgresql://db:5432/stats%201"}}, {}, ["shop", "stats 1"]),
+        ({"env": {"URL": "${URL:db}", "OTHER": "postgres://a:b@db.example/postgres"}}, {}, ["shop"]),
+        ({"command": {"args": ["sh", "-c", "psql 'postgresql://db.shop/postgres' -f mask.sql"]}}, {}, ["postgres"]),
+        ({"env": {"PGDATABASE": "stats 1"}}, {}, ["stats 1"]),
+        ({}, {}, ["shop"]),
+        ({"env": {"PGDATABASE": "$S:name"}}, {}, []),
+    ],
+)
+def test_a_masked_seed_has_only_the_databases_that_the_job_names(job, server, expected) -> None:
+    assert load(job=job, **server) == ["roles", *expected]
+
+
+def test_a_database_whose_name_is_a_secret_is_loaded_if_it_is_the_only_one() -> None:
+    assert load(databases=("books",), env={"POSTGRES_DB": "$S:name"}) == ["roles", "books"]
+    assert load(databases=("postgres", "postgres_restored"), env={"POSTGRES_DB": "$S:name"}) == ["roles"]
+
+
+def test_a_seed_without_a_job_has_all_databases() -> None:
+    assert load("none") == ["roles", "postgres", "shop", "shop_restored", "stats 1"]
+
+
 def test_a_job_that_does_not_know_the_database_is_no_mask() -> None:
     with pytest.raises(ConflictError, match="no job mask that depends on"):
         find_recipes("shop", {"shop": shop("mask", mask=UNCONNECTED_JOB)})

@@ -158,8 +158,8 @@ class SeedMaking:
             raise ConflictError(
                 f"the job {job.name} has not prepared the data of previews",
                 why=f"{why}; its last output: {output}" if output else why,
-                fix=f"correct the job, and deploy {self._recipe.source}; it reaches only its database, and gets "
-                "random values for its other secrets",
+                fix=f"correct the job, and deploy {self._recipe.source}; it reaches only the databases that its URLs "
+                "or PGDATABASE name, and gets random values for its other secrets",
             )
 
     async def _read_output(self, job: tuple[str, str]) -> str:

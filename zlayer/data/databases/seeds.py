@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequen
 
 import msgspec
 
+from zlayer.base.redact import without_controls
 from zlayer.data.databases.major_upgrades_core import Server, find_server
 from zlayer.data.databases.major_versions import IMAGE_S
 from zlayer.data.databases.seed_making import SeedMaking
@@ -77,7 +78,9 @@ class Seeds:
                 reports.append(_report(copy, copy.backup.made_at))
                 how = f"restored, and masked by {copy.recipe.job.name}" if copy.recipe.job else "restored"
                 waits_for.append(f"a seed of {copy.recipe.name}: its backup is {how}. Later previews only copy it")
-        return Copied(reports=tuple(reports), warnings=_warn(preview, reports, empty), waits_for=tuple(waits_for))
+        return Copied(
+            reports=tuple(reports), warnings=_warn(preview, copies, reports, empty), waits_for=tuple(waits_for)
+        )
 
     @contextlib.asynccontextmanager
     async def copied(self, preview: Deployment, may_read: Callable[[str], bool]) -> AsyncIterator[Copied]:
@@ -192,7 +195,7 @@ class Seeds:
                 outdated.append(f"the seed of {recipe.name} could not be renewed: see zlayer events {recipe.source}")
         if not all(self._volumes.is_needed(copy.recipe.base, copy.recipe.id) for copy in copies):
             raise ConflictError(f"the rules for the data of {preview.name} have changed meanwhile", fix="try again")
-        return Copied(reports=tuple(reports), warnings=(*_warn(preview, reports, empty), *outdated))
+        return Copied(reports=tuple(reports), warnings=(*_warn(preview, copies, reports, empty), *outdated))
 
     async def _copy(self, copy: Copy, preview: Deployment) -> Mapping[VolumeKey, SeedMark]:
         """Return the seed's marks by the preview's volumes. Raises NotFoundError if there is no seed with files."""
@@ -233,6 +236,15 @@ def _report_given(copy: Copy, marks: Mapping[VolumeKey, SeedMark], empty: dict[V
     return [_report(msgspec.structs.replace(copy, volumes=given), marks[given[0]].made_at)] if given else []
 
 
-def _warn(preview: Deployment, reports: Sequence[str], empty: Mapping[VolumeKey, str]) -> tuple[str, ...]:
+def _warn(
+    preview: Deployment, copies: Sequence[Copy], reports: Sequence[str], empty: Mapping[VolumeKey, str]
+) -> tuple[str, ...]:
     nothing = () if reports else (f"`data: {preview.data_from}` gives this preview no data",)
-    return (*(f"volume {key[1]} starts empty: {why}" for key, why in sorted(empty.items())), *nothing)
+    left_out = (
+        f"the database {without_controls(name)} of {copy.title} is left out: the job {copy.recipe.job.name} has no URL "
+        "for it, so it would not be masked"
+        for copy in copies
+        if copy.recipe.job is not None
+        for name in copy.left_out
+    )
+    return (*left_out, *(f"volume {key[1]} starts empty: {why}" for key, why in sorted(empty.items())), *nothing)

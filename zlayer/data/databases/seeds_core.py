@@ -1,7 +1,9 @@
 """What previews copy their data from, and the temporary deployments that make such a seed. Pure."""
 
 import hashlib
+import re
 from collections.abc import Collection, Mapping, Sequence
+from urllib.parse import unquote
 
 import msgspec
 
@@ -26,13 +28,14 @@ from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.previews import MIN_FREE_SHARE, NONE, PREVIEW, SEED_MARK, is_postgres
 from zlayer.model.security.certificates import service_host
-from zlayer.model.storage.data import FILE_METHODS, SEED_LABEL, DataBackup
+from zlayer.model.storage.data import FILE_METHODS, GLOBALS, SEED_LABEL, DataBackup
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN
 from zlayer.model.storage.volumes import VolumeKey, volume_keys
 
 START_S = 300.0
 _PREPARE_S = 3600.0
 _DUMP_GROWTH = 4  # two servers have the rows of a dump at the same time, each with indexes and its log
+_URL = re.compile(r"://(?:[^@\s]*@)?(?P<host>[\w.-]+)(?::\d+)?/(?P<database>[^\s?#;'\"]+)")
 _PSQL = "psql --no-psqlrc -qw -v ON_ERROR_STOP=1"
 _SESSION = "export PGOPTIONS='-c role=none -c default_transaction_read_only=off -c statement_timeout=0'\n"
 # Subscriptions and user mappings have the logins of other servers. Without its slot, a subscription is dropped
@@ -75,9 +78,16 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.source}/{self.service.name}"
 
     @property
+    def hosts(self) -> tuple[str, ...]:
+        """The names by which the job reaches the server."""
+        name = self.service.name
+        return name, f"{name}.{self.source.lower()}", service_host(self.source, name)
+
+    @property
     def id(self) -> str:
         """Differs for recipes whose seeds cannot replace each other."""
-        spec, job = self.service, self.job and (self.job.image, self.job.command, self.job.env, self.job.files)
+        spec, mask = self.service, self.job
+        job = mask and (mask.image, mask.command, mask.env, mask.files, _find_databases(self, mask))
         server = (spec.image, spec.env.get("PGDATA"), spec.volumes) if is_postgres(spec) else None
         parts = (self.base, self.name.lower(), server, job)
         return hashlib.sha256(msgspec.json.encode(parts, order="deterministic")).hexdigest()[:16]
@@ -87,8 +97,9 @@ class Copy(msgspec.Struct, frozen=True, kw_only=True):
     """The volumes that a new preview gets from one seed."""
 
     recipe: Recipe
-    backup: DataBackup  # the newest backup from which a seed can be made
+    backup: DataBackup  # the newest backup from which a seed can be made, without the parts that no seed gets
     volumes: tuple[VolumeKey, ...]  # of the preview
+    left_out: tuple[str, ...] = ()  # databases with tables that the job cannot mask
 
     @property
     def title(self) -> str:
@@ -181,10 +192,41 @@ def plan_copies(
         missing = [] if is_dump else [key for key in keys if key[1:] not in saved]
         empty |= dict.fromkeys(missing, f"it is not in the newest backup: zlayer backup create {recipe.name}")
         if keys := tuple(key for key in keys if key not in missing):
-            copies.append(Copy(recipe=recipe, backup=backup, volumes=keys))
+            copies.append(_without_unmasked(Copy(recipe=recipe, backup=backup, volumes=keys)))
             undecided -= set(keys)
     copied = {key for copy in copies for key in copy.volumes}
     return copies, {key: why for key, why in empty.items() if key not in copied}
+
+
+def _without_unmasked(copy: Copy) -> Copy:
+    """Return the copy with only the databases that its job names. The others are never loaded, so a job that works on
+    one of them fails, and publishes nothing."""
+    if copy.recipe.job is None:
+        return copy
+    named, parts = set(_find_databases(copy.recipe, copy.recipe.job)), copy.backup.parts
+    filled = [part.name for part in parts if part.file != GLOBALS and part.tables != 0]
+    if len(filled) == 1 and any("$" in name for name in named):  # only the container knows a reference's value
+        named.update(filled)
+    kept = tuple(part for part in parts if part.file == GLOBALS or part.name in named)
+    left_out = tuple(name for name in filled if name not in named)
+    return msgspec.structs.replace(copy, backup=msgspec.structs.replace(copy.backup, parts=kept), left_out=left_out)
+
+
+def _find_databases(recipe: Recipe, job: Service) -> Sequence[str]:
+    """Return the databases in the job's URLs of the server and in its PGDATABASE, else the one that the server's image
+    creates. A name may be a reference."""
+    words = (*(job.command.entrypoint or ()), *(job.command.args or ()))
+    texts = (*job.env.values(), *words, *(file.content or "" for file in job.files))
+    urls = (url for text in texts for url in _URL.finditer(text) if url["host"] in recipe.hosts)
+    named = {unquote(url["database"]) for url in urls} | {job.env.get("PGDATABASE", "")}
+    return sorted(named - {""}) or [_default_database(recipe.service.env)]
+
+
+def _default_database(env: Mapping[str, str]) -> str:
+    for variable in ("POSTGRES_DB", "POSTGRES_USER"):
+        if env.get(variable) or f"{variable}_FILE" in env:
+            return env.get(variable) or f"${{{variable}}}"
+    return "postgres"
 
 
 def _choose_dump(
@@ -291,12 +333,11 @@ def with_job(server: Deployment, recipe: Recipe, job: Service, password: str, us
     """Return the deployment with the job, which has the server's network and no volumes. The server's names lead to
     the loopback address."""
     name = recipe.service.name
-    hosts = (name, f"{name}.{recipe.source.lower()}", service_host(recipe.source, name))
     copy = restored_deployment(server.name, job, password, source=recipe.source, usable=usable).services[job.name]
     cut_off = msgspec.structs.replace(
         copy,
         network=Network(overlays=NO_NETWORKS.overlays, share=name),
-        extra_hosts=tuple(ExtraHost(name=host, ip="127.0.0.1") for host in hosts),
+        extra_hosts=tuple(ExtraHost(name=host, ip="127.0.0.1") for host in recipe.hosts),
         placement=Placement(),
         depends=(Dependency(service=name, condition="started"),),
         volumes=tuple(volume for volume in copy.volumes if volume.name is None and volume.host is None),

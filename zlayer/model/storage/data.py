@@ -20,6 +20,7 @@ CLUSTER_REPOSITORY = "@cluster"  # no deployment can have this name
 STATE = "state"  # the cluster's state has a plan with the key (CLUSTER_REPOSITORY, STATE)
 FILE_METHODS = ("files", "redis")  # their backups have the files of volumes
 PROOF_LABEL = "zlayer.proof"  # of the services of deployments that test a backup
+GLOBALS = "globals.sql"  # the part of a dump of PostgreSQL that has the roles; each other part is a database
 SEED_LABEL = "zlayer.seed"  # of the services of deployments that prepare the data of previews
 NOT_TESTED = "the test could not run"  # how a proof ends whose failure reveals nothing about the backup
 # How a proof ends whose restore has worked

@@ -10,7 +10,7 @@ from types import MappingProxyType
 import msgspec
 
 from zlayer.model.deployment import BackupMethod
-from zlayer.model.storage.data import DataPart
+from zlayer.model.storage.data import GLOBALS, DataPart
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN, SETTING
 
 # a file in the data folder → the method
@@ -42,7 +42,6 @@ _DATABASE_FILE = re.compile(
 # TimescaleDB loads a dump only between two calls of its own, into exactly the same version. Citus keeps its shards in
 # catalog tables.
 _NOT_DUMPED = ("timescaledb", "citus")
-GLOBALS = "globals.sql"
 LOCK_WAIT = "--lock-wait-timeout=5min"  # a migration may lock a table for long
 TOOL_MISSING = 127  # exit code of a shell that does not find a command
 
