@@ -132,6 +132,16 @@ async def test_a_branch_gets_nothing_outside_its_preview(tmp_path):
         assert (await ship(api, with_web("env: {A: $S:test}"))).status == 201
 
 
+async def test_a_branch_cannot_make_a_shared_port_expect_a_proxy_header(tmp_path):
+    text = FILE.replace("protocol: http,", "protocol: https, proxy_protocol: in,")
+    plain = "{web: {endpoints: [{name: web, protocol: http, port: 80, expose: public, proxy_protocol: in}]}}"
+    async with production(tmp_path, text) as api:
+        refused = await ship(api, text.replace("max: 2", f"max: 2, services: {plain}"))
+        assert refused.status == 403
+        assert "does not expect a PROXY header" in str(refused.json)
+        assert (await ship(api, text)).status == 201
+
+
 async def test_a_preview_does_not_take_the_volumes_of_an_earlier_deployment(tmp_path):
     async with production(tmp_path) as api:
         await api.cache.write(api.tables, (), [api.tables.volumes.op_put((NAME, "db"), VolumeRecord(node=None))])
@@ -194,6 +204,25 @@ async def test_a_token_for_previews_changes_nothing_else(tmp_path):
         removals = ((job, "shop"), (agent, "shop"), (job, "shop-preview-b"), (agent, "shop-preview-b"), (job, NAME))
         statuses = [(await remote.request("DELETE", f"{PATH}/{name}", token=token)).status for token, name in removals]
         assert statuses == [403, 403, 403, 204, 204]
+
+
+async def test_a_key_for_previews_builds_only_on_a_node_whose_label_admits_it(tmp_path):
+    async with production(tmp_path) as api, reached(api) as remote:
+        asked = ApiKeyRequest(name="agent", deployments=("shop",), previews=True)
+        agent, app = (await api.access.create_key(asked, "root")).key, await remote.token("deployer", "shop")
+        [node] = [record.value.name for record in api.cache.snapshot(api.tables.nodes).values()]
+        await api.until(lambda: api.cache.snapshot(api.tables.stats))
+
+        async def find_builder(token):
+            return [(await remote.get(f"/api/v1/builds/builder?builder={name}", token)).status for name in ("", node)]
+
+        await api.zlayer("node", "label", node, "builder=yes")
+        assert (await find_builder(agent), await find_builder(app)) == ([404, 403], [200, 200])
+        for name, status in (("", 404), (node, 403)):
+            refused = await remote.request("PUT", f"/api/v1/builds?builder={name}", token=agent)
+            assert (refused.status, "builder=previews" in refused.json["fix"]) == (status, True)
+        await api.zlayer("node", "label", node, "builder=previews")
+        assert await find_builder(agent) == await find_builder(app) == [200, 200]
 
 
 @pytest.mark.long
