@@ -12,7 +12,7 @@ TOOL = ROOT / "tools" / "release_checks.py"
 SUITES = runpy.run_path(str(TOOL))["SUITES"]
 TARGETS = [suite.target for suite in SUITES]
 ONLY_FOR_C = {"fuzz", "soak", "test-sanitized"}
-FILES = ("csrc/a.c", "csrc/a_test.c", "csrc/a_fuzz.corpus", "zlayer/data/b.py", "docs/c.md", "tests/FAULTS.md")
+FILES = ("csrc/a.c", "csrc/a_test.c", "csrc/a_fuzz.corpus", "zlayer/data/b.py", "docs/c.txt", "tests/FAULTS.md")
 # Each target logs its name, and runs the script build/NAME.sh if there is one.
 MAKEFILE = f"""\
 {" ".join(TARGETS)} release:
@@ -68,7 +68,7 @@ def test_a_run_continues_with_the_suite_that_failed(clone):
         ("zlayer/data/new.py", set(TARGETS) - ONLY_FOR_C),
         ("csrc/a.c", set(TARGETS)),
         ("csrc/a_test.c", {"test", "test-more", "test-arm64"}),
-        ("docs/c.md", {"test", "test-more"}),
+        ("docs/c.txt", {"test", "test-more"}),
         ("csrc/a_fuzz.corpus", set()),
         ("tests/FAULTS.md", set()),
     ],
@@ -96,7 +96,7 @@ def test_a_variable_cannot_narrow_a_suite(clone, monkeypatch):
 
 
 def test_a_suite_whose_tree_was_collected_runs_again(clone):
-    (clone / "docs/c.md").write_text("2")
+    (clone / "docs/c.txt").write_text("2")
     release(clone)
     git(clone, "checkout", ".")
     git(clone, "prune")
