@@ -1,7 +1,7 @@
 """Writes a deployment as a file with all defaults. Parsing that file gives equal records."""
 
 import json
-from typing import Literal
+from typing import Any, Literal
 
 from zlayer.model.deployment import Deployment
 from zlayer.spec.fields_service import DEPLOYMENT
@@ -13,10 +13,21 @@ _MAX_LINE_ITEMS = 8
 
 def dump(deployment: Deployment, form: Literal["yaml", "json"] = "yaml") -> str:
     """Return the deployment as a file with every field. `parse` returns an equal deployment for it."""
-    plain = DEPLOYMENT.write(deployment)
+    plain: Any = DEPLOYMENT.write(deployment)
     if form == "json":
+        for service in plain["services"].values():
+            add_null_keys(service)
         return escape(json.dumps(plain, ensure_ascii=False, indent=2)) + "\n"
     return write_plain(plain)
+
+
+def add_null_keys(service: dict[str, Any]) -> None:
+    """Add the keys without a value that programs expect in the JSON of a service.
+
+    The YAML form lacks them: the API sends it to command lines of earlier releases, which refuse `idle: null`.
+    """
+    for endpoint in service.get("endpoints", ()):
+        endpoint.setdefault("timeouts", {}).setdefault("idle", None)
 
 
 def write_plain(plain: object, *, is_short: bool = False) -> str:

@@ -33,7 +33,7 @@ from zlayer.spec.scalar_shapes import (
     URL_PATH,
     duration,
 )
-from zlayer.spec.shapes import Choice, Flag, Integer, OneOrMany
+from zlayer.spec.shapes import Choice, Flag, Integer, OneOrMany, OrNull
 from zlayer.spec.tables import Field, Table
 
 HTTP_ONLY = (  # keys that tcp and udp may not have
@@ -94,7 +94,8 @@ class _TimeoutsTable(Table):
     """Distinguishes an `idle` of 75s from the default, which does not limit connections that may be quiet."""
 
     def make(self, values: dict[str, object]) -> msgspec.Struct:
-        return super().make({**values, "is_idle_written": values.get("idle_s") == DEFAULT_IDLE_S})
+        written = {name: value for name, value in values.items() if value is not None}
+        return super().make({**written, "is_idle_written": values.get("idle_s") == DEFAULT_IDLE_S})
 
 
 TIMEOUTS = _TimeoutsTable(
@@ -111,9 +112,9 @@ TIMEOUTS = _TimeoutsTable(
         ),
         Field(
             "idle",
-            duration(),
+            OrNull(duration()),
             "How long a connection may transfer nothing before it is closed. For tcp and passthrough, 24h or more "
-            "means no limit.",
+            "means no limit. null means the default.",
             "idle_s",
             default_text="none for tcp and passthrough; 1h for WebSockets and responses that have begun; otherwise, "
             "and for services that may sleep, 1m15s",

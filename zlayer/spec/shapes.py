@@ -200,6 +200,27 @@ class Quantity(ParsedScalar):
         return found
 
 
+class OrNull(Shape):
+    """A scalar that may be `null`, which is read as None."""
+
+    def __init__(self, shape: Shape) -> None:
+        self._shape = shape
+        self.allowed = f"{shape.allowed}, or null"
+        self.fix = shape.fix
+
+    def read(self, node: Node, path: Path, report: Report, at: int) -> object:
+        if isinstance(node, Scalar) and node.kind == "null":
+            return None
+        return self._shape.read(node, path, report, at)
+
+    def schema(self) -> Schema:
+        schema = self._shape.schema()
+        return {**schema, "type": [schema["type"], "null"]}
+
+    def write(self, value: object) -> object:
+        return self._shape.write(value)
+
+
 class Integer(Shape):
     """An integer in a range."""
 

@@ -526,7 +526,9 @@ def check_outcome(parsed: Parsed) -> None:
         assert read(dump(parsed.deployment)).deployment == parsed.deployment
 
 
-@pytest.mark.parametrize(("timeouts", "has_limit"), [("{}", False), ("{connect: 1s}", False), ("{idle: 75s}", True)])
+@pytest.mark.parametrize(
+    ("timeouts", "has_limit"), [("{}", False), ("{connect: 1s}", False), ("{idle: null}", False), ("{idle: 75s}", True)]
+)
 def test_a_written_idle_limit_differs_from_the_default_also_after_a_dump(timeouts: str, has_limit: bool) -> None:
     db = f"{{image: {{name: db}}, endpoints: [{{name: sql, protocol: tcp, port: 5432, timeouts: {timeouts}}}]}}"
     text = f"{{version: v1, deployment: shop, services: {{db: {db}}}}}"
@@ -534,3 +536,11 @@ def test_a_written_idle_limit_differs_from_the_default_also_after_a_dump(timeout
         spec = parse(text, source="file", limits=SpecLimits()).require()
         assert spec.services["db"].endpoints[0].timeouts.has_idle_limit == has_limit
         text = dump(spec)
+
+
+def test_json_has_null_for_an_idle_limit_that_was_not_written() -> None:
+    spec = parse(FULL, source="file", limits=LIMITS).require()
+    text = dump(spec, "json")
+    assert json.loads(text)["services"]["database"]["endpoints"][0]["timeouts"]["idle"] is None
+    assert parse(text, source="file", limits=LIMITS).require() == spec
+    assert "idle: null" not in dump(spec)  # the command lines of earlier releases parse this form

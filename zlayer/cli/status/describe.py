@@ -160,6 +160,8 @@ def _read_events(client: ApiClient, deployment: str, service: str) -> list[bytes
 def _document(description: _Description) -> dict[str, Any]:
     """Return the description for JSON and YAML, with all fields of the API, also those that this release does not
     know."""
+    from zlayer.spec.dump import add_null_keys  # slow; the page does not need it
+
     status = json.loads(description.status)
     service_fields = {service["name"]: service for service in status["services"]}
     services = []
@@ -172,6 +174,7 @@ def _document(description: _Description) -> dict[str, Any]:
             if replica["allocation"] in selected
         ]
         standby = {"standby": msgspec.to_builtins(service.standby)} if service.standby is not None else {}
+        add_null_keys(service.declared)
         services.append({**fields, "instances": instances, "declared": service.declared, **standby})
     return {"deployment": status["deployment"], "services": services, "events": [*map(json.loads, description.events)]}
 
