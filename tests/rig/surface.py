@@ -1,8 +1,9 @@
 """The public interface that programs rely on: options of commands, routes and records of the API, error codes, the
-deployment file, and the Python names of each package.
+deployment file, the keys of JSON outputs, and the Python names of each package.
 
 A surface maps names to words. Later releases may add words, but not remove any. Words with `!` are requirements: they
-may be removed, but not added. `python tests/rig/surface.py > FILE` records the surface of the imported zlayer.
+may be removed, but not added. `PYTHONPATH=tests python -m rig.surface > FILE` records the surface of the imported
+zlayer.
 """
 
 import contextlib
@@ -24,6 +25,7 @@ from litestar.di import Provide
 from prometheus_client.parser import text_string_to_metric_families
 
 import zlayer
+from rig.outputs import outputs
 from zlayer import errors, spec
 from zlayer.api.app import ROUTES
 from zlayer.api.openapi import ApiDocument
@@ -42,7 +44,7 @@ COMPOSITION = {"zlayer.__main__", "zlayer.cli", "zlayer.daemon"}  # not for impo
 
 def surface() -> dict[str, Surface]:
     """Return the surface of each part."""
-    return {part.__name__: _gathered(part()) for part in (commands, api, codes, deployment_file, python)}
+    return {part.__name__: _gathered(part()) for part in (commands, api, codes, deployment_file, outputs, python)}
 
 
 def breaks(old: Surface, new: Surface) -> list[str]:
@@ -65,9 +67,14 @@ def _gathered(found: Words) -> Surface:
     return {name: " ".join(sorted(some)) for name, some in sorted(words.items())}
 
 
+def all_commands() -> list[click.Context]:
+    """Return a context for each command of `zlayer` and `devctl`."""
+    return [*command_contexts(main.cli, "zlayer"), *_unlisted(), *command_contexts(devctl.cli, "devctl")]
+
+
 def commands() -> Words:
     """Yield options with the values that they accept, arguments, and environment variables."""
-    for ctx in (*command_contexts(main.cli, "zlayer"), *_unlisted(), *command_contexts(devctl.cli, "devctl")):
+    for ctx in all_commands():
         yield ctx.command_path, ()
         for param in ctx.command.params:
             yield from _param(ctx.command_path, param)

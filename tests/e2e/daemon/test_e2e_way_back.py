@@ -43,8 +43,8 @@ def test_the_release_without_backups_needs_no_restore(tmp_path: Path) -> None:
         node.deploy(deployment("shop", web=service("web:v2")))
 
 
-@pytest.mark.parametrize("commit", ["6c3f2ec7", "d4f9d75b"])
-def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str) -> None:
+@pytest.mark.parametrize(("commit", "version"), [("6c3f2ec7", "0.1.0"), ("d4f9d75b", "0.1.0"), ("4e13353f", "0.2.0")])
+def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str, version: str) -> None:
     old = earlier_release(tmp_path, commit)
     with Instance() as node:
         node.program = old
@@ -59,9 +59,9 @@ def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str) 
 
         switch(node, ROOT)
         upgrade, daily = node.json("backup", "ls")
-        assert (upgrade["version"], daily["version"]) == (__version__, "0.1.0")
+        assert (upgrade["version"], daily["version"]) == (__version__, version)
         node.wait(node._is_ready, "the new release to be ready", 60)
-        node.wait(lambda: f"later edition edition={KNOWN.newest}" in node.log_end(100_000), "the next edition", 30)
+        node.wait(lambda: node.json("cluster", "status")["edition"] == KNOWN.newest, "the newest edition", 30)
         switch(node, ROOT)
         assert len(node.json("backup", "ls")) == 2, "a restart is no upgrade"
 
@@ -79,7 +79,7 @@ def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str) 
         node.program = old
         node.start(ready=False)
         node.wait(node._is_ready, "the earlier release to be ready again", 60)
-        assert node.json("get", "node")["version"] == "0.1.0"
+        assert node.json("get", "node")["version"] == version
         node.wait(lambda: pids(node) == before, "the same containers", 30)
         assert [node.get(path)[0] for path in ("/", "/late")] == [200, 200]
         assert node.zlayer("exec", "late/web", "--", "sh", "-c", "echo $PASSWORD").stdout == "hidden\n"

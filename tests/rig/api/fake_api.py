@@ -327,6 +327,10 @@ def answering(path: Path, answers: Mapping[str, Any]) -> Iterator[None]:
             self.end_headers()
             self.wfile.write(body)
 
+        def do_POST(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self.do_GET()
+
         def address_string(self) -> str:
             return "unix"
 

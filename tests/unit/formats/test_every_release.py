@@ -4,6 +4,9 @@
 has services, volumes, certificates from ACME, from an operator and from the cluster's CA, a pull secret, a frozen
 replica and a restarted one. These files are never changed. A release that introduces a new version of any format adds
 another file.
+
+`records-edition-3.json` has records of every table with all their fields, as 4e13353f (0.2.0) encodes the values of
+tests/rig/samples.py.
 """
 
 import json

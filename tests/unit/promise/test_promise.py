@@ -1,9 +1,9 @@
 """A program written for a recorded release works with this one: nothing that it may use is gone.
 
 `first-release.json` is the surface of commit 09f4b4b, `second-release.json` that of 6c3f2ec7 without its Python names,
-and `third-release.json` that of d4f9d75b. `tests/rig/surface.py` wrote them; the `metrics` are the families of
-`/metrics`, which test_e2e_metrics.py compares. A record never changes. Renamed Python names are found through
-zlayer/renamed.py.
+`third-release.json` that of d4f9d75b, and `fourth-release.json` that of 4e13353f (0.2.0), the first with the keys of
+JSON outputs. `tests/rig/surface.py` wrote them; the `metrics` are the families of `/metrics`, which test_e2e_metrics.py
+compares. A record never changes. Renamed Python names are found through zlayer/renamed.py.
 """
 
 import importlib
@@ -14,12 +14,17 @@ import subprocess
 import sys
 import warnings
 from pathlib import Path
+from typing import Any
 
 import pytest
-from rig.surface import breaks, recorded_python, surface
+from rig.outputs import COMMANDS, FILES, prints_json
+from rig.surface import all_commands, breaks, recorded_python, surface
 
+from zlayer.config import SpecLimits
 from zlayer.observability.logging import JsonFormatter
 from zlayer.renamed import NEW_NAMES, OLD_FORMS, former_name, present_name
+from zlayer.spec import dump, parse
+from zlayer.spec.tables import Table
 
 RECORDS = {path.stem: json.loads(path.read_text()) for path in sorted(Path(__file__).parent.glob("*.json"))}
 PARTS = [(name, part) for name, record in RECORDS.items() for part in record if part != "metrics"]
@@ -34,6 +39,34 @@ def current() -> dict[str, dict[str, str]]:
 def test_nothing_that_a_program_may_use_is_gone(current: dict[str, dict[str, str]], release: str, part: str) -> None:
     old = RECORDS[release][part]
     assert breaks(old, recorded_python(old) if part == "python" else current[part]) == []
+
+
+def test_the_keys_of_every_command_that_prints_json_are_checked() -> None:
+    """A new command needs a row in tests/rig/outputs.py."""
+    assert {ctx.command_path for ctx in all_commands() if prints_json(ctx.command)} == COMMANDS.keys()
+
+
+def test_the_full_file_has_every_field(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new field needs a value in full.yaml."""
+    missing: dict[str, set[str]] = {}
+    write = Table.write
+
+    def note_keys(table: Table, value: object) -> object:
+        written: Any = write(table, value)
+        fields = {field.name for field in table.fields if not field.is_short_form}
+        missing[table.title] = missing.get(table.title, fields) - written.keys()
+        return written
+
+    monkeypatch.setattr(Table, "write", note_keys)
+    dump(parse((FILES / "full.yaml").read_bytes(), source="full", limits=SpecLimits()).require())
+    assert {title: fields for title, fields in missing.items() if fields} == {}
+
+
+def test_the_idle_limit_is_printed_also_if_it_was_not_written(current: dict[str, dict[str, str]]) -> None:
+    """The first three releases printed this key, and the only record of outputs lacks it."""
+    timeouts = {place: keys for place, keys in current["outputs"].items() if place.endswith("].timeouts")}
+    assert {place.split()[1] for place in timeouts} == {"describe", "spec", "inspect", "dump-spec"}
+    assert set(timeouts.values()) == {"connect idle request"}
 
 
 @pytest.mark.parametrize("old", NEW_NAMES)
