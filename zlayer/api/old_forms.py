@@ -39,8 +39,10 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
     cluster_nodes: Any = None
 
     def __post_init__(self) -> None:
+        backups = self.data.backups if isinstance(self.data, _OldData) else self.data
         data = _OldData(
-            backups=self.data.backups if isinstance(self.data, _OldData) else self.data,
+            backups=backups,
+            later_backups=_OldLaterBackups(backups),
             state_backups=self.backups,
             restores=self.data_restores,
             schedule=self.data_schedule,
@@ -79,6 +81,21 @@ class _OldData(SimpleNamespace):
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.backups, name)
+
+
+class _OldLaterBackups:
+    """`LaterBackups` of a program that reads the targets only on request."""
+
+    def __init__(self, backups: Any) -> None:
+        self._backups = backups
+
+    def is_unread(self, deployment: str) -> bool:
+        del deployment
+        return False
+
+    async def search(self, deployment: str) -> tuple[int, int]:
+        added, errors = await self._backups.search_targets(deployment)
+        return added, len(errors)
 
 
 class _OldNodes:
