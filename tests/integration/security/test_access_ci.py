@@ -99,6 +99,21 @@ async def test_a_job_of_the_main_branch_pushes_and_deploys(ci: Ci, tmp_path: Pat
     assert (await ci.remote.request("POST", "/api/v1/deployments", {"spec": shop("blog")}, token=token)).status == 403
 
 
+async def test_a_job_of_another_event_logs_in_once_a_rule_names_the_event(ci: Ci) -> None:
+    await ci.trust()
+    with pytest.raises(UnauthorizedError, match="--event workflow_run"):
+        await ci.log_in(event_name="workflow_run")
+    zlayer, issuer = ci.remote.plane.zlayer, ("--issuer", ci.issuer.url, "--issuer-ca", str(ci.issuer.ca))
+    add = ("access", "trust", "add", "github", "acme/shop", "--deployment", "shop", *issuer, "--event")
+    for event, why in (("pull_request_target", "a pull request may not deploy"), ("a,b", "not the name of an event")):
+        refused = await zlayer(*add, event)
+        assert (refused.code, why in refused.err) == (1, True), refused
+    added = await zlayer(*add, "workflow_run")
+    assert (added.code, "warning: outsiders may be able to cause workflow_run" in added.err) == (0, True), added
+    assert await ci.log_in(event_name="workflow_run")
+    assert "main, also on workflow_run" in (await zlayer("access", "trust", "ls")).out
+
+
 async def run_script(script: str, folder: Path, **variables: str) -> str:
     """Run the script of a job as GitHub's action does, and return its output."""
     env = {"PATH": os.environ["PATH"], "HOME": str(folder), "RUNNER_TEMP": str(folder), **variables}

@@ -163,6 +163,13 @@ def trust() -> None:
 @click.option("--branch", default="main", show_default=True, help="Only jobs of this branch. GitLab: a protected one.")
 @click.option("--workflow", default="", metavar="FILE", help="GitHub: only jobs of this file, such as deploy.yml.")
 @click.option("--previews", is_flag=True, help="Jobs of other branches may deploy the preview of their branch.")
+@click.option(
+    "--event",
+    "events",
+    multiple=True,
+    metavar="NAME",
+    help="Also jobs of this event, such as workflow_run, although outsiders may cause it. Repeatable.",
+)
 @click.option("--issuer", default="", metavar="URL", help="Your own GitLab or GitHub server. [the public one]")
 @click.option(
     "--issuer-ca",
@@ -176,13 +183,14 @@ def add(
     branch: str,
     workflow: str,
     previews: bool,
+    events: tuple[str, ...],
     issuer: str,
     issuer_ca: Path | None,
 ) -> None:
     """Let the CI jobs of a repository's branch deploy, and print the job's definition.
 
-    Only the definition goes to standard output. It contains no secret. Jobs that outsiders can start, such as those of
-    pull requests, are always refused.
+    Only the definition goes to standard output. It contains no secret. Jobs of pull requests are always refused; jobs
+    of other events that outsiders can cause need --event.
 
     \b
     Examples:
@@ -196,6 +204,7 @@ def add(
         branch=branch,
         workflow=workflow,
         previews=previews,
+        events=events,
         issuer=issuer,
         issuer_ca=issuer_ca.read_text(errors="replace") if issuer_ca else "",
     )
@@ -208,6 +217,12 @@ def add(
             "The CI cannot reach the API yet. On a server, write `api_listen: 0.0.0.0` into /etc/zlayer/config.yaml, "
             "type `systemctl reload zlayer`, and open port 3669/tcp in the firewalls. Then repeat this command, which "
             f"replaces {_PLACEHOLDER} below.",
+            err=True,
+        )
+    for event in created.rule.events:
+        click.echo(
+            f"warning: outsiders may be able to cause {event}. The job must check what started it, and run no code of "
+            "a fork: docs/ci.md",
             err=True,
         )
     file = f".github/workflows/{created.rule.workflow}" if workflow else _FILES[provider]
@@ -263,7 +278,9 @@ def _table(data: list[TrustView]) -> Rows:
             rule.id,
             rule.issuer.removeprefix("https://"),
             rule.repository,
-            (f"{rule.branch} ({rule.workflow})" if rule.workflow else rule.branch) + ", previews" * rule.previews,
+            (f"{rule.branch} ({rule.workflow})" if rule.workflow else rule.branch)
+            + ", previews" * rule.previews
+            + "".join(f", also on {event}" for event in rule.events),
             rule.deployment,
             "yes" if rule.repository_id else "never",
             format_age(rule.made_at),

@@ -59,6 +59,7 @@ class TrustRecord(msgspec.Struct, frozen=True, kw_only=True):
     workflow: str = ""  # GitHub: name of the only file in .github/workflows whose jobs may deploy; empty: all
     repository_id: str = ""  # number of the repository, stored at its first login; empty: none yet
     previews: bool = False  # jobs of other branches may deploy the preview of their branch
+    events: tuple[str, ...] = ()  # further events whose jobs may deploy, although outsiders may cause them
     made_at: float = 0.0
     by: str = ""
 
@@ -227,6 +228,7 @@ class TrustRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     issuer_ca: str = ""  # PEM of the CA of the issuer's server; empty: the CAs of the servers' machines
     workflow: str = ""  # GitHub: name of the only file in .github/workflows whose jobs may deploy; empty: all
     previews: bool = False  # jobs of other branches may deploy the preview of their branch
+    events: tuple[str, ...] = ()  # further events whose jobs may deploy, although outsiders may cause them
 
 
 class TrustView(msgspec.Struct, frozen=True, kw_only=True):
@@ -243,6 +245,7 @@ class TrustView(msgspec.Struct, frozen=True, kw_only=True):
     by: str = ""
     workflow: str = ""  # empty: all
     previews: bool = False
+    events: tuple[str, ...] = ()  # besides those that need write access to the repository
 
 
 def ci_audience(cluster: str) -> str:

@@ -4,6 +4,7 @@ Anybody with a GitHub account can get a token that GitHub signed for this cluste
 token itself says, until the token is from a repository that a rule names.
 """
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
@@ -25,6 +26,7 @@ _ALGORITHMS = ("RS256", "ES256")
 _MIN_RSA_BITS = 2048  # RFC 7518 §3.3
 _CLOCK_SKEW_S = 60.0
 _MAX_SHOWN_CHARS = 100
+_EVENT = re.compile(r"[a-z_]{1,64}")
 _RULES = "on a server: zlayer access trust ls"
 
 
@@ -176,6 +178,16 @@ def check_issuer(url: str) -> str:
     return text
 
 
+def check_events(provider: CiProvider, events: Collection[str]) -> tuple[str, ...]:
+    """Return those of a new rule's events that are not trusted anyway, sorted. Raises InvalidError."""
+    for event in events:
+        if not _EVENT.fullmatch(event):
+            raise InvalidError(f"{_shown(event)} is not the name of an event", fix="--event workflow_run")
+        if event in PROVIDERS[provider].pull_requests:
+            raise InvalidError(f"{event} is refused", why="a pull request may not deploy", fix="deploy after the merge")
+    return tuple(sorted(set(events).difference(PROVIDERS[provider].trusted_events)))
+
+
 def has_same_origin(url: str, issuer: str) -> bool:
     """Return whether a URL leads to the issuer's own server, by HTTPS."""
     try:
@@ -260,10 +272,12 @@ def _check_rule(claims: Mapping[str, Any], rule: TrustRecord) -> str:
         raise _refused(f"its claim {provider.trigger} is missing")
     if _text(claims, provider.trigger) in provider.pull_requests:
         raise _mismatch(claims, provider.trigger, "a pull request may not deploy", "deploy after the merge")
-    trusted = provider.preview_events if preview else provider.trusted_events
-    if _text(claims, provider.trigger) not in trusted and not _is_clean_up(claims, rule):
-        events = ", ".join(trusted)
-        raise _mismatch(claims, provider.trigger, f"only these may deploy: {events}", "start the job by one of them")
+    trusted = provider.preview_events if preview else (*provider.trusted_events, *rule.events)
+    if (event := _text(claims, provider.trigger)) not in trusted and not _is_clean_up(claims, rule):
+        fix = "start the job by one of them"
+        if not preview and _EVENT.fullmatch(event):
+            fix += f", or add a rule that accepts the risk: zlayer access trust add … --event {event}"
+        raise _mismatch(claims, provider.trigger, f"only these may deploy: {', '.join(trusted)}", fix)
     ref = f"refs/heads/{preview or rule.branch}"
     workflow = f"{_text(claims, provider.repository)}/.github/workflows/{rule.workflow}@{ref}"
     if rule.workflow and _text(claims, "workflow_ref") != workflow:

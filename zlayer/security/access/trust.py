@@ -12,7 +12,14 @@ from zlayer.base.clock import Clock
 from zlayer.errors import InvalidError, NotFoundError, StoreUnavailableError, UnauthorizedError
 from zlayer.model.security.access import TrustRecord, TrustRequest, TrustView, ci_audience
 from zlayer.security.access.issuers import IssuerKeys
-from zlayer.security.access.oidc_core import PROVIDERS, TrustedJob, check_id_token, check_issuer, read_id_token
+from zlayer.security.access.oidc_core import (
+    PROVIDERS,
+    TrustedJob,
+    check_events,
+    check_id_token,
+    check_issuer,
+    read_id_token,
+)
 from zlayer.security.access.roles_core import is_valid_name
 from zlayer.store import CLUSTER, Tables, WatchCache
 
@@ -67,6 +74,7 @@ class TrustRules:
             deployment=deployment,
             workflow=workflow,
             previews=request.previews,
+            events=check_events(request.provider, request.events),
             issuer_ca=request.issuer_ca,
             made_at=self._clock.now(),
             by=by,
@@ -133,6 +141,7 @@ def _subject(rule: TrustRecord) -> tuple[object, ...]:
         rule.deployment,
         rule.workflow,
         rule.previews,
+        rule.events,
     )
 
 

@@ -240,3 +240,12 @@ def test_the_deletion_of_a_branch_gets_the_previews_only_on_the_branch_of_a_rule
     assert "its claim event_name" in refusal(token(event_name="delete"), GITHUB)
     assert "its claim event_name" in refusal(token(event_name="delete", ref="refs/heads/other"), previews)
     assert "its claim ref" in refusal(token(event_name="delete", ref="refs/tags/v1"), previews)
+
+
+def test_a_rule_may_name_further_events_for_its_own_branch() -> None:
+    rule = msgspec.structs.replace(GITHUB, events=("workflow_run", "pull_request_target"), previews=True)
+    for event in ("workflow_run", "push"):
+        assert check_id_token(token(event_name=event), KEYS, (GITHUB, rule), AUDIENCE, "", NOW).repository_id == "42"
+    assert "--event issue_comment" in refusal(token(event_name="issue_comment"), rule)
+    assert "only these may deploy" in refusal(token(event_name="workflow_run", ref="refs/heads/topic"), rule)
+    assert "a pull request may not deploy" in refusal(token(event_name="pull_request_target"), rule)
