@@ -18,6 +18,7 @@ __all__ = [
     "AdmissionRecord",
     "CanaryRecord",
     "Decision",
+    "DeletedRecord",
     "DeploymentRecord",
     "Level",
     "MemoryMark",
@@ -56,6 +57,14 @@ class DeploymentRecord(msgspec.Struct, frozen=True, kw_only=True):
         """Return when this preview is removed. `production`: the record of its app, if that exists."""
         policy = (production.spec.previews if production is not None else None) or PreviewPolicy()
         return self.updated_at + policy.keep_s
+
+
+class DeletedRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """`deleted/D`: what a deployment was allowed when it was deleted. It counts while no deployment has the name."""
+
+    spec: Deployment  # only the fields that name something outside the deployment
+    deleted_at: float
+    shared_hosts: tuple[tuple[str, str], ...] = ()  # (deployment, host) of others that overlapped its hosts then
 
 
 class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):

@@ -30,6 +30,7 @@ from zlayer.model.notices import DeliveryRecord, NoticeTarget, OpenProblem
 from zlayer.model.records import (
     AdmissionRecord,
     Decision,
+    DeletedRecord,
     DeploymentRecord,
     PauseRecord,
     RevisionRecord,
@@ -86,6 +87,7 @@ class Tables:
         self.admission = Records(store, "admission", AdmissionRecord)
         self.deployments = Records(store, "deployments", DeploymentRecord)
         self.revisions = Records(store, "revisions", RevisionRecord)
+        self.deleted = Records(store, "deleted", DeletedRecord)
         self.vips = Records(store, "vips", VirtualAddress)
         self.scale = Records(store, "scale", ScaleRecord)
         self.rollouts = Records(store, "rollouts", RolloutRecord)
@@ -164,6 +166,7 @@ class Tables:
             self.admission,
             self.deployments,
             self.revisions,
+            self.deleted,
             self.vips,
             self.scale,
             self.rollouts,

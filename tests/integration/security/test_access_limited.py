@@ -54,6 +54,44 @@ async def test_neither_deploy_nor_undo_takes_the_host_of_another_deployment(remo
     assert (await deploy(remote, limited, login.replace(":v1", ":v2"))).status == 201
 
 
+async def down(remote: Remote) -> None:
+    await remote.plane.admission.delete("shop")
+    await remote.plane.until(lambda: ("shop",) not in remote.plane.cache.snapshot(remote.plane.tables.deployments))
+
+
+async def test_a_deleted_deployment_keeps_what_it_was_allowed(remote: Remote) -> None:
+    limited, full = await remote.token("deployer", "shop"), await remote.token("deployer")
+    plain = site("shop", "bank.example", "/shop")
+    granted = plain + "    volumes: [{host: /srv/shop, target: /data}]\n"
+    assert (await deploy(remote, full, site("bank", "bank.example"))).status == 201
+    assert (await deploy(remote, full, granted)).status == 201
+    await down(remote)
+    assert (await deploy(remote, limited, granted.replace("/srv/shop", "/srv/bank"))).status == 403
+    assert (await deploy(remote, limited, granted)).status == 201
+    assert (await deploy(remote, full, plain)).status == 201  # takes the folder away
+    assert (await deploy(remote, limited, granted)).status == 403
+    await down(remote)
+    assert (await deploy(remote, limited, granted)).status == 403
+
+
+async def test_a_deleted_deployment_loses_a_host_that_another_has_taken_since(remote: Remote) -> None:
+    limited, login = await remote.token("deployer", "shop"), site("shop", "bank.example", "/login")
+    assert (await deploy(remote, limited, login)).status == 201
+    await down(remote)
+    await remote.plane.deployed(site("bank", "bank.example"))
+    refused = await deploy(remote, limited, login)
+    assert (refused.status, "another deployment serves bank.example" in refused.json["message"]) == (403, True)
+
+
+async def test_only_the_last_deleted_deployments_are_recorded(remote: Remote, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zlayer.control.admission.operator_actions.MAX_DELETED", 2)
+    plane = remote.plane
+    for name in ("first", "second", "third"):
+        await plane.deploy(shop(name))
+        await plane.admission.delete(name)
+    assert sorted(plane.cache.snapshot(plane.tables.deleted)) == [("second",), ("third",)]
+
+
 @pytest.mark.parametrize("is_pull_secret", [True, False])
 async def test_a_private_image_needs_a_login_that_the_deployment_has(remote: Remote, is_pull_secret: bool) -> None:
     limited, full = await remote.token("deployer", "shop"), await remote.token("admin")
@@ -75,6 +113,8 @@ async def test_a_private_image_needs_a_login_that_the_deployment_has(remote: Rem
         granted = named if is_pull_secret else plain
         assert (await deploy(remote, full, granted)).status == 201
         assert (await deploy(remote, limited, granted.replace("replicas: 2", "replicas: 1"))).status == 201
+        await down(remote)
+        assert (await deploy(remote, limited, granted)).status == 201
         registry.hook = None  # the image is public now
         assert (
             await deploy(

@@ -14,7 +14,8 @@ from zlayer.control.admission.caller_limits_core import (
     own_port_warnings,
     shared_host_warnings,
 )
-from zlayer.control.admission.outside_names_core import INSIDE, OUTSIDE
+from zlayer.control.admission.deleted_core import find_kept_spec, record_deletion
+from zlayer.control.admission.outside_names_core import INSIDE, OUTSIDE, find_outside_names
 from zlayer.errors import ForbiddenError
 from zlayer.model.deployment import Deployment
 from zlayer.spec import parse
@@ -214,3 +215,55 @@ def test_the_first_deploy_of_a_host_warns_about_a_path_that_another_deployment_h
     (warning,) = shared_host_warnings(bank, {"shop": shop}, CONFIG)
     assert warning.startswith("bank shares bank.example with shop, which gets the requests for /login")
     assert shared_host_warnings(bank, {"shop": shop, "bank": bank}, CONFIG) == ()
+
+
+def test_a_deleted_deployment_keeps_its_grants_and_no_password() -> None:
+    fields = (
+        "image: {name: web, pull_secret: hub}, env: {A: hunter2, B: $E:SHARED}, command: {args: [hunter2]}, "
+        "files: [{target: /f, content: hunter2}], privileged: true, devices: [{path: /dev/fuse}], "
+        "capabilities: {add: [NET_ADMIN]}, network: {host_ports: [5432]}, resources: {gpus: 1}, "
+        "volumes: [{host: /srv, target: /srv}], placement: {mode: dedicated, nodes: [a]}, "
+    ) + public(
+        "host: '*.shop.test', listen: 8443, request_headers: {X-Key: hunter2}",
+        "host: shop.test, dns: auto, auth: {oidc: google, users: ['@shop.test']}",
+    )
+    spec, bank = file("shop", fields), file("bank", "env: {B: $E:SHARED}")
+    record = record_deletion(spec, [bank], CONFIG, 0.0)
+    assert record is not None
+    assert b"hunter2" not in msgspec.json.encode(record)
+    kept = find_kept_spec(spec, record, [bank], (), CONFIG)
+    assert kept is not None
+    assert {name for name, _ in find_outside_names(kept)} == {name for name, _ in find_outside_names(spec)}
+    check_caller_limits(spec, [bank, kept], SHOP, CONFIG)
+
+
+@pytest.mark.parametrize(
+    ("bank", "api_hosts", "kept_hosts"),
+    [
+        ("", (), ["*.a.test", "b.test", "c.test"]),
+        (public("host: b.test, path: /bank"), (), ["*.a.test", "c.test"]),
+        (public("host: c.test"), (), ["*.a.test", "b.test"]),
+        (public("host: www.a.test"), (), ["b.test", "c.test"]),
+        ("", ("zl.a.test",), ["b.test", "c.test"]),
+    ],
+)
+def test_a_deleted_deployment_keeps_no_host_that_was_taken_since(
+    bank: str, api_hosts: tuple[str, ...], kept_hosts: list[str]
+) -> None:
+    endpoints = public("host: '*.a.test'", "host: b.test", "host: c.test")
+    spec = file(
+        "shop", endpoints.replace("80, expose: public, protocol: https, host: c", "81, protocol: https, host: c")
+    )
+    record = record_deletion(spec, [], CONFIG, 0.0)
+    assert record is not None
+    kept = find_kept_spec(spec, record, [file("bank", bank)], api_hosts, CONFIG)
+    assert kept is not None
+    assert [endpoint.hosts[0] for endpoint in kept.services["web"].endpoints] == kept_hosts
+
+
+def test_a_deleted_deployment_does_not_return_as_an_environment_of_another() -> None:
+    spec = file("bank-test")
+    record = record_deletion(spec, [], CONFIG, 0.0)
+    assert record is not None
+    environment = msgspec.structs.replace(spec, base="bank", environment="test")
+    assert find_kept_spec(environment, record, [], (), CONFIG) is None

@@ -2,6 +2,7 @@
 
 The caller may keep everything that its deployments have now, and add what is free for all. Anything else needs one
 deploy by a caller without a limit. So the stored spec is the grant, and a spec without the name takes the grant away.
+A deleted deployment keeps its grant: deleted_core.py.
 """
 
 import itertools
@@ -89,6 +90,12 @@ def shared_host_warnings(spec: Deployment, deployed: Mapping[str, Deployment], c
         f"{spec.name} shares {host} with {owner}, which gets the requests for {path} with their cookies and passwords"
         for (host, owner), path in list(shared.items())[:_MAX_SHOWN]
     )
+
+
+def find_shared_hosts(spec: Deployment, others: Iterable[Deployment], config: Config) -> set[tuple[str, str]]:
+    """Return deployment and host of each site of `others` that overlaps a site of `spec`."""
+    own = _SiteIndex(_find_sites([spec], config))
+    return {(site.owner, site.host) for site in _find_sites(others, config) if own.overlaps(site)}
 
 
 def own_port_warnings(spec: Deployment, config: Config) -> tuple[str, ...]:

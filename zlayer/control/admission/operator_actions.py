@@ -5,19 +5,20 @@ from collections.abc import Callable
 import msgspec
 
 from zlayer.control.admission.admission_core import check_addresses, check_scale
+from zlayer.control.admission.deleted_core import MAX_DELETED, record_deletion
 from zlayer.control.admission.revisions import check_edition
 from zlayer.control.changes import Change, StoredState, check_not_deleting, require_service
 from zlayer.control.scaling.autoscale_core import has_targets
 from zlayer.errors import ConflictError, InvalidError, NotFoundError
 from zlayer.model.allocation import AllocationView, Desired
-from zlayer.model.deployment import PerNodeScale
+from zlayer.model.deployment import Deployment, PerNodeScale
 from zlayer.model.edge.cache import PurgeRecord, PurgeRequest
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.ids import NodeId
 from zlayer.model.name_lists import first_names
 from zlayer.model.node import OutageRecord
 from zlayer.model.records import Decision, DeploymentRecord, PauseRecord, RolloutRecord, ScaleRecord, decided
-from zlayer.store import absent, check_unclaimed, service_key, unchanged, views_of
+from zlayer.store import Operation, absent, check_unclaimed, service_key, unchanged, views_of
 
 START = "zlayer start"  # the reason that a started service records
 
@@ -358,9 +359,22 @@ def delete_deployment(
     return Change(
         answer=deleted,
         guards=[stored.tables.deployments.compare(record)],
-        writes=[stored.tables.deployments.op_put(record.key, deleted)],
+        writes=[stored.tables.deployments.op_put(record.key, deleted), *_keep_grants(stored, deleted.spec)],
         decisions=[_event(deleted, "", "deleting", why or "by an operator", stored.now)],
     )
+
+
+def _keep_grants(stored: StoredState, spec: Deployment) -> list[Operation]:
+    """Return the writes that record what a deployment was allowed, and remove the oldest such record."""
+    table = stored.tables.deleted
+    specs = (record.value.spec for record in stored.cache.snapshot(stored.tables.deployments).values())
+    kept = record_deletion(spec, [other for other in specs if other.key != spec.key], stored.config, stored.now)
+    if kept is None:
+        return []
+    older = sorted(
+        (one.value.deleted_at, key) for key, one in stored.cache.snapshot(table).items() if key[0] != spec.key
+    )
+    return [table.op_put(spec.key, kept), *([table.op_delete(older[0][1])] if len(older) >= MAX_DELETED else [])]
 
 
 def _event(record: DeploymentRecord, service: str, kind: str, message: str, now: float) -> Decision:

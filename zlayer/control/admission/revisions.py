@@ -18,6 +18,7 @@ from zlayer.control.admission.admission_core import (
     plan_admission,
 )
 from zlayer.control.admission.caller_limits_core import UNLIMITED, CallerLimits, check_caller_limits
+from zlayer.control.admission.deleted_core import find_kept_spec
 from zlayer.control.admission.generated_secrets import Generate, find_new_secrets, write_secrets
 from zlayer.control.admission.previews_core import check_preview
 from zlayer.control.changes import Change, StoredState, check_not_deleting, check_revision, require_service
@@ -127,12 +128,16 @@ def propose_revision(
 
 def check_limits(stored: StoredState, spec: Deployment, limits: CallerLimits) -> None:
     """Raise ForbiddenError if the caller may not deploy `spec`. The `admission` record guards the decision."""
-    deployed = (record.value.spec for record in stored.cache.snapshot(stored.tables.deployments).values())
+    deployed = [record.value.spec for record in stored.cache.snapshot(stored.tables.deployments).values()]
     providers = stored.cache.snapshot(stored.tables.access_providers, partial=True).values()
     own_hosts = api_hosts(record.value for record in providers)
     if spec.branch:
         records = {key[0]: record.value for key, record in stored.cache.snapshot(stored.tables.deployments).items()}
         check_preview(spec, records, own_hosts, has_leftovers=_has_leftovers(stored, spec.key))
+    deleted = stored.find(stored.tables.deleted, spec.key).value if spec.key in limits.deployments else None
+    if deleted is not None and all(one.key != spec.key for one in deployed):
+        kept = find_kept_spec(spec, deleted, deployed, own_hosts, stored.config)
+        deployed += [kept] if kept is not None else []
     check_caller_limits(spec, deployed, limits, stored.config, own_hosts)
 
 
