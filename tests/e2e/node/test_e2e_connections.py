@@ -91,6 +91,16 @@ def test_ports_names_and_addresses_are_as_with_docker(shared: Instance) -> None:
         assert "from containers: direct" in node.zlayer("describe", "git/ssh").stdout
 
 
+def test_one_line_each_gives_the_names_and_addresses_of_the_releases_before_0_2(shared: Instance) -> None:
+    node = shared
+    db = server(5432, endpoints=ports(5432, timeouts={"idle": "24h"}), extra_hosts=["db:db"])
+    node.deploy(deployment("shop", db=db, app=IDLE))
+    seen = seen_from_container(node, "shop/app", "db", 5432)
+    assert f"inet {seen}/" in node.inside("ip", "-4", "address")
+    hosts = node.zlayer("exec", "shop/db", "--", "cat", "/etc/hosts").stdout.splitlines()
+    assert next(line.split()[0] for line in hosts if "db" in line.split()) == virtual_address(node, "shop/db")
+
+
 @pytest.mark.long
 def test_the_direct_path_is_as_isolated_as_the_proxy(shared: Instance) -> None:
     node = shared

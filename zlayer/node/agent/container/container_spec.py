@@ -274,11 +274,13 @@ def _refresh(path: Path, text: str) -> None:
 def _hosts_text(assignment: Assignment, attachment: Attachment) -> str:
     """The declared host name and the service's short name lead a replica to itself, as with Docker: servers recognize
     themselves by that, and health checks use it. The short name has no IPv6 address, since many servers listen on IPv4
-    only. For a run, the names of services take precedence: it is their client."""
+    only. For a run, the names of services take precedence: it is their client. `extra_hosts: ["web:web"]` gives the
+    short name the service's address, too."""
     service, lines = assignment.service, assignment.hosts
     if not assignment.allocation.run and attachment.address4:
         name, declared = assignment.allocation.service, (service.hostname or "").lower()
-        own = [line for line in lines if line[0] == name] if _needs_proxy(service) else [(name, attachment.address4)]
+        is_balanced = _needs_proxy(service) or any(entry.name == entry.target == name for entry in service.extra_hosts)
+        own = [line for line in lines if line[0] == name] if is_balanced else [(name, attachment.address4)]
         lines = (*own, *(line for line in lines if line[0] not in (name, declared)))
     extra = resolve_extra_hosts(((entry.name, entry.target) for entry in service.extra_hosts), lines)
     return hosts_file(container_hostname(assignment), (attachment.address4, attachment.address6), lines, extra)
