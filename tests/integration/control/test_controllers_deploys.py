@@ -268,7 +268,7 @@ async def test_a_container_of_a_job_run_is_no_replica(tmp_path: Path) -> None:
         assert not (await cluster.tables.allocations.list()).items
 
 
-async def test_delete_drains_and_leaves_no_record(tmp_path: Path) -> None:
+async def test_delete_drains_and_leaves_only_what_was_allowed(tmp_path: Path) -> None:
     async with running(tmp_path) as cluster:
         await cluster.admission.admit(shop())
         await cluster.settled("shop")
@@ -282,7 +282,7 @@ async def test_delete_drains_and_leaves_no_record(tmp_path: Path) -> None:
         await cluster.node.finish_requests()
         await cluster.until(lambda: not cluster.deployments.list())
         left = [item.key for item in (await cluster.store.range("")).items]
-        assert {key.split("/")[0] for key in left} == {"admission", "decisions", "nodes", "stats"}
+        assert {key.split("/")[0] for key in left} == {"admission", "decisions", "deleted", "nodes", "stats"}
         await cluster.admission.admit(shop())
         await cluster.settled("shop")
         assert not {view.allocation.id for view in cluster.deployments.allocations("shop")} & set(kept)
@@ -476,7 +476,7 @@ async def test_replicas_beyond_one_transaction_are_written_in_several(tmp_path: 
         await cluster.admission.delete("shop")
         await cluster.until(lambda: not cluster.deployments.list())
         left = [item.key for item in (await cluster.store.range("")).items]
-        assert {key.split("/")[0] for key in left} == {"admission", "decisions", "nodes", "stats"}
+        assert {key.split("/")[0] for key in left} == {"admission", "decisions", "deleted", "nodes", "stats"}
 
 
 async def test_more_replicas_than_addresses_are_refused_before_any_write(tmp_path: Path) -> None:
