@@ -3,14 +3,12 @@
 import os
 import signal
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from zlayer.base.decoding import prepare_decoders
-from zlayer.node.builds.build_cpus import BuildCpus
 
 pytest_plugins = ["rig.again_alone", "rig.shared_setup"]
 
@@ -25,20 +23,6 @@ os.umask(0o022)  # tests share files with programs of other users, even if root'
 
 settings.register_profile("zlayer", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.load_profile("zlayer")
-
-
-@pytest.fixture(scope="session", autouse=True)
-def _keep_kernel_threads() -> Iterator[None]:
-    """Keep builds that run in this process from moving the kernel threads of the whole machine to other CPUs."""
-
-    def find_cpus() -> BuildCpus:
-        cpus = BuildCpus()
-        cpus.restrict_kernel_threads = cpus.release_kernel_threads = lambda: None
-        return cpus
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("zlayer.node.builds.control_group.BuildCpus", find_cpus)
-        yield
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

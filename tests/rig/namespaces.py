@@ -13,7 +13,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 CLONE_NEWNET, CLONE_NEWNS = 0x40000000, 0x20000
-WORKQUEUES = "/sys/devices/virtual/workqueue"
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -46,9 +45,7 @@ class Namespaces:
         # for their owners, and would disappear from here when an owner removes their folder.
         theirs = "/zt[0-9a-f][0-9a-f][0-9a-f]|/pytest-of-"
         foreign = f"awk '$5 ~ \"{theirs}\" {{print $5}}' /proc/self/mountinfo | xargs -r umount -l"
-        # A node that builds an image would move the kernel threads of the whole machine to other CPUs.
-        protect = f"{{ [ ! -d {WORKQUEUES} ] || mount -o bind,ro {WORKQUEUES} {WORKQUEUES}; }}"
-        script = f"{uplink} && {{ {foreign} 2>/dev/null; true; }} && {protect}"
+        script = f"{uplink} && {{ {foreign} 2>/dev/null; true; }}"
         script += " && echo ok && exec sleep infinity >/dev/null"
         self._holder = subprocess.Popen(
             ["unshare", "--net", "--mount", "--propagation", "private", "sh", "-c", script],

@@ -18,7 +18,6 @@ from zlayer.cli.ship.build_core import BuildOrder
 from zlayer.cli.ship.context_archive import write_archive
 from zlayer.client.api_client import ApiClient
 from zlayer.model.builds import BuildLine
-from zlayer.node.builds.build_cpus import DEVICES, UNBOUND
 from zlayer.node.builds.limits_core import WRITE_BYTES_PER_S
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(180)]
@@ -34,11 +33,6 @@ def shop(tmp_path: Path) -> Path:
 def weight(node: Instance) -> Iterator[None]:
     with usual_weight(node.tag):
         yield
-
-
-def test_a_test_node_cannot_move_the_kernel_threads_of_the_machine(node: Instance) -> None:
-    is_writable = node.space.enter(["/usr/bin/test", "-w", str(DEVICES / UNBOUND)])
-    assert subprocess.run(is_writable, timeout=10, check=False).returncode == 1
 
 
 @pytest.mark.long

@@ -1,12 +1,12 @@
 """The control group of a build: beside those of all containers, because weights only count among siblings."""
 
 import contextlib
+import re
 from pathlib import Path
 
 from zlayer.base.aio import in_thread
 from zlayer.errors import RuntimeFailedError
-from zlayer.node.builds.build_cpus import BuildCpus
-from zlayer.node.builds.limits_core import MAX_PROCESSES, WRITE_BYTES_PER_S, BuildLimits
+from zlayer.node.builds.limits_core import MAX_PROCESSES, WRITE_BYTES_PER_S, BuildLimits, cores_for
 from zlayer.node.runtime.cgroups.cgroup_limits import writes_v1, writes_v2
 from zlayer.node.runtime.cgroups.cgroups import (
     Cgroups,
@@ -19,6 +19,7 @@ from zlayer.node.runtime.protocol import ResourceLimits
 
 CONTROLLERS = ("cpu", "memory", "pids", "blkio", "cpuset")  # of v1
 KILL_TIMEOUT_S = 10.0
+CPUS = Path("/sys/devices/system/cpu")
 DISKS = Path("/sys/block")  # whole disks; the kernel refuses limits for partitions
 UNLIMITED_BYTES = 1 << 62  # what v1 reports for a new group is slightly more
 # Not every kernel has these files. The weights are the lowest allowed.
@@ -41,17 +42,16 @@ class BuildGroup:
         self,
         instance: str,
         hierarchies: Hierarchies | None = None,
-        build_cpus: BuildCpus | None = None,
+        cpus: Path = CPUS,
         disks: Path = DISKS,
     ) -> None:
         """`hierarchies`: where control groups are mounted; None: as in this process."""
         self._name = f"{instance}-build"
         self._hierarchies = hierarchies or parse_hierarchies(Path("/proc/self/mountinfo").read_text())
         self._cgroups = Cgroups(self._hierarchies, self._name)
-        self._build_cpus = build_cpus or BuildCpus()
+        self._cpus = cpus
         self._disks = disks
         self._are_writes_limited = False
-        self._has_own_cpus = False
 
     def create(self, limits: BuildLimits) -> tuple[Path, ...]:
         """Create the group, and return the files to which its first process writes its PID.
@@ -63,7 +63,7 @@ class BuildGroup:
         folders = self._folders()
         for folder in folders:
             folder.mkdir(exist_ok=True)
-        has_own_cpus = self._has_own_cpus = self._restrict_cpus()
+        has_own_cpus = self._restrict_cpus()
         resources = ResourceLimits(
             cpu_millicores=None if has_own_cpus else limits.cpu_millicores,
             cpu_weight=1,
@@ -107,38 +107,32 @@ class BuildGroup:
 
     async def remove(self) -> None:
         """KILL all processes of the group, and remove it. Raises RuntimeFailedError when a process does not exit."""
-        self._build_cpus.release_kernel_threads()
         await in_thread(self._write_disk_limits, 0)  # a killed process exits only when its writes are done
         await self._cgroups.kill_folder(self._cgroups.members, KILL_TIMEOUT_S)
         for folder in self._folders():
             remove_groups(folder)
 
     def _restrict_cpus(self) -> bool:
-        """Restrict the build to its CPUs. Return False if the node has only one, or cannot do that."""
+        """Restrict the build to half of the CPUs. Return False if the node has only one, or cannot do that.
+
+        Priority is not enough: most kernels do not interrupt a system call, and a write can take milliseconds.
+        """
         try:
             folder = self._folder("cpuset")
             if self._cgroups.is_v1:  # a new group has no CPUs and no memory, and accepts no process
                 for name in ("cpuset.mems", "cpuset.cpus"):
                     write_cgroup_file(folder / name, (folder.parent / name).read_text())
-            cpus = ",".join(map(str, self._build_cpus.cpus))
+            cpus = ",".join(map(str, _find_build_cpus(self._cpus)))
             if not cpus or not write_cgroup_file(folder / "cpuset.cpus", cpus):
                 return False
         except (RuntimeFailedError, OSError):
             return False
-        self._build_cpus.restrict_kernel_threads()
         return True
 
     @property
     def members(self) -> Path:
         """The file that lists the group's processes."""
         return self._folder("cpu") / "cgroup.procs"
-
-    def note_starvation(self, *, is_starved: bool) -> None:
-        """Let kernel threads use all CPUs while the build barely runs, and so writes little."""
-        if is_starved:
-            self._build_cpus.release_kernel_threads()
-        elif self._has_own_cpus:
-            self._build_cpus.restrict_kernel_threads()
 
     def has_exceeded_memory(self) -> bool:
         """Return whether the kernel killed a process because the group had used all its memory."""
@@ -166,3 +160,9 @@ class BuildGroup:
         for name in ("cpu", "memory", "pids", "io", "cpuset"):
             with contextlib.suppress(RuntimeFailedError):  # a limit that is missing then is reported by `create`
                 write_cgroup_file(self._cgroups.members.parent / "cgroup.subtree_control", f"+{name}")
+
+
+def _find_build_cpus(cpus: Path) -> tuple[int, ...]:
+    """Return the CPUs that a build may use. `cpus`: the kernel's folder of CPUs."""
+    lists = cpus.glob("cpu*/topology/thread_siblings_list")  # such as `0-1` or `0,4`; only online CPUs have this file
+    return cores_for({int(file.parts[-3][3:]): int(re.split(r"\D", file.read_text())[0]) for file in lists})

@@ -1,6 +1,6 @@
 """Limits of a build, so that the containers of its node notice nothing. Pure."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 import msgspec
 
@@ -41,13 +41,6 @@ def cores_for(siblings: Mapping[int, int]) -> tuple[int, ...]:
     """
     ordered = sorted(siblings, key=lambda cpu: (siblings[cpu], cpu))
     return tuple(sorted(ordered[(len(ordered) + 1) // 2 :]))
-
-
-def cpu_mask(cpus: Iterable[int]) -> str:
-    """Return a set of CPUs as the kernel writes its masks: hexadecimal words of 32 bits, the highest first."""
-    mask = sum(1 << cpu for cpu in cpus)
-    words = [f"{mask >> shift & 0xFFFFFFFF:08x}" for shift in range(0, max(1, mask.bit_length()), 32)]
-    return ",".join(reversed(words))
 
 
 def reserved_disk_bytes(total_bytes: int) -> int:

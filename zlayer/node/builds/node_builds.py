@@ -231,10 +231,9 @@ class _Place(msgspec.Struct, frozen=True):
         was_starved = self.starvation.share is not None
         self.starvation.add(await in_thread(sample_cpu, self.group.members, time.monotonic()))
         share = self.starvation.share
-        if was_starved == (share is not None):
+        if was_starved or share is None:
             return ""
-        self.group.note_starvation(is_starved=share is not None)
-        return "" if share is None else f"{STARVED}{share:.0%} of a core, because other programs have priority\n"
+        return f"{STARVED}{share:.0%} of a core, because other programs have priority\n"
 
     def check(self) -> None:
         """Raise BuildFailedError when the time or the memory is used up.

@@ -1,13 +1,10 @@
 """The files of a build's control group, in folders that stand for the cgroup file systems."""
 
-import asyncio
-import shutil
 from pathlib import Path
 
 import pytest
 
 from zlayer.errors import RuntimeFailedError
-from zlayer.node.builds.build_cpus import BuildCpus
 from zlayer.node.builds.control_group import BuildGroup
 from zlayer.node.builds.limits_core import BuildLimits
 from zlayer.node.runtime.cgroups.cgroups import Hierarchies
@@ -53,7 +50,7 @@ def test_groups_of_v1_have_all_limits_also_beside_v2(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_v1", [False, True])
-def test_builds_and_the_kernel_threads_that_write_files_use_half_of_the_cpus(tmp_path: Path, is_v1: bool) -> None:
+def test_a_build_uses_half_of_the_cpus_and_leaves_the_kernel_threads_alone(tmp_path: Path, is_v1: bool) -> None:
     for cpu in range(4):  # two physical cores with two CPUs each
         topology = tmp_path / f"system/cpu/cpu{cpu}/topology"
         topology.mkdir(parents=True)
@@ -67,22 +64,14 @@ def test_builds_and_the_kernel_threads_that_write_files_use_half_of_the_cpus(tmp
     (mount / "cpuset.cpus").write_text("0-3\n")
     files = make_files(mount / "zl-build", (*V1, *V2, "cpuset.cpus", "cpuset.mems"))
     controllers = dict.fromkeys(("cpu", "memory", "pids", "blkio", "cpuset"), mount) if is_v1 else {}
-    group = BuildGroup("zl", Hierarchies(controllers, mount), BuildCpus(tmp_path))
+    group = BuildGroup("zl", Hierarchies(controllers, mount), tmp_path / "system/cpu")
 
     group.create(LIMITS)
     assert files["cpuset.cpus"].read_text().strip() == "1,3"
     assert files["cpuset.mems"].read_text().strip() == ("0" if is_v1 else "")
     assert files["cpu.cfs_quota_us" if is_v1 else "cpu.max"].read_text() == ("-1" if is_v1 else "max 100000")
     assert files["cpu.idle"].read_text() == ""
-    assert unbound.read_text() == "0000000a"
-
-    shutil.rmtree(mount / "zl-build")
-    asyncio.run(group.remove())
-    assert unbound.read_text() == "000000ff,ffffffff"
-    unbound.write_text("1\n")  # as an operator sets it
-    make_files(mount / "zl-build", (*V1, *V2, "cpuset.cpus", "cpuset.mems"))
-    group.create(LIMITS)
-    assert unbound.read_text() == "1\n"
+    assert unbound.read_text() == "ff,ffffffff\n"
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,6 @@ from zlayer.node.builds.limits_core import (
     BuildLimits,
     cache_bytes,
     cores_for,
-    cpu_mask,
     limits_for,
     reserved_disk_bytes,
 )
@@ -29,10 +28,6 @@ def test_services_keep_half_of_the_physical_cores() -> None:
     assert cores_for({0: 0, 1: 1, 2: 0, 3: 1}) == (1, 3)
     assert cores_for({0: 0, 1: 1, 2: 2}) == (2,)
     assert cores_for({0: 0}) == ()
-
-
-def test_a_mask_has_words_of_32_bits() -> None:
-    assert (cpu_mask(()), cpu_mask((1, 3)), cpu_mask(range(33))) == ("00000000", "0000000a", "00000001,ffffffff")
 
 
 def test_a_small_node_refuses_to_build() -> None:
