@@ -162,6 +162,20 @@ def test_an_image_pushed_to_the_server_runs_on_every_node(cluster: Cluster) -> N
     zlayer("down", "lab")
 
 
+def test_a_worker_keeps_the_image_of_a_cron_that_has_no_container(cluster: Cluster) -> None:
+    worker, image = cluster.workers[0], service("web:v2")["image"]
+
+    def is_prunable() -> bool:
+        return image["name"] in worker.zlayer("images", "prune", "--dry-run").stdout
+
+    worker.zlayer("images", "pull", image["name"])
+    cluster.server.deploy(deployment("bills", nightly={"rtype": "cron", "schedule": "0 3 1 1 *", "image": image}))
+    worker.wait(lambda: not is_prunable(), "the worker to learn of the cron", 60)
+    assert "bills/nightly could not start" in worker.zlayer("images", "rm", image["name"], check=False).stderr
+    cluster.server.zlayer("down", "bills")
+    worker.wait(is_prunable, "the worker to learn of the removal", 60)
+
+
 def test_the_server_shows_images_and_proxy_of_every_node(cluster: Cluster) -> None:
     zlayer, worker = cluster.server.zlayer, cluster.workers[0]
     names = zlayer("images", "ls", "--node", worker.name, "-o", "name").stdout

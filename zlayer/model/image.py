@@ -1,5 +1,6 @@
 """Images as stored on a node: what a container is created from, independent of where the image came from."""
 
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Literal
 
@@ -69,3 +70,16 @@ class PullProgress(msgspec.Struct, frozen=True, kw_only=True):
     layers_total: int
     bytes_done: int
     bytes_total: int
+
+
+class NeededImage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """An image that a service needs for its next start or for a roll-back, so that no node may delete it."""
+
+    service: str  # DEPLOYMENT/SERVICE
+    digest: str = ""
+    name: str = ""  # only if the revision has no digest, like those of the first releases
+
+
+def services_by_image(images: Iterable[NeededImage]) -> dict[str, str]:
+    """Return one service for each image, by the image's digest, else by its name."""
+    return {image.digest or image.name: image.service for image in images}

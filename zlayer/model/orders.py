@@ -14,6 +14,7 @@ from zlayer.model.edge.names import NamedService
 from zlayer.model.edge.routing import Routing
 from zlayer.model.editions import FIRST_EDITION, EditionRecord
 from zlayer.model.ids import NodeId
+from zlayer.model.image import NeededImage
 from zlayer.model.network import PolicyContainer, PolicyService
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.records import Decision
@@ -46,6 +47,7 @@ class NodeOrders(msgspec.Struct, frozen=True, kw_only=True):
     containers: dict[NodeId, tuple[PolicyContainer, ...]] = {}
     servers: tuple[str, ...] = ()  # address:port of every server's node link; empty with a single server
     edition: EditionRecord = FIRST_EDITION  # the cluster's edition: orders hold no newer fields
+    images: tuple[NeededImage, ...] = ()  # of the whole cluster: the node keeps those that it has
 
 
 class Upstream(Protocol):

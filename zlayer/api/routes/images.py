@@ -5,7 +5,7 @@ Image references are query parameters, because they contain slashes and colons.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Collection
+from collections.abc import AsyncGenerator, Collection, Mapping
 from typing import Annotated, Any
 
 import msgspec
@@ -20,7 +20,6 @@ from zlayer.api.problems import problems
 from zlayer.api.streams.compressed_body import inflate
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.base.aio import cancel_and_wait
-from zlayer.control import ReferencedImages
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, StoreUnavailableError, ZlayerError
 from zlayer.model.image_api import (
     ImageDetails,
@@ -101,15 +100,15 @@ class ImageRoutes(Controller):
         service or a rollback would need it. With `force`, running containers continue, and later ones pull the image
         again.
         """
-        needed = _images_in_use(own_node)
+        in_use = _images_in_use(own_node)
         record = await own_node.images.find(reference)
         users: set[str] = set()
         if record is not None and not force:
             users.update(own_node.image_use().replicas.get(record.digest, ()))
             if record.is_uploaded_here:
                 users.update(own_node.image_users().get(record.digest, ()))
-                if not users and deps is not None and record.resolved in (services := deps.admission.images().next):
-                    users.add(services[record.resolved])
+            if not users and (service := own_node.images.maintenance.service_needing(record, _needed(own_node, deps))):
+                users.add(service)
         if users:
             rest = f" and {len(users) - MAX_LISTED_USERS} more" if len(users) > MAX_LISTED_USERS else ""
             raise ConflictError(
@@ -120,7 +119,7 @@ class ImageRoutes(Controller):
         if not await own_node.images.remove(reference):
             raise NotFoundError(f"{reference} is not stored on this node", fix="zlayer images ls")
         log_write(request, "remove-image", "", reference=reference)
-        collected = await own_node.images.collect_garbage(needed)
+        collected = await own_node.images.collect_garbage(in_use)
         return PruneResponse(
             references=[reference],
             blobs=collected.blobs,
@@ -135,22 +134,19 @@ class ImageRoutes(Controller):
     ) -> PruneResponse:
         """Remove unused images and their data. `dry_run` only lists them.
 
-        A server keeps the images of each current revision and of the one before. It keeps images that were sent to it
-        while another node uses them, a revision names them, or that is unknown.
+        Every node keeps the images of each current revision and of the last good one before it. A server also keeps
+        images that were sent to it while another node uses them, a revision names them, or that is unknown.
         """
         used: Collection[str] | None = None
-        named = ReferencedImages()
         with contextlib.suppress(StoreUnavailableError):  # the disk may be full: remove what is certainly unused
-            if deps is not None:
-                named = deps.admission.images()
-            used = own_node.image_users().keys() | named.kept
+            used = own_node.image_users().keys() | (deps.admission.images().kept if deps is not None else ())
         pruned = await own_node.images.maintenance.prune(
             _images_in_use(own_node),
+            needed=_needed(own_node, deps),
             unused_for_s=data.unused_for_s,
             dry_run=data.dry_run,
             keeps_uploads=used is None,
             used_elsewhere=used or (),
-            kept_digests=named.next,
         )
         if not data.dry_run:
             log_write(request, "prune-images", "", references=len(pruned.references))
@@ -232,10 +228,8 @@ class ImageRoutes(Controller):
         """
         check_image_name(request, data.reference)
         await own_node.images.name(data.reference, data.digest, limits_of(request))
-        if deps is not None and (use := own_node.image_use()).is_known:
-            with contextlib.suppress(StoreUnavailableError):
-                needed = use.digests | own_node.image_users().keys() | deps.admission.images().kept
-                await own_node.images.maintenance.remove_replaced(data.reference, needed)
+        if deps is not None:
+            await remove_replaced_images(data.reference, deps)
         record, _, _ = await own_node.images.inspect(data.reference)
         log_write(request, "import-image", "", reference=record.reference)
         return _image_view(record, in_use=False)
@@ -395,6 +389,32 @@ async def _stream_pull(own_node: NodeDeps, reference: str) -> AsyncGenerator[byt
 
 def _encode_line(line: PullLine) -> bytes:
     return msgspec.json.encode(line) + b"\n"
+
+
+async def remove_replaced_images(reference: str, deps: ServerDeps) -> None:
+    """Remove the images that lost this name, unless a replica or a revision has them, or that is unknown."""
+    if (use := deps.node.image_use()).is_known:
+        with contextlib.suppress(StoreUnavailableError):
+            referenced = deps.admission.images()
+            kept = use.digests | deps.node.image_users().keys() | referenced.kept
+            await deps.node.images.maintenance.remove_replaced(reference, kept, referenced.next)
+
+
+def _needed(own_node: NodeDeps, deps: ServerDeps | None) -> Mapping[str, str]:
+    """Return the needed images with their services. Raises ConflictError while they are unknown.
+
+    A server prefers its store to its orders, which follow a deploy with a delay, and need a write after each start.
+    """
+    if deps is not None:
+        with contextlib.suppress(StoreUnavailableError):
+            return deps.admission.images().next
+    if (needed := own_node.image_use().needed) is None:
+        raise ConflictError(
+            "images cannot be removed yet",
+            why="since its start, this node has not learned from a server which images the services need",
+            fix="try again, or remove an image that a registry has: zlayer images rm NAME --force",
+        )
+    return needed
 
 
 def _images_in_use(own_node: NodeDeps) -> frozenset[str]:

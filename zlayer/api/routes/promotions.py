@@ -1,7 +1,6 @@
 """Deploys a file with the images that another of its environments runs: `zlayer ship --from`."""
 
 import asyncio
-import contextlib
 from functools import partial
 from typing import Any
 
@@ -9,8 +8,9 @@ from litestar import Request
 
 from zlayer.api.auth.authorization import check_deployment, check_environment, is_remote
 from zlayer.api.deps import ServerDeps
+from zlayer.api.routes.images import remove_replaced_images
 from zlayer.control import Promotion, plan_promotion
-from zlayer.errors import InvalidError, NotFoundError, StoreUnavailableError
+from zlayer.errors import InvalidError, NotFoundError
 from zlayer.model.api import DeployRequest
 from zlayer.model.deployment import PRODUCTION
 from zlayer.spec import parse
@@ -49,7 +49,4 @@ async def name_images(promotion: Promotion, deps: ServerDeps) -> None:
         name, digest = promotion.request.built[service], promotion.digests[service]
         await images.ensure(original, digest=digest)  # another server may have received it
         await images.name(name, digest)
-        if (use := deps.node.image_use()).is_known:
-            with contextlib.suppress(StoreUnavailableError):
-                needed = use.digests | deps.node.image_users().keys() | deps.admission.images().kept
-                await images.maintenance.remove_replaced(name, needed)
+        await remove_replaced_images(name, deps)

@@ -193,7 +193,7 @@ def remove(reference: str, force: bool) -> None:
 @click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask.")
 @node_option
 def prune(older_than: float | None, dry_run: bool, yes: bool) -> None:
-    """Remove images that no replica of this node uses.
+    """Remove images that no replica of this node uses and no service needs.
 
     \b
     Examples:

@@ -19,12 +19,14 @@ from zlayer.control.dispatch.dns_core import dns_services
 from zlayer.control.dispatch.hosts_core import HostsLines, Lines, hosts_lines, lines_for
 from zlayer.control.dispatch.memo import Memo
 from zlayer.control.dispatch.routing_core import Router
+from zlayer.control.rollout.images_core import needed_images
 from zlayer.errors import StoreError
 from zlayer.model.allocation import AllocationView, Assignment
 from zlayer.model.cluster import LINK_PORT, SHARED, ClusterSettings, MeshPeer
 from zlayer.model.deployment import Service
 from zlayer.model.edge.names import NamedService
 from zlayer.model.ids import NodeId, container_id
+from zlayer.model.image import NeededImage
 from zlayer.model.network import MACHINE_NAMES, PolicyContainer, PolicyEndpoint, PolicyService
 from zlayer.model.node import NodeRecord
 from zlayer.model.orders import NodeOrders
@@ -40,6 +42,7 @@ class _DeploymentOrders(msgspec.Struct, frozen=True):
     names: tuple[NamedService, ...]
     hosts: HostsLines
     needs: CertificateNeeds
+    images: tuple[NeededImage, ...]
 
 
 class OrderMemos:
@@ -55,6 +58,7 @@ class OrderMemos:
         self.certificates: Memo[str, SealedCertificates] = Memo()
         self.cluster_hosts: Memo[str, tuple[HostsLines, ...]] = Memo()
         self.hosts: Memo[str, Lines] = Memo()
+        self.images: Memo[str, tuple[NeededImage, ...]] = Memo()
         self.containers: Memo[NodeId, tuple[PolicyContainer, ...]] = Memo()
         self.assignments: Memo[NodeId, tuple[Assignment, ...]] = Memo()
         self.mesh: Memo[str, _MeshPeers] = Memo()
@@ -65,7 +69,7 @@ class OrderMemos:
         nodes, deployments = {node.id for node in state.nodes}, self.indexes.update(state)
         for of_services in (self.policies, self.names):
             of_services.keep(state.addresses)
-        for of_deployments in (self.deployments, self.hosts):
+        for of_deployments in (self.deployments, self.hosts, self.images):
             of_deployments.keep(deployments)
         for of_nodes in (self.containers, self.assignments, self.peers):
             of_nodes.keep(nodes)
@@ -106,6 +110,7 @@ class ClusterOrders:
             containers=self._running_containers() if len(state.nodes) > 1 else {},
             servers=_server_addresses(state),
             edition=state.edition,
+            images=tuple(image for deployment in deployments for image in deployment.images),
         )
         memos.keep(state)
 
@@ -245,12 +250,21 @@ def _containers_of(views: Iterable[AllocationView], indexes: Mapping[str, Servic
 
 
 def _deployment_orders(deployment: str, index: ServiceIndex, memos: OrderMemos) -> _DeploymentOrders:
+    state = index.state
     return _DeploymentOrders(
         policies=tuple(_policy_services(index, memos.policies)),
         names=tuple(dns_services(index, memos.names)),
         hosts=hosts_lines(deployment, index),
         needs=certificate_needs(index),
+        images=memos.images.get(deployment, (state.deployments, state.revisions), partial(_images, deployment, state)),
     )
+
+
+def _images(deployment: str, state: ClusterState) -> tuple[NeededImage, ...]:
+    """`state`: the records of this deployment alone."""
+    record = state.deployments.get(deployment)
+    history = {revision.revision: revision for revision in state.revisions.values()}
+    return () if record is None else needed_images(record, history)
 
 
 def _policy_services(index: ServiceIndex, memo: Memo[ServiceKey, PolicyService]) -> Iterable[PolicyService]:

@@ -4,7 +4,7 @@ No replica is replaced before every service of the revision has fetched its new 
 cannot be pulled changes nothing, whichever service it is in.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -12,6 +12,7 @@ from zlayer.control.replicas.dependencies_core import OPEN, Gate
 from zlayer.control.rollout.deployment_core import before_current, last_good
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Deployment, Service
+from zlayer.model.image import NeededImage, services_by_image
 from zlayer.model.records import DeploymentRecord, RevisionRecord, RolloutRecord, ScaleRecord
 from zlayer.model.workload import fingerprint
 
@@ -19,40 +20,38 @@ _SHOWN_NAMES = 3  # names of services in one message
 
 
 class ReferencedImages(msgspec.Struct, frozen=True):
-    """Digests of the images that deployments reference."""
+    """The images that deployments reference."""
 
     kept: frozenset[str] = frozenset()  # digests in any revision that can be restored
-    next: Mapping[
-        str, str
-    ] = {}  # digest → DEPLOYMENT/SERVICE: by the current revisions, and those that a roll-back or undo would restore
+    next: Mapping[str, str] = {}  # the `needed_images` of all deployments: DEPLOYMENT/SERVICE by image
+
+
+def needed_images(record: DeploymentRecord, history: Mapping[int, RevisionRecord]) -> tuple[NeededImage, ...]:
+    """Return the images that no node may delete, whether or not a container runs: those of the current revision, and
+    of the revisions that a roll-back or an undo would restore."""
+    restored = (last_good(record, history), before_current(record, history))
+    specs = (record.spec, *(revision.spec for revision in restored if revision is not None))
+    return tuple(dict.fromkeys(image for spec in specs for image in _images_of(spec)))
 
 
 def referenced_images(deployments: Iterable[DeploymentRecord], revisions: Iterable[RevisionRecord]) -> ReferencedImages:
-    """Return the digests that the deployments and all kept `revisions` reference."""
+    """Return the images that the deployments and all kept `revisions` reference."""
     histories: dict[str, dict[int, RevisionRecord]] = {}
+    kept: set[str] = set()
     for revision in revisions:
         histories.setdefault(revision.spec.key, {})[revision.revision] = revision
-    next_specs: list[Deployment] = []
-    for record in deployments:
-        history = histories.get(record.spec.key, {})
-        restored = (last_good(record, history), before_current(record, history))
-        next_specs += [record.spec, *(revision.spec for revision in restored if revision is not None)]
-    kept = _services_by_digest(revision.spec for history in histories.values() for revision in history.values())
-    return ReferencedImages(kept=frozenset(kept), next=_services_by_digest(next_specs))
+        kept.update(image.digest for image in _images_of(revision.spec) if image.digest)
+    needed = (image for record in deployments for image in needed_images(record, histories.get(record.spec.key, {})))
+    return ReferencedImages(kept=frozenset(kept), next=services_by_image(needed))
 
 
-def _services_by_digest(specs: Iterable[Deployment]) -> dict[str, str]:
-    """Return each digest with one service that uses it."""
-    return {
-        digest: f"{spec.name}/{name}"
-        for spec in specs
-        for name, service in spec.services.items()
-        for digest in (
-            service.image.digest,
-            *(site.digest for site in (service.static.former if service.static else ())),
-        )
-        if digest
-    }
+def _images_of(spec: Deployment) -> Iterator[NeededImage]:
+    for name, service in spec.services.items():
+        user, image = f"{spec.name}/{name}", service.image
+        yield NeededImage(service=user, digest=image.digest, name="" if image.digest else image.name)
+        for site in service.static.former if service.static else ():
+            if site.digest:
+                yield NeededImage(service=user, digest=site.digest)
 
 
 def services_without_image(

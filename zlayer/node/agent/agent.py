@@ -22,6 +22,7 @@ from zlayer.model.deployment import Service
 from zlayer.model.edge.cache import AskedPurge
 from zlayer.model.edge.routing import RoutingApplied
 from zlayer.model.ids import AllocationId, ContainerId, NodeId, container_id
+from zlayer.model.image import NeededImage, services_by_image
 from zlayer.model.network import Attachment
 from zlayer.model.node import NodeRecord
 from zlayer.model.orders import NodeOrders, Upstream
@@ -160,6 +161,7 @@ class Agent:
         )
         # False until the state files are read: only then is it known which images replicas need
         self._is_adopted = False
+        self._needed_images: tuple[NeededImage, ...] | None = None  # None until the first orders
         self._orphans = Orphans(runtime, network, self._owns)
         self._is_shutting_down = False
         self._has_orders = asyncio.Event()
@@ -368,6 +370,7 @@ class Agent:
     def _apply_orders(self, orders: NodeOrders) -> None:
         self._note_orders(orders)
         self._routing.set_orders(orders)
+        self._needed_images = orders.images
         listed = {assignment.allocation.id: assignment for assignment in orders.assignments}
         self._stats.draining = frozenset(
             key
@@ -504,15 +507,16 @@ class Agent:
         return await secret_values(service, self._services.workload_env, self._services.secrets.open)
 
     def image_use(self) -> ImageUse:
-        """Return which images the replicas of this node need. Images that this process has just pulled are held
-        separately."""
+        """Return which images the replicas of this node and the cluster's services need. Images that this process has
+        just pulled are held separately."""
         replicas_by_digest: dict[str, list[str]] = {}
         for replica in self._replicas.values():
             allocation = replica.state.assignment.allocation
             if replica.state.image_digest and (replica.has_container or allocation.desired != "stopped"):
                 for digest in (replica.state.image_digest, *replica.state.former_digests):
                     replicas_by_digest.setdefault(digest, []).append(allocation.name)
-        return ImageUse(replicas_by_digest, is_known=self._is_adopted)
+        needed = None if self._needed_images is None else services_by_image(self._needed_images)
+        return ImageUse(replicas_by_digest, is_known=self._is_adopted, needed=needed)
 
 
 class _ForgottenError(BaseException):

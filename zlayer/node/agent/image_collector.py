@@ -1,13 +1,13 @@
 """Removes unused images when the disk is nearly full.
 
-Above `collect_above`, images that no replica of this node uses are removed, the longest unused first. Images that were
-sent to this node stay: no registry could provide them again.
+Above `collect_above`, images that no replica of this node uses and no service needs are removed, the longest unused
+first. Images that were sent to this node stay while they have their name: no registry could provide them again.
 """
 
 import asyncio
 import logging
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import msgspec
@@ -27,6 +27,8 @@ class ImageUse(msgspec.Struct, frozen=True):
 
     replicas: dict[str, list[str]]  # names of replicas, by the digest of their image
     is_known: bool
+    # The needed images of the last orders, as from `services_by_image`. None: no orders yet, so any image may be needed
+    needed: Mapping[str, str] | None = {}
 
     @property
     def digests(self) -> frozenset[str]:
@@ -65,8 +67,9 @@ class ImageCollector:
         used, removed, freed_bytes, limit = share, 0, 0, 0
         try:
             while used >= self._limits.collect_until:
+                use = self._use()
                 pruned = await self._images.maintenance.prune(
-                    self._use().digests, max_references=limit, keeps_uploads=True
+                    use.digests, needed=use.needed, max_references=limit, keeps_uploads=True
                 )
                 removed += len(pruned.references)
                 freed_bytes += pruned.collected.freed_bytes

@@ -21,6 +21,7 @@ from zlayer.model.allocation import Allocation, Assignment, Desired
 from zlayer.model.deployment import Command, ErrorPolicy, Health, ImageSpec, OnPanic, Service, Stop
 from zlayer.model.edge.routing import Routing
 from zlayer.model.ids import AllocationId, ContainerId, NodeId, container_id
+from zlayer.model.image import NeededImage
 from zlayer.model.node import NodeRecord
 from zlayer.model.orders import NodeOrders
 from zlayer.node.agent import Agent, NodeEvents, StateFolder
@@ -239,6 +240,16 @@ async def test_an_image_is_in_use_until_its_last_container_is_removed(tmp_path: 
         may_stop.set()
         await until(lambda: not agent.image_use().digests)
         assert not node.runtime._containers
+
+
+async def test_the_needed_images_are_unknown_until_the_first_orders(tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    async with node.process() as agent:
+        await until(lambda: agent.image_use().is_known)
+        assert agent.image_use().needed is None
+        needed = NeededImage(service="shop/bills", digest=IMAGE.digest)
+        node.upstream.order(msgspec.structs.replace(orders(), images=(needed,)))
+        await until(lambda: agent.image_use().needed == {IMAGE.digest: "shop/bills"})
 
 
 async def test_replicas_stop_when_the_machine_shuts_down_and_start_again_after_it(tmp_path: Path) -> None:

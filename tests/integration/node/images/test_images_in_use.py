@@ -166,3 +166,29 @@ async def test_a_full_disk_evicts_the_least_recently_used_images_but_no_uploads(
             await ImageCollector(images, paths.data, lambda: use, events, clock, limits).turn()
             left = [record.reference.rpartition("/")[2] for record in await images.list()]
             assert left == ["image:t2", "image:t3", "mine:v1"]
+
+
+async def test_a_full_disk_evicts_no_needed_image_and_none_before_the_first_orders(paths: Paths) -> None:
+    made = [image(layer(file("tag", tag)), tag=tag) for tag in ("pinned", "named", "unused")]
+    async with fake_registry(*made) as registry, image_store(paths) as images:
+        async with fake_registry() as source:
+            replaced = source.add(image(layer(file("version", "1"))))["v1"]
+            await send(images, source, replaced, "bills:latest")
+        async with fake_registry() as source:
+            await send(images, source, source.add(ONE)["v1"], "bills:latest")
+        pinned, *_ = [await images.ensure(registry.reference(tag)) for tag in ("pinned", "named", "unused")]
+
+        async def collect(needed: dict[str, str] | None) -> set[str]:
+            clock, use = ManualClock(), ImageUse({}, is_known=True, needed=needed)
+            events = NodeEvents(NodeId("n"), FakeUpstream(), clock)
+            await ImageCollector(images, paths.data, lambda: use, events, clock, ImageLimits(collect_until=0)).collect(
+                1
+            )
+            return {record.reference.rpartition("/")[2] for record in await images.list()}
+
+        kept = {"bills:latest", f"bills@{replaced}", "image:pinned", "image:named"}
+        assert await collect(None) == {*kept, "image:unused"}
+        assert (
+            await collect(dict.fromkeys((replaced, pinned.digest, registry.reference("named")), "shop/bills")) == kept
+        )
+        assert await collect({}) == {"bills:latest"}

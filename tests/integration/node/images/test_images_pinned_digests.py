@@ -93,7 +93,7 @@ async def test_uploads_that_lost_their_name_are_pruned_last(nodes: list[Paths], 
         await images.ensure(registry.reference())
         assert (await images.maintenance.prune([], used_elsewhere=[old, new])).references == (registry.reference(),)
         await images.ensure(registry.reference())
-        assert (await images.maintenance.prune([], kept_digests=[old])).references == (NAME,)
+        assert (await images.maintenance.prune([], needed={old: "shop/web"})).references == (NAME,)
         await upload(images, NAME, tmp_path / "new", NEW)
         gone = [(await images.maintenance.prune([], max_references=1, keeps_uploads=True)).references for _ in range(3)]
         assert gone == [(registry.reference(),), (f"{NAME.removesuffix(':v1')}@{old}",), ()]

@@ -24,6 +24,7 @@ from zlayer.model.deployment import (
 from zlayer.model.edge.http_rules import ForwardAuth, Maintenance
 from zlayer.model.edge.routing import Backend, BackendProtocol, Listener, Route
 from zlayer.model.ids import AllocationId, NodeId
+from zlayer.model.image import NeededImage
 from zlayer.model.network import PolicyEndpoint, PolicyService
 from zlayer.model.node import NodeRecord
 from zlayer.model.records import DeploymentRecord, PauseRecord, RevisionRecord, VirtualAddress
@@ -381,3 +382,20 @@ def test_nodes_get_the_addresses_of_all_servers_if_there_are_several() -> None:
     several = msgspec.structs.replace(declared(), nodes=nodes)
     assert orders_of(several, NODE, CONFIG).servers == ("192.0.2.1:3670", "192.0.2.3:3670")
     assert orders_of(msgspec.structs.replace(several, nodes=nodes[:2]), NODE, CONFIG).servers == ()
+
+
+def test_orders_name_the_images_of_the_current_and_the_last_good_revision() -> None:
+    def pinned(number: int, *, good: bool) -> RevisionRecord:
+        service = msgspec.structs.replace(NEW, image=ImageSpec(name="web", digest=f"sha256:{number}"))
+        return msgspec.structs.replace(revision(number, service), good=good)
+
+    history = [pinned(1, good=True), pinned(2, good=True), pinned(3, good=False), revision(4, NEW)]
+    state = msgspec.structs.replace(
+        declared(),
+        deployments={"shop": DeploymentRecord(spec=history[-1].spec, revision=4, created_at=0.0, updated_at=0.0)},
+        revisions={("shop", record.revision): record for record in history},
+    )
+    assert orders_of(state, NODE, CONFIG).images == (
+        NeededImage(service="Shop/web", name="web:2"),  # this revision has no digest
+        NeededImage(service="Shop/web", digest="sha256:2"),
+    )

@@ -1,16 +1,18 @@
 """Maintenance of a node's images: removes unused ones, and repairs what has changed on the disk."""
 
+import contextlib
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from functools import partial
 from pathlib import Path
+from types import MappingProxyType
 from typing import Protocol
 
 import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import ImageLimits
-from zlayer.errors import DigestMismatchError, ImageError
+from zlayer.errors import DigestMismatchError, ImageError, ZlayerError
 from zlayer.node.images.documents import Index, parse_config, parse_document
 from zlayer.node.images.indexes import index_path
 from zlayer.node.images.maintenance.garbage_collection import Collected, GarbageCollector
@@ -71,24 +73,24 @@ class Maintenance:
         self,
         in_use: Collection[str],
         *,
+        needed: Mapping[str, str] | None = MappingProxyType({}),
         unused_for_s: float = 0.0,
         max_references: int | None = None,
         keeps_uploads: bool = False,
         dry_run: bool = False,
         used_elsewhere: Collection[str] = (),
-        kept_digests: Collection[str] = (),
     ) -> Pruned:
         """Remove references that no container uses and that were not used for `unused_for_s`. Then collect the garbage.
 
+        `needed`: images to keep in any case, as for `service_needing`; None: unknown, so all references stay.
         `max_references`: remove at most this many, those with the oldest use first. `keeps_uploads`: keep images that
         users uploaded here, unless their name means a newer image now; these are removed last. `used_elsewhere`:
-        digests of uploaded images to keep, because other nodes use them. `kept_digests`: digests of images to keep in
-        any case. `dry_run`: remove nothing.
+        digests of uploaded images to keep, because other nodes use them. `dry_run`: remove nothing.
 
         Raises ImageError as `Images.collect_garbage` does.
         """
         await self._images.open()
-        needed, now = frozenset(in_use), self._clock.now()
+        used, now = frozenset(in_use), self._clock.now()
         # a concurrent `ensure` holds its image before it checks whether the image is stored
         async with self._holds.lock:
             if self._holds.imports and not dry_run:  # during an import, garbage collection frees nothing
@@ -96,9 +98,8 @@ class Maintenance:
             held = self._holds.snapshot()
             idle = [
                 record
-                for record in await in_thread(self._references.list)
-                if record.digest not in needed | held
-                and record.resolved not in kept_digests
+                for record in await in_thread(partial(self._list_unneeded, needed))
+                if record.digest not in used | held
                 and now - record.used_at >= unused_for_s
                 and not (record.is_uploaded_here and not {record.digest, record.resolved}.isdisjoint(used_elsewhere))
                 and not (record.is_uploaded_here and keeps_uploads and not record.has_lost_name)
@@ -106,28 +107,41 @@ class Maintenance:
             idle.sort(key=lambda record: (record.is_uploaded_here, record.used_at))
             keys = tuple(record.reference for record in idle[:max_references])
             if dry_run:
-                plan = partial(self._garbage_collector.plan, needed, held, frozenset(keys))
+                plan = partial(self._garbage_collector.plan, used, held, frozenset(keys))
                 blobs, layers, freed_bytes = await in_thread(plan)
                 planned = Collected(blobs=len(blobs), layers=len(layers), freed_bytes=freed_bytes)
                 return Pruned(references=keys, collected=planned)
             for key in keys:
                 await in_thread(partial(self._references.remove, key))
-        return Pruned(references=keys, collected=await self._images.collect_garbage(needed))
+        return Pruned(references=keys, collected=await self._images.collect_garbage(used))
 
-    async def remove_replaced(self, reference: str, needed: Collection[str]) -> None:
-        """Remove the images that lost the name `reference` to a newer one, except for digests in `needed`. A name that
-        `zlayer ship` made replaces all earlier ones of its service.
+    async def remove_replaced(
+        self, reference: str, kept: Collection[str], needed: Mapping[str, str] = MappingProxyType({})
+    ) -> None:
+        """Remove the images that lost the name `reference` to a newer one, except for digests in `kept` and for
+        `needed` images. A name that `zlayer ship` made replaces all earlier ones of its service.
 
         Images that were used recently are kept: a deploy that has just resolved the name may be about to need them.
         """
         await self._images.open()
         name, latest = parse_key(reference)[0], self._clock.now() - self._limits.upload_lease_s
-        for record in await in_thread(self._references.list):
+        for record in await in_thread(partial(self._list_unneeded, needed)):
             former = reference_key(msgspec.structs.replace(name, digest=record.resolved))
             is_replaced = record.reference == former or _is_earlier_build(record, name)
-            is_needed = not {record.digest, record.resolved}.isdisjoint(needed)
-            if is_replaced and not is_needed and record.used_at <= latest:
+            is_kept = not {record.digest, record.resolved}.isdisjoint(kept)
+            if is_replaced and not is_kept and record.used_at <= latest:
                 await in_thread(partial(self._references.remove, record.reference))
+
+    def service_needing(self, record: ReferenceRecord, needed: Mapping[str, str]) -> str:
+        """Return a service that needs the stored image; empty: none does. `needed`: services by the digest of their
+        image, or by its name as in a deployment file."""
+        return _find_service(record, _by_key(needed))
+
+    def _list_unneeded(self, needed: Mapping[str, str] | None) -> list[ReferenceRecord]:
+        if needed is None:
+            return []
+        services = _by_key(needed)
+        return [record for record in self._references.list() if not _find_service(record, services)]
 
     async def verify(self, *, repair: bool = True) -> list[Fault]:
         """Read everything, and find what has changed on the disk. With `repair`, delete it, and get it again where
@@ -202,6 +216,20 @@ class Maintenance:
         if fault.kind == "blob":
             return self._content.has(fault.name)
         return any(record.reference == fault.name and self._has_all(record) for record in self._references.list())
+
+
+def _by_key(needed: Mapping[str, str]) -> dict[str, str]:
+    """Return `needed`, with each name also in the normalized form of stored references."""
+    services = dict(needed)
+    for image, service in needed.items():
+        if not image.startswith("sha256:"):
+            with contextlib.suppress(ZlayerError):  # no image is stored under an invalid name
+                services[parse_key(image)[1]] = service
+    return services
+
+
+def _find_service(record: ReferenceRecord, services: Mapping[str, str]) -> str:
+    return services.get(record.resolved) or services.get(record.digest) or services.get(record.reference, "")
 
 
 def _is_earlier_build(record: ReferenceRecord, name: Reference) -> bool:
