@@ -19,7 +19,7 @@ from zlayer.daemon.log_export import LogExport
 from zlayer.daemon.public_host import PublicHost
 from zlayer.daemon.settings_reload import Effects, SettingsReloader
 from zlayer.daemon.shutdown import Shutdown
-from zlayer.errors import ZlayerError
+from zlayer.errors import ConfigError, ZlayerError
 from zlayer.model.edge.cache import AskedPurge
 from zlayer.model.ids import AllocationId
 from zlayer.model.node import NodeRecord
@@ -39,6 +39,7 @@ log = logging.getLogger(__name__)
 
 LAST_RESPONSES_S = 2.0  # time for clients to finish reading a response when the machine shuts down
 CLOSE_S = 10.0
+RETRY_LISTEN_S = 5.0
 
 
 class Unsealing(msgspec.Struct, frozen=True, kw_only=True):
@@ -195,11 +196,31 @@ async def start_node(node: Node) -> None:
     await node.network.prepare()
     await node.images.open()
     if node.config.images.peer_listen:
-        await node.images.serve_peers(node.config.images.peer_listen)
+        await _serve_peers(node)
     await node.dataplane.start()
     await node.builds.remove_leftovers()
     register_process(REGISTRY)
     REGISTRY.register(DataPlaneCollector(node.dataplane))
+
+
+async def _serve_peers(node: Node) -> None:
+    """Listen at `peer_listen`. An address that the machine lacks, or a port in use, is only reported. Raises
+    ConfigError for a malformed address."""
+    try:
+        await node.images.serve_peers(node.config.images.peer_listen)
+    except ConfigError as exc:
+        if not isinstance(exc.__cause__, OSError):
+            raise
+        why = exc.why
+        node.reloading.followers["peer_listen"] = lambda: why
+    else:
+        node.reloading.followers.pop("peer_listen", None)
+
+
+async def _retry_serving_peers(node: Node) -> None:
+    while "peer_listen" in node.reloading.followers:
+        await node.clock.sleep(RETRY_LISTEN_S)
+        await _serve_peers(node)
 
 
 def run_node(node: Node, group: asyncio.TaskGroup, shutdown: Shutdown) -> None:
@@ -207,6 +228,7 @@ def run_node(node: Node, group: asyncio.TaskGroup, shutdown: Shutdown) -> None:
     group.create_task(node.agent.run(), name="agent")
     group.create_task(tidy_memory(node.clock), name="settle")
     group.create_task(shutdown.run(node.agent.shut_down), name="end")
+    group.create_task(_retry_serving_peers(node), name="peer listener")
     loops = {
         "keeper": node.dataplane.watch,
         "listeners": node.dataplane.retry_bind,

@@ -31,6 +31,8 @@ def view_of(node: Node, *, first: Mapping[str, str], certificates: str) -> NodeV
         checks["disk"] = disk
     if firewalls := node.network.firewall_problem:
         checks["firewalls"] = firewalls
+    if routes := node.network.route_problem:
+        checks["addresses"] = routes
     if logs := node.log_export.problem:
         checks["log export"] = logs
     if certificates:

@@ -1,7 +1,6 @@
 """Start and end of `zlayer serve`: refusals explain their reason, and an exit during a change loses nothing."""
 
 import os
-import re
 import signal
 import subprocess
 import time
@@ -54,14 +53,33 @@ def test_uninstall_refuses_the_data_of_a_running_node_with_another_name(node: In
     assert {path.name for path in node.data.iterdir()} == before
 
 
+def test_a_node_starts_again_whatever_routes_and_addresses_the_host_has_now(instance: Instance) -> None:
+    instance.inside("ip", "addr", "add", "198.51.100.2/32", "dev", "eth0")
+    instance.extra = ["--peer-listen", "198.51.100.2:5000"]
+    instance.start()
+    instance.stop_server()
+    instance.inside("ip", "addr", "del", "198.51.100.2/32", "dev", "eth0")
+    instance.inside("ip", "route", "add", "10.0.0.0/8", "via", "192.0.2.1")  # as for a provider's private network
+    instance.inside("ip", "route", "add", "10.200.7.0/24", "via", "192.0.2.1")
+    instance.start()
+    checks = instance.json("get", "node")["checks"]
+    assert "10.200.7.0/24 dev eth0" in checks["addresses"]
+    assert "10.0.0.0/8" not in checks["addresses"]
+    assert "peer_listen is not in effect yet" in checks["settings"]
+    instance.deploy(deployment("shop", web=service("web:v1")))
+    assert instance.get("/")[0] == 200
+    instance.inside("ip", "addr", "add", "198.51.100.2/32", "dev", "eth0")
+    instance.wait(lambda: "settings" not in instance.json("get", "node")["checks"], "the listener for peers", 90)
+
+
 @pytest.mark.long
-def test_the_suggested_flag_changes_an_address_range_that_the_host_routes(instance: Instance) -> None:
+def test_the_first_start_takes_a_range_that_the_host_does_not_route(instance: Instance) -> None:
     instance.inside("ip", "route", "add", "10.0.0.0/8", "via", "192.0.2.1")  # the route of a typical VPN
-    refused = instance.run_serve()
-    assert refused.returncode == 1
-    assert "overlaps the host's route 10.0.0.0/8 dev eth0" in refused.stderr
-    (flag,) = re.findall(r"try: zlayer serve (--address-range \S+),", refused.stderr)
-    instance.extra = flag.split()
+    for _ in range(2):  # a refused range is not saved
+        refused = instance.run_serve("--address-range", "10.0.0.0/8")
+        assert refused.returncode == 1
+        assert "overlaps the host's route 10.0.0.0/8 dev eth0" in refused.stderr
+        assert "try: zlayer serve --address-range 172.29.0.0/16," in refused.stderr
     instance.start()
     links = instance.inside("ip", "-o", "link").count("\n")
     instance.deploy(deployment("shop", web=service("web:v1")))
@@ -69,9 +87,10 @@ def test_the_suggested_flag_changes_an_address_range_that_the_host_routes(instan
     assert instance.get("/")[0] == 200
     instance.stop_server()
 
-    instance.extra = []  # the node remembers its range
+    instance.inside("ip", "route", "del", "10.0.0.0/8")
     instance.start()
     wait_for_containers(instance, 1)
+    assert instance.replicas("shop/web")[0]["address4"].startswith("172.29.1.")
     instance.stop_server()
     refused = instance.run_serve("--address-range", "172.23.0.0/16")
     assert "cannot change while shop use" in refused.stderr

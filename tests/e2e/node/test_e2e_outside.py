@@ -134,12 +134,12 @@ def test_uninstall_also_ends_a_worker_without_supervisor(instance: Instance) -> 
     assert not pids_of(instance, "conmon")
 
 
-def test_a_second_instance_is_refused_and_does_not_disturb_the_first(shop: Instance) -> None:
+def test_a_second_instance_with_the_same_range_is_refused_and_does_not_disturb_the_first(shop: Instance) -> None:
     (before,) = shop.replicas("shop/web")
     rules = shop.inside("nft", "--stateless", "list", "ruleset")
     with Instance() as other:
         other.join(shop)
-        done = other.run_serve()
+        done = other.run_serve("--address-range", "10.200.0.0/16")
         assert done.returncode == 1
         assert "overlap" in done.stderr
         other.uninstall()

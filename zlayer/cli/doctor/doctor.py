@@ -8,10 +8,11 @@ from pathlib import Path
 import click
 import msgspec
 
-from zlayer.base.firewall_rules import RANGE4, RANGE6
+from zlayer.base.firewall_rules import RANGE4
+from zlayer.base.host_routes import SUGGESTED4, SUGGESTED6, choose_free_range
 from zlayer.base.paths import Paths
 from zlayer.cli.doctor.disks import find_disks
-from zlayer.cli.doctor.machine import Finding, machine_findings
+from zlayer.cli.doctor.machine import Finding, machine_findings, read_other_routes
 from zlayer.cli.doctor.member_checks import member_findings
 from zlayer.cli.doctor.mesh_checks import mesh_findings
 from zlayer.cli.output import Rows, format_table, names_of, output_option, print_for_programs
@@ -81,7 +82,9 @@ def _check_settings(data_dir: Path | None) -> tuple[Finding, Config]:
 
 def _address_ranges(paths: Paths, config: Config) -> tuple[str, str]:
     """Return the address ranges of containers and services: the cluster's, else those of the next start."""
-    ranges = RANGE4, RANGE6
+    routes = read_other_routes()
+    free4 = RANGE4 if config.service_range else choose_free_range(SUGGESTED4, routes)
+    ranges = free4, choose_free_range(SUGGESTED6, routes)
     with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
         chosen = json.loads(paths.address_ranges.read_bytes())
         ranges = str(chosen["address_range"]), str(chosen["ula_prefix"])

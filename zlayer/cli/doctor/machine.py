@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from zlayer.base.firewall_rules import OWN_CHAIN, RANGE4, RANGE6, find_blocking_chains, suggest_commands
+from zlayer.base.host_routes import HostRoute, find_conflicts
 from zlayer.base.paths import PROGRAMS_FOLDER
 from zlayer.cli.doctor.listeners import find_listener
 from zlayer.cli.node.packages import MORE_PATH, OCI_BINARIES, REQUIREMENTS, Requirement, find, install_commands
@@ -28,6 +29,7 @@ COMMAND_TIMEOUT_S = 10.0
 DNS_PORT = 53
 OWN_ROUTES, OWN_LINKS = "99", ("zlv", "zlm")  # as in zlayer/node/network/layout.py
 UNICAST, LOCAL = "1", "2"  # types of routes (rtnetlink(7)), as `ip -N` prints them
+MAIN = "254"  # the main routing table, in the same form
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 KERNEL_COMMAND_LINE = Path("/proc/cmdline")
 PI_COMMAND_LINE = Path("/boot/firmware/cmdline.txt")  # Raspberry Pi OS
@@ -222,18 +224,25 @@ def _flush_note() -> str:
     return f"{text}: flush only your own table there" if is_flushing else ""
 
 
-def _addresses(ranges: Sequence[str]) -> Finding:
-    """Check that no other route covers the containers' addresses: `zlayer serve` would refuse to start."""
+def read_other_routes() -> list[HostRoute]:
+    """Return the routes of programs other than zlayer, except default routes; none if `ip` is missing."""
     ip = find(next(entry for entry in REQUIREMENTS if entry.name == "ip"))
-    taken = []
-    for family, address_range in zip(("-4", "-6"), ranges, strict=True):
+    routes: list[Mapping[str, Any]] = []
+    for family in ("-4", "-6"):
         code, text = _run(ip, "-N", "-j", family, "route", "show", "table", "all") if ip is not None else (-1, "")
-        routes = json.loads(text or "[]") if code == 0 else []
-        taken += [
-            f"{address_range} by {route['dst']} dev {route.get('dev', '?')}"
-            for route in routes
-            if _overlaps(route, address_range)
-        ]
+        routes += json.loads(text or "[]") if code == 0 else []
+    return [
+        HostRoute(ip_network(route["dst"], strict=False), route.get("dev", "?"), route.get("table", MAIN) == MAIN)
+        for route in routes
+        if route["dst"] != "default" and route.get("type", UNICAST) in (UNICAST, LOCAL)
+        if route.get("protocol") != OWN_ROUTES and not route.get("dev", "").startswith(OWN_LINKS)
+    ]
+
+
+def _addresses(ranges: Sequence[str]) -> Finding:
+    """Check that no other route takes addresses of the containers."""
+    routes = read_other_routes()
+    taken = [f"{text} by {route}" for text in ranges for route in find_conflicts(text, routes)]
     fix = "remove that route, or set `address_range` (for IPv6 `ula_prefix`) in /etc/zlayer/config.yaml"
     return _finding("addresses", not taken, f"in use: {', '.join(taken)}" if taken else "free for containers", fix)
 
@@ -248,14 +257,6 @@ def _forwarding() -> Finding:
     text = f"{', '.join(off)}: off, so containers have no network outside" if off else "on"
     fix = f"sysctl -w {' '.join(f'{name}=1' for name in off)}, or start zlayer serve, which does that"
     return _finding("forwarding", not off, text, fix)
-
-
-def _overlaps(route: Mapping[str, Any], address_range: str) -> bool:
-    """Return whether another program's route, other than a default route, covers addresses of the range."""
-    is_own = route.get("protocol") == OWN_ROUTES or route.get("dev", "").startswith(OWN_LINKS)
-    if is_own or route["dst"] == "default" or route.get("type", UNICAST) not in (UNICAST, LOCAL):
-        return False
-    return ip_network(route["dst"], strict=False).overlaps(ip_network(address_range))
 
 
 def _descriptors() -> Finding:

@@ -2,6 +2,7 @@
 
 from zlayer.node.network.addressing.ranges_core import (
     Ranges,
+    check_routes,
     choose_ranges,
     derive_config,
     ranges_in_config,
@@ -36,6 +37,7 @@ __all__ = [
     "ServiceAddress",
     "SetSysctl",
     "can_reach_dns",
+    "check_routes",
     "choose_ranges",
     "connect_inside",
     "derive_config",

@@ -6,17 +6,17 @@ container's network. All kernel calls run in one thread.
 
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from ipaddress import ip_network
 from pathlib import Path
 
 from zlayer.base.clock import Clock
 from zlayer.base.files import remove_with_temporaries
+from zlayer.base.host_routes import HostRoute, find_conflicts
 from zlayer.base.paths import Paths
 from zlayer.config import NetworkConfig
-from zlayer.errors import NetworkError, PrefixOverlapError, RecordUnreadableError, ZlayerError
+from zlayer.errors import NetworkError, RecordUnreadableError, ZlayerError
 from zlayer.model.network import Attachment, Policy, PrivatePort
 from zlayer.node.network import plan_core
-from zlayer.node.network.addressing.ranges_core import ADDRESS_RANGE, SUGGESTED4, SUGGESTED6, ULA_PREFIX
+from zlayer.node.network.addressing.ranges_core import check_routes, ranges_in_config
 from zlayer.node.network.addressing.reservations import Addresses
 from zlayer.node.network.attachments import Attachments
 from zlayer.node.network.connections import Connections
@@ -26,7 +26,6 @@ from zlayer.node.network.firewall.other_firewalls import OtherFirewalls
 from zlayer.node.network.layout import Layout
 from zlayer.node.network.linux import conntrack, forwarding
 from zlayer.node.network.linux.change_monitor import ChangeMonitor
-from zlayer.node.network.linux.kernel import Kernel
 from zlayer.node.network.linux.kernel_thread import KernelThread
 from zlayer.node.network.locks import SharedExclusiveLock
 from zlayer.node.network.plan_core import Operation
@@ -41,6 +40,8 @@ class NodeNetwork:
     def __init__(self, config: NetworkConfig, instance: str, paths: Paths, clock: Clock) -> None:
         """Does no I/O. Raises ConfigError for unusable prefixes."""
         self._layout = layout = Layout.of(config, instance)
+        self._ranges = ranges_in_config(config)
+        self._route_problem = ""
         self._timeout_s = config.answer_timeout_s
         self._sysctl_path = paths.network / "sysctls.json"
         self._mesh_files = (paths.mesh_state, paths.mesh_log)
@@ -73,14 +74,16 @@ class NodeNetwork:
         """Return which firewall chains drop packets of containers, and the command that opens them; empty: none."""
         return self._firewalls.problem
 
-    async def prepare(self) -> None:
-        """Enable forwarding, and set up virtual addresses and the isolation table. Safe to repeat.
+    @property
+    def route_problem(self) -> str:
+        """Return which routes of other programs took addresses of containers at the last repair; empty: none."""
+        return self._route_problem
 
-        Raises PrefixOverlapError when the host already routes one of the prefixes elsewhere.
-        """
+    async def prepare(self) -> None:
+        """Enable forwarding, and set up virtual addresses and the isolation table. Safe to repeat."""
         async with self._gate.exclusive():
             await self._load()
-            await self._thread.run_with_kernel(lambda kernel: _refuse_overlaps(kernel, self._layout))
+            await self._note_route_problem()
             await self._thread.run(lambda: _switch_forwarding_on(self._sysctl_path))
             state = await self._thread.run_with_kernel(lambda kernel: kernel.read_state())
             await self._thread.execute(plan_core.plan_repair((), state, self._layout).build)
@@ -89,8 +92,12 @@ class NodeNetwork:
             await self._isolation.set_docker_bridges(self._firewalls.docker_bridges)
 
     async def check(self) -> None:
-        """Raise PrefixOverlapError when the host already routes one of the prefixes elsewhere. Changes nothing."""
-        await self._thread.run_with_kernel(lambda kernel: _refuse_overlaps(kernel, self._layout))
+        """Raise PrefixOverlapError when a route of the host takes addresses of the prefixes. Changes nothing."""
+        check_routes(self._ranges, await self.other_routes())
+
+    async def other_routes(self) -> list[HostRoute]:
+        """Return the routes of other programs, except default routes."""
+        return await self._thread.run_with_kernel(lambda kernel: kernel.other_routes())
 
     async def reserve(self, container: str, first_user_id: int | None = None) -> Attachment:
         """Reserve the container's addresses and create its namespace, so that the container can be created while
@@ -150,6 +157,7 @@ class NodeNetwork:
             done += await self._attachments.repair(errors)
             done += await self._firewalls.open()
             await self._isolation.set_docker_bridges(self._firewalls.docker_bridges)
+            await self._note_route_problem()
             # Last, because the repair may have changed the source addresses of routes.
             await self._thread.run_with_kernel(lambda kernel: kernel.end_stale_connections())
             _raise_first(list(errors.values()))
@@ -225,6 +233,16 @@ class NodeNetwork:
         await self._isolation.load()
         await self._addresses.load()
 
+    async def _note_route_problem(self) -> None:
+        routes = await self.other_routes()
+        problems = [
+            f"the route {conflicts[0]} takes addresses of {text}"
+            for text in (self._ranges.address_range, self._ranges.ula_prefix)
+            if (conflicts := find_conflicts(text, routes))
+        ]
+        advice = "containers with these addresses may be unreachable: remove the route"
+        self._route_problem = f"{'; '.join(problems)}; {advice}" if problems else ""
+
     def _is_in_use(self, name: str) -> bool:
         """Whether a table or link of this name must be repaired when it disappears; false for one that we are
         removing.
@@ -255,25 +273,3 @@ def _raise_first(errors: Sequence[ZlayerError]) -> None:
         for error in errors[1:]:
             errors[0].add_note(f"and: {error}")
         raise errors[0]
-
-
-def _refuse_overlaps(kernel: Kernel, layout: Layout) -> None:
-    """Raise PrefixOverlapError, with a free range as advice, if the host routes one of our ranges. Network thread
-    only.
-    """
-    overlaps = kernel.overlaps(((ADDRESS_RANGE, layout.overlay4), (ULA_PREFIX, layout.overlay6)))
-    if overlaps:
-        setting, route = overlaps[0]
-        flag = setting.split()[0]
-        raise PrefixOverlapError(
-            f"{setting} overlaps the host's route {route}",
-            why="containers would get addresses that already belong to this route",
-            fix=f"zlayer serve {flag} {_unrouted(kernel, flag)}, or remove the route",
-        )
-
-
-def _unrouted(kernel: Kernel, flag: str) -> str:
-    """Return a range for the flag that overlaps none of the host's routes, or the placeholder NETWORK."""
-    suggestions = SUGGESTED4 if flag == ADDRESS_RANGE else SUGGESTED6
-    routed = {setting for setting, _ in kernel.overlaps([("", ip_network(text)) for text in suggestions])}
-    return next((text for text in suggestions if f" {text}" not in routed), "NETWORK")

@@ -354,9 +354,26 @@ def test_a_prefix_that_the_host_routes_is_refused_with_both_names(in_world: InWo
         with pytest.raises(
             PrefixOverlapError, match=r"--address-range 10\.200\.0\.0/16 .* 10\.200\.7\.0/24 dev eth0"
         ) as refused:
-            await world.network.prepare()
+            await world.network.check()
         assert refused.value.fix == "zlayer serve --address-range 172.29.0.0/16, or remove the route"
         assert world.snapshot() == before
+
+    in_world(body)
+
+
+def test_a_route_that_takes_addresses_of_containers_is_reported_while_it_exists(in_world: InWorld) -> None:
+    async def body(world: Any) -> None:
+        world.ip(None, "route", "add", "10.0.0.0/8", "dev", "eth0")  # the node's own routes are narrower, and win
+        await world.network.check()
+        await world.network.prepare()
+        assert world.network.route_problem == ""
+        for route in (("10.200.7.0/24", "dev", "eth0"), ("10.128.0.0/9", "dev", "eth0", "table", "52")):
+            world.ip(None, "route", "add", *route)
+            await world.network.prepare()
+            assert f"{route[0]} dev eth0" in world.network.route_problem
+            world.ip(None, "route", "del", *route)
+            await world.network.reconcile()
+            assert world.network.route_problem == ""
 
     in_world(body)
 

@@ -158,15 +158,15 @@ def test_one_oci_runtime_is_enough(monkeypatch: pytest.MonkeyPatch, there: str, 
 @pytest.mark.parametrize(
     ("route", "settings", "taken"),
     [
-        ("10.0.0.0/8 via 192.0.2.1", "", True),
-        ("10.0.0.0/8 via 192.0.2.1", "address_range: 172.30.0.0/16", False),
+        ("10.200.7.0/24 via 192.0.2.1", "", False),
+        ("10.0.0.0/8 via 192.0.2.1", "address_range: 10.200.0.0/16", False),
+        ("10.0.0.0/8 via 192.0.2.1 table 52", "address_range: 10.200.0.0/16", True),
         ("172.30.0.0/16 via 192.0.2.1", "address_range: 172.30.0.0/16", True),
-        ("local 10.200.240.0/20 dev lo proto 99", "", False),
+        ("local 10.200.240.0/20 dev lo proto 99", "address_range: 10.200.0.0/16", False),
     ],
-    ids=["taken", "others are set", "the set ones are taken", "of a node that runs"],
+    ids=["free ones are chosen", "wider", "wider in another table", "the set ones are taken", "of a node that runs"],
 )
 def test_addresses_in_use_by_another_route_are_reported(tmp_path: Path, route: str, settings: str, taken: bool) -> None:
-    """`zlayer serve` would refuse to start."""
     (tmp_path / "config.yaml").write_text(settings)
     network_setup = (
         "ip link add eth0 type veth peer name uplink && ip link set uplink up && ip link set eth0 up && "

@@ -1,18 +1,17 @@
 """Derives all prefixes from the address ranges that an operator chooses, and checks them. Pure."""
 
+from collections.abc import Collection
 from ipaddress import IPv4Network, IPv6Network, ip_network
 
 import msgspec
 
+from zlayer.base.host_routes import SUGGESTED4, SUGGESTED6, HostRoute, choose_free_range, find_conflicts
 from zlayer.config import NetworkConfig
-from zlayer.errors import ConfigError
+from zlayer.errors import ConfigError, PrefixOverlapError
 
 ADDRESS_RANGE, SERVICE_RANGE, ULA_PREFIX = "--address-range", "--service-range", "--ula-prefix"
 UNIQUE_LOCAL = IPv6Network("fc00::/7")  # RFC 4193
 UNUSABLE = tuple(map(IPv4Network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3")))
-# Suggested in this order when the host already routes the current range. Rarely used in homes, offices and clouds.
-SUGGESTED4 = ("10.200.0.0/16", "172.29.0.0/16", "10.83.0.0/16", "172.23.0.0/16", "192.168.224.0/20", "100.115.0.0/16")
-SUGGESTED6 = ("fd7a:6c61:7965::/48", "fd7a:6c61:7966::/48", "fd7a:6c61:7967::/48")
 
 _SERVICES6 = 0xFFF0  # number of the services' /64 in the /48
 
@@ -56,6 +55,21 @@ def choose_ranges(before: Ranges, address_range: str, service_range: str, ula_pr
             fix=f"omit {SERVICE_RANGE}: zlayer then uses the last sixteenth of the range",
         )
     return Ranges(str(overlay), str(service), str(_parse6(ula_prefix or before.ula_prefix)))
+
+
+def check_routes(ranges: Ranges, routes: Collection[HostRoute]) -> None:
+    """Raise PrefixOverlapError, with a free range as advice, if a route takes addresses of the ranges."""
+    for flag, text, suggested in (
+        (ADDRESS_RANGE, ranges.address_range, SUGGESTED4),
+        (ULA_PREFIX, ranges.ula_prefix, SUGGESTED6),
+    ):
+        if conflicts := find_conflicts(text, routes):
+            free = choose_free_range(suggested, routes)
+            raise PrefixOverlapError(
+                f"{flag} {text} overlaps the host's route {conflicts[0]}",
+                why="containers would get addresses that already belong to this route",
+                fix=f"zlayer serve {flag} {'NETWORK' if find_conflicts(free, routes) else free}, or remove the route",
+            )
 
 
 def derive_config(config: NetworkConfig, ranges: Ranges, number: int = 1) -> NetworkConfig:

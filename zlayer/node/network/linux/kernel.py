@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from pathlib import Path
 
+from zlayer.base.host_routes import HostRoute
 from zlayer.errors import NetworkError
 from zlayer.model.network import UNTRUSTED_ADDRESS, Attachment
 from zlayer.native import netlink
@@ -129,25 +130,19 @@ class Kernel:
         if previous - self._previous_addresses:
             socket_diag.end_connections(previous - self._previous_addresses, self._layout.container4, self._timeout_s)
 
-    def overlaps(self, named_prefixes: Iterable[tuple[str, IPv4Network | IPv6Network]]) -> list[tuple[str, str]]:
-        """Return (setting, route) for each named prefix that overlaps another program's route, except default
-        routes.
-        """
+    def other_routes(self) -> list[HostRoute]:
+        """Return the routes of other programs, except default routes."""
         names = dict(socket.if_nameindex())
         layout = self._layout
         own_links = {
             index for index, name in names.items() if name.startswith(layout.link_prefix) or name == layout.mesh_link
         }
-        conflicts = []
-        settings = list(named_prefixes)
-        for prefix, route in self._routes():
-            is_own = self._is_own_local(prefix, route) or route.link in own_links
-            if prefix.prefixlen == 0 or is_own or route.type not in (route_requests.UNICAST, route_requests.LOCAL):
-                continue
-            for setting, network in settings:
-                if prefix.version == network.version and prefix.overlaps(network):
-                    conflicts.append((f"{setting} {network}", f"{prefix} dev {names.get(route.link, '?')}"))
-        return conflicts
+        return [
+            HostRoute(prefix, names.get(route.link, "?"), route.table == route_requests.TABLE_MAIN)
+            for prefix, route in self._routes()
+            if prefix.prefixlen > 0 and route.type in (route_requests.UNICAST, route_requests.LOCAL)
+            if not self._is_own_local(prefix, route) and route.link not in own_links
+        ]
 
     def execute(self, operations: Sequence[LinkOperation]) -> None:
         """Execute the operations in order. Raises NetworkError at the first failure."""
