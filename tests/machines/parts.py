@@ -40,7 +40,7 @@ def use_and_uninstall(servers: ServerPair) -> None:
         server.run("zlayer status")
     with step("containers have their AppArmor profile, and end their own processes"):
         labels = server.run("zlayer exec shop/web -- sh -ec 'sleep 99 & kill $!; cat /proc/1/attr/current'")
-        assert "zlayer-default (" in labels, labels  # on Debian 13: crun//&zlayer-default (mixed)
+        assert "zlayer-default (" in labels, labels
         denied = server.run("journalctl -k --no-pager | grep -F 'apparmor=\"DENIED\"' || true")
         assert not denied, denied
     with step("uninstall leaves nothing"):

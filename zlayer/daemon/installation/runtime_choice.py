@@ -3,6 +3,7 @@
 If the runtime changed automatically when another one is installed, every container would start a second time.
 """
 
+import logging
 import os
 import shutil
 import socket
@@ -17,8 +18,10 @@ from zlayer.base.paths import Paths
 from zlayer.config import Config
 from zlayer.daemon.installation.instance import InstanceLock
 from zlayer.daemon.installation.owner import check_installation
-from zlayer.errors import ConfigError, ConflictError, MissingToolError, RecordUnreadableError
-from zlayer.node.runtime import Phase, create_runtime, find_oci_problem
+from zlayer.errors import ConfigError, ConflictError, MissingToolError, RecordUnreadableError, ZlayerError
+from zlayer.node.runtime import Phase, create_runtime, find_oci_problem, has_crun_profile
+
+log = logging.getLogger(__name__)
 
 AUTO = "auto"
 SEARCH_PATH = os.pathsep.join(("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"))
@@ -48,6 +51,8 @@ async def with_chosen_runtime(config: Config, paths: Paths) -> Config:
     if known is None:
         known = await _decide(config, paths)
         write_choice(paths, known)
+    elif known.oci_binary == "crun" and has_crun_profile():
+        await _log_crun_problem(config, paths)
     for configured, chosen, option in (
         (config.runtime, known.runtime, "--runtime"),
         (config.oci_binary, known.oci_binary, "--oci-binary"),
@@ -117,6 +122,18 @@ def write_choice(paths: Paths, choice: RuntimeChoice) -> None:
     write_atomically(paths.runtime_choice, msgspec.json.encode(choice) + b"\n")
 
 
+async def _log_crun_problem(config: Config, paths: Paths) -> None:
+    """Test crun again, because its profile may be newer than the choice. The node keeps crun, which has its
+    containers."""
+    try:
+        why = await find_oci_problem("crun", config.instance, paths)
+    except ZlayerError as exc:
+        why = str(exc)
+    if why:
+        fix = "zlayer node drain, stop zlayer serve, zlayer node set-runtime oci --oci-binary runc"
+        log.error("crun fails its self-test", extra={"why": why, "fix": fix})
+
+
 async def _decide(config: Config, paths: Paths) -> RuntimeChoice:
     runtime, why = _runtime(config)
     binary, about = await _oci_binary(config, paths)
@@ -146,18 +163,22 @@ def _runtime(config: Config) -> tuple[Literal["oci", "containerd"], str]:
 
 
 async def _oci_binary(config: Config, paths: Paths) -> tuple[OciBinary, str]:
-    """Choose crun where it works, because it starts containers in two thirds of runc's time; else runc."""
+    """Choose crun where it works, because it starts containers in two thirds of runc's time; else runc. Where AppArmor
+    has a profile for crun, the order is reversed."""
     candidates: tuple[OciBinary, ...]
+    reasons: list[str] = []
     match config.oci_binary:
         case "runc":
             candidates = ("runc",)
         case "crun":
             candidates = ("crun",)
+        case "auto" if has_crun_profile():
+            candidates = ("runc", "crun")
+            reasons.append("AppArmor has a profile for crun")
         case "auto":
             candidates = ("crun", "runc")
         case other:
             raise ConfigError(f"unknown OCI runtime {other!r}", where="--oci-binary", fix="auto, runc or crun")
-    reasons: list[str] = []
     for name in candidates:
         reason = await find_oci_problem(name, config.instance, paths)
         if not reason:

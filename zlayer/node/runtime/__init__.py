@@ -6,6 +6,7 @@ from zlayer.config import Config
 from zlayer.errors import ConfigError
 from zlayer.node.runtime.bundle.accounts import MAX_FILE_BYTES as MAX_ACCOUNTS_BYTES
 from zlayer.node.runtime.bundle.accounts import resolve_account
+from zlayer.node.runtime.bundle.apparmor import has_crun_profile
 from zlayer.node.runtime.bundle.cdi import find_gpus, is_cdi_name, read_cdi_devices
 from zlayer.node.runtime.bundle.host_support import check_host
 from zlayer.node.runtime.bundle.oci_config import CAPABILITIES as DEFAULT_CAPABILITIES
@@ -76,6 +77,7 @@ __all__ = [
     "create_runtime",
     "find_gpus",
     "find_oci_problem",
+    "has_crun_profile",
     "hold",
     "is_alive",
     "is_cdi_name",

@@ -2,6 +2,9 @@
 exists."""
 
 import asyncio
+import json
+import shutil
+import sys
 
 import msgspec
 import pytest
@@ -10,6 +13,8 @@ from rig.node.containerd import Containerd
 from zlayer.daemon.installation.runtime_choice import read_choice, set_runtime, with_chosen_runtime
 from zlayer.errors import ConfigError, ConflictError, MissingToolError
 from zlayer.node.runtime import create_runtime, find_oci_problem
+from zlayer.node.runtime.bundle import apparmor
+from zlayer.node.runtime.oci.conmon import SEARCH_PATH
 
 pytestmark = pytest.mark.root
 
@@ -17,6 +22,69 @@ pytestmark = pytest.mark.root
 @pytest.fixture
 def config(machine):
     return msgspec.structs.replace(machine.config, runtime="auto", oci_binary="auto", containerd_socket="/nowhere")
+
+
+@pytest.fixture
+def crun_profile(tmp_path, monkeypatch):
+    """The list of loaded AppArmor profiles has one for crun. AppArmor itself counts as disabled: no profile is used."""
+    (tmp_path / "profiles").write_text("runc (unconfined)\ncrun (unconfined)\n")
+    monkeypatch.setattr(apparmor, "LOADED", tmp_path / "profiles")
+    monkeypatch.setattr(apparmor, "ENABLED", tmp_path / "missing")
+
+
+def crun_without_sockets(folder):
+    """Return a real crun whose containers may not call socket(2). It saves the config.json that it gets as `seen`."""
+    program = folder / "crun"
+    program.write_text(f"""#!{sys.executable}
+import json, os, pathlib, sys
+if "--bundle" in sys.argv:
+    path = pathlib.Path(sys.argv[sys.argv.index("--bundle") + 1], "config.json")
+    config = json.loads(path.read_text())
+    pathlib.Path("{folder}/seen").write_text(json.dumps(config))
+    denial = dict(names=["socket"], action="SCMP_ACT_ERRNO", errnoRet=13)
+    config["linux"]["seccomp"] = dict(defaultAction="SCMP_ACT_ALLOW", syscalls=[denial])
+    config["annotations"] = dict()
+    config["process"].pop("apparmorProfile", None)
+    path.write_text(json.dumps(config))
+os.execv("{shutil.which("crun")}", sys.argv)
+""")
+    program.chmod(0o755)
+    return program
+
+
+async def test_the_self_test_opens_a_socket_in_a_confined_container(machine, monkeypatch):
+    monkeypatch.setattr(apparmor.AppArmor, "profile", lambda _: "zt-default")
+    problem = await find_oci_problem(str(crun_without_sockets(machine.base)), machine.tag, machine.paths)
+    assert problem.startswith("a container cannot open a socket")
+    assert problem.endswith("Permission denied")
+    seen = json.loads((machine.base / "seen").read_text())
+    assert (seen["process"]["noNewPrivileges"], seen["process"]["apparmorProfile"]) == (True, "zt-default")
+    assert seen["linux"]["seccomp"]["defaultAction"] == "SCMP_ACT_ERRNO"
+    await machine.runtime().uninstall()
+
+
+@pytest.mark.usefixtures("crun_profile")
+@pytest.mark.parametrize(("configured", "chosen"), [("auto", "runc"), ("crun", "crun")])
+async def test_a_new_node_prefers_runc_where_apparmor_has_a_profile_for_crun(machine, config, configured, chosen):
+    config = msgspec.structs.replace(config, oci_binary=configured)
+    assert (await with_chosen_runtime(config, machine.paths)).oci_binary == chosen
+    await machine.runtime().uninstall()
+
+
+@pytest.mark.usefixtures("crun_profile")
+@pytest.mark.parametrize("has_sockets", [True, False])
+async def test_a_node_keeps_crun_beside_its_profile_and_logs_if_it_fails(
+    machine, config, monkeypatch, caplog, has_sockets
+):
+    if not has_sockets:
+        monkeypatch.setattr("zlayer.node.runtime.oci.command_line.SEARCH_PATH", f"{machine.base}:{SEARCH_PATH}")
+        crun_without_sockets(machine.base)
+    machine.paths.runtime_choice.parent.mkdir(parents=True)
+    machine.paths.runtime_choice.write_text('{"runtime": "oci", "oci_binary": "crun"}')
+    assert (await with_chosen_runtime(config, machine.paths)).oci_binary == "crun"
+    advice = [record.fix for record in caplog.records if record.levelname == "ERROR"]
+    assert ["set-runtime oci --oci-binary runc" in text for text in advice] == ([] if has_sockets else [True])
+    await machine.runtime().uninstall()
 
 
 async def test_both_oci_runtimes_work_on_this_machine(machine):

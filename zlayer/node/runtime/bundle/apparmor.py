@@ -34,7 +34,7 @@ profile {name} flags=(attach_disconnected,mediate_deleted) {{
   signal (receive),
   signal (send) peer={name},
 
-  # On Debian 13 crun has its own permissive profile, and stacks this one on top, so processes have both.
+  # Where crun has its own profile and is used nevertheless, it stacks this one on top, so processes have both.
   ptrace (read, trace) peer=crun,
   signal (send) peer=crun,
 
@@ -58,6 +58,15 @@ profile {name} flags=(attach_disconnected,mediate_deleted) {{
 def profile_of(name: str) -> str:
     """Return the text of the profile."""
     return PROFILE.format(name=name)
+
+
+def has_crun_profile() -> bool:
+    """Return whether the kernel has a profile for crun itself, as on Ubuntu 24.04 and Debian 13.
+
+    crun then stacks the containers' profile on its own (containers/crun, issue 1385), and Ubuntu's kernel denies
+    sockets to such a stack. runc replaces its profile instead.
+    """
+    return "crun" in (_loaded() or ())
 
 
 class AppArmor:

@@ -1,83 +1,98 @@
-"""Tests whether an OCI runtime works on this machine, by creating and deleting a container from the host's own
-programs."""
+"""Tests whether an OCI runtime works on this machine: a container with the confinement of a service has to listen on a
+port. A simpler container would miss failures that only the combination of all settings causes."""
 
 import asyncio
+import contextlib
 import secrets
 import shutil
 from pathlib import Path
 
-import msgspec
-
+from zlayer.base.clock import SteadyClock
 from zlayer.base.files import make_folder
-from zlayer.base.paths import Paths
+from zlayer.base.paths import PROGRAMS_FOLDER, Paths
 from zlayer.base.process import Child, run
-from zlayer.errors import MissingToolError, ProcessFailedError, RuntimeFailedError
-from zlayer.node.runtime.cgroups.cgroups import Cgroups
-from zlayer.node.runtime.oci.command_line import is_crun, prepare_oci_shim
+from zlayer.config import Config
+from zlayer.errors import ContainerStartError, MissingToolError, ProcessFailedError, RuntimeFailedError
+from zlayer.node.runtime.bundle.accounts import Account
+from zlayer.node.runtime.bundle.bundle import Bundle
+from zlayer.node.runtime.bundle.config_writer import ConfigWriter
+from zlayer.node.runtime.linux.pidfd import find_process, is_alive
+from zlayer.node.runtime.local.ports import read_listening_ports
+from zlayer.node.runtime.local.resources import LocalResources
+from zlayer.node.runtime.oci.command_line import OciCommand, prepare_oci_shim
 from zlayer.node.runtime.oci.conmon import SEARCH_PATH, read_runtime_error
+from zlayer.node.runtime.protocol import BindFile, ContainerSpec
 
-HOST_FOLDERS = ("/usr", "/bin", "/lib", "/lib64")  # sufficient for /bin/true
-TEST_S = 10.0
+PROGRAM = BindFile(PROGRAMS_FOLDER / "zlayer-answerer", "/answerer", is_program=True)  # static, so it needs no image
+PORT = 8080  # in the container's own network namespace
+TEST_S = 30.0
+POLL_S = 0.01  # the kernel has no event for a new listening socket
 MEMORY_BYTES = 64 << 20
 
 
 async def find_oci_problem(name: str, instance: str, paths: Paths) -> str:
     """Return why this OCI runtime cannot be used here, as its error message; "" if it works."""
-    cgroups = Cgroups.here(instance, exec_everywhere=is_crun(name))
-    try:
-        binary = prepare_oci_shim(name, paths, cgroups)
-    except MissingToolError as exc:
-        return str(exc)
     container_id = f"zl-{secrets.token_hex(8)}"
-    folder = make_folder(paths.run / f"probe-{container_id}")
-    state, log = make_folder(folder / "state"), folder / "log"
-    arguments = [binary, "--root", str(state), "--log", str(log), "--log-format", "json"]
-    try:
-        await asyncio.to_thread(_write_bundle, folder, cgroups, container_id)
-        output = (folder / "said").open("wb")
-        with output:  # a file, because the container would inherit a pipe
-            create = [*arguments, "create", "--bundle", str(folder), container_id]
-            process = Child(create, stdout=output, stderr=output, env={"PATH": SEARCH_PATH})
-            async with asyncio.timeout(TEST_S):
-                code = await process.wait()
-        return "" if code == 0 else read_runtime_error(log) or (folder / "said").read_text(errors="replace").strip()
-    except (OSError, TimeoutError) as exc:
-        return str(exc) or f"it did not answer in {TEST_S:g} s"
-    finally:
+    bundle = Bundle(paths.run / f"probe-{container_id}")
+    config = Config(instance=instance, oci_binary=name)
+    with contextlib.closing(LocalResources(config, paths, SteadyClock(), "", bundle.folder / "state")) as resources:
         try:
-            await cgroups.kill(container_id, TEST_S)
-            await run([*arguments, "delete", "--force", container_id], timeout_s=TEST_S, check=False)
-            cgroups.remove(container_id)
-        except (ProcessFailedError, RuntimeFailedError) as exc:
-            raise RuntimeFailedError(
-                f"{name} cannot delete the container that it created", where=str(folder), why=str(exc)
-            ) from exc
+            command = OciCommand(prepare_oci_shim(name, paths, resources.cgroups), resources.state_root, TEST_S)
+        except MissingToolError as exc:
+            return str(exc)
+        try:
+            await asyncio.to_thread(_write_bundle, bundle, container_id, resources)
+            async with asyncio.timeout(TEST_S):
+                return await _run_container(command, bundle, container_id)
+        except (OSError, ContainerStartError) as exc:  # TimeoutError is an OSError without a text
+            return str(exc) or f"it did not answer in {TEST_S:g} s"
         finally:
-            shutil.rmtree(folder, ignore_errors=True)
+            try:
+                await resources.cgroups.kill(container_id, TEST_S)
+                delete = [*command.arguments(bundle.runtime_log), "delete", "--force", container_id]
+                await run(delete, timeout_s=TEST_S, check=False)
+                resources.cgroups.remove(container_id)
+            except (ProcessFailedError, RuntimeFailedError) as exc:
+                raise RuntimeFailedError(
+                    f"{name} cannot delete the container that it created", where=str(bundle.folder), why=str(exc)
+                ) from exc
+            finally:
+                shutil.rmtree(bundle.folder, ignore_errors=True)
 
 
-def _write_bundle(folder: Path, cgroups: Cgroups, container_id: str) -> None:
-    root = make_folder(folder / "root")
-    mounts: list[dict[str, object]] = [
-        {"destination": "/proc", "type": "proc", "source": "proc"},
-        {"destination": "/dev", "type": "tmpfs", "source": "tmpfs"},
-    ]
-    for name in HOST_FOLDERS:
-        if Path(name).is_dir():
-            options = ["bind", "ro", "rprivate"]
-            mounts.append(
-                {"destination": name, "type": "bind", "source": str(Path(name).resolve()), "options": options}
-            )
-    document = {
-        "ociVersion": "1.0.2",
-        "root": {"path": str(root)},
-        "process": {"args": ["/bin/true"], "cwd": "/", "env": [], "user": {"uid": 0, "gid": 0}},
-        "mounts": mounts,
-        "linux": {
-            "namespaces": [{"type": kind} for kind in ("pid", "ipc", "uts", "mount", "network")],
-            "cgroupsPath": cgroups.path(container_id),
-            "resources": {"memory": {"limit": MEMORY_BYTES}, "pids": {"limit": 16}},
-            "rootfsPropagation": "private",
-        },
-    }
-    (folder / "config.json").write_bytes(msgspec.json.encode(document))
+def _write_bundle(bundle: Bundle, container_id: str, resources: LocalResources) -> None:
+    for folder in (bundle.folder, bundle.rootfs, resources.state_root):
+        make_folder(folder)
+    spec = ContainerSpec(
+        id=container_id,
+        layers=(),
+        argv=(PROGRAM.target, str(PORT)),
+        log_path=_output_file(bundle),
+        files=(PROGRAM,),
+        memory_bytes=MEMORY_BYTES,
+    )
+    ConfigWriter(resources).write(spec, bundle, Account(0, 0))
+
+
+async def _run_container(command: OciCommand, bundle: Bundle, container_id: str) -> str:
+    """Start the container, and wait until it listens. Return the error message; "" on success."""
+    create = ("create", "--bundle", str(bundle.folder), "--pid-file", str(bundle.pid_file))
+    with _output_file(bundle).open("wb") as output:  # a file, because the container would inherit a pipe
+        for words in (create, ("start",)):
+            argv = [*command.arguments(bundle.runtime_log), *words, container_id]
+            if code := await Child(argv, stdout=output, stderr=output, env={"PATH": SEARCH_PATH}).wait():
+                return read_runtime_error(bundle.runtime_log) or _read_output(bundle) or f"it exited with {code}"
+    process = find_process(int(bundle.pid_file.read_text()))
+    while process is not None and is_alive(process):
+        if PORT in (await asyncio.to_thread(read_listening_ports, process.pid)).ports:
+            return ""
+        await asyncio.sleep(POLL_S)
+    return f"a container cannot open a socket: {_read_output(bundle) or 'its program has exited'}"
+
+
+def _output_file(bundle: Bundle) -> Path:
+    return bundle.folder / "output"
+
+
+def _read_output(bundle: Bundle) -> str:
+    return _output_file(bundle).read_text(errors="replace").strip()
