@@ -7,7 +7,6 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
-NOT_BUILT_FROM = re.compile(r"csrc/corpus\.py|.*\.(corpus|proto|sh)$")
 BUILT = re.compile(r"build/|csrc/build|zlayer/_bin|.*\.(so|o|a)$")
 
 
@@ -18,7 +17,7 @@ def test_the_source_archive_has_every_source_and_nothing_built(tmp_path: Path) -
     found = set(listed.read_text().split())
     git = ["git", "ls-files", "zlayer", "csrc"]
     tracked = subprocess.run(git, cwd=ROOT, check=True, capture_output=True, text=True).stdout.split()
-    assert {name for name in tracked if not NOT_BUILT_FROM.match(name)} - found == set()
+    assert set(tracked) - found == set()
     assert {name for name in found if BUILT.match(name)} == set()
 
 
