@@ -1,12 +1,14 @@
 """Which versions of zlayer can work in one cluster. Pure.
 
-An *edition* is a set of record and message fields. A release that adds fields starts the next edition. Each version
-knows a range of editions, which each node reports, and the cluster uses one of them. Fields of a later edition are not
-written before every node knows it; then the leader raises the cluster's edition, which never decreases. So a release
-works together with the one before and the one after it, and a node can be downgraded until the last node was upgraded.
+An *edition* is a set of record and message fields. A release that adds fields which no node may ignore starts the next
+edition. Each version knows a range of editions, which each node reports, and the cluster uses one of them. Fields of a
+later edition are not written before every node knows it; then the leader raises the cluster's edition, which never
+decreases. So a release works together with the one before and the one after it, and a node can be downgraded until the
+last node was upgraded.
 
-To add a field to a record, an order or a report: give it a default, raise `KNOWN.newest` once per release, and add the
-field to `INTRODUCED_IN` if ignoring it would be wrong. `KNOWN.oldest` is the newest edition of the previous release.
+To add a field to a record, an order or a report: give it a default. If ignoring it would be wrong, also add the field
+to `INTRODUCED_IN`, and raise `KNOWN.newest` once per release. `KNOWN.oldest` is at most the newest edition of the
+previous release.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
