@@ -1,6 +1,6 @@
 """Three complete servers under faults in random order: `make test-cluster`.
 
-Clients use the store all the while; their observations are checked. CLUSTER_SECONDS and CLUSTER_SEED select a run.
+Clients use the store all the while; their observations are checked. CLUSTER_SECONDS and ZLAYER_TEST_SEED select a run.
 """
 
 import contextlib
@@ -21,13 +21,13 @@ from linearizability.schedule import schedule_faults
 from linearizability.servers import Clients
 from linearizability.verdict import find_faults, summary
 from rig.cluster import Cluster, Machine, cluster_of
+from rig.seeds import choose_seed
 from rig.specs import deployment, service
 from rig.steady_load import steady_load
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1500)]
 
 SECONDS = float(os.environ.get("CLUSTER_SECONDS") or 420)
-SEED = int(os.environ.get("CLUSTER_SEED") or 1)
 FAILOVERS = int(os.environ.get("CLUSTER_FAILOVERS") or 20)
 ENOUGH_PER_S = 50_000 / 420  # store operations
 HEALED_S = 30.0
@@ -108,12 +108,13 @@ def fault_kinds(cluster: Cluster) -> Mapping[str, Callable[[Server], AbstractCon
 def test_no_write_is_lost_and_every_service_reaches_its_size(
     cluster: Cluster, servers: list[Server], tmp_path: Path
 ) -> None:
+    seed = choose_seed(default=1)
     tasks = [
         Task(
             number=number,
             data=str(machine.data),
             output=str(tmp_path / f"report{number}"),
-            seed=SEED,
+            seed=seed,
             keeps_member=False,
             pause_s=0.02,
         )
@@ -124,7 +125,7 @@ def test_no_write_is_lost_and_every_service_reaches_its_size(
         failing.callback(clients.kill)
         clients.wait_until_ready()
         begun = time.monotonic()
-        for turn, fault in enumerate(schedule_faults(SEED, SECONDS, list(kinds))):
+        for turn, fault in enumerate(schedule_faults(seed, SECONDS, list(kinds))):
             cause_fault(servers, fault, kinds)
             healed.append(measure_recovery_s(cluster, 3 + turn % 3))
             if time.monotonic() - begun > SECONDS:

@@ -1,11 +1,11 @@
 """The store of three servers stays linearizable under faults."""
 
 import contextlib
-import os
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from rig.seeds import choose_seed
 
 from linearizability.client import ClientReport, Task
 from linearizability.faults import ALL_FAULTS, LEADER, cause_fault
@@ -15,7 +15,6 @@ from linearizability.verdict import find_faults, find_interrupted_terms, summary
 from zlayer.config import StoreLimits
 
 SOME = (Fault(LEADER, 0, 0.5, 1.5), Fault("is cut off", 1, 0.5, 2.0), Fault("stands still", 2, 0.3, 1.5))
-SEED = int(os.environ.get("CLUSTER_SEED") or 1)
 SHORT_TIMEOUTS = StoreLimits(call_timeout_s=2.0, try_timeout_s=1.0)
 
 
@@ -84,6 +83,7 @@ def test_the_store_is_linearizable_while_servers_fail(tmp_path: Path) -> None:
 @pytest.mark.timeout(400)
 def test_the_store_is_linearizable_under_every_kind_of_fault(tmp_path: Path) -> None:
     """Includes disk faults."""
-    faults = schedule_faults(SEED, 1000, list(ALL_FAULTS))[: len(ALL_FAULTS)]
-    reports = run_clients(tmp_path, faults, have_disks=True, seed=SEED)
+    seed = choose_seed(default=1)
+    faults = schedule_faults(seed, 1000, list(ALL_FAULTS))[: len(ALL_FAULTS)]
+    reports = run_clients(tmp_path, faults, have_disks=True, seed=seed)
     assert not find_faults(reports)

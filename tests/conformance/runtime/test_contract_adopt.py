@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from rig.seeds import choose_seed
 
 from zlayer.base.clock import SteadyClock
 from zlayer.errors import RuntimeFailedError
@@ -73,9 +74,7 @@ async def test_logs_go_on_and_are_bounded_after_a_kill(machine, runtime, abandon
 
 
 async def test_a_kill_at_any_moment_leaves_what_list_and_delete_remove(machine, runtime):
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    moments = random.Random(seed)
+    moments = random.Random(choose_seed())
     for _ in range(5):
         with creator(machine, "sleep 1000 & sleep 1000", count=5) as process:
             assert process.stdout.readline() == b"started\n"

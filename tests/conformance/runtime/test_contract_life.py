@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from rig.node.containerd import Containerd
 from rig.node.runtimes import Machine, disk_at
+from rig.seeds import choose_seed
 
 from zlayer.errors import (
     ConflictError,
@@ -227,9 +228,7 @@ async def test_delete_while_starting_leaves_nothing(machine, runtime):
 
 
 async def test_a_cancelled_create_leaves_nothing(machine, runtime):
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    moments = random.Random(seed)
+    moments = random.Random(choose_seed())
     for _ in range(5):
         spec = machine.spec("/bin/sleep", "60")
         creating = asyncio.create_task(runtime.create(spec))

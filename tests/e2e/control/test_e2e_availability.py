@@ -15,6 +15,7 @@ import pytest
 from rig.instance import Instance
 from rig.load import Load
 from rig.machine_state import wait_for_containers
+from rig.seeds import choose_seed
 from rig.specs import deployment, service, web
 
 from zlayer.config import RestartLimits
@@ -160,9 +161,7 @@ def test_a_killed_data_plane_process_serves_again_within_a_second(node: Instance
 @pytest.mark.parametrize("kills", [10, pytest.param(20, marks=pytest.mark.long)])
 @pytest.mark.long
 def test_kills_at_random_moments_of_a_deploy_end_in_the_declared_state(node: Instance, kills: int) -> None:
-    seed = int(os.environ.get("ZLAYER_TEST_SEED", "0")) or random.randrange(1 << 30)
-    print(f"seed {seed}")
-    chance = random.Random(seed)
+    chance = random.Random(choose_seed())
     for turn in range(kills):
         tag = f"v{1 + turn % 3}"
         child = node.spawn("deploy", str(node.spec_file(web(tag))), "--detach")

@@ -12,10 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from apps.images.publish import write_layout
 from rig.instance import Instance
+from rig.seeds import choose_seed
 from rig.specs import deployment, service
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
-SEED = 13
 
 
 def sleeper(idle: str = "1s", stop_after: str = "1h", **more: object) -> str:
@@ -182,7 +182,7 @@ def test_100_starts_of_stopped_services_take_a_second_at_p95(shared: Instance) -
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("stop_after", ["1h", "500ms"])
 def test_no_request_is_lost_while_the_node_is_killed_20_times(instance: Instance, stop_after: str) -> None:
-    dice = random.Random(SEED)
+    dice = random.Random(choose_seed(default=13))
     instance.start()
     instance.deploy(sleeper(idle="500ms", stop_after=stop_after))
     ended = threading.Event()

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 from rig.control.fake_nodes import CONFIG, Cluster, running, shop
 from rig.control.servers import ServerProcess
+from rig.seeds import choose_seed
 
 from zlayer.config import LeaderLimits
 from zlayer.errors import CompactedError
@@ -46,9 +47,7 @@ class Watcher:
 
 @pytest.mark.parametrize("rounds", [8, pytest.param(60, marks=pytest.mark.long)])
 async def test_no_decision_is_repeated_whatever_happens_to_the_leader(tmp_path: Path, rounds: int) -> None:
-    seed = random.SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
-    chance = random.Random(seed)
+    chance = random.Random(choose_seed())
     async with running(tmp_path, SHORT) as cluster, contextlib.AsyncExitStack() as stack:
         await cluster.kill_controllers()  # stop the controllers that run without an election
         watcher = Watcher(cluster)

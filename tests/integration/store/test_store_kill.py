@@ -16,6 +16,7 @@ import time
 from pathlib import Path
 
 import pytest
+from rig.seeds import choose_seed
 
 from zlayer.base.clock import ManualClock, SteadyClock
 from zlayer.config import StoreLimits
@@ -114,8 +115,7 @@ async def check_everything(path: Path, seen: Acknowledged) -> None:
 @pytest.mark.long
 async def test_a_writer_killed_a_hundred_times_loses_no_acknowledged_write(tmp_path: Path) -> None:
     path = tmp_path / "store.sqlite"
-    seed = int(os.environ.get("ZLAYER_TEST_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 32)
-    print(f"ZLAYER_TEST_SEED={seed}")
+    seed = choose_seed()
     seen = Acknowledged()
     lives_with_writes = 0
     latest_s = LATEST_KILL_S

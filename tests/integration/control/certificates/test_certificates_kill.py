@@ -12,6 +12,7 @@ import msgspec
 import pytest
 from rig.control.certificate_node import CertificateNode, config_for
 from rig.control.pebble import Pebble
+from rig.seeds import choose_seed
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -59,9 +60,7 @@ class Server:
 
 @pytest.mark.parametrize("rounds", [2, pytest.param(6, marks=pytest.mark.long)])
 def test_kills_during_orders_lose_no_certificate_and_repeat_few_orders(tmp_path: Path, rounds: int) -> None:
-    seed = random.SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
-    chance = random.Random(seed)
+    chance = random.Random(choose_seed())
     kills = 0
     with Pebble() as pebble:
         is_done = False

@@ -30,6 +30,7 @@ from rig.node.dataplane.proxy import (
     running_plane,
     until,
 )
+from rig.seeds import choose_seed
 
 from benchmarks.children import load_tool, load_tools
 from benchmarks.plan import SCRATCH
@@ -200,8 +201,7 @@ def write_result(result: dict[str, object]) -> None:
 
 @pytest.mark.timeout(SOAK_S + REST_S + 120)
 async def test_half_an_hour_of_load_leaves_no_memory_or_descriptors_behind() -> None:
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
+    seed = choose_seed()
     load_tools()
     with running_origin(SCRATCH) as one, running_origin(SCRATCH) as two, running_plane() as plane:
         plane.serve(route(backend(one), backend(two)))

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from rig.seeds import choose_seed
 from rig.warm import WarmProcess
 
 from zlayer.errors import DigestMismatchError, ImageError, ManifestInvalidError
@@ -182,9 +183,7 @@ def test_two_processes_that_put_one_digest_both_succeed(store: ContentStore, roo
 def test_temporary_files_of_killed_writers_are_removed_and_those_of_live_ones_kept(
     store: ContentStore, root: Path
 ) -> None:
-    seed = random.SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
-    chosen = random.Random(seed)
+    chosen = random.Random(choose_seed())
     left = 0
     for _ in range(10):
         putter = start_putter(root, 100_000)

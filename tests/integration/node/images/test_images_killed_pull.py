@@ -18,6 +18,7 @@ from rig.node.image_rig import (
     read_stack,
     some_files,
 )
+from rig.seeds import choose_seed
 from rig.warm import warm_lines
 
 from zlayer.base.paths import Paths
@@ -40,9 +41,7 @@ async def pull_and_kill(paths: Paths, reference: str, after_s: float) -> bool:
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("kills", [20, pytest.param(50, marks=pytest.mark.long)])
 async def test_the_next_pull_finishes_a_killed_one_and_removes_its_temporary_files(kills: int) -> None:
-    seed = random.SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
-    chosen = random.Random(seed)
+    chosen = random.Random(choose_seed())
     layers = [build.make_layer(some_files(n, FILES, 40_000), 1) for n in range(3)]
     layers.append(layer(file("etc/name", "value")))
     unfinished = with_drafts = 0

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 from rig.namespaces import need
 from rig.node.image_rig import PULLER, drafts_in, fake_registry, image, image_store, layer, read_stack, some_files
+from rig.seeds import choose_seed
 from rig.warm import warm_lines
 
 from zlayer.base import process
@@ -39,9 +40,7 @@ def mounted(disk: Path, place: Path) -> Iterator[Paths]:
 
 
 async def test_after_a_power_cut_every_image_is_complete_or_missing() -> None:
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    chosen = random.Random(seed)
+    chosen = random.Random(choose_seed())
     expected_image = image(*[layer(*some_files(number, 40, 20_000)) for number in range(4)])
     with tempfile.TemporaryDirectory(prefix="zt-power-") as base:
         folder = Path(base)

@@ -19,6 +19,7 @@ from rig.node.image_rig import (
     layer,
     read_stack,
 )
+from rig.seeds import choose_seed
 
 from zlayer.base.paths import Paths
 from zlayer.node.images import Images
@@ -73,9 +74,7 @@ async def test_the_least_recently_used_image_is_removed_first(paths: Paths) -> N
 
 
 async def test_a_flipped_bit_in_any_blob_is_found_and_repaired(paths: Paths) -> None:
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    chosen = random.Random(seed)
+    chosen = random.Random(choose_seed())
     async with fake_registry(ONE, TWO) as registry, image_store(paths) as images:
         await pull_both(images, registry)
         blobs = sorted((paths.content / "blobs" / "sha256").iterdir())

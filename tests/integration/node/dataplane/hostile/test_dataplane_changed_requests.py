@@ -5,7 +5,6 @@ import asyncio
 import base64
 import contextlib
 import gzip
-import os
 import random
 import re
 import time
@@ -28,6 +27,7 @@ from rig.node.dataplane.proxy import (
     route,
     routing,
 )
+from rig.seeds import choose_seed
 
 from zlayer.model.edge.http_rules import (
     COOKIE_PREFIX,
@@ -47,7 +47,7 @@ from zlayer.node.agent.network.endpoint_logins import login_digests, with_digest
 from zlayer.security.gate.sessions_core import sign_session
 
 pytestmark = pytest.mark.root
-SEED = int(os.environ.get("ZLAYER_TEST_SEED", "20261223"))
+SEED = 20261223  # added to the seed of the run
 LANES = 16
 POLICY, KEY = "0123456789abcdef" * 2, b"k" * 32
 LOGIN = "Basic " + base64.b64encode(b"ann:one").decode()
@@ -278,6 +278,7 @@ async def play_http_2(port: int, chance: random.Random, count: int, statuses: Co
     ],
 )
 async def test_no_changed_request_gets_past_a_rule(plane: Plane, seed: int, count: int) -> None:
+    seed += choose_seed()
     statuses: Counter[int] = Counter()
     worker = plane.hello().worker_pid
     async with sites(plane) as apps:

@@ -7,7 +7,6 @@ not send, however the backend parses the bytes. Every other difference is explai
 
 import asyncio
 import contextlib
-import os
 import re
 import shutil
 import signal
@@ -21,9 +20,10 @@ import pytest
 from rig.node.dataplane.odd_requests import Odd, odd_requests
 from rig.node.dataplane.proxy import CALL_S, free_port, running_plane
 from rig.node.dataplane.request_recorder import LANES, Recorder, Seen, play_all, recorders, requests_in, serve_lanes
+from rig.seeds import choose_seed
 
 pytestmark = pytest.mark.root
-SEED = int(os.environ.get("ZLAYER_TEST_SEED", "20240614"))
+SEED = 20240614  # added to the seed of the run
 # Kinds of requests that zlayer may refuse although both others accept them, explained in tests/DIFFERENTIAL.md.
 STRICTER = {"method", "method with body", "target", "host", "chunks", "chunks, then more", "ending"}
 STRICTER |= {"field", "field with body", "field in HTTP/1.0", "combined", "mutated"}
@@ -182,7 +182,7 @@ def judge(results: list[tuple[Odd, Seen, Seen, Seen]]) -> list[str]:
             wrong.append(f"REFUSED BY ZLAYER ALONE {text}")
         if len({zlayer.is_taken, nginx.is_taken, haproxy.is_taken}) > 1:
             table[outcome] += 1
-    print(f"{len(results)} requests, seed {SEED}\n{'kind':24} {'zlayer':14} {'nginx':14} {'haproxy':14} times")
+    print(f"{len(results)} requests\n{'kind':24} {'zlayer':14} {'nginx':14} {'haproxy':14} times")
     for (kind, *words), times in sorted(table.items()):
         print(f"{kind:24} {words[0]:14} {words[1]:14} {words[2]:14} {times}")
     return wrong
@@ -190,7 +190,7 @@ def judge(results: list[tuple[Odd, Seen, Seen, Seen]]) -> list[str]:
 
 @pytest.mark.timeout(90)
 async def test_unusual_requests_are_never_parsed_more_leniently_than_by_others(tmp_path: Path) -> None:
-    wrong = judge(await compare(odd_requests(SEED, 760), tmp_path))
+    wrong = judge(await compare(odd_requests(SEED + choose_seed(), 760), tmp_path))
     assert not wrong, "\n".join(wrong)
 
 
@@ -198,6 +198,6 @@ async def test_unusual_requests_are_never_parsed_more_leniently_than_by_others(t
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seed", [SEED + 1, SEED + 2])
 async def test_random_unusual_requests_are_never_parsed_more_leniently(tmp_path: Path, seed: int) -> None:
-    random_ones = [odd for odd in odd_requests(seed, 3000) if odd.kind in ("combined", "mutated")]
+    random_ones = [odd for odd in odd_requests(seed + choose_seed(), 3000) if odd.kind in ("combined", "mutated")]
     wrong = judge(await compare(random_ones, tmp_path))
     assert not wrong, "\n".join(wrong)

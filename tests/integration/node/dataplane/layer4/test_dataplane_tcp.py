@@ -2,7 +2,6 @@
 
 import contextlib
 import hashlib
-import os
 import select
 import socket
 import threading
@@ -36,20 +35,14 @@ from rig.node.dataplane.tcp import (
     tcp_backend,
     tcp_listener,
 )
+from rig.seeds import choose_seed
 
 from zlayer.model.deployment import Balance, Timeouts
 from zlayer.node.dataplane import control
 from zlayer.node.dataplane.snapshot import backend_key
 
 pytestmark = pytest.mark.root
-SEED = int.from_bytes(os.urandom(4), "little")
 MIB = 1 << 20
-
-
-@pytest.fixture(autouse=True)
-def seed() -> None:
-    """Print the seed, which pytest shows for a failed test."""
-    print(f"seed {SEED}")
 
 
 def rss_kib(pid: int) -> int:
@@ -125,11 +118,12 @@ def test_a_backend_may_close_its_sending_side_and_read_on(plane: Plane) -> None:
 
 def test_bulk_data_arrives_unchanged(plane: Plane) -> None:
     """Pieces from one byte to 256 KiB, so that both copying and splicing are used."""
+    seed = choose_seed()
     total = 16 * MIB if is_sanitized() else 96 * MIB
     got: list[str] = []
 
     def sink_and_source(connection: socket.socket) -> None:
-        sender = threading.Thread(target=lambda: [connection.sendall(piece) for piece in bulk(SEED + 1, total)])
+        sender = threading.Thread(target=lambda: [connection.sendall(piece) for piece in bulk(seed + 1, total)])
         sender.start()
         got.append(digest_of(received(connection)))
         sender.join(CALL_S)
@@ -139,7 +133,7 @@ def test_bulk_data_arrives_unchanged(plane: Plane) -> None:
         with dial(plane.port) as client:
 
             def send() -> None:
-                for piece in bulk(SEED, total):
+                for piece in bulk(seed, total):
                     client.sendall(piece)
                 client.shutdown(socket.SHUT_WR)
 
@@ -147,13 +141,14 @@ def test_bulk_data_arrives_unchanged(plane: Plane) -> None:
             sender.start()
             down = digest_of(received(client))
             sender.join(CALL_S)
-    assert down == digest_of(bulk(SEED + 1, total))
-    assert got == [digest_of(bulk(SEED, total))]
+    assert down == digest_of(bulk(seed + 1, total))
+    assert got == [digest_of(bulk(seed, total))]
 
 
 @pytest.mark.long
 def test_a_slow_reader_slows_down_only_its_own_sender(plane: Plane) -> None:
     """Worker and kernel buffer a limited amount of data for the slow reader, and lose nothing."""
+    seed = choose_seed()
     total, count = 24 * MIB, 8
     sent = [0]
     lock = threading.Lock()
@@ -162,7 +157,7 @@ def test_a_slow_reader_slows_down_only_its_own_sender(plane: Plane) -> None:
         if connection.recv(1) == b"e":
             echo(connection)
             return
-        for piece in bulk(SEED, total):
+        for piece in bulk(seed, total):
             connection.sendall(piece)
             with lock:
                 sent[0] += len(piece)
@@ -187,7 +182,7 @@ def test_a_slow_reader_slows_down_only_its_own_sender(plane: Plane) -> None:
             assert sent[0] < total * count
             assert is_sanitized() or rss_kib(plane.hello().worker_pid) - before < count * 1024
             for one in slow:
-                assert digest_of(received(one)) == digest_of(bulk(SEED, total))
+                assert digest_of(received(one)) == digest_of(bulk(seed, total))
 
 
 def test_a_refused_connection_is_retried_on_another_backend(plane: Plane) -> None:
@@ -410,6 +405,7 @@ def test_two_ports_are_counted_separately(plane: Plane) -> None:
 
 def test_an_upgraded_connection_transfers_bulk_data_to_a_slow_reader(plane: Plane) -> None:
     """Tunnels are spliced like TCP endpoints."""
+    seed = choose_seed()
     total = (4 if is_sanitized() else 48) * MIB
 
     def upgrade(connection: socket.socket) -> None:
@@ -417,7 +413,7 @@ def test_an_upgraded_connection_transfers_bulk_data_to_a_slow_reader(plane: Plan
         while b"\r\n\r\n" not in head:
             head += connection.recv(1)
         connection.sendall(b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: test\r\n\r\n")
-        sender = threading.Thread(target=lambda: [connection.sendall(piece) for piece in bulk(SEED, total)])
+        sender = threading.Thread(target=lambda: [connection.sendall(piece) for piece in bulk(seed, total)])
         sender.start()
         digest = digest_of(received(connection))
         sender.join(60)
@@ -433,7 +429,7 @@ def test_an_upgraded_connection_transfers_bulk_data_to_a_slow_reader(plane: Plan
             assert head.startswith(b"HTTP/1.1 101")
 
             def send() -> None:
-                for piece in bulk(SEED + 1, total):
+                for piece in bulk(seed + 1, total):
                     client.sendall(piece)
                 client.shutdown(socket.SHUT_WR)
 
@@ -448,8 +444,8 @@ def test_an_upgraded_connection_transfers_bulk_data_to_a_slow_reader(plane: Plan
                 whole.update(got)
                 left -= len(got)
             sender.join(60)
-            assert whole.hexdigest() == digest_of(bulk(SEED, total))
-            assert read_all(client).decode() == digest_of(bulk(SEED + 1, total))
+            assert whole.hexdigest() == digest_of(bulk(seed, total))
+            assert read_all(client).decode() == digest_of(bulk(seed + 1, total))
 
 
 def test_held_connections_lose_no_data_when_a_backend_starts(plane: Plane) -> None:

@@ -2,7 +2,6 @@
 restarts."""
 
 import contextlib
-import os
 import random
 import select
 import shutil
@@ -28,18 +27,12 @@ from rig.node.dataplane.proxy import (
 )
 from rig.node.dataplane.tcp import dial, echo, read_exactly, tcp_backend, tcp_listener
 from rig.node.dataplane.udp import ask_udp, hears_nothing, serve_udp, udp_backend, udp_client, udp_listener
+from rig.seeds import choose_seed
 
 from zlayer.model.deployment import Timeouts
 from zlayer.node.dataplane import control
 
 pytestmark = pytest.mark.root
-SEED = int.from_bytes(os.urandom(4), "little")
-
-
-@pytest.fixture(autouse=True)
-def seed() -> None:
-    """Print the seed, which pytest shows for a failed test."""
-    print(f"seed {SEED}")
 
 
 def until(condition: Callable[[], bool], *, within_s: float = CALL_S) -> None:
@@ -104,7 +97,7 @@ def test_replies_have_the_source_address_that_the_client_used(plane: Plane) -> N
 
 def test_two_thousand_clients_get_only_their_own_replies(plane: Plane) -> None:
     """The backend replies late, in any order, and sometimes not at all."""
-    dice = random.Random(SEED)
+    dice = random.Random(choose_seed())
     late: list[Callable[[], None]] = []
 
     def answer(datagram: bytes, reply: Callable[[bytes], None]) -> None:
