@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.clock import ManualClock, SteadyClock
 from zlayer.config import LoopLimits, StoreLimits
@@ -36,7 +37,7 @@ class CachedTables:
 
     async def until(self, condition: Callable[[], bool]) -> None:
         woken = self.cache.changed()
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             while not condition():
                 await woken.wait()
 
@@ -213,7 +214,7 @@ async def test_a_store_that_went_back_in_time_is_not_followed(tmp_path: Path) ->
             await store.close()
             (tmp_path / "store.sqlite").unlink()
             await store.open()
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(DEADLINE_S):
                 await turns.refused.wait()
             assert (cached.cache.is_stale, cached.cache.revision, cached.shop_names()) == (True, before, {"a": "1"})
     finally:

@@ -4,13 +4,12 @@ import asyncio
 from typing import Any
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.clock import ManualClock
 from zlayer.config import StoreLimits
 from zlayer.errors import CompactedError, InvalidError, LeaseExpiredError, StoreUnavailableError
 from zlayer.store import FIRST_REVISION, Delete, Put, Store, Watch, WatchBatch
-
-DEADLINE_S = 30.0
 
 # The etcd backend has its own tests for this (test_store_etcd.py): time by the test's clock, a bounded queue, previous
 # versions.

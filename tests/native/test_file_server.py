@@ -6,12 +6,12 @@ import http.client
 import os
 import socket
 import subprocess
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import quote
 
 import pytest
+from rig.waiting import wait_until
 
 from zlayer.base.paths import PROGRAMS_FOLDER
 from zlayer.model.edge.static import GUARDED_HEADER
@@ -74,13 +74,6 @@ def is_answering(port):
     with contextlib.suppress(ConnectionError):
         return bool(ask(port, "/"))
     return False
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)  # between two polls
 
 
 def wait_for_count(folder, count):

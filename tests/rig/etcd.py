@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from rig.control.pebble import free_ports
+from rig.waiting import DEADLINE_S
 from zlayer.config import StoreLimits
 from zlayer.control.members.command_core import MemberFiles, build_command, initial_member
 from zlayer.control.members.credentials import client_tls, make_authority, renew_certificate, write_authority
@@ -27,7 +28,7 @@ LIMITS = StoreLimits()
 @functools.cache
 def program_at(path: str) -> EtcdProgram:
     """Return an etcd program with its version."""
-    output = subprocess.run([path, "--version"], capture_output=True, check=True, text=True, timeout=20).stdout
+    output = subprocess.run([path, "--version"], capture_output=True, check=True, text=True, timeout=DEADLINE_S).stdout
     return EtcdProgram(path, read_version(output))
 
 
@@ -89,19 +90,19 @@ class Etcd:
         """Send SIGTERM and wait until etcd has exited."""
         assert self._process is not None
         self._process.terminate()
-        self._process.wait(timeout=10)
+        self._process.wait(timeout=DEADLINE_S)
         self._process = None
 
     def wait(self) -> int:
         """Wait until etcd has exited, and return its code."""
         assert self._process is not None
-        return self._process.wait(timeout=20)
+        return self._process.wait(timeout=DEADLINE_S)
 
     def kill(self) -> None:
         """Send SIGKILL and wait until etcd has exited."""
         if self._process is not None:
             self._process.kill()
-            self._process.wait(timeout=10)
+            self._process.wait(timeout=DEADLINE_S)
             self._process = None
 
     def line(self, limits: StoreLimits = LIMITS) -> EtcdClient:

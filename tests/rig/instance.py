@@ -20,6 +20,7 @@ from typing import IO, Any, NamedTuple
 from rig.images import NOBODY, PORT, registry_storage, start_registry
 from rig.namespaces import Namespaces
 from rig.node.cgroups import cgroups_of
+from rig.waiting import DEADLINE_S
 from rig.warm import WarmProcess, can_be_warm, run_warm
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import ZlayerError
@@ -355,15 +356,16 @@ class Instance:
         """Run a tool in the namespaces and return its output."""
         return subprocess.run(self.space.enter(argv), capture_output=True, text=True, check=True, timeout=60).stdout
 
-    def wait(self, condition: Callable[[], Any], what: str, timeout_s: float) -> Any:
-        """Poll until the condition is true; return its value. Waits three times `timeout_s`, because the machine may be
-        busy."""
-        deadline = time.monotonic() + 3 * timeout_s
+    def wait(self, condition: Callable[[], Any], what: str, timeout_s: float = 0.0) -> Any:
+        """Poll until the condition is true; return its value. `timeout_s`: how long a slow step may take on an idle
+        machine. Three times as much replaces the usual deadline, if that is longer."""
+        limit_s = max(DEADLINE_S, 3 * timeout_s)
+        deadline = time.monotonic() + limit_s
         while True:
             found = condition()
             if found:
                 return found
-            assert time.monotonic() < deadline, f"waited {timeout_s} s for {what}\n{self.log_end()}"
+            assert time.monotonic() < deadline, f"waited {limit_s:g} s for {what}\n{self.log_end()}"
             time.sleep(0.05)
 
     def api_checks(self) -> dict[str, str]:

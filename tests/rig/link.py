@@ -206,12 +206,5 @@ async def following(
         await follower.upstream.close()
 
 
-async def until(condition: Callable[[], object], within_s: float = 10.0) -> None:
-    """Poll until the condition holds."""
-    async with asyncio.timeout(within_s):
-        while not condition():  # noqa: ASYNC110  (these conditions have no event)
-            await asyncio.sleep(0.01)
-
-
 def replaced(record: NodeRecord, **changes: object) -> NodeRecord:
     return msgspec.structs.replace(record, **changes)

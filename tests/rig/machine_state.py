@@ -34,7 +34,7 @@ def machine_of(node: Instance) -> Machine:
     )
 
 
-def wait_for_containers(node: Instance, replicas: int, timeout_s: float = 15) -> None:
+def wait_for_containers(node: Instance, replicas: int, timeout_s: float = 0.0) -> None:
     """Wait until the machine has exactly this many containers, and nothing else of the instance."""
     expected = Machine(
         containers=replicas,

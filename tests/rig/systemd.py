@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from rig.namespaces import need
+from rig.waiting import DEADLINE_S
 
 CGROUPS = Path("/sys/fs/cgroup")
 PROGRAM = Path(sys.executable).with_name("zlayer")
@@ -25,7 +26,6 @@ DefaultDependencies=no
 StandardOutput=append:{LOG}
 StandardError=append:{LOG}
 """
-WITHIN_S = 40.0
 
 BOOT = r"""
 set -e
@@ -122,7 +122,7 @@ class Systemd:
         """The pid of systemd, as seen from outside."""
         return self._pid
 
-    def run(self, *argv: str, within_s: float = WITHIN_S) -> subprocess.CompletedProcess[str]:
+    def run(self, *argv: str, within_s: float = DEADLINE_S) -> subprocess.CompletedProcess[str]:
         """Run a command inside."""
         root = f"/proc/{self._pid}/root"
         enter = ["nsenter", "-t", str(self._pid), "-m", "-p", "-n", "-u", "-i", "-C", f"--root={root}", f"--wd={root}"]
@@ -148,9 +148,9 @@ class Systemd:
 
     def wait(self, condition: Callable[[], object], what: str) -> None:
         """Poll until the condition holds."""
-        deadline = time.monotonic() + WITHIN_S
+        deadline = time.monotonic() + DEADLINE_S
         while not condition():
-            assert time.monotonic() < deadline, f"waited {WITHIN_S} s for {what}"
+            assert time.monotonic() < deadline, f"waited {DEADLINE_S} s for {what}"
             time.sleep(0.05)
 
     def _find(self) -> bool:

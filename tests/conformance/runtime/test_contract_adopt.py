@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from rig.seeds import choose_seed
+from rig.waiting import until
 
 from zlayer.base.clock import SteadyClock
 from zlayer.errors import RuntimeFailedError
@@ -28,13 +29,6 @@ def creator(machine, script, *, count=1, command=None):
     return subprocess.Popen(
         words, stdout=subprocess.PIPE, stdin=subprocess.DEVNULL, env={**os.environ, "PYTHONPATH": str(TESTS)}
     )
-
-
-async def until(condition, timeout_s=20):
-    """Poll until the condition holds: another process changes it, and no event reports that."""
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
 
 
 @pytest.fixture

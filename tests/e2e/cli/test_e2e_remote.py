@@ -18,9 +18,9 @@ from rig.namespaces import Namespaces, need
 from rig.remote_machine import HERE, Laptop
 from rig.security.issuer import PULL_REQUEST, REQUEST_SECRET, Issuer
 from rig.specs import web
+from rig.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
-WITHIN_S = 30.0
 
 
 @pytest.fixture(scope="module")
@@ -49,7 +49,7 @@ def _done(laptop: Laptop, *argv: str) -> str:
 
 def _until(descriptor: int, text: bytes) -> bytes:
     """Read until the text arrives; return everything read."""
-    seen, deadline = b"", time.monotonic() + WITHIN_S
+    seen, deadline = b"", time.monotonic() + DEADLINE_S
     while text not in seen:
         assert time.monotonic() < deadline, seen
         seen += os.read(descriptor, 4096)
@@ -67,7 +67,7 @@ def test_a_shell_at_a_terminal(laptop: Laptop) -> None:
             os.write(ours, key.encode())
         _until(ours, b"42")
         os.write(ours, b"exit 9\n")
-        assert shell.wait(WITHIN_S) == 9
+        assert shell.wait(DEADLINE_S) == 9
     finally:
         shell.kill()
         shell.wait()
@@ -79,7 +79,7 @@ def test_logs_are_followed(laptop: Laptop) -> None:
     following = laptop.spawn("logs", "shop/web", "-f", "-n", "0", stdout=subprocess.PIPE)
     assert following.stdout is not None
     try:
-        deadline = time.monotonic() + WITHIN_S
+        deadline = time.monotonic() + DEADLINE_S
         os.set_blocking(following.stdout.fileno(), False)
         # repeated: lines printed before the command follows the log are not shown
         while not (line := following.stdout.read()):
@@ -88,7 +88,7 @@ def test_logs_are_followed(laptop: Laptop) -> None:
         assert b"from afar\n" in line
     finally:
         following.send_signal(signal.SIGINT)
-        assert following.wait(WITHIN_S) == 130
+        assert following.wait(DEADLINE_S) == 130
         following.stdout.close()
 
 
@@ -117,7 +117,7 @@ def test_a_port_is_forwarded(laptop: Laptop) -> None:
 def _push(laptop: Laptop, archive: Path, *options: str) -> tuple[int, str, str]:
     with archive.open("rb") as piped:
         pushing = laptop.spawn(*options, "push", "-", stdin=piped, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    out, err = pushing.communicate(timeout=WITHIN_S)
+    out, err = pushing.communicate(timeout=DEADLINE_S)
     return pushing.returncode, out.decode(), err.decode()
 
 

@@ -10,13 +10,14 @@ import socket
 import sys
 import termios
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 from rig.control.control_plane import CONFIG, WITHIN_S, ControlPlane, StreamReader, serving, shop
+from rig.waiting import until
 
 from zlayer.errors import UnreachableError
 from zlayer.model.api import ReplicaView
@@ -32,21 +33,13 @@ def replicas(api: ControlPlane) -> list[ReplicaView]:
     return list(api.deployments.service("shop", "web").instances)
 
 
-async def eventually(condition: Callable[[], bool], what: str) -> None:
-    """Poll until the condition holds, for changes without an event."""
-    deadline = time.monotonic() + WITHIN_S
-    while not condition():
-        assert time.monotonic() < deadline, what
-        await asyncio.sleep(0.01)
-
-
 @contextlib.asynccontextmanager
 async def no_leak(api: ControlPlane) -> AsyncIterator[None]:
     """Check that streams and tasks started inside the block have ended."""
     await api.get("/livez")
     before = {task.get_name() for task in asyncio.all_tasks()}
     yield
-    await eventually(lambda: api.app.streams.count == 0, "a stream is left")
+    await until(lambda: api.app.streams.count == 0, "a stream is left")
 
     def left() -> list[str]:
         return [
@@ -55,7 +48,7 @@ async def no_leak(api: ControlPlane) -> AsyncIterator[None]:
             if task.get_name() not in before and "api" in str(task.get_coro())
         ]
 
-    await eventually(lambda: not left(), "tasks are left")
+    await until(lambda: not left(), "tasks are left")
 
 
 # -- watch -------------------------------------------------------------------------------------------------------------
@@ -108,7 +101,7 @@ async def test_many_watchers_see_the_same_last_state(tmp_path: Path) -> None:
                 return found[-1]
 
         watching = [asyncio.create_task(follow()) for _ in range(20)]
-        await eventually(lambda: api.app.streams.count == 20, "not all watch")
+        await until(lambda: api.app.streams.count == 20, "not all watch")
         await api.request("DELETE", "/api/v1/deployments/shop")
         assert {seen["deployment"]["status"] for seen in await asyncio.gather(*watching)} == {"deleting"}
 
@@ -311,7 +304,7 @@ async def test_a_reader_that_stops_reading_delays_no_other_request(tmp_path: Pat
         with socket.socket(socket.AF_UNIX) as lazy:
             lazy.connect(str(api.socket))
             lazy.sendall(f"GET {LOGS}?follow=true HTTP/1.1\r\nHost: x\r\n\r\n".encode())
-            await eventually(lambda: api.app.streams.count == 1, "no stream")
+            await until(lambda: api.app.streams.count == 1, "no stream")
             for _ in range(20_000):
                 api.runtime.print_line(container, "x" * 1000)
             began = time.monotonic()
@@ -320,7 +313,7 @@ async def test_a_reader_that_stops_reading_delays_no_other_request(tmp_path: Pat
             assert time.monotonic() - began < 5
             async with api.stream(f"{LOGS}?follow=true&lines=10") as logs:
                 assert len(await logs.line()) > 1000
-        await eventually(lambda: api.app.streams.count == 0, "the lazy reader's stream is left")
+        await until(lambda: api.app.streams.count == 0, "the lazy reader's stream is left")
 
 
 @pytest.mark.long
@@ -415,7 +408,7 @@ async def test_unread_input_is_discarded_when_the_command_exits(
             place = f"/api/v1/sessions/{json.loads(await answer.line())['session']}/input"
             piece = {"data": base64.b64encode(bytes(200_000)).decode()}
             writing = asyncio.create_task(api.request("POST", place, piece))
-            await eventually(lambda: command.unread_bytes >= 65536, "a full FIFO")
+            await until(lambda: command.unread_bytes >= 65536, "a full FIFO")
             command.ended.set()
             assert [json.loads(line) for line in await answer.lines()] == [{"exit": 0, "refusal": ""}]
             assert (await writing).status == 204

@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from rig.control.fake_nodes import CONFIG, Cluster, running
+from rig.waiting import DEADLINE_S
 
 from zlayer.config import Config, NodeLimits, SpecLimits
 from zlayer.control import Secrets
@@ -153,7 +154,7 @@ async def until(standbys: Standbys, condition: Callable[[StandbyView], bool]) ->
     """Run steps until the condition holds for the only standby."""
     view = None
     try:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 await standbys.run_once()
                 view = next(iter(standbys.list()), None)
@@ -207,7 +208,7 @@ async def test_without_its_service_nothing_of_a_standby_remains(tmp_path: Path) 
             await deploy(cluster, "n1, n2")
             await until(standbys, lambda view: view.state == ("streaming" if nodes else "waiting"))  # noqa: B023
             await cluster.admission.delete("shop")
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(DEADLINE_S):
                 while standbys.list() or cluster.deployments.list():
                     await standbys.run_once()
                     await asyncio.sleep(0.02)

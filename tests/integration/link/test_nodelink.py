@@ -10,7 +10,8 @@ import grpc
 import grpc.aio
 import msgspec
 import pytest
-from rig.link import CLOCK, SERVER, following, replaced, serving, until
+from rig.link import CLOCK, SERVER, following, replaced, serving
+from rig.waiting import until
 
 from zlayer.base.aio import supervise
 from zlayer.config import LoopLimits
@@ -196,7 +197,7 @@ async def test_a_restarted_server_is_followed_again_within_seconds(tmp_path: Pat
             assert not report.done()
             await hub.deploy(WEB, "n2", "late")
             await hub.open()
-            await until(lambda: node.has("late-web"), 5.0)
+            await until(lambda: node.has("late-web"))
             async with asyncio.timeout(5):
                 await report
             assert (await hub.tables.status.get("shop-web")).value == RUNS

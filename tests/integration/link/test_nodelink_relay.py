@@ -10,7 +10,8 @@ from typing import Any
 
 import grpc
 import pytest
-from rig.link import CLOCK, LIMITS, Follower, Hub, Member, following, serving, until
+from rig.link import CLOCK, LIMITS, Follower, Hub, Member, following, serving
+from rig.waiting import until
 
 from zlayer.base.aio import supervise
 from zlayer.config import LoopLimits

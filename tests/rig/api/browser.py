@@ -15,8 +15,9 @@ from typing import Any
 from aiohttp import ClientSession, ClientWebSocketResponse, WSMsgType
 
 from rig.namespaces import need
+from rig.waiting import DEADLINE_S
 
-WITHIN_S = 30.0
+WITHIN_S = DEADLINE_S
 AXE = Path(__file__).parent / "axe" / "axe.min.js.gz"
 ARGV = (
     "--headless",
@@ -85,9 +86,9 @@ class Browser:
         assert "exceptionDetails" not in response, response["exceptionDetails"]
         return response["result"].get("value")
 
-    async def until(self, script: str, within_s: float | None = None) -> Any:
+    async def until(self, script: str, within_s: float = 0.0) -> Any:
         """Poll until an expression is true."""
-        deadline = time.monotonic() + (within_s or WITHIN_S)  # suites with slow pages raise WITHIN_S
+        deadline = time.monotonic() + max(WITHIN_S, within_s)  # suites with slow pages raise WITHIN_S
         while not (found := await self.run(script)):
             if time.monotonic() > deadline:
                 text = await self.run("document.body.innerText")

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 import msgspec
 
 from rig.control.control_plane import NODE, Answer, ControlPlane
+from rig.waiting import DEADLINE_S
 from zlayer.base.aio import supervise
 from zlayer.config import Config
 from zlayer.daemon.cluster.enrolment import EnrolmentService
@@ -17,7 +18,7 @@ from zlayer.daemon.listeners import ApiListener
 from zlayer.model.cluster import API_NAME, JOIN_PORT
 from zlayer.model.security.access import AccessTokenRequest, Role
 
-WITHIN_S = 20.0
+WITHIN_S = DEADLINE_S
 
 
 class TrustingConnection(http.client.HTTPConnection):

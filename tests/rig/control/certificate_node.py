@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from rig.control.pebble import Pebble
+from rig.waiting import DEADLINE_S
 from zlayer.base.aio import supervise
 from zlayer.base.clock import SteadyClock
 from zlayer.config import AcmeConfig, CertificateLimits, Config, LoopLimits
@@ -28,7 +29,7 @@ from zlayer.model.security.certificates import NodeCertificates
 from zlayer.security.keys import KeyringFile
 from zlayer.store import SqliteStore, Tables, WatchCache
 
-WITHIN_S = 60.0
+WITHIN_S = DEADLINE_S
 QUICK = CertificateLimits(
     retry_first_s=0.2, retry_refused_s=0.3, retry_cap_s=1.0, retry_unreachable_cap_s=1.0, lease_s=1.5, resync_s=1.0
 )
@@ -130,8 +131,9 @@ class CertificateNode:
         found = [one.chain_pem.decode() for one in self.served.certificates if one.id == id_]
         return found[0] if found else ""
 
-    async def until(self, condition: Callable[[], Any], what: str, within_s: float = WITHIN_S) -> None:
+    async def until(self, condition: Callable[[], Any], what: str, within_s: float = 0.0) -> None:
         """Poll until a condition over the records or the served certificates holds."""
+        within_s = max(DEADLINE_S, within_s)
         deadline = asyncio.get_running_loop().time() + within_s
         while not condition():
             views = [(one.name, one.state, one.source, one.message) for one in self.certificates.list()]

@@ -23,6 +23,7 @@ from typing import Any
 
 import msgspec
 
+from rig.waiting import DEADLINE_S
 from rig.warm import can_be_warm, run_warm
 from zlayer.api import ApiMiddleware, NodeDeps, ServerDeps, WriteLog, bind_unix, create_server_app, serve_app
 from zlayer.api.listeners.http_protocol import HttpProtocol
@@ -83,7 +84,7 @@ ROOT = Path(__file__).parents[3]
 NODE = NodeId("n0123456789ab")
 NODE_NAME = "node-1"
 CONFIG = Config(loop=LoopLimits(pause_s=0.05), api=ApiLimits(watch_pause_s=0.3, shutdown_grace_s=1.0))
-WITHIN_S = 45.0
+WITHIN_S = DEADLINE_S
 
 SHOP = """\
 version: v1
@@ -496,9 +497,9 @@ class ControlPlane:
 
     # -- waiting ---------------------------------------------------------------------------------------------------
 
-    async def until(self, condition: Callable[[], bool], within_s: float = WITHIN_S) -> None:
+    async def until(self, condition: Callable[[], bool], within_s: float = 0.0) -> None:
         """Wait until a condition over the records holds; checks it after each change."""
-        changed = self.cache.changed()
+        changed, within_s = self.cache.changed(), max(DEADLINE_S, within_s)
         try:
             async with asyncio.timeout(within_s):
                 while not condition():

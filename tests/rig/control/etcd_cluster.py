@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from rig.etcd import Etcd
+from rig.waiting import DEADLINE_S
 from zlayer.config import StoreLimits
 from zlayer.control.members.upkeep import Upkeep, add_member, list_members
 from zlayer.control.members.voters_core import Member
@@ -51,7 +52,7 @@ class Servers:
         """Wait until a member has applied all writes so far; return its id."""
         line = self.store.client
         revision = (await line.call(RANGE, pb.RangeRequest(key=b"k"))).header.revision
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 found = (await line.call(STATUS, pb.Empty(), at=member.place)).header
                 if found.revision >= revision:
@@ -67,7 +68,7 @@ class Servers:
 
     async def until(self, condition: Callable[[list[Member]], bool]) -> list[Member]:
         """Run the upkeep of every server until the condition holds for the list of members."""
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 found = list(await list_members(self.store.client))
                 if condition(found):

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from rig.waiting import DEADLINE_S
 from zlayer.base.aio import supervise
 from zlayer.base.clock import SteadyClock
 from zlayer.config import Config, LoopLimits, RestartLimits
@@ -260,9 +261,9 @@ class Cluster:
             task.cancel()
         await asyncio.gather(*self._others, return_exceptions=True)
 
-    async def until(self, condition: Callable[[], bool], within_s: float = 15.0) -> None:
+    async def until(self, condition: Callable[[], bool], within_s: float = 0.0) -> None:
         """Wait until a condition over the records holds; checks it after each change."""
-        changed = self.cache.changed()
+        changed, within_s = self.cache.changed(), max(DEADLINE_S, within_s)
         try:
             async with asyncio.timeout(within_s):
                 while self.cache.revision == 0 or not condition():

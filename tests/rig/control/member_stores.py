@@ -2,12 +2,13 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import msgspec
 
 from rig.control.pebble import free_ports
+from rig.waiting import DEADLINE_S, until
 from zlayer.base.clock import SteadyClock
 from zlayer.base.paths import Paths
 from zlayer.config import Config, StoreLimits
@@ -94,7 +95,7 @@ async def servers(folder: Path, count: int, limits: StoreLimits, first: StoreLim
         for number, one in enumerate(made[1:], 2):
             await one.join(made[0])
             await until(lambda number=number: len(made[0].store.record.others) == number - 1)
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 if count % 2 == 0 or not any(one.is_learner for one in await made[0].store.members()):
                     break
@@ -105,11 +106,3 @@ async def servers(folder: Path, count: int, limits: StoreLimits, first: StoreLim
             with contextlib.suppress(AttributeError):
                 await one.store.close()
             await stop_member(one.paths, limits)
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(120):
-        while True:
-            if condition():
-                return
-            await asyncio.sleep(0.05)

@@ -1,6 +1,7 @@
 """Lets a node send SIGKILL to itself within a major upgrade, or within the change of a database's password."""
 
 from rig.instance import Instance
+from rig.waiting import DEADLINE_S
 
 # The steps of an upgrade; the old version serves after a kill at the first ones, the new one after the others
 BEFORE_SWITCH = (
@@ -48,4 +49,4 @@ def kill_at(node: Instance, point: str) -> None:
 def wait_for_kill(node: Instance) -> None:
     """Wait until the node has killed itself."""
     assert node.server is not None
-    assert node.server.wait(timeout=30) == -9
+    assert node.server.wait(timeout=DEADLINE_S) == -9

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.aio import Wakeup, supervise
 from zlayer.base.clock import ManualClock, SteadyClock, round_to_second
@@ -123,7 +124,7 @@ async def test_a_loop_can_be_cancelled_while_a_task_fails(is_handled: bool) -> N
     task = asyncio.create_task(supervise("test", turn, SteadyClock(), LoopLimits()))
     await begun.wait()
     task.cancel()
-    done, _ = await asyncio.wait([task], timeout=2.0)
+    done, _ = await asyncio.wait([task], timeout=DEADLINE_S)
     task.cancel()
     assert done
     assert task.cancelled()

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Sequence
 
 import pytest
-from rig.link import until
+from rig.waiting import until
 
 from zlayer.errors import UnreachableError
 from zlayer.link.reverse_calls import AnswerPart, LogRequest, ReverseCall, ReverseCalls

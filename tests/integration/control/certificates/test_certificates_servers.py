@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.aio import supervise
 from zlayer.base.clock import SteadyClock
@@ -22,7 +23,6 @@ from zlayer.security.keys import KeyringFile, SealingKey, load_server_key, new_k
 from zlayer.store import SqliteStore, Store, Tables, WatchCache
 
 CONFIG = Config(loop=LoopLimits(pause_s=0.05))
-WITHIN_S = 20.0
 
 
 class Server:
@@ -53,7 +53,7 @@ class Server:
             asyncio.create_task(supervise("sealing keys", turn, SteadyClock(), CONFIG.loop)),
         ]
         try:
-            await asyncio.wait_for(self.cache.reached(1), WITHIN_S)
+            await asyncio.wait_for(self.cache.reached(1), DEADLINE_S)
             yield self
         finally:
             for task in tasks:
@@ -63,14 +63,14 @@ class Server:
     async def until(self, keys: list[str]) -> None:
         """Wait until the server has exactly these keys."""
         changed = self.cache.changed()
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(DEADLINE_S):
             while self.keys != keys:
                 await changed.wait(0.05)
 
     async def wait_until_published(self) -> None:
         """Wait until the other servers can read which keys this one has."""
         changed = self.cache.changed(self.tables.server_keys)
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 found = self.cache.snapshot(self.tables.server_keys).get((self.node,))
                 if found is not None and found.value.taken:

@@ -9,7 +9,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from rig.link import Hub, serving, until
+from rig.link import Hub, serving
+from rig.waiting import until
 
 from zlayer.control.dispatch import publisher
 from zlayer.errors import RecordUnreadableError

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 from rig.node.agent_rig import IMAGE, FakeImages, FakeNetwork, FakeProxy, FakeUpstream
+from rig.waiting import DEADLINE_S, until
 
 from zlayer.base import disk_space
 from zlayer.base.clock import SteadyClock
@@ -109,12 +110,6 @@ class Node:
     def ready(self, attempt: int = 1) -> set[int]:
         """Return the numbers of the ready replicas."""
         return {int(key, 16) for key, one in self.upstream.statuses.items() if one.is_ready and one.attempt == attempt}
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(45):
-        while not condition():  # noqa: ASYNC110  (what is awaited has no event of its own)
-            await asyncio.sleep(0.005)
 
 
 async def test_the_next_process_adopts_and_measures_running_replicas(tmp_path: Path) -> None:
@@ -246,7 +241,7 @@ async def test_replicas_stop_when_the_machine_shuts_down_and_start_again_after_i
     node.upstream.order(orders(1, 2))
     async with node.process() as agent:
         await until(lambda: node.ready() == {1, 2})
-        async with asyncio.timeout(3):
+        async with asyncio.timeout(DEADLINE_S):
             await agent.shut_down()
         assert not await node.runtime.list()
         node.upstream.order(orders(1, 2, 3, revision=2, attempt=2))  # the servers replace the stopped replicas

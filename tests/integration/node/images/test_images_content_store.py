@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from rig.seeds import choose_seed
+from rig.waiting import DEADLINE_S
 from rig.warm import WarmProcess
 
 from zlayer.errors import DigestMismatchError, ImageError, ManifestInvalidError
@@ -19,7 +20,6 @@ from zlayer.node.images.storage.content import ContentStore, digest_of
 
 DATA = random.Random(7).randbytes(3 << 20)
 DIGEST = digest_of(DATA)
-DEADLINE_S = 60.0  # for work that takes a second: a deadlock must fail, not hang
 
 
 @pytest.fixture

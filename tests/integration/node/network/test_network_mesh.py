@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 import pytest
 from rig.node.mesh_nodes import BRIDGE, PORT, MeshNode, cluster_of, end_daemons, ip, run
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.aio import supervise
 from zlayer.base.clock import SteadyClock
@@ -24,7 +25,6 @@ from zlayer.model.network import Attachment, Policy, PolicyContainer
 from zlayer.node.network.linux import namespace
 
 InWorld = Callable[[Callable[[Any], Awaitable[None]]], None]
-WITHIN_S = 20.0
 
 pytestmark = pytest.mark.root
 
@@ -129,7 +129,7 @@ def test_a_killed_wireguard_go_or_a_deleted_link_is_restored_at_once(in_world: I
                 assert await world.connect(one.place, other.place, other.own4) == one.own4
                 assert _daemon_of(one) not in (None, daemon)
                 namespace.run_inside(one.place, lambda: ip("link", "delete", one.config.mesh_link))
-                async with asyncio.timeout(WITHIN_S):
+                async with asyncio.timeout(DEADLINE_S):
                     while not await _reaches(one.place, other.place, "tcp", other.own4):  # noqa: ASYNC110 (it is told)
                         await asyncio.sleep(0.01)
                 assert "persist on" in namespace.run_inside(
@@ -149,7 +149,7 @@ def test_an_idle_mesh_recovers_from_a_killed_wireguard_go(in_world: InWorld) -> 
             turning = group.create_task(one.do(lambda: _turns(one)))
             for _ in range(5 if _daemon_of(one) is not None else 0):
                 await world.connect(one.place, other.place, other.own4)
-                async with asyncio.timeout(WITHIN_S):
+                async with asyncio.timeout(DEADLINE_S):
                     while one.mesh._pause_s < one.config.repair_every_s:  # noqa: ASYNC110 (no event tells of it)
                         await asyncio.sleep(0.05)
                 daemon = _daemon_of(one)
@@ -173,7 +173,7 @@ def test_a_failed_repair_is_repeated_before_the_regular_check(in_world: InWorld)
         async with cluster_of(2) as (one, _other):
             one.mesh._pause_s, one.mesh._repair_now = one.config.repair_every_s, fail
             one.mesh._woken.notify()
-            async with asyncio.timeout(WITHIN_S):
+            async with asyncio.timeout(DEADLINE_S):
                 for _ in range(5):  # more turns than changes of the link can cause
                     with pytest.raises(NetworkError):
                         await one.do(one.mesh.turn)
@@ -336,7 +336,7 @@ def _capture(what: str) -> subprocess.Popen[str]:
 
 def _frames(capture: subprocess.Popen[str]) -> list[str]:
     capture.send_signal(signal.SIGINT)
-    return [line for line in capture.communicate(timeout=WITHIN_S)[0].splitlines() if line]
+    return [line for line in capture.communicate(timeout=DEADLINE_S)[0].splitlines() if line]
 
 
 async def _reaches(source: Path | None, target: Path, kind: str, address: str, within_s: float = 2.0) -> bool:
@@ -384,7 +384,7 @@ async def _carries(source: Path, target: Path, address: str, count: int) -> bool
             one.setblocking(False)
         server.bind((address, 0))
         server.listen()
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(DEADLINE_S):
             await loop.sock_connect(client, server.getsockname())
             accepted, _ = await loop.sock_accept(server)
             with accepted:

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 import msgspec
 
-from rig.node.dataplane.proxy import HttpBackend, Message, Plane, ask, backend, http_backend, ok, route, until
+from rig.node.dataplane.proxy import CALL_S, HttpBackend, Message, Plane, ask, backend, http_backend, ok, route, until
 from zlayer.model.edge.cache import Cache, CacheState, PurgeRecord
 from zlayer.model.edge.http_rules import HttpRules
 from zlayer.model.edge.routing import Backend, Route
@@ -83,11 +83,11 @@ class Site:
 
     async def until_open(self, count: int) -> None:
         """Wait until the proxy has this many open requests."""
-        await until(lambda: self.plane.endpoint().open == count, within_s=30.0)
+        await until(lambda: self.plane.endpoint().open == count)
 
     async def until_result(self, result: str, target: str = "/", *fields: str) -> Message:
         """Repeat a request until the cache answers it this way."""
-        async with asyncio.timeout(10.0):
+        async with asyncio.timeout(CALL_S):
             while True:
                 response = await self.get(target, *fields)
                 if result_of(response) == result:

@@ -14,6 +14,7 @@ from hpack import Decoder, Encoder
 from hyperframe.frame import DataFrame, Frame, GoAwayFrame, HeadersFrame, RstStreamFrame, SettingsFrame
 
 from rig.node.dataplane.proxy import Message, Plane, ask, connected
+from rig.waiting import PROXY_DEADLINE_S
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 Fields = list[tuple[str, str]]
@@ -112,9 +113,9 @@ class H2Client:
             case _:
                 pass
 
-    async def until(self, condition: Callable[[], bool], *, within_s: float = 45.0) -> None:
+    async def until(self, condition: Callable[[], bool], *, within_s: float = 0.0) -> None:
         """Wait until received frames make the condition true."""
-        async with asyncio.timeout(within_s), self._changed:
+        async with asyncio.timeout(max(PROXY_DEADLINE_S, within_s)), self._changed:
             await self._changed.wait_for(lambda: condition() or self.is_closed)
         assert condition(), f"the connection was closed first: {self.goaways}, {self.streams}"
 
@@ -145,7 +146,7 @@ class H2Client:
             self.h2.end_stream(stream)
             await self.flush()
 
-    async def finished(self, stream: int, *, within_s: float = 45.0) -> H2Response:
+    async def finished(self, stream: int, *, within_s: float = 0.0) -> H2Response:
         """Wait for the complete response, or for a reset."""
         found = self.streams[stream]
         await self.until(lambda: found.is_ended or found.reset is not None, within_s=within_s)
@@ -231,9 +232,9 @@ class RawH2:
             await self.write(SettingsFrame(0, flags=["ACK"]))
         return frame
 
-    async def read_until(self, *kinds: type[Frame], within_s: float = 45.0) -> Frame | None:
+    async def read_until(self, *kinds: type[Frame], within_s: float = 0.0) -> Frame | None:
         """Return the next frame of one of these kinds; None when the connection closes before."""
-        async with asyncio.timeout(within_s):
+        async with asyncio.timeout(max(PROXY_DEADLINE_S, within_s)):
             while (frame := await self.read()) is not None and not isinstance(frame, kinds):
                 pass
             return frame

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import itertools
 import os
 import secrets
@@ -17,6 +18,7 @@ from typing import Literal
 
 import msgspec
 
+from rig import waiting
 from zlayer.config import ProxyLimits
 from zlayer.errors import DataPlaneError
 from zlayer.model.deployment import Balance, HashOn, Monitors, Rate, Timeouts, Upstream
@@ -31,7 +33,7 @@ from zlayer.node.dataplane.counters import Counters, EndpointCounts
 from zlayer.node.dataplane.snapshot import backend_key, backends_by_key, encode, endpoint_key, endpoints_by_key
 from zlayer.node.dataplane.supervisor import binary_path
 
-CALL_S = 45.0
+CALL_S = waiting.PROXY_DEADLINE_S
 SETTLE_S = 0.25
 _revisions = itertools.count(1)
 _given: set[int] = set()  # ports that `free_port` returned
@@ -502,9 +504,5 @@ def nginx_backend(folder: Path, *, big_bytes: int = 0) -> Iterator[int]:
         child.wait(CALL_S)
 
 
-async def until(condition: Callable[[], bool], *, within_s: float = 10.0) -> None:
-    """Poll until the condition holds; for conditions without an event."""
-    deadline = time.monotonic() + within_s
-    while not condition():
-        assert time.monotonic() < deadline, "the condition did not come true in time"
-        await asyncio.sleep(0.005)
+until = functools.partial(waiting.until, deadline_s=CALL_S)
+wait_until = functools.partial(waiting.wait_until, deadline_s=CALL_S)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from rig.waiting import wait_until
 
 from zlayer.config import NodeLimits
 from zlayer.node.agent import fence_watch
@@ -96,9 +97,7 @@ def test_a_second_control_process_starts_no_second_watcher(tmp_path: Path, monke
         first.record_answer(first.now())
         first.guard([child.pid])
         second = Fence(tmp_path / "fence.json", LIMITS)  # as after a restart of the control process
-        deadline = time.monotonic() + 10.0
-        while not second.is_watched and time.monotonic() < deadline:
-            time.sleep(0.01)
+        wait_until(lambda: second.is_watched, "the watcher")
         second.guard([child.pid])
         assert len(started) == 1
         second.guard([])

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 from rig.node.agent_rig import FakeEvents, FakeImages, FakeNetwork
+from rig.waiting import DEADLINE_S, until
 
 from zlayer.base.clock import SteadyClock
 from zlayer.base.files import write_atomically
@@ -228,12 +229,6 @@ async def running(machine: Machine, points: Points | None = None) -> AsyncIterat
     finally:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(5):
-        while not condition():  # noqa: ASYNC110  (what is awaited has no event of its own)
-            await asyncio.sleep(0.001)
 
 
 @pytest.fixture
@@ -899,7 +894,7 @@ async def test_a_shutdown_stops_a_replica_until_the_next_boot(machine: Machine) 
     async with running(machine):
         await healthy(machine)
         assert machine.replica is not None
-        async with asyncio.timeout(2):
+        async with asyncio.timeout(DEADLINE_S):
             await machine.replica.shut_down()
         assert machine.status.exit is not None
         assert (machine.status.exit.cause, machine.status.message) == ("shut-down", "the machine shut down")

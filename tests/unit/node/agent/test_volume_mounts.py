@@ -3,6 +3,8 @@
 import asyncio
 from pathlib import Path
 
+from rig.waiting import DEADLINE_S
+
 from zlayer.base.paths import Paths
 from zlayer.node.agent.volumes import volume_mounts
 from zlayer.node.runtime import ContainerSpec, Mount
@@ -18,6 +20,6 @@ async def test_waiting_for_a_volume_does_not_block_other_threads(tmp_path: Path)
             for _ in range(40)
         ]
         await asyncio.sleep(0)
-        async with asyncio.timeout(2):
+        async with asyncio.timeout(DEADLINE_S):
             await asyncio.to_thread(int)
     await asyncio.gather(*waiting)

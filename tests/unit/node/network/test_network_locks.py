@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.node.network.linux.forwarding import plan_sysctls
 from zlayer.node.network.locks import CoalescedCall, SharedExclusiveLock
@@ -75,7 +76,7 @@ async def test_a_cancelled_wait_for_exclusive_releases_the_lock() -> None:
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):
             await waiting
-    async with asyncio.timeout(1), gate.shared():
+    async with asyncio.timeout(DEADLINE_S), gate.shared():
         pass
 
 

@@ -240,7 +240,8 @@ async def test_private_responses_are_not_shared_and_their_clients_wait_once(plan
         assert len({response.body for response in await waiting}) == 10
         site.is_open.clear()
         waiting = asyncio.gather(*(site.get() for _ in range(10)))
-        await until(lambda: len(site.app.requests) == 20, within_s=4.0)  # sooner than a wait would end
+        async with asyncio.timeout(4.9):  # a request that waits for another one is forwarded after 5 s
+            await until(lambda: len(site.app.requests) == 20)
         site.is_open.set()
         await waiting
         site.fields = (FRESH,)

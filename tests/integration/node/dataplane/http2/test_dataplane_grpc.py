@@ -10,14 +10,13 @@ import grpc
 import grpc.aio
 import pytest
 from rig.node.dataplane.h2_client import h2_client
-from rig.node.dataplane.proxy import Plane, ask, backend, free_port, raw_backend, route, until
+from rig.node.dataplane.proxy import CALL_S, Plane, ask, backend, free_port, raw_backend, route, until
 from rig.node.dataplane.tls import Authority, serve_tls
 
 from zlayer.model.deployment import Timeouts
 
 pytestmark = pytest.mark.root
 OPTIONS = [("grpc.max_receive_message_length", 64 << 20), ("grpc.max_send_message_length", 64 << 20)]
-CALL_S = 20.0
 Context = grpc.aio.ServicerContext[bytes, bytes]
 
 

@@ -3,12 +3,10 @@
 import contextlib
 import socket
 import ssl
-import time
-from collections.abc import Callable
 
 import msgspec
 import pytest
-from rig.node.dataplane.proxy import CALL_S, Plane, backend, listening, route, routing, running_plane
+from rig.node.dataplane.proxy import CALL_S, Plane, backend, listening, route, routing, running_plane, wait_until
 from rig.node.dataplane.tcp import echo, read_exactly, serve_tcp, tcp_backend
 from rig.node.dataplane.udp import ask_udp, hears_nothing, serve_udp, udp_backend, udp_client
 
@@ -18,13 +16,6 @@ from zlayer.model.edge.routing import Route
 pytestmark = pytest.mark.root
 HERE = ("127.0.0.0/8",)
 SLOWLY = 3600.0  # seconds for a rate's period: nothing is refilled during a test
-
-
-def until(condition: Callable[[], bool], *, within_s: float = CALL_S) -> None:
-    deadline = time.monotonic() + within_s
-    while not condition():
-        assert time.monotonic() < deadline, "it did not become so in time"
-        time.sleep(0.002)  # shared memory has no event to wait for
 
 
 class Clients:
@@ -75,7 +66,7 @@ def test_a_tcp_endpoint_limits_connections_over_all_threads() -> None:
         assert not clients.try_one()
         for client in (clients.open.pop() for _ in range(3)):
             client.close()
-        until(lambda: plane.endpoint().open == 4)
+        wait_until(lambda: plane.endpoint().open == 4)
         assert [clients.try_one() for _ in range(4)] == [True] * 3 + [False]
         assert clients.are_served()
 
@@ -108,8 +99,8 @@ def test_the_rate_of_new_tcp_connections_is_limited_for_each_client() -> None:
 def test_a_rate_limit_is_refilled(plane: Plane) -> None:
     with tcp_backend(echo) as port, Clients(plane.port) as clients:
         serve_tcp(plane, route(backend(port), rate=Rate(requests=2, per_s=1.0)))
-        until(lambda: not clients.try_one())  # eventually the clients exceed the rate
-        until(clients.try_one)
+        wait_until(lambda: not clients.try_one())  # eventually the clients exceed the rate
+        wait_until(clients.try_one)
 
 
 def test_behind_a_load_balancer_limits_apply_to_the_client_in_the_proxy_header(plane: Plane) -> None:
@@ -169,7 +160,7 @@ def test_an_ended_session_no_longer_counts(plane: Plane) -> None:
         for _ in range(3):
             with udp_client(plane.port) as client:
                 assert ask_udp(client, b"x") == b"x"
-            until(lambda: plane.endpoint().open == 0)
+            wait_until(lambda: plane.endpoint().open == 0)
         assert failures(plane, "connection-limit") == 0
 
 
@@ -180,9 +171,9 @@ def test_unanswered_sessions_do_not_block_new_clients(plane: Plane) -> None:
         with contextlib.ExitStack() as stack:
             for _ in range(3):
                 stack.enter_context(udp_client(plane.port)).send(b"forged")
-            until(lambda: plane.endpoint().open == 3)
+            wait_until(lambda: plane.endpoint().open == 3)
             client = stack.enter_context(udp_client(plane.port))
-            until(lambda: is_served_by_udp(client))
+            wait_until(lambda: is_served_by_udp(client))
             assert plane.endpoint().open == 3
 
 
@@ -207,7 +198,7 @@ def test_a_batch_of_datagrams_is_truncated_to_the_clients_rate(plane: Plane) -> 
         with udp_client(plane.port) as client:
             client.setsockopt(socket.SOL_UDP if hasattr(socket, "SOL_UDP") else 17, udp_segment, 100)
             client.send(b"".join(bytes([number]) * 100 for number in range(25)))
-            until(lambda: plane.counters.thread_totals()["udp_dropped"] == 15)
-            until(lambda: len(up.seen) == 10)
+            wait_until(lambda: plane.counters.thread_totals()["udp_dropped"] == 15)
+            wait_until(lambda: len(up.seen) == 10)
         assert [datagram for _, datagram in up.seen] == [bytes([number]) * 100 for number in range(10)]
         assert failures(plane, "rate-limited") == 15

@@ -6,7 +6,6 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -20,6 +19,7 @@ from rig.node.dataplane.proxy import (
     route,
     routing,
     running_plane,
+    wait_until,
 )
 from rig.node.dataplane.tcp import (
     Serve,
@@ -50,13 +50,6 @@ def rss_kib(pid: int) -> int:
     return next(int(line.split()[1]) for line in lines if line.startswith("VmRSS"))
 
 
-def until(condition: Callable[[], bool], *, within_s: float = CALL_S) -> None:
-    deadline = time.monotonic() + within_s
-    while not condition():
-        assert time.monotonic() < deadline, "it did not become so in time"
-        time.sleep(0.002)  # shared memory has no event to wait for
-
-
 def test_bytes_are_forwarded_in_both_directions(plane: Plane) -> None:
     with tcp_backend(echo) as port:
         serve_tcp(plane, route(backend(port)))
@@ -64,7 +57,7 @@ def test_bytes_are_forwarded_in_both_directions(plane: Plane) -> None:
             for size in (1, 100, 70_000, 3):
                 client.sendall(b"x" * size)
                 assert read_exactly(client, size) == b"x" * size
-        until(lambda: plane.endpoint().open == 0)
+        wait_until(lambda: plane.endpoint().open == 0)
     counts = plane.endpoint()
     assert (counts.bytes_in, counts.bytes_out) == (70_104, 70_104)
 
@@ -80,7 +73,7 @@ def test_open_connections_to_a_backend_are_counted(plane: Plane) -> None:
             assert read_exactly(client, 1) == b"x"
         assert plane.counters.upstream(slot).connections == 3
         clients.close()
-        until(lambda: plane.counters.upstream(slot).connections == 0)
+        wait_until(lambda: plane.counters.upstream(slot).connections == 0)
 
 
 def test_a_client_may_close_its_sending_side_and_read_on(plane: Plane) -> None:
@@ -255,7 +248,7 @@ def test_a_reset_of_the_client_reaches_the_backend(plane: Plane) -> None:
     with tcp_backend(wait) as port:
         serve_tcp(plane, route(backend(port)))
         client = dial(plane.port)
-        until(lambda: plane.backend_state(backend(port))["open"] == 1)
+        wait_until(lambda: plane.backend_state(backend(port))["open"] == 1)
         time.sleep(0.05)
         reset(client)
         assert done.wait(CALL_S)
@@ -276,10 +269,10 @@ def test_a_clients_reset_after_its_fin_reaches_the_backend(plane: Plane) -> None
         client = dial(plane.port)
         client.sendall(b"a long job")
         client.shutdown(socket.SHUT_WR)
-        until(lambda: plane.endpoint().bytes_in == 10)
+        wait_until(lambda: plane.endpoint().bytes_in == 10)
         reset(client)
-        until(lambda: told != [])
-        until(lambda: plane.endpoint().open == 0)
+        wait_until(lambda: told != [])
+        wait_until(lambda: plane.endpoint().open == 0)
     assert told[0] & select.POLLERR
 
 
@@ -359,7 +352,7 @@ def test_five_hundred_concurrent_connections_are_served() -> None:
         for number, client in enumerate(clients):
             assert read_exactly(client, 6) == b"%06d" % number
         stack.close()
-        until(lambda: plane.endpoint().open == 0)
+        wait_until(lambda: plane.endpoint().open == 0)
         assert plane.backend_state(backend(port))["open"] == 0
 
 
@@ -385,7 +378,7 @@ def test_connections_above_the_limit_are_closed() -> None:
                 assert read_exactly(client, 1) == b"x"
             with dial(plane.port) as surplus, contextlib.suppress(ConnectionResetError):
                 assert surplus.recv(1) == b""
-        until(lambda: plane.endpoint().open == 0)
+        wait_until(lambda: plane.endpoint().open == 0)
         with dial(plane.port) as client:
             client.sendall(b"x")
             assert read_exactly(client, 1) == b"x"
@@ -455,9 +448,9 @@ def test_held_connections_lose_no_data_when_a_backend_starts(plane: Plane) -> No
         for number, client in enumerate(clients):
             client.sendall(bytes([number]) * 1000)
         gone = stack.enter_context(dial(plane.port))
-        until(lambda: plane.endpoint().held_open == 6)
+        wait_until(lambda: plane.endpoint().held_open == 6)
         reset(gone)
-        until(lambda: plane.endpoint().held_open == 5)
+        wait_until(lambda: plane.endpoint().held_open == 5)
         serve_tcp(plane, route(holds=True, retries=2))  # another snapshot without a backend
         port = stack.enter_context(tcp_backend(echo))
         serve_tcp(plane, route(backend(port), holds=True))
@@ -470,7 +463,7 @@ def test_a_held_connection_is_reset_if_no_backend_starts_in_time(plane: Plane) -
     serve_tcp(plane, route(holds=True, hold_s=0.2))
     with dial(plane.port) as client, pytest.raises(ConnectionResetError):
         client.recv(1)
-    until(lambda: plane.endpoint().failures.get("hold-timeout") == 1)
+    wait_until(lambda: plane.endpoint().failures.get("hold-timeout") == 1)
     assert plane.endpoint().held_open == 0
 
 
@@ -483,7 +476,7 @@ def test_a_pause_holds_new_connections_and_leaves_open_ones(plane: Plane) -> Non
             serve_tcp(plane, route(backend(port), paused=True))
             with dial(plane.port) as later:
                 later.sendall(b"2")
-                until(lambda: plane.endpoint().held_open == 1)
+                wait_until(lambda: plane.endpoint().held_open == 1)
                 earlier.sendall(b"3")
                 assert read_exactly(earlier, 1) == b"3"
                 serve_tcp(plane, route(backend(port)))
@@ -493,7 +486,7 @@ def test_a_pause_holds_new_connections_and_leaves_open_ones(plane: Plane) -> Non
 def test_a_waiting_connection_is_reset_when_no_backend_is_expected_any_more(plane: Plane) -> None:
     serve_tcp(plane, route(holds=True, hold_s=3600))
     with dial(plane.port) as client:
-        until(lambda: plane.endpoint().held_open == 1)
+        wait_until(lambda: plane.endpoint().held_open == 1)
         serve_tcp(plane, route())
         with pytest.raises(ConnectionResetError):
             client.recv(1)

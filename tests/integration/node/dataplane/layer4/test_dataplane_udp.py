@@ -24,6 +24,7 @@ from rig.node.dataplane.proxy import (
     route,
     routing,
     running_plane,
+    wait_until,
 )
 from rig.node.dataplane.tcp import dial, echo, read_exactly, tcp_backend, tcp_listener
 from rig.node.dataplane.udp import ask_udp, hears_nothing, serve_udp, udp_backend, udp_client, udp_listener
@@ -33,13 +34,6 @@ from zlayer.model.deployment import Timeouts
 from zlayer.node.dataplane import control
 
 pytestmark = pytest.mark.root
-
-
-def until(condition: Callable[[], bool], *, within_s: float = CALL_S) -> None:
-    deadline = time.monotonic() + within_s
-    while not condition():
-        assert time.monotonic() < deadline, "it did not become so in time"
-        time.sleep(0.002)  # shared memory has no event to wait for
 
 
 def open_sessions(plane: Plane) -> int:
@@ -54,7 +48,9 @@ def test_a_client_has_one_session_for_all_its_datagrams(plane: Plane) -> None:
                 assert ask_udp(first, b"a" * size) == b"a" * size
                 assert ask_udp(second, b"b" * size) == b"b" * size
         assert len(up.peers()) == 2
-        until(lambda: plane.counters.thread_totals()["udp_datagrams_out"] == 12)  # sent datagrams are counted later
+        wait_until(
+            lambda: plane.counters.thread_totals()["udp_datagrams_out"] == 12
+        )  # sent datagrams are counted later
         totals = plane.counters.thread_totals()
         assert (totals["udp_sessions"], totals["udp_open"], totals["udp_datagrams_in"]) == (2, 2, 12)
         counts = plane.endpoint()
@@ -159,7 +155,7 @@ def test_idle_sessions_end(plane: Plane) -> None:
                 time.sleep(0.02)
             assert ask_udp(idle, b"z") == b"z"  # a new session
         assert len(up.peers()) == 3
-        until(lambda: open_sessions(plane) == 0)
+        wait_until(lambda: open_sessions(plane) == 0)
         assert plane.endpoint().open == 0
         assert plane.backend_state(backend(up.port))["open"] == 0
 
@@ -179,9 +175,9 @@ def test_each_port_has_its_own_idle_timeout(plane: Plane) -> None:
         with udp_client(plane.port) as first, udp_client(other) as second:
             assert ask_udp(first, b"x") == b"x"
             assert ask_udp(second, b"y") == b"y"
-            until(lambda: open_sessions(plane) == 1)
+            wait_until(lambda: open_sessions(plane) == 1)
             serve(0.2)
-            until(lambda: open_sessions(plane) == 0)
+            wait_until(lambda: open_sessions(plane) == 0)
 
 
 def test_a_dead_backend_is_replaced_by_another(plane: Plane) -> None:
@@ -272,7 +268,7 @@ def test_unanswered_sessions_are_evicted_first() -> None:
             for number in range(300):
                 with udp_client(plane.port, source=f"127.1.{number % 250}.1") as stranger:
                     stranger.send(b"flood")
-            until(lambda: len(up.seen) >= 330)
+            wait_until(lambda: len(up.seen) >= 330)
             assert open_sessions(plane) == 100  # half of the connection limit
             before = len(up.peers())
             for client in good:
@@ -286,7 +282,7 @@ def test_one_client_can_use_at_most_half_of_the_sessions() -> None:
         with contextlib.ExitStack() as stack:
             for _ in range(80):
                 stack.enter_context(udp_client(plane.port, source="127.0.0.3")).send(b"x")
-            until(lambda: plane.counters.thread_totals()["udp_dropped"] == 30)
+            wait_until(lambda: plane.counters.thread_totals()["udp_dropped"] == 30)
             assert open_sessions(plane) == 50
             with udp_client(plane.port, source="127.0.0.4") as another:
                 assert ask_udp(another, b"x") == b"x"
@@ -366,7 +362,7 @@ def test_draining_waits_for_pending_replies() -> None:
         serve_udp(plane, route(backend(up.port)))
         with udp_client(plane.port) as client:
             client.send(b"x")
-            until(lambda: len(late) == 1)
+            wait_until(lambda: len(late) == 1)
             control.shutdown(plane.folder, grace_s=10.0, timeout_s=CALL_S)
             time.sleep(0.3)
             late[0](b"late")

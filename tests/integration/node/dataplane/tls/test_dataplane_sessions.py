@@ -6,13 +6,13 @@ import re
 import socket
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-from rig.node.dataplane.proxy import CALL_S, Plane, backend, listening, route, running_plane
+from rig.node.dataplane.proxy import Plane, backend, listening, route, running_plane, wait_until
 from rig.node.dataplane.tcp import dial, echo, read_all, read_exactly, reset, serve_tcp, tcp_backend
 from rig.node.dataplane.udp import ask_udp, serve_udp, udp_backend, udp_client
 
@@ -33,13 +33,6 @@ def logging_plane() -> Iterator[tuple[Plane, Path]]:
             yield plane, path
 
 
-def until(condition: Callable[[], bool], *, within_s: float = CALL_S) -> None:
-    deadline = time.monotonic() + within_s
-    while not condition():
-        assert time.monotonic() < deadline, "it did not become so in time"
-        time.sleep(0.002)  # shared memory and files have no event to wait for
-
-
 def logged(one: Route, **changes: Any) -> Route:
     return msgspec.structs.replace(one, **{"access_log": "json", **changes})
 
@@ -51,7 +44,7 @@ def records(plane: Plane, count: int) -> list[Request]:
     os.close(event_fd)
     recorder = Recorder(recorder_fd)
     try:
-        until(lambda: len(recorder.requests()) >= count)
+        wait_until(lambda: len(recorder.requests()) >= count)
         return sorted(recorder.requests(), key=lambda one: one.start_ns)
     finally:
         recorder.close()
@@ -59,7 +52,7 @@ def records(plane: Plane, count: int) -> list[Request]:
 
 def lines(path: Path, count: int) -> list[dict[str, Any]]:
     """Return `count` log lines, sorted by the start of the connection; they are written at its end."""
-    until(lambda: path.exists() and path.read_text("ascii").count("\n") >= count)
+    wait_until(lambda: path.exists() and path.read_text("ascii").count("\n") >= count)
     return sorted((json.loads(line) for line in path.read_text("ascii").splitlines()), key=lambda one: one["time"])
 
 
@@ -161,7 +154,7 @@ def test_a_udp_session_is_one_record_and_one_line(logging_plane: tuple[Plane, Pa
             assert ask_udp(client, b"one") == b"one"
             assert ask_udp(client, b"three") == b"three"
         (record,) = records(plane, 1)
-        until(lambda: path.read_text().endswith("\n"))
+        wait_until(lambda: path.read_text().endswith("\n"))
         line = path.read_text()
         plane.apply(listening())
         serve_udp(plane, logged(route(backend(up.port))))
@@ -198,5 +191,5 @@ def test_access_sample_logs_one_in_n_connections(logging_plane: tuple[Plane, Pat
                 client.sendall(b"x")
                 assert read_exactly(client, 1) == b"x"
         assert len(records(plane, 8)) == 8
-        until(lambda: plane.counters.thread_totals()["log_lines"] == 2)
+        wait_until(lambda: plane.counters.thread_totals()["log_lines"] == 2)
         assert len(lines(path, 2)) == 2
