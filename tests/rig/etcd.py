@@ -1,15 +1,20 @@
 """A separate etcd for tests, started as by zlayer, but with faster elections."""
 
+import asyncio
+import contextlib
 import functools
+import http.client
+import json
 import os
 import signal
+import ssl
 import subprocess
 from pathlib import Path
 
 import msgspec
 
 from rig.control.pebble import free_ports
-from rig.waiting import DEADLINE_S
+from rig.waiting import DEADLINE_S, wait_until
 from zlayer.config import StoreLimits
 from zlayer.control.members.command_core import MemberFiles, build_command, initial_member
 from zlayer.control.members.credentials import client_tls, make_authority, renew_certificate, write_authority
@@ -121,6 +126,16 @@ class Etcd:
             await create_store(line, revision=revision)
         finally:
             await line.close()
+        await asyncio.to_thread(wait_until, self._has_cluster_version, "the version of the cluster")
+
+    def _has_cluster_version(self) -> bool:
+        """Return whether another member could start now; otherwise it exits as "incompatible with current running
+        cluster". A new etcd that wins its election before it has started completely decides the version 4 s later."""
+        context = ssl.create_default_context(cafile=self.files.authority)
+        context.load_cert_chain(self.files.chain, self.files.key)
+        with contextlib.closing(http.client.HTTPSConnection(self.place, context=context, timeout=DEADLINE_S)) as line:
+            line.request("GET", "/version")
+            return json.load(line.getresponse())["etcdcluster"] != "not_decided"
 
 
 def _everything() -> pb.Operation:

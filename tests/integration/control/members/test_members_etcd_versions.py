@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from rig.control.etcd_cluster import QUICK
 from rig.etcd import Etcd
+from rig.waiting import DEADLINE_S
 
 from zlayer.control.members import process
 from zlayer.control.members.process import find_program
@@ -62,7 +63,7 @@ async def test_the_data_tells_which_etcd_version_wrote_it(tmp_path: Path, newer:
     first.start()
     try:
         await first.empty()
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 if await asyncio.to_thread(process.last_version, first.files) == (3, 5, 0):
                     break
@@ -94,7 +95,7 @@ async def test_servers_with_two_etcd_versions_work_together(tmp_path: Path, newe
         async with first.store(QUICK) as store:
             second.set_initial_members(await add_member(store.client, second.peer_url, "3.5.16"))
             second.start()
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(DEADLINE_S):
                 while True:
                     if all(member.answers for member in await list_members(store.client)):
                         break
