@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import time
 
 import pytest
 
@@ -81,16 +82,17 @@ async def code_of_greedy_command(runtime, container):
 
 
 async def test_limits_change_while_it_runs(machine, runtime):
-    spec = machine.sh("echo up; while :; do :; done", memory_bytes=32 * MIB, pids=20, cpu_millicores=100)
+    """While runc starts a command, its own threads count as processes of the container: at times seven of them."""
+    spec = machine.sh("echo up; while :; do :; done", memory_bytes=32 * MIB, pids=200, cpu_millicores=100)
     await up(runtime, spec)
     for memory in (96 * MIB, 16 * MIB, None, 64 * MIB):  # raised, lowered, removed, set again
-        await runtime.update(spec.id, ResourceLimits(memory_bytes=memory, pids=7, cpu_millicores=50, cpu_weight=200))
+        await runtime.update(spec.id, ResourceLimits(memory_bytes=memory, pids=70, cpu_millicores=50, cpu_weight=200))
         assert (await runtime.usage(spec.id)).memory_limit_bytes == memory
-    assert (machine.group("pids", spec.id) / "pids.max").read_text() == "7\n"
+    assert (machine.group("pids", spec.id) / "pids.max").read_text() == "70\n"
     assert await code_of_greedy_command(runtime, spec.id) == 137  # the new memory limit applies
-    before = await runtime.usage(spec.id)
+    begun, before = time.monotonic(), await runtime.usage(spec.id)
     await asyncio.sleep(1)  # measures CPU time over this interval
-    assert (await runtime.usage(spec.id)).cpu_ns - before.cpu_ns < 0.08e9
+    assert (await runtime.usage(spec.id)).cpu_ns - before.cpu_ns < 0.08e9 * (time.monotonic() - begun)
 
 
 async def test_memory_in_use_is_not_taken_away(machine, runtime):
