@@ -109,6 +109,16 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "idle-20-services-cpu": {"limit-0.5%": Goal(1.0)},
         "list-auth-limits-metrics": {"limit-200us": Goal(1.0), "fastapi": Goal(1.0)},
     },
+    "operations": {
+        "help": {"limit-150ms": Goal(1.0)},
+        "worker-killed": {"limit-200ms": Goal(1.0)},
+        "supervisor-killed": {"limit-1s": Goal(1.0)},
+        "control-killed": {"limit-3s": Goal(1.0)},
+        "leader-killed": {"limit-3s": Goal(1.0)},
+        "dns-node-lost": {"limit-30s": Goal(1.0)},
+        "backup-1gb": {"limit-60s": Goal(1.0)},
+        "restore-1gb": {"limit-10s": Goal(1.0)},
+    },
 }
 
 LIMITS: dict[str, float] = {
@@ -116,8 +126,14 @@ LIMITS: dict[str, float] = {
     "limit-4.2": 4.2,
     "limit-1ms": 1000.0,
     "limit-20ms": 20.0,
+    "limit-150ms": 150.0,
+    "limit-200ms": 200.0,
     "limit-1s": 1000.0,
+    "limit-3s": 3.0,
+    "limit-10s": 10.0,
     "limit-15s": 15.0,
+    "limit-30s": 30.0,
+    "limit-60s": 60.0,
     "limit-100mb": 100.0,
     "limit-0.5%": 0.5,
     "limit-200us": 200.0,

@@ -72,6 +72,10 @@ class Machine(Instance):
         self.kill_server()
         self.end_etcd()
 
+    def unplug(self) -> None:
+        """Pull the machine's network cable."""
+        _run(self.space, "ip link set lan0 down")
+
     def cluster_status(self) -> dict[str, Any]:
         """Return what `zlayer cluster status` reports; the command itself exits with 1 while a server is silent."""
         shown = self.zlayer("cluster", "status", "-o", "json", check=False).stdout

@@ -154,6 +154,15 @@ class Instance:
         """Return the pid of the control process from its lock file."""
         return int((self.run / "serve.lock").read_text())
 
+    def dataplane_pid(self, role: str) -> int:
+        """Return the pid of the data plane's `worker` or `keeper`."""
+        for pid in self.space.processes():
+            with contextlib.suppress(OSError):  # the process has exited
+                program, *words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
+                if program.endswith("zlayer-dataplane") and words[:1] == [role]:
+                    return pid
+        raise AssertionError(f"no {role} runs")
+
     def join(self, other: "Instance") -> None:
         """Use the network and mounts of another instance: two instances on one machine."""
         self.space = other.space

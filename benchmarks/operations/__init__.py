@@ -1,0 +1,63 @@
+"""How long operators and visitors wait: for the command line, after a failure, for a backup and a restore."""
+
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+
+from benchmarks.operations.data import open_backup, open_restore
+from benchmarks.operations.failures import open_control, open_dns, open_leader, open_proxy
+from benchmarks.operations.start import open_help
+from benchmarks.plan import Case, Contestant, MeasureError, Notes, Plan, Sample, nothing_shared
+
+Opener = Callable[[Plan], contextlib.AbstractContextManager[Callable[[], float]]]
+
+
+class Operation:
+    """Only zlayer, compared with a fixed limit."""
+
+    limit_s = 300.0
+
+    def __init__(self, name: str, unit: str, opener: Opener) -> None:
+        """`opener` sets the case up, and yields a function that performs the operation and returns its figure."""
+        self.name, self.unit, self._opener = name, unit, opener
+
+    @contextlib.contextmanager
+    def contestants(self, plan: Plan) -> Iterator[Sequence[Contestant]]:
+        """Raises MeasureError when a command or a wait of the tests' rigs fails."""
+        try:
+            with self._opener(plan) as perform:
+                yield [_Zlayer(perform)]
+        except AssertionError as exc:
+            raise MeasureError(str(exc)) from exc
+
+
+class _Zlayer:
+    name = "zlayer"
+
+    def __init__(self, perform: Callable[[], float]) -> None:
+        self._perform = perform
+
+    def measure(self) -> Sample:
+        return Sample(self._perform())
+
+
+class OperationsBench:
+    """Each case starts its own nodes."""
+
+    cases: tuple[Case, ...] = (
+        Operation("help", "cpu_ms", open_help),
+        Operation("worker-killed", "wall_ms", partial(open_proxy, "worker")),
+        Operation("supervisor-killed", "wall_ms", partial(open_proxy, "keeper")),
+        Operation("control-killed", "wall_s", open_control),
+        Operation("leader-killed", "wall_s", open_leader),
+        Operation("dns-node-lost", "wall_s", open_dns),
+        Operation("backup-1gb", "wall_s", open_backup),
+        Operation("restore-1gb", "wall_s", open_restore),
+    )
+
+    def opened(self, plan: Plan, notes: Notes) -> contextlib.AbstractContextManager[None]:
+        """The cases share nothing."""
+        return nothing_shared()
+
+
+BENCH = OperationsBench()
