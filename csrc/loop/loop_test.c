@@ -93,8 +93,8 @@ ZL_TEST(the_loop_wakes_for_a_timer) {
     int fired = 0;
     ZL_EQ(zl_loop_init(&loop, &fired, on_timer), ZL_OK);
     zl_timer_init(&timer);
-    zl_timer_set(&loop.wheel, &timer, loop.now_ns + 30 * ZL_NS_PER_MS);
-    uint64_t start = zl_clock_now_ns();
+    uint64_t start = loop.now_ns;
+    zl_timer_set(&loop.wheel, &timer, start + 30 * ZL_NS_PER_MS);
     while (fired == 0)
         zl_loop_turn(&loop, ZL_TIMER_NEVER);
     ZL_REQUIRE(zl_clock_now_ns() - start >= 30 * ZL_NS_PER_MS);

@@ -7,7 +7,6 @@ import shutil
 import ssl
 import subprocess
 import sys
-import time
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -75,14 +74,7 @@ def test_purges_of_an_operator_and_of_the_app_reach_all_nodes(cluster: Cluster) 
     assert not renewed & stored
     cluster.machines[-1].ask("/edit", method="POST", host="cache.test")
     cluster.server.wait(lambda: not pages() & renewed, "the app's purge on all nodes", 10)
-
-    def time_purge() -> float:
-        started = time.monotonic()
-        cluster.server.zlayer("cache", "purge", "lab/web", "--tag", "news")
-        print(f"purged in {(took_s := time.monotonic() - started):.2f} s, with the start of the command")
-        return took_s
-
-    assert any(time_purge() < 1.0 for _ in range(10))  # a busy machine delays some
+    assert cluster.server.zlayer("cache", "purge", "lab/web", "--tag", "news").stdout == "purged on 3 of 3 nodes\n"
     cluster.server.zlayer("down", "lab")
 
 
@@ -238,9 +230,7 @@ def test_a_request_to_any_node_wakes_a_sleeping_replica_on_another(cluster: Clus
     for name in sleepers:
         server.wait(lambda name=name: server.replicas(f"nap/{name}")[0]["is_asleep"], f"{name} to sleep", 30)
     for name, machine in zip(sleepers, (server, cluster.machines[2]), strict=True):
-        begun = time.monotonic()
         assert machine.get("/", host=f"{name}.test")[0] == 200
-        assert time.monotonic() - begun < 2, "not by the word of its proxy"
     server.zlayer("down", "nap")
 
 

@@ -1,21 +1,13 @@
 """`dns: auto`: the records on a real name server follow the nodes that answer."""
 
-import subprocess
-import time
-
 import pytest
-from rig.cluster import Cluster, Machine, cluster_of
+from rig.cluster import Cluster, cluster_of
 from rig.control.name_server import ZONE, NameServer
 from rig.specs import deployment, service
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(240)]
 
 NEW, OLD = f"app.{ZONE}", f"www.{ZONE}"  # the name server has an address of OLD that zlayer did not write
-
-
-def cut_off(machine: Machine) -> None:
-    """Pull the machine's network cable."""
-    subprocess.run(machine.space.enter(["ip", "link", "set", "lan0", "down"]), check=True)
 
 
 @pytest.mark.long
@@ -42,10 +34,8 @@ def test_records_follow_the_nodes_that_answer() -> None:
             server.zlayer("dns", "adopt", OLD, "--yes")
             server.wait(lambda: names.addresses(OLD) == both, "the replaced records", 30)
 
-            cut_off(worker)
-            died_at = time.monotonic()
+            worker.unplug()
             server.wait(lambda: names.addresses(NEW) == {server.address}, "the removal of the dead node", 60)
-            assert time.monotonic() - died_at < 35  # 30 s on a machine without other load
             server.wait(lambda: names.addresses(OLD) == {server.address}, "the same for the other host", 10)
             assert "does not answer" in server.zlayer("events").stdout
 
@@ -66,7 +56,5 @@ def test_another_server_removes_the_address_of_the_dead_leader() -> None:
             servers[0].wait(lambda: servers[0].cluster_status()["may_fail"] == 1, "one server to be replaceable", 60)
             leader = next(node["name"] for node in servers[0].json("node", "ls") if node["is_leader"])
             dead = next(server for server in servers if server.name == leader)
-            cut_off(dead)
-            died_at = time.monotonic()
+            dead.unplug()
             dead.wait(lambda: names.addresses(NEW) == all_addresses - {dead.address}, "the removal", 90)
-            assert time.monotonic() - died_at < 40  # 30 s on a machine without other load

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from rig.namespaces import Namespaces
+from rig.waiting import wait_until
 
 from linearizability.disk import Disk
 
@@ -27,9 +28,9 @@ def test_a_disk_is_full_and_slow_only_while_asked(tmp_path: Path) -> None:
             file.write(bytes(1 << 20))
             file.write(bytes(1 << 20))
         (seen / "new").write_bytes(bytes(1 << 20))
-        assert (
-            measure_flush_s(space, disk, place, is_slow=True) > 0.3 > measure_flush_s(space, disk, place, is_slow=False)
-        )
+        slow_s = measure_flush_s(space, disk, place, is_slow=True)
+        assert slow_s > 0.3
+        wait_until(lambda: measure_flush_s(space, disk, place, is_slow=False) < slow_s / 2, "a faster flush")
     finally:
         if disk is not None:
             disk.close()

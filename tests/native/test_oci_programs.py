@@ -51,11 +51,11 @@ def test_a_program_is_searched_in_path_and_never_run_by_a_shell(tmp_path):
 
 
 def test_leftover_processes_are_killed_before_the_reaper_exits():
-    begun = time.monotonic()
-    code, out, _ = reaped("sh", "-c", "for i in 1 2 3; do (sleep 60 & setsid sleep 60 & echo $!) & done; wait; exit 3")
+    code, out, _ = reaped(
+        "sh", "-c", "for i in 1 2 3; do (sleep 300 & setsid sleep 300 & echo $!) & done; wait; exit 3"
+    )
     assert (code, len(out.split())) == (3, 3)
     assert not any(Path(f"/proc/{pid}").exists() for pid in out.decode().split())
-    assert time.monotonic() - begun < 10
 
 
 def test_the_reapers_command_line_hides_the_commands_arguments():

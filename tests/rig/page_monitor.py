@@ -1,18 +1,20 @@
-"""Measures how long a page was unavailable during a test."""
+"""Records whether a page stays available during a test."""
 
 import http.client
 import threading
 import time
 
 from rig.instance import Instance
+from rig.waiting import DEADLINE_S
 
 
 class PageMonitor:
-    """Requests the page repeatedly in the background. `away_s`: the longest time without a successful response."""
+    """Requests the page repeatedly in the background, and counts the requests that get no 200."""
 
-    def __init__(self, node: Instance, port: int = 8080) -> None:
-        self._node, self._port, self._is_over = node, port, threading.Event()
-        self.away_s, self._good_at = 0.0, time.monotonic()
+    def __init__(self, node: Instance, path: str = "/") -> None:
+        self._node, self._path, self._is_over = node, path, threading.Event()
+        self.failed = 0
+        self.served_at: dict[bytes, float] = {}  # when each body was last served, by time.monotonic
         self._thread = threading.Thread(target=self._ask, daemon=True)
 
     def __enter__(self) -> "PageMonitor":
@@ -21,16 +23,15 @@ class PageMonitor:
 
     def __exit__(self, *_: object) -> None:
         self._is_over.set()
-        self._thread.join(10)
+        self._thread.join()
 
     def _ask(self) -> None:
         while not self._is_over.wait(0.02):
-            is_good, now = self._is_good(), time.monotonic()
-            self.away_s = max(self.away_s, now - self._good_at)
-            self._good_at = now if is_good else self._good_at
-
-    def _is_good(self) -> bool:
-        try:
-            return self._node.get(port=self._port)[0] == 200
-        except (OSError, http.client.HTTPException):
-            return False
+            try:
+                status, _, body = self._node.ask(self._path, timeout_s=DEADLINE_S)
+            except (OSError, http.client.HTTPException):
+                status, body = None, b""
+            if status == 200:
+                self.served_at[body] = time.monotonic()
+            else:
+                self.failed += 1

@@ -1,7 +1,6 @@
 """Commands inside a running container."""
 
 import contextlib
-import time
 
 import pytest
 
@@ -79,10 +78,8 @@ async def test_the_time_out_kills_the_command_with_its_children(runtime, sleepin
 
 
 async def test_a_background_child_does_not_hold_it_and_does_not_stay(runtime, sleeping):
-    begun = time.monotonic()
     result = await runtime.exec(sleeping, ("sh", "-c", "sleep 987 & echo done"), timeout_s=20)
-    assert result.stdout == b"done\n"
-    assert time.monotonic() - begun < 10
+    assert (result.code, result.stdout) == (0, b"done\n")
     assert b"987" not in (await runtime.exec(sleeping, ("ps",), timeout_s=20)).stdout
 
 

@@ -38,7 +38,7 @@ async def test_a_share_of_a_core_is_all_that_it_gets(machine, runtime):
     spec = machine.sh("while :; do :; done", cpu_millicores=50)
     await runtime.create(spec)
     await runtime.start(spec.id)
-    before, begun = await runtime.usage(spec.id), time.monotonic()
+    begun, before = time.monotonic(), await runtime.usage(spec.id)
     await asyncio.sleep(2)  # measures CPU time over this interval
     after, passed_s = await runtime.usage(spec.id), time.monotonic() - begun
     cores = (after.cpu_ns - before.cpu_ns) / 1e9 / passed_s

@@ -1,6 +1,7 @@
 """`zlayer import docker --switch` with a real Docker Engine, and projects that Docker Compose started."""
 
 import itertools
+import re
 import signal
 import subprocess
 import threading
@@ -164,7 +165,7 @@ def test_a_container_of_podman_moves(node: Instance) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @each_store
-def test_a_busy_database_of_one_gigabyte_stands_still_for_less_than_a_minute(shop: Shop) -> None:
+def test_a_busy_database_of_one_gigabyte_stands_still_only_for_the_last_changes(shop: Shop) -> None:
     shop.try_sql("create table big as select n, repeat(md5(n::text), 30) text from generate_series(1, 1000000) n")
     shop.try_sql("create index on big (n); create table seen (n int)")
     assert int(shop.try_sql("select pg_database_size('postgres')") or 0) > 1_000_000_000
@@ -191,5 +192,7 @@ def test_a_busy_database_of_one_gigabyte_stands_still_for_less_than_a_minute(sho
     assert {number for number, _ in committed} <= found
     longest_s = max(later - earlier for (_, earlier), (_, later) in itertools.pairwise(committed))
     print(f"{len(committed)} transactions; the longest pause took {longest_s:.1f} s\n{moved.stderr}{moved.stdout}")
-    assert longest_s < 60
+    rest = re.search(r"copied the rest in \d+ s: ([\d.]+)(B|Ki|Mi|Gi)", moved.stderr)
+    assert rest is not None
+    assert float(rest[1]) * 1024 ** ("B", "Ki", "Mi", "Gi").index(rest[2]) < 500_000_000
     assert shop.try_sql("select count(*) from big") == "1000000"

@@ -149,22 +149,26 @@ def test_a_cpu_limit_of_half_a_core_is_enforced(node: Instance) -> None:
         for weight, most in (("cpu.shares", "262144"), ("cpu.weight", "10000")):
             if (folder / weight).exists():
                 (folder / weight).write_text(most)
-    before, began = cpu_s(pid), time.monotonic()
+    began, before = time.monotonic(), cpu_s(pid)
     assert node.get("/burn?s=3")[0] == 200
     share = (cpu_s(pid) - before) / (time.monotonic() - began)
-    assert 0.4 <= share <= 0.6
-    assert throttled(pid) > 0  # the limit was reached
+    assert share <= 0.6
+    group = find_cpu_group(pid)
+    stat = (group / "cpu.stat").read_text().split()
+    assert int(stat[stat.index("nr_throttled") + 1]) > 0  # the limit was reached
+    names = ["cpu.max"] if (group / "cpu.max").exists() else ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
+    quota_us, period_us = (int(word) for name in names for word in (group / name).read_text().split())
+    assert quota_us / period_us == 0.5
 
 
-def throttled(pid: int) -> int:
-    """Return the number of periods in which the process's control group was throttled (cgroups(7), cpu.stat)."""
+def find_cpu_group(pid: int) -> Path:
+    """Return the folder of the control group that limits the process's CPU time (cgroups(7))."""
     for line in Path(f"/proc/{pid}/cgroup").read_text().splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers == "" or "cpu" in controllers.split(","):
-            folder = Path("/sys/fs/cgroup") / ("cpu" if controllers else ".")
-            stat = (folder / path.lstrip("/") / "cpu.stat").read_text().split()
-            if "nr_throttled" in stat:
-                return int(stat[stat.index("nr_throttled") + 1])
+            group = Path("/sys/fs/cgroup") / ("cpu" if controllers else ".") / path.lstrip("/")
+            if "nr_throttled" in (group / "cpu.stat").read_text():
+                return group
     raise AssertionError(f"process {pid} has no cpu controller")
 
 

@@ -8,6 +8,7 @@ import pytest
 from rig.instance import Instance
 from rig.page_monitor import PageMonitor
 from rig.specs import deployment, service
+from rig.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
 
@@ -18,7 +19,7 @@ def slow(node: Instance, count: int, seconds: float) -> list["Future[tuple[int |
     def ask() -> tuple[int | None, float]:
         began = time.monotonic()
         try:
-            return node.ask(f"/sleep?s={seconds}").status, time.monotonic() - began
+            return node.ask(f"/sleep?s={seconds}", timeout_s=seconds + DEADLINE_S).status, time.monotonic() - began
         except (OSError, http.client.HTTPException):
             return None, time.monotonic() - began
 
@@ -71,23 +72,25 @@ def test_an_open_request_does_not_interrupt_a_web_app_with_a_volume(shared: Inst
     shared.deploy(app(1))
     # like a WebSocket, the second request does not end by itself
     brief, endless = (slow(shared, 1, seconds)[0] for seconds in (2, 60))
-    with PageMonitor(shared) as page:
+    begun = time.monotonic()
+    with PageMonitor(shared, "/env?name=ROLL") as page:
         shared.deploy(app(2))
     assert brief.result()[0] == 200
     assert endless.result()[0] != 200
-    assert page.away_s < 6  # 2 s for open requests, and the restart; waiting for the drain would take 7 s
+    assert page.served_at[b"1\n"] > begun + 4  # the old replica still serves while it waits 7 s for the open request
     assert shared.get("/env?name=ROLL")[1] == b"2\n"
 
 
 def test_an_open_connection_does_not_delay_a_databases_update(shared: Instance) -> None:
     def database(number: int) -> str:
         endpoints = [{"name": "sql", "protocol": "tcp", "port": 8080, "expose": "public", "listen": 7011}]
-        return deployment("lab", db=service(env={"ROLL": str(number)}, volumes=VOLUME, endpoints=endpoints))
+        stop = {"grace": "1s", "drain": "1h"}  # a deploy that waits for the drain times out
+        return deployment("lab", db=service(env={"ROLL": str(number)}, volumes=VOLUME, endpoints=endpoints, stop=stop))
 
     shared.deploy(database(1))
-    with shared.space.connect("127.0.0.1", 7011), PageMonitor(shared, 7011) as answers:
+    with shared.space.connect("127.0.0.1", 7011):
         shared.deploy(database(2))
-    assert answers.away_s < 5  # does not wait for the 10 s of the drain
+    assert shared.get("/env?name=ROLL", port=7011)[1] == b"2\n"
 
 
 def test_slow_requests_finish_during_a_scale_down(shared: Instance) -> None:
@@ -104,7 +107,7 @@ def test_a_request_beyond_the_drain_time_is_cut(shared: Instance) -> None:
     shared.zlayer("stop", "lab/echo")
     status, took_s = asked.result()
     assert status in (None, 502)
-    assert 1 <= took_s < 5
+    assert took_s >= 1
     assert "open requests did not finish within 1 s" in shared.zlayer("events", "lab").stdout
 
 

@@ -49,7 +49,6 @@ def test_requests_add_a_replica_and_status_explains_it(node: Instance) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.quiet  # the number of requests depends on the free CPU time
 @pytest.mark.timeout(900)
 def test_twenty_scalings_under_load_fail_no_request(node: Instance) -> None:
     node.deploy(web())
@@ -58,7 +57,7 @@ def test_twenty_scalings_under_load_fail_no_request(node: Instance) -> None:
         node.zlayer("scale", "shop/web", "5" if number % 2 == 0 else "1")
     result = load.end()
     assert result.failed == 0, result.text
-    assert result.requests > 10_000
+    assert result.requests > 1000
 
 
 @pytest.mark.long

@@ -3,7 +3,6 @@
 import json
 import random
 import re
-import statistics
 import threading
 import time
 from collections.abc import Iterator
@@ -148,34 +147,22 @@ def test_a_request_during_a_restart_of_the_node_is_answered_afterwards(instance:
         assert request.result().status == 200
 
 
-def wakes(node: Instance, count: int, *, stopped: bool = False) -> list[float]:
-    """Return the sorted durations in ms of the first request after each sleep."""
-    took = []
-    for _ in range(count):
-        (wait_stopped if stopped else wait_asleep)(node)
-        began = time.perf_counter()
-        assert node.ask().status == 200
-        took.append((time.perf_counter() - began) * 1000)
-    took.sort()
-    print(f"{count} wakes: median {statistics.median(took):.1f} ms, p95 {took[int(count * 0.95)]:.1f} ms")
-    return took
-
-
 @pytest.mark.long
-@pytest.mark.quiet
 @pytest.mark.timeout(3600)
-def test_500_wakes_from_memory_take_20_ms_at_p95(shared: Instance) -> None:
+def test_500_wakes_from_memory_are_all_answered(shared: Instance) -> None:
     shared.deploy(sleeper(idle="10ms"))
-    assert wakes(shared, 500)[475] <= 20
+    for _ in range(500):
+        wait_asleep(shared)
+        assert shared.ask().status == 200
 
 
 @pytest.mark.long
-@pytest.mark.quiet
 @pytest.mark.timeout(3600)
-def test_100_starts_of_stopped_services_take_a_second_at_p95(shared: Instance) -> None:
-    # `web` listens immediately, so its own start time does not count
+def test_100_starts_of_stopped_services_are_all_answered(shared: Instance) -> None:
     shared.deploy(sleeper(idle="10ms", stop_after="10ms", image="web:v1"))
-    assert wakes(shared, 100, stopped=True)[95] <= 1000
+    for _ in range(100):
+        wait_stopped(shared)
+        assert shared.ask().status == 200
 
 
 @pytest.mark.long

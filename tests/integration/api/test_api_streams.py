@@ -9,7 +9,6 @@ import os
 import socket
 import sys
 import termios
-import time
 from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -307,10 +306,8 @@ async def test_a_reader_that_stops_reading_delays_no_other_request(tmp_path: Pat
             await until(lambda: api.app.streams.count == 1, "no stream")
             for _ in range(20_000):
                 api.runtime.print_line(container, "x" * 1000)
-            began = time.monotonic()
             for _ in range(20):
                 assert (await api.get("/livez")).status == 200
-            assert time.monotonic() - began < 5
             async with api.stream(f"{LOGS}?follow=true&lines=10") as logs:
                 assert len(await logs.line()) > 1000
         await until(lambda: api.app.streams.count == 0, "the lazy reader's stream is left")
@@ -431,21 +428,20 @@ async def test_a_slow_reader_gets_the_complete_output_of_a_command(
 
 async def test_open_streams_do_not_delay_the_servers_stop(tmp_path: Path) -> None:
     """Streams never end on their own, so the server ends them regularly when it stops, without waiting for its grace
-    period."""
-    async with serving(tmp_path) as api, contextlib.AsyncExitStack() as open_ones:
+    period, after which they would be cut."""
+    config = msgspec.structs.replace(CONFIG, api=msgspec.structs.replace(CONFIG.api, shutdown_grace_s=30.0))
+    async with serving(tmp_path, config) as api, contextlib.AsyncExitStack() as open_ones:
         await api.deployed(shop())
         streams: list[StreamReader] = [
             await open_ones.enter_async_context(api.stream(path))
             for path in (WATCH, f"{LOGS}?follow=true", WATCH, f"{LOGS}?follow=true")
         ]
         assert api.api is not None
-        began = time.monotonic()
         api.api.cancel()
         for stream in streams:
             await stream.lines()
             assert stream.is_whole
-        await asyncio.gather(api.api, return_exceptions=True)
-        assert time.monotonic() - began < CONFIG.api.shutdown_grace_s
+        await asyncio.wait_for(asyncio.gather(api.api, return_exceptions=True), WITHIN_S)
 
 
 async def test_a_hanging_request_delays_the_servers_stop_by_its_grace_period_at_most(
@@ -463,10 +459,8 @@ async def test_a_hanging_request_delays_the_servers_stop_by_its_grace_period_at_
         waiting = asyncio.create_task(api.request("POST", EXEC, {"command": ["ls"]}))
         await asyncio.wait_for(began_hanging.wait(), WITHIN_S)
         assert api.api is not None
-        began = time.monotonic()
         api.api.cancel()
-        await asyncio.gather(api.api, return_exceptions=True)
-        assert time.monotonic() - began < CONFIG.api.shutdown_grace_s + 3
+        await asyncio.wait_for(asyncio.gather(api.api, return_exceptions=True), WITHIN_S)
         answer = await waiting
         assert (answer.status, answer.json["error"]) == (503, "service_unavailable")
 

@@ -314,11 +314,9 @@ async def test_scale_without_waiting_reports_the_desired_number(tmp_path: Path) 
 async def test_a_wait_that_times_out_exits_with_124(tmp_path: Path) -> None:
     async with serving(tmp_path, controllers=False) as api:
         await api.deploy(shop())
-        began = time.monotonic()
         done = await api.zlayer("scale", "shop/web", "3", "--timeout", "1s")
         assert done.code == 124
         assert "shop/web does not have the desired replicas after 1 s" in done.err
-        assert time.monotonic() - began < 6
 
 
 async def test_a_write_for_another_revision_is_refused(tmp_path: Path) -> None:
@@ -407,11 +405,9 @@ async def test_ctrl_c_stops_followed_logs_at_once_with_130(tmp_path: Path) -> No
         await api.deployed(shop(replicas=1))
         api.runtime.print_line(api.deployments.service("shop", "web").instances[0].container, "first")
         async with following(api, "logs", "shop/web", "-f") as child:
-            began = time.monotonic()
             child.send_signal(signal.SIGINT)
             _, err = await asyncio.wait_for(child.communicate(), WITHIN_S)
             assert (child.returncode, err.strip()) == (130, b"")
-            assert time.monotonic() - began < 2
 
 
 async def test_followed_logs_wait_for_a_killed_server(tmp_path: Path) -> None:

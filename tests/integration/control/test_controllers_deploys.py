@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import random
 import threading
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -524,13 +523,12 @@ async def test_a_replica_whose_start_was_lost_in_a_power_cut_is_not_ready(tmp_pa
         assert await is_ready_after(boot="second")
 
 
-async def test_ten_replicas_are_ordered_within_two_seconds(tmp_path: Path) -> None:
+async def test_ten_replicas_are_ordered_together(tmp_path: Path) -> None:
     async with running(tmp_path) as cluster:
-        began = time.monotonic()
         await cluster.admission.admit(shop(scale=FixedScale(replicas=10)))
         await cluster.settled("shop")
-        # The goal is 0.1 s. The limit allows for a busy machine.
-        assert max(cluster.node.seen_at.values()) - began < 2.0
+        assert len(cluster.node.ordered_in) == 10
+        assert len(set(cluster.node.ordered_in.values())) == 1
 
 
 async def test_an_undecodable_record_changes_nothing_that_runs(tmp_path: Path) -> None:

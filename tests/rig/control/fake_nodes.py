@@ -57,7 +57,7 @@ class FakeNode:
         self.lease_s = lease_s
         self._reported: tuple[int, tuple[AllocationId, ...]] = (0, ())
         self.orders: NodeOrders | None = None
-        self.seen_at: dict[str, float] = {}
+        self.ordered_in: dict[str, int] = {}  # the revision of the orders that started each allocation
         self.known: dict[AllocationId, AllocationStatus] = {}
         self.open_requests: set[AllocationId] = set()
         self.most_running = 0
@@ -147,7 +147,7 @@ class FakeNode:
         if wanted.desired == "prepared":
             is_told = known is not None and known.prepared and known.attempt == wanted.attempt
             return None if is_told else msgspec.structs.replace(self._status(wanted, "pulling"), prepared=True)
-        self.seen_at.setdefault(wanted.id, time.monotonic())
+        self.ordered_in.setdefault(wanted.id, self.orders.revision if self.orders else 0)
         running = self._status(wanted, "running")
         if known is not None:
             running = msgspec.structs.replace(running, last_exit=known.exit)

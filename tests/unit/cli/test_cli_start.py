@@ -3,7 +3,6 @@
 import inspect
 import os
 import re
-import resource
 import socket
 import subprocess
 import sys
@@ -80,16 +79,11 @@ def test_garbage_collection_is_on_while_a_command_runs() -> None:
     assert done.stdout.splitlines()[-1] == "True True"
 
 
-def test_help_costs_at_most_150_ms() -> None:
-    """Measures the least CPU time of several runs, so that other load does not matter."""
-    env = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
-    costs = []
-    for _ in range(5):
-        before = resource.getrusage(resource.RUSAGE_CHILDREN)
-        subprocess.run([sys.executable, "-m", "zlayer", "--help"], check=True, stdout=subprocess.DEVNULL, env=env)
-        after = resource.getrusage(resource.RUSAGE_CHILDREN)
-        costs.append(after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime)
-    assert min(costs) < 0.15, costs
+def test_help_prints_the_prepared_page_without_importing_click() -> None:
+    imports = zlayer("--help", COLUMNS="80", PYTHONPROFILEIMPORTTIME="1").stderr
+    loaded = {line.rpartition("|")[2].strip() for line in imports.splitlines()}
+    assert "zlayer.cli.first_page" in loaded
+    assert not loaded & {"click", "msgspec", "zlayer.cli.main"}
 
 
 def test_the_prepared_help_page_is_up_to_date() -> None:

@@ -1,13 +1,14 @@
 """Which endpoint answers a URL by the data plane's rules, and which is most similar if none does."""
 
 import contextlib
-import time
+from collections.abc import Callable
 from types import SimpleNamespace
 
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from rig.growth import assert_linear
 
 from zlayer.control.status.why_url_core import Ports, find_endpoint, name_fact, parse_url, with_cache_result
 from zlayer.errors import InvalidError
@@ -194,11 +195,16 @@ def test_any_text_is_parsed_or_refused(text: str) -> None:
 
 
 def test_ten_thousand_hosts_are_searched_quickly() -> None:
-    many = [deployment(f"d{number}", *(f"host-{number}-{at}.test" for at in range(10))) for number in range(1000)]
-    begun = time.process_time()
-    (fact,) = find_endpoint(parse_url("http://hots-5-7.test/"), many, PORTS).facts
-    assert time.process_time() - begun < 5  # ten times the usual duration, since the machine is shared
-    assert "the most similar URL is http://host-5-7.test/ of d5/web" in fact.text
+    def prepare(count: int) -> Callable[[], None]:
+        many = [deployment(f"d{number}", *(f"host-{number}-{at}.test" for at in range(10))) for number in range(count)]
+
+        def search() -> None:
+            (fact,) = find_endpoint(parse_url("http://hots-5-7.test/"), many, PORTS).facts
+            assert "the most similar URL is http://host-5-7.test/ of d5/web" in fact.text
+
+        return search
+
+    assert_linear(prepare, 1000)
 
 
 @pytest.mark.parametrize(

@@ -2,10 +2,12 @@
 
 import subprocess
 import sys
-import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
+from rig.growth import assert_linear
 
 from zlayer.config import SpecLimits
 from zlayer.model.deployment import FixedScale, HttpCheck
@@ -13,7 +15,6 @@ from zlayer.spec import check_served, parse
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 LIMITS = SpecLimits()
-FAST_S = 0.6  # ten times the usual time, for busy machines
 
 
 @pytest.mark.parametrize("name", ["simple", "full-service", "tcp-udp"])
@@ -49,42 +50,48 @@ def test_a_file_with_a_hundred_services_is_parsed_quickly() -> None:
         "    endpoints:\n      - {{name: http, protocol: http, port: 8080, host: h{}.x, expose: public}}\n"
         "    health: {{interval: 5s, check: {{type: http, url: http://localhost:8080/}}}}\n"
     )
-    text = "version: v1\ndeployment: big\nservices:\n" + "".join(one.format(number, number) for number in range(100))
-    parse(text, source="warm", limits=LIMITS)
-    start = time.process_time()
-    assert parse(text, source="big", limits=LIMITS).errors == ()
-    assert time.process_time() - start < FAST_S
+
+    def prepare(count: int) -> Callable[[], None]:
+        text = "version: v1\ndeployment: big\nservices:\n" + "".join(one.format(n, n) for n in range(count))
+
+        def parse_valid() -> None:
+            assert parse(text, source="big", limits=LIMITS).errors == ()
+
+        return parse_valid
+
+    assert_linear(prepare, 100)
 
 
 HEAD = "version: v1\ndeployment: shop\nservices:\n  a:\n    image: {name: n}\n"
+HOSTS = "    endpoints: [{name: a, protocol: http, port: 1, host: [%s]}]"
+ENDPOINT = "    - {name: a, protocol: http, port: 80, expose: public}\n"
+CRON = "  c%d: {rtype: cron, image: {name: n}, schedule: '0 0 */31 * 1#5'}\n"
+
+
+def write_alias(level: int) -> str:
+    """Return a list that is nine times as large as that of the level before."""
+    return f"a{level}: &a{level} [{','.join([f'*a{level - 1}'] * 9)}]\n"
 
 
 @pytest.mark.parametrize(
-    "text",
+    ("write", "size"),
     [
-        "[" * 10**6,
-        "- " * 500_000,
-        "? " * 500_000,
-        "k: {" * 250_000,
-        "a: " + "x " * 500_000,
-        "".join(f"k{number}: 1\n" for number in range(40_000)),
-        HEAD
-        + "    endpoints: [{name: a, protocol: http, port: 1, host: ["
-        + ",".join(f"h{n}.x" for n in range(40_000))
-        + "]}]",
-        HEAD + "    endpoints:\n" + "    - {name: a, protocol: http, port: 80, expose: public}\n" * 10_000,
-        HEAD
-        + "".join(f"  c{n}: {{rtype: cron, image: {{name: n}}, schedule: '0 0 */31 * 1#5'}}\n" for n in range(5_000)),
-        HEAD + "    env: {a: [" + "1s " * 300_000 + "]}",
-        "a0: &a0 [x,x,x,x,x,x,x,x,x]\n"
-        + "".join(f"a{n}: &a{n} [{','.join([f'*a{n - 1}'] * 9)}]\n" for n in range(1, 12)),
+        (lambda size: "[" * size, 10**6),
+        (lambda size: "- " * size, 500_000),
+        (lambda size: "? " * size, 500_000),
+        (lambda size: "k: {" * size, 250_000),
+        (lambda size: "a: " + "x " * size, 500_000),
+        (lambda size: "".join(f"k{number}: 1\n" for number in range(size)), 40_000),
+        (lambda size: HEAD + HOSTS % ",".join(f"h{n}.x" for n in range(size)), 40_000),
+        (lambda size: HEAD + "    endpoints:\n" + ENDPOINT * size, 10_000),
+        (lambda size: HEAD + "".join(CRON % n for n in range(size)), 5_000),
+        (lambda size: HEAD + "    env: {a: [" + "1s " * size + "]}", 300_000),
+        (lambda size: "a0: &a0 [x,x,x,x,x,x,x,x,x]\n" + "".join(map(write_alias, range(1, size + 1))), 70),
     ],
     ids=["flow", "block", "keys", "nested", "words", "unknown", "hosts", "endpoints", "crons", "long", "aliases"],
 )
-def test_no_file_within_the_size_limit_is_slow_to_parse(text: str) -> None:
-    start = time.process_time()
-    assert parse(text[: LIMITS.max_bytes], source="f", limits=LIMITS) is not None
-    assert time.process_time() - start < 10.0
+def test_no_file_within_the_size_limit_is_slow_to_parse(write: Callable[[int], str], size: int) -> None:
+    assert_linear(lambda count: partial(parse, write(count)[: LIMITS.max_bytes], source="f", limits=LIMITS), size)
 
 
 def test_importing_the_package_loads_no_slow_library() -> None:

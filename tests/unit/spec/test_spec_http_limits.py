@@ -3,11 +3,11 @@
 import json
 import os
 import random
-import time
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from rig.growth import assert_linear
 
 from zlayer.cli.spec.files import read_bytes, read_if_exists
 from zlayer.config import SpecLimits
@@ -55,10 +55,15 @@ def test_a_list_has_its_limit(limit: int, fields: Callable[[int], dict[str, obje
 
 @pytest.mark.parametrize(("source", "target"), [("/a{0}", "/a{0}"), ("/a{0}/*", "/a{0}/b/*")])
 def test_a_long_chain_of_redirects_is_checked_quickly(source: str, target: str) -> None:
-    chain = dict(zip(numbered(source, 1000), numbered(target, 1001)[1:], strict=True))
-    start = time.process_time()
-    assert errors_of(HEAD + site(redirects=chain)) == []
-    assert time.process_time() - start < 3
+    def prepare(count: int) -> Callable[[], None]:
+        text = HEAD + site(redirects=dict(zip(numbered(source, count), numbered(target, count + 1)[1:], strict=True)))
+
+        def check() -> None:
+            assert errors_of(text) == []
+
+        return check
+
+    assert_linear(prepare, 1000)
 
 
 def test_every_entry_of_a_loop_is_reported() -> None:

@@ -8,7 +8,8 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from rig.control.member_stores import servers, until
+from rig.control.member_stores import servers
+from rig.waiting import until
 
 from zlayer.config import StoreLimits
 from zlayer.control.members import address, read_member, with_host

@@ -7,7 +7,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from rig.control.member_stores import CLOCK, Server, note_node, servers, until
+from rig.control.member_stores import CLOCK, Server, note_node, servers
+from rig.waiting import until
 
 from zlayer.base.aio import supervise
 from zlayer.config import StoreLimits

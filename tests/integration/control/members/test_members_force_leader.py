@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from rig.control.etcd_cluster import Servers, fill, three, two, voters
-from rig.control.member_stores import until
+from rig.waiting import until
 
 from zlayer.base.clock import SteadyClock
 from zlayer.base.paths import Paths

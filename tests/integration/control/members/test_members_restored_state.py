@@ -3,7 +3,8 @@
 from pathlib import Path
 
 import pytest
-from rig.control.member_stores import CLOCK, servers, until
+from rig.control.member_stores import CLOCK, servers
+from rig.waiting import until
 
 from zlayer.config import StoreLimits
 from zlayer.control.members import leave_replaced_store, select_store, stop_member

@@ -165,11 +165,10 @@ async def test_a_full_folder_is_reported_although_restic_reports_nothing(
 
 async def test_a_target_that_does_not_answer_is_given_up(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        port, started_at = silent.getsockname()[1], time.monotonic()
+        port = silent.getsockname()[1]
         restic = Restic(repository(f"rest:http://127.0.0.1:{port}/"), tmp_path, stall_s=1.0)
         with pytest.raises(DataBackupError, match="made no progress for 1 s"):
             await restic.prepare()
-        assert time.monotonic() - started_at < 15
 
 
 async def test_a_new_recovery_key_replaces_the_password(server: str, tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterator
 import msgspec
 import pytest
 from rig.node.dataplane.proxy import (
+    CALL_S,
     HttpBackend,
     Message,
     Plane,
@@ -23,7 +24,7 @@ from rig.node.dataplane.proxy import (
     until,
 )
 
-from zlayer.model.deployment import Balance, HashOn
+from zlayer.model.deployment import Balance, HashOn, Timeouts
 
 GET = b"GET / HTTP/1.1\r\nHost: test\r\n\r\n"
 pytestmark = pytest.mark.root
@@ -175,8 +176,8 @@ def dead_machine() -> Iterator[int]:
 async def test_another_backend_answers_for_a_dead_machine_within_seconds(plane: Plane) -> None:
     with dead_machine() as port:
         async with http_backend() as up:
-            plane.serve(route(backend(port), backend(up.port), lb="round_robin"))  # the default connect timeout is 5 s
-            async with asyncio.timeout(3):
+            plane.serve(route(backend(port), backend(up.port), lb="round_robin", timeouts=Timeouts(connect_s=3600.0)))
+            async with asyncio.timeout(CALL_S):
                 answers = await asyncio.gather(*(get(plane.port) for _ in range(20)))
             assert {answer.status for answer in answers} == {200}
 

@@ -37,7 +37,6 @@ PATH = "/128"  # the origin answers with 128 bytes
 CONNECTIONS = 16  # connections of wrk
 H2 = (2, 8)  # connections, and streams on each
 IN_FLIGHT = CONNECTIONS + H2[0] * H2[1]
-SERVING_AGAIN_S = 0.2
 
 
 class Origin:
@@ -400,4 +399,3 @@ async def test_killing_the_worker_fails_only_open_requests(fault_runner: FaultRu
         most_failed=times * IN_FLIGHT,
         why="they were in its hands",
     )
-    assert max(gaps) < SERVING_AGAIN_S

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 from rig.node.dataplane.h2_client import h2_client
 from rig.node.dataplane.proxy import (
+    CALL_S,
     HttpBackend,
     Message,
     Plane,
@@ -774,8 +775,8 @@ async def test_a_request_head_that_takes_too_long_is_aborted(plane: Plane) -> No
     async with connected(plane.port) as (reader, writer):
         writer.write(b"GET / HTTP/1.1\r\nHo")
         started = asyncio.get_running_loop().time()
-        assert await reader.read() == b""
-        assert 9.0 < asyncio.get_running_loop().time() - started < 15.0
+        assert await asyncio.wait_for(reader.read(), CALL_S) == b""
+        assert asyncio.get_running_loop().time() - started > 9.0
     assert plane.counters.thread_totals()["client_timeouts"] == 1
 
 

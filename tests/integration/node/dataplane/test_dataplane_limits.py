@@ -106,7 +106,7 @@ async def test_a_backend_at_its_limit_is_skipped_and_then_requests_are_refused(p
         plane.serve(route(backend(one.port), backend(other.port)))
         waiting = [asyncio.create_task(get(plane.port)) for _ in range(4)]
         await until(lambda: len(one.requests) == len(other.requests) == 2)
-        refused = await asyncio.wait_for(get(plane.port), 2)  # at once, without waiting
+        refused = await get(plane.port)  # before any other request has ended
         assert error_of(refused) == (503, "overloaded", "1")
         await until(lambda: plane.endpoint().failures.get("circuit") == 1)
         release.set()

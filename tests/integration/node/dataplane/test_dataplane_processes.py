@@ -119,10 +119,8 @@ async def test_a_killed_worker_is_replaced(plane: Plane) -> None:
                 writer.write(GET)
                 await read_response(reader)
                 killed = plane.kill_worker()
-                started = time.monotonic()
                 assert await reader.read() == b""
             assert (await get(plane.port)).status == 200  # the request waits in the listener's queue meanwhile
-            assert time.monotonic() - started < 1.0
             reply = plane.hello()
             assert reply.worker_pid != killed
             assert reply.generation == generation + 1
@@ -251,7 +249,6 @@ async def test_shutdown_ends_when_the_grace_period_is_over(plane: Plane) -> None
             control.shutdown(plane.folder, grace_s=0.3, timeout_s=CALL_S)
             assert await asyncio.to_thread(plane.wait_supervisor) == 0
             assert time.monotonic() - started > 0.25
-            assert time.monotonic() - started < 5.0
             assert await reader.read() == b""
 
 

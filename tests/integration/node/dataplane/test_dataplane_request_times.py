@@ -131,6 +131,7 @@ async def test_each_delay_is_recorded_in_its_own_step(plane: Plane) -> None:
 async def test_waiting_for_a_backend_is_recorded_before_its_selection(plane: Plane) -> None:
     plane.serve(route(holds=True))
     async with http_backend() as up, connected(plane.port) as (reader, writer):
+        started = time.monotonic()
         writer.write(GET)
         await until(lambda: plane.endpoint().held_open == 1)
         held = time.monotonic()
@@ -140,7 +141,7 @@ async def test_waiting_for_a_backend_is_recorded_before_its_selection(plane: Pla
         assert (await read_response(reader)).status == 200
         (only,) = await recorded(plane)
     assert elapsed_us(only.chosen_us, only.routed_us) >= waited_s * 1e6 - MARGIN_US
-    assert elapsed_us(only.routed_us, 0) < DELAY_S * 1e6
+    assert elapsed_us(only.routed_us, 0) <= (held - started) * 1e6 + MARGIN_US
 
 
 async def test_the_time_to_connect_is_recorded_separately(plane: Plane) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from rig.node.dataplane.proxy import (
+    CALL_S,
     HttpBackend,
     Plane,
     ask,
@@ -83,7 +84,7 @@ async def test_a_json_line_contains_all_fields_of_its_request(log_path: Path) ->
             port = up.port
     at = line.pop("time")
     assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z", at)
-    assert abs(time.mktime(time.strptime(at[:19], "%Y-%m-%dT%H:%M:%S")) - time.timezone - before) < 5
+    assert before - 2 <= time.mktime(time.strptime(at[:19], "%Y-%m-%dT%H:%M:%S")) - time.timezone <= time.time() + 1
     assert all(line.pop(name) >= 0 for name in ("duration_ms", "connect_ms", "first_byte_ms"))
     assert line == {
         "endpoint": "test/web/http",
@@ -335,7 +336,8 @@ async def test_ring_and_recorder_survive_kills_under_load(plane: Plane) -> None:
         recorder.close()
 
 
-async def test_an_ejection_is_reported_and_wakes_the_reader(plane: Plane) -> None:
+async def test_an_ejection_is_reported_and_wakes_the_reader(plane: Plane, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zlayer.node.dataplane.ring.MAX_WAIT_S", 3600.0)  # only the eventfd wakes the reader
     async with http_backend() as up:
         dead, alive = backend(1), backend(up.port)
         plane.serve(route(dead, alive, retries=1))
@@ -346,9 +348,7 @@ async def test_an_ejection_is_reported_and_wakes_the_reader(plane: Plane) -> Non
         await asyncio.sleep(0)
         for _ in range(4):
             assert (await get(plane.port)).status == 200
-        started = time.monotonic()
-        await waiting
-        assert time.monotonic() - started < 0.9  # woken by the eventfd, not by the check once a second
+        await asyncio.wait_for(waiting, CALL_S)
         (event,) = [event for event in ring.take_events() if event.code == "backend-ejected"]
         assert (event.reason, event.backend_key) == ("connect-failed", backend_key(dead.allocation, dead.port))
         assert event.endpoint_key == endpoint_key("test", "web", "http")

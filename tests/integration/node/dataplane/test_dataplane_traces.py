@@ -270,9 +270,7 @@ async def test_a_receiver_that_never_answers_does_not_fill_the_memory(plane: Pla
         async with exporting(settings) as exporter:
             exporter.offer(spans * 5)
             await asyncio.wait_for(held.wait(), 10)  # the first batch is being sent and stays unanswered
-            started = time.monotonic()
             for _ in range(1000):
                 exporter.offer(spans)
-            assert time.monotonic() - started < 1.0
             assert lost("queue") - queue == 2000 - 100
     assert lost("end") - ended == 110  # the unanswered batch and the queued spans

@@ -1,13 +1,26 @@
 """The traffic report of a node, read from a real data plane."""
 
 import asyncio
-import time
+import contextlib
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 
 import msgspec
 import pytest
-from rig.node.dataplane.proxy import Message, Plane, backend, get, http_backend, ok, route, routing, until
+from rig.growth import assert_linear
+from rig.node.dataplane.proxy import (
+    Message,
+    Plane,
+    backend,
+    get,
+    http_backend,
+    ok,
+    route,
+    routing,
+    running_plane,
+    until,
+)
 
 from zlayer.base.clock import SteadyClock
 from zlayer.config import ProxyLimits
@@ -76,17 +89,17 @@ async def test_held_requests_are_reported_for_their_service(plane: Plane) -> Non
 
 
 async def test_the_report_of_a_large_node_is_small_and_computed_fast(plane: Plane) -> None:
-    async with http_backend() as up:
-        routes = [
-            route(backend(up.port, name=f"{number:012x}"), service=f"s{number}", path=f"/{number}")
-            for number in range(512)
-        ]
-        async with serving(plane, routing(plane.port, *routes)) as control_side:
-            for number in range(512):
-                await get(plane.port, f"/{number}")
-            await until(lambda: len(read(control_side).allocations) == 512)
-            read(control_side)  # in the second report, all allocations are idle
-            begun = time.process_time()
-            traffic = read(control_side)
-            assert time.process_time() - begun < 0.1
-            assert len(msgspec.json.encode(traffic)) < 512 * 40
+    async with contextlib.AsyncExitStack() as stack:
+        up, sides = await stack.enter_async_context(http_backend()), {}
+        for count, proxy in ((51, stack.enter_context(running_plane())), (512, plane)):
+            routes = [
+                route(backend(up.port, name=f"{number:012x}"), service=f"s{number}", path=f"/{number}")
+                for number in range(count)
+            ]
+            side = sides[count] = await stack.enter_async_context(serving(proxy, routing(proxy.port, *routes)))
+            for number in range(count):
+                await get(proxy.port, f"/{number}")
+            await until(lambda side=side, count=count: len(read(side).allocations) == count)
+            read(side)  # in the second report, all allocations are idle
+        assert_linear(lambda count: partial(read, sides[count]), 512)
+        assert len(msgspec.json.encode(read(sides[512]))) < 512 * 40

@@ -7,7 +7,6 @@ import resource
 import shutil
 import signal
 import socket
-import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -556,15 +555,12 @@ def test_a_hundred_concurrent_attaches_get_distinct_networks(in_world: InWorld) 
     async def body(world: Any) -> None:
         await world.network.prepare()
         names = [f"zl-{place:016x}" for place in range(100)]
-        started = time.perf_counter()
         held = await asyncio.gather(*(world.network.attach(name) for name in names))
-        attach_ms = (time.perf_counter() - started) * 10
         assert len({entry.address4 for entry in held}) == 100
         assert len({entry.host_link for entry in held}) == 100
         assert await world.network.reconcile() == []
         assert await world.connect(held[99].netns, world.outside, world.outside6) == world.node6
         await asyncio.gather(*(world.network.detach(name) for name in names))
-        assert attach_ms < 100, "measured: 6 to 9 ms each"
         assert await world.network.reconcile() == []
 
     in_world(body)

@@ -1,11 +1,12 @@
 import random
-import time
 from collections import Counter
+from collections.abc import Callable
 
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from rig.growth import assert_linear
 
 from zlayer.config import NetworkConfig, SchedulerLimits
 from zlayer.control.scheduler.node_capacity_core import ReplicaIdentity, ResourceRequest
@@ -317,50 +318,50 @@ def test_rejections_of_many_nodes_are_counted_by_reason() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("kinds", [20, 4000])
-def test_5000_nodes_take_3750_replicas_a_second(kinds: int) -> None:
-    """The rate of Nomad's benchmark with a million containers, here with every rule in use; in time of one core."""
-    draw = random.Random(5000)
-    nodes = [
-        msgspec.structs.replace(
-            node(f"n{number:04}", cpu=64_000, memory=256 * GIB, disk=draw.choice(["ssd", "hdd"])),
-            taken=(
-                (
-                    "old",
-                    "db",
-                    ResourceRequest(cpu_millicores=draw.randrange(30_000), memory_bytes=draw.randrange(99 * GIB)),
-                ),
-            ),
-        )
-        for number in range(5000)
-    ]
-    services = [msgspec.structs.replace(SERVICES[n % 5], name=f"s{n}") for n in range(kinds)]
-    batch = [
-        PendingReplica(
-            id=AllocationId(str(number)),
-            deployment="shop",
-            service=services[number * kinds // 4000],
-            replica=number,
-            workload="w",
-        )
-        for number in range(4000)
-    ]
-    begun_s = time.process_time()
-    placed = place_replicas(batch, nodes, LIMITS)
-    took_s = time.process_time() - begun_s
-    assert all(one.node is not None for one in placed)
-    assert len(batch) / took_s >= 3750, f"{len(batch) / took_s:.0f} a second"
+def test_a_placement_among_5000_nodes_costs_about_as_much_as_among_500(kinds: int) -> None:
+    """Every rule is in use. The benchmark `place-5000-nodes` measures the rate."""
+
+    def prepare(replicas: int) -> Callable[[], None]:
+        draw, count = random.Random(5000), min(kinds, replicas)
+        nodes = []
+        for number in range(replicas * 5 // 4):
+            empty = node(f"n{number:04}", cpu=64_000, memory=256 * GIB, disk=draw.choice(["ssd", "hdd"]))
+            used = ResourceRequest(cpu_millicores=draw.randrange(30_000), memory_bytes=draw.randrange(99 * GIB))
+            nodes.append(msgspec.structs.replace(empty, taken=(("old", "db", used),)))
+        services = [msgspec.structs.replace(SERVICES[n % 5], name=f"s{n}") for n in range(count)]
+        batch = [
+            PendingReplica(
+                id=AllocationId(str(number)),
+                deployment="shop",
+                service=services[number * count // replicas],
+                replica=number,
+                workload="w",
+            )
+            for number in range(replicas)
+        ]
+
+        def place() -> None:
+            assert all(one.node is not None for one in place_replicas(batch, nodes, LIMITS))
+
+        return place
+
+    assert_linear(prepare, 4000)
 
 
 @pytest.mark.long
 def test_many_replicas_of_one_service_are_placed_as_fast() -> None:
     """Each node gets two replicas, so half of the placements are beside another replica."""
-    nodes = [node(f"n{number:04}", cpu=64_000, memory=256 * GIB) for number in range(5000)]
-    batch = pending(10_000)
-    begun_s = time.process_time()
-    placed = place_replicas(batch, nodes, LIMITS)
-    took_s = time.process_time() - begun_s
-    assert set(Counter(one.node for one in placed).values()) == {2}
-    assert len(batch) / took_s >= 3750, f"{len(batch) / took_s:.0f} a second"
+
+    def prepare(replicas: int) -> Callable[[], None]:
+        nodes = [node(f"n{number:04}", cpu=64_000, memory=256 * GIB) for number in range(replicas // 2)]
+        batch = pending(replicas)
+
+        def place() -> None:
+            assert set(Counter(one.node for one in place_replicas(batch, nodes, LIMITS)).values()) == {2}
+
+        return place
+
+    assert_linear(prepare, 10_000)
 
 
 def test_a_rolling_update_leaves_the_replicas_spread() -> None:

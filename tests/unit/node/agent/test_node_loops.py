@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from rig.node.agent_rig import FakeNetwork, FakeProxy, FakeUpstream
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.clock import ManualClock
 from zlayer.errors import RuntimeFailedError, StoreUnavailableError
@@ -99,6 +100,19 @@ async def test_a_few_routings_are_reported_at_once_and_a_long_series_with_pauses
     clock = PauseClock()
     await report_routings(stats_reporter(clock, FakeProxy()), range(1, STATS_BURST + 3))
     assert clock.pauses == [0.0] * STATS_BURST + [STATS_PAUSE_S] * 2
+
+
+async def test_a_waiting_request_is_reported_before_the_next_record_is_due() -> None:
+    clock, upstream = PauseClock(), FakeUpstream()
+    node = NodeRecord(id=NODE, name="n", version="1", cpu_millicores=1000, memory_bytes=1 << 30)
+    reporter = StatsReporter(node, upstream, MockRuntime(clock), FakeProxy(), clock)
+    await report_routings(reporter, range(1, 2))
+    first = upstream.stats
+    reporter.send_now()
+    async with asyncio.timeout(DEADLINE_S):
+        await reporter.turn()
+    assert upstream.stats is not first
+    assert clock.pauses == [0.0, 0.0]
 
 
 async def test_many_reports_during_a_drain_do_not_delay_the_next_one() -> None:

@@ -879,15 +879,19 @@ async def test_a_host_folder_that_does_not_answer_does_not_block_the_event_loop(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Any access to a folder on a dead file server blocks in the kernel."""
-    is_back = threading.Event()
-    monkeypatch.setattr(container_spec, "check_policy", lambda *_, **__: is_back.wait(3))
+    is_back, threads = threading.Event(), []
+
+    def check_policy(*_: object, **__: object) -> None:
+        threads.append(threading.current_thread())
+        if threading.main_thread() not in threads:
+            is_back.wait(DEADLINE_S)
+
+    monkeypatch.setattr(container_spec, "check_policy", check_policy)
     async with running(machine):
-        await until(lambda: machine.status.phase == "creating")
-        begun_at = time.monotonic()
-        await asyncio.sleep(0.05)
-        assert time.monotonic() - begun_at < 1
+        await until(lambda: threads)
         is_back.set()
         await healthy(machine)
+    assert threading.main_thread() not in threads
 
 
 async def test_a_shutdown_stops_a_replica_until_the_next_boot(machine: Machine) -> None:

@@ -88,19 +88,19 @@ async def settled(plane: Plane) -> None:
     await until(is_settled)
 
 
+TICK_S = 0.01  # the resolution of a process's CPU time
+
+
 class Wrk:
     """The result of a run of wrk."""
 
     def __init__(self, text: str) -> None:
         requests = re.search(r"(\d+) requests in", text)
-        tail = re.search(r"99%\s+([\d.]+)(us|ms|s)", text)
         assert requests is not None, text
-        assert tail is not None, text
         self.text = text
         self.requests = int(requests[1])
         self.failed = sum(int(found) for found in re.findall(r"(?:connect|read|write|timeout) (\d+)", text))
         self.failed += sum(int(found) for found in re.findall(r"Non-2xx or 3xx responses: (\d+)", text))
-        self.p99_ms = float(tail[1]) * {"us": 0.001, "ms": 1.0, "s": 1000.0}[tail[2]]
 
 
 async def start_wrk(port: int, *, seconds: int, connections: int = 16) -> asyncio.subprocess.Process:
@@ -274,22 +274,24 @@ async def test_1500_clients_that_never_finish_their_heads_delay_nobody() -> None
         async with http_backend() as up:
             plane.serve(route(backend(up.port)))
             pid = plane.hello().worker_pid
+            used_s = cpu_s(pid)
             quiet = await finish_wrk(await start_wrk(plane.port, seconds=1))
+            quiet_us = (cpu_s(pid) - used_s + TICK_S) * 1e6 / quiet.requests
             before = rss_kib(pid)
             with sockets_to(plane.port, count, b"GET / HTTP/1.1\r\nHost: test\r\nX-Slow: ") as slow:
                 await until(lambda: plane.counters.thread_totals()["open_connections"] >= count)
-                loads = []
-                for _ in range(3):  # the best run counts, because other load may disturb the machine
+                loads, used_s = [], cpu_s(pid)
+                for _ in range(3):
                     load = await start_wrk(plane.port, seconds=1)
                     for one in slow:
                         one.send(b"x")
                         await asyncio.sleep(0)  # the backend runs in this loop
                     loads.append(await finish_wrk(load))
-                found = min(loads, key=lambda one: one.p99_ms)
+                busy_us = (cpu_s(pid) - used_s) * 1e6 / sum(load.requests + count for load in loads)
                 each = (rss_kib(pid) - before) * 1024 / count
-    print(f"{each:.0f} bytes a connection; p99 {quiet.p99_ms} ms without, {found.p99_ms} ms with {count} of them")
+    print(f"{each:.0f} bytes a connection; {quiet_us:.0f} µs a request without, {busy_us:.0f} µs with {count} of them")
     assert sum(load.failed for load in loads) == 0, [load.text for load in loads]
-    assert found.p99_ms < 10 * quiet.p99_ms + 100, found.text
+    assert busy_us < 5 * quiet_us
     assert is_sanitized() or each < 4096
 
 
@@ -398,9 +400,9 @@ async def test_200_control_connections_neither_block_nor_spin_a_supervisor_short
                 one.settimeout(CALL_S)
                 one.connect(str(plane.folder / layout.CONTROL_SOCKET))
             assert plane.hello().state == layout.CONTROL_SERVING
-            before = cpu_s(keeper)
+            at, before = time.monotonic(), cpu_s(keeper)
             await asyncio.sleep(0.3)  # the measured interval
-            assert cpu_s(keeper) - before < 0.1
+            assert cpu_s(keeper) - before < 0.3 * (time.monotonic() - at)
         assert plane.hello().state == layout.CONTROL_SERVING
 
 
