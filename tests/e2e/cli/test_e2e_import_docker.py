@@ -168,6 +168,8 @@ def test_a_container_of_podman_moves(node: Instance) -> None:
 def test_a_busy_database_of_one_gigabyte_stands_still_only_for_the_last_changes(shop: Shop) -> None:
     shop.try_sql("create table big as select n, repeat(md5(n::text), 30) text from generate_series(1, 1000000) n")
     shop.try_sql("create index on big (n); create table seen (n int)")
+    shop.try_sql("vacuum freeze big")  # otherwise autovacuum rewrites the table during the copy
+    shop.try_sql("checkpoint")
     assert int(shop.try_sql("select pg_database_size('postgres')") or 0) > 1_000_000_000
     committed: list[tuple[int, float]] = []  # number and time of each transaction
     is_over = threading.Event()
