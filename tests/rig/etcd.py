@@ -1,14 +1,20 @@
 """A separate etcd for tests, started as by zlayer, but with faster elections."""
 
+import asyncio
+import contextlib
 import functools
+import http.client
+import json
 import os
 import signal
+import ssl
 import subprocess
 from pathlib import Path
 
 import msgspec
 
 from rig.control.pebble import free_ports
+from rig.waiting import DEADLINE_S, wait_until
 from zlayer.config import StoreLimits
 from zlayer.control.members.command_core import MemberFiles, build_command, initial_member
 from zlayer.control.members.credentials import client_tls, make_authority, renew_certificate, write_authority
@@ -27,7 +33,7 @@ LIMITS = StoreLimits()
 @functools.cache
 def program_at(path: str) -> EtcdProgram:
     """Return an etcd program with its version."""
-    output = subprocess.run([path, "--version"], capture_output=True, check=True, text=True, timeout=20).stdout
+    output = subprocess.run([path, "--version"], capture_output=True, check=True, text=True, timeout=DEADLINE_S).stdout
     return EtcdProgram(path, read_version(output))
 
 
@@ -89,19 +95,19 @@ class Etcd:
         """Send SIGTERM and wait until etcd has exited."""
         assert self._process is not None
         self._process.terminate()
-        self._process.wait(timeout=10)
+        self._process.wait(timeout=DEADLINE_S)
         self._process = None
 
     def wait(self) -> int:
         """Wait until etcd has exited, and return its code."""
         assert self._process is not None
-        return self._process.wait(timeout=20)
+        return self._process.wait(timeout=DEADLINE_S)
 
     def kill(self) -> None:
         """Send SIGKILL and wait until etcd has exited."""
         if self._process is not None:
             self._process.kill()
-            self._process.wait(timeout=10)
+            self._process.wait(timeout=DEADLINE_S)
             self._process = None
 
     def line(self, limits: StoreLimits = LIMITS) -> EtcdClient:
@@ -120,6 +126,16 @@ class Etcd:
             await create_store(line, revision=revision)
         finally:
             await line.close()
+        await asyncio.to_thread(wait_until, self._has_cluster_version, "the version of the cluster")
+
+    def _has_cluster_version(self) -> bool:
+        """Return whether another member could start now; otherwise it exits as "incompatible with current running
+        cluster". A new etcd that wins its election before it has started completely decides the version 4 s later."""
+        context = ssl.create_default_context(cafile=self.files.authority)
+        context.load_cert_chain(self.files.chain, self.files.key)
+        with contextlib.closing(http.client.HTTPSConnection(self.place, context=context, timeout=DEADLINE_S)) as line:
+            line.request("GET", "/version")
+            return json.load(line.getresponse())["etcdcluster"] != "not_decided"
 
 
 def _everything() -> pb.Operation:

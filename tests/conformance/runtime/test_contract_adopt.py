@@ -11,6 +11,8 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from rig.seeds import choose_seed
+from rig.waiting import until
 
 from zlayer.base.clock import SteadyClock
 from zlayer.errors import RuntimeFailedError
@@ -27,13 +29,6 @@ def creator(machine, script, *, count=1, command=None):
     return subprocess.Popen(
         words, stdout=subprocess.PIPE, stdin=subprocess.DEVNULL, env={**os.environ, "PYTHONPATH": str(TESTS)}
     )
-
-
-async def until(condition, timeout_s=20):
-    """Poll until the condition holds: another process changes it, and no event reports that."""
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
 
 
 @pytest.fixture
@@ -73,9 +68,7 @@ async def test_logs_go_on_and_are_bounded_after_a_kill(machine, runtime, abandon
 
 
 async def test_a_kill_at_any_moment_leaves_what_list_and_delete_remove(machine, runtime):
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    moments = random.Random(seed)
+    moments = random.Random(choose_seed())
     for _ in range(5):
         with creator(machine, "sleep 1000 & sleep 1000", count=5) as process:
             assert process.stdout.readline() == b"started\n"

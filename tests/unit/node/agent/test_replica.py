@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 from rig.node.agent_rig import FakeEvents, FakeImages, FakeNetwork
+from rig.waiting import DEADLINE_S, until
 
 from zlayer.base.clock import SteadyClock
 from zlayer.base.files import write_atomically
@@ -228,12 +229,6 @@ async def running(machine: Machine, points: Points | None = None) -> AsyncIterat
     finally:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(5):
-        while not condition():  # noqa: ASYNC110  (what is awaited has no event of its own)
-            await asyncio.sleep(0.001)
 
 
 @pytest.fixture
@@ -884,22 +879,26 @@ async def test_a_host_folder_that_does_not_answer_does_not_block_the_event_loop(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Any access to a folder on a dead file server blocks in the kernel."""
-    is_back = threading.Event()
-    monkeypatch.setattr(container_spec, "check_policy", lambda *_, **__: is_back.wait(3))
+    is_back, threads = threading.Event(), []
+
+    def check_policy(*_: object, **__: object) -> None:
+        threads.append(threading.current_thread())
+        if threading.main_thread() not in threads:
+            is_back.wait(DEADLINE_S)
+
+    monkeypatch.setattr(container_spec, "check_policy", check_policy)
     async with running(machine):
-        await until(lambda: machine.status.phase == "creating")
-        begun_at = time.monotonic()
-        await asyncio.sleep(0.05)
-        assert time.monotonic() - begun_at < 1
+        await until(lambda: threads)
         is_back.set()
         await healthy(machine)
+    assert threading.main_thread() not in threads
 
 
 async def test_a_shutdown_stops_a_replica_until_the_next_boot(machine: Machine) -> None:
     async with running(machine):
         await healthy(machine)
         assert machine.replica is not None
-        async with asyncio.timeout(2):
+        async with asyncio.timeout(DEADLINE_S):
             await machine.replica.shut_down()
         assert machine.status.exit is not None
         assert (machine.status.exit.cause, machine.status.message) == ("shut-down", "the machine shut down")

@@ -2,12 +2,10 @@
 
 import contextlib
 import hashlib
-import os
 import select
 import socket
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -21,6 +19,7 @@ from rig.node.dataplane.proxy import (
     route,
     routing,
     running_plane,
+    wait_until,
 )
 from rig.node.dataplane.tcp import (
     Serve,
@@ -36,32 +35,19 @@ from rig.node.dataplane.tcp import (
     tcp_backend,
     tcp_listener,
 )
+from rig.seeds import choose_seed
 
 from zlayer.model.deployment import Balance, Timeouts
 from zlayer.node.dataplane import control
 from zlayer.node.dataplane.snapshot import backend_key
 
 pytestmark = pytest.mark.root
-SEED = int.from_bytes(os.urandom(4), "little")
 MIB = 1 << 20
-
-
-@pytest.fixture(autouse=True)
-def seed() -> None:
-    """Print the seed, which pytest shows for a failed test."""
-    print(f"seed {SEED}")
 
 
 def rss_kib(pid: int) -> int:
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith("VmRSS"))
-
-
-def until(condition: Callable[[], bool], *, within_s: float = CALL_S) -> None:
-    deadline = time.monotonic() + within_s
-    while not condition():
-        assert time.monotonic() < deadline, "it did not become so in time"
-        time.sleep(0.002)  # shared memory has no event to wait for
 
 
 def test_bytes_are_forwarded_in_both_directions(plane: Plane) -> None:
@@ -71,7 +57,7 @@ def test_bytes_are_forwarded_in_both_directions(plane: Plane) -> None:
             for size in (1, 100, 70_000, 3):
                 client.sendall(b"x" * size)
                 assert read_exactly(client, size) == b"x" * size
-        until(lambda: plane.endpoint().open == 0)
+        wait_until(lambda: plane.endpoint().open == 0)
     counts = plane.endpoint()
     assert (counts.bytes_in, counts.bytes_out) == (70_104, 70_104)
 
@@ -87,7 +73,7 @@ def test_open_connections_to_a_backend_are_counted(plane: Plane) -> None:
             assert read_exactly(client, 1) == b"x"
         assert plane.counters.upstream(slot).connections == 3
         clients.close()
-        until(lambda: plane.counters.upstream(slot).connections == 0)
+        wait_until(lambda: plane.counters.upstream(slot).connections == 0)
 
 
 def test_a_client_may_close_its_sending_side_and_read_on(plane: Plane) -> None:
@@ -125,11 +111,12 @@ def test_a_backend_may_close_its_sending_side_and_read_on(plane: Plane) -> None:
 
 def test_bulk_data_arrives_unchanged(plane: Plane) -> None:
     """Pieces from one byte to 256 KiB, so that both copying and splicing are used."""
+    seed = choose_seed()
     total = 16 * MIB if is_sanitized() else 96 * MIB
     got: list[str] = []
 
     def sink_and_source(connection: socket.socket) -> None:
-        sender = threading.Thread(target=lambda: [connection.sendall(piece) for piece in bulk(SEED + 1, total)])
+        sender = threading.Thread(target=lambda: [connection.sendall(piece) for piece in bulk(seed + 1, total)])
         sender.start()
         got.append(digest_of(received(connection)))
         sender.join(CALL_S)
@@ -139,7 +126,7 @@ def test_bulk_data_arrives_unchanged(plane: Plane) -> None:
         with dial(plane.port) as client:
 
             def send() -> None:
-                for piece in bulk(SEED, total):
+                for piece in bulk(seed, total):
                     client.sendall(piece)
                 client.shutdown(socket.SHUT_WR)
 
@@ -147,13 +134,14 @@ def test_bulk_data_arrives_unchanged(plane: Plane) -> None:
             sender.start()
             down = digest_of(received(client))
             sender.join(CALL_S)
-    assert down == digest_of(bulk(SEED + 1, total))
-    assert got == [digest_of(bulk(SEED, total))]
+    assert down == digest_of(bulk(seed + 1, total))
+    assert got == [digest_of(bulk(seed, total))]
 
 
 @pytest.mark.long
 def test_a_slow_reader_slows_down_only_its_own_sender(plane: Plane) -> None:
     """Worker and kernel buffer a limited amount of data for the slow reader, and lose nothing."""
+    seed = choose_seed()
     total, count = 24 * MIB, 8
     sent = [0]
     lock = threading.Lock()
@@ -162,7 +150,7 @@ def test_a_slow_reader_slows_down_only_its_own_sender(plane: Plane) -> None:
         if connection.recv(1) == b"e":
             echo(connection)
             return
-        for piece in bulk(SEED, total):
+        for piece in bulk(seed, total):
             connection.sendall(piece)
             with lock:
                 sent[0] += len(piece)
@@ -187,7 +175,7 @@ def test_a_slow_reader_slows_down_only_its_own_sender(plane: Plane) -> None:
             assert sent[0] < total * count
             assert is_sanitized() or rss_kib(plane.hello().worker_pid) - before < count * 1024
             for one in slow:
-                assert digest_of(received(one)) == digest_of(bulk(SEED, total))
+                assert digest_of(received(one)) == digest_of(bulk(seed, total))
 
 
 def test_a_refused_connection_is_retried_on_another_backend(plane: Plane) -> None:
@@ -260,7 +248,7 @@ def test_a_reset_of_the_client_reaches_the_backend(plane: Plane) -> None:
     with tcp_backend(wait) as port:
         serve_tcp(plane, route(backend(port)))
         client = dial(plane.port)
-        until(lambda: plane.backend_state(backend(port))["open"] == 1)
+        wait_until(lambda: plane.backend_state(backend(port))["open"] == 1)
         time.sleep(0.05)
         reset(client)
         assert done.wait(CALL_S)
@@ -281,10 +269,10 @@ def test_a_clients_reset_after_its_fin_reaches_the_backend(plane: Plane) -> None
         client = dial(plane.port)
         client.sendall(b"a long job")
         client.shutdown(socket.SHUT_WR)
-        until(lambda: plane.endpoint().bytes_in == 10)
+        wait_until(lambda: plane.endpoint().bytes_in == 10)
         reset(client)
-        until(lambda: told != [])
-        until(lambda: plane.endpoint().open == 0)
+        wait_until(lambda: told != [])
+        wait_until(lambda: plane.endpoint().open == 0)
     assert told[0] & select.POLLERR
 
 
@@ -364,7 +352,7 @@ def test_five_hundred_concurrent_connections_are_served() -> None:
         for number, client in enumerate(clients):
             assert read_exactly(client, 6) == b"%06d" % number
         stack.close()
-        until(lambda: plane.endpoint().open == 0)
+        wait_until(lambda: plane.endpoint().open == 0)
         assert plane.backend_state(backend(port))["open"] == 0
 
 
@@ -390,7 +378,7 @@ def test_connections_above_the_limit_are_closed() -> None:
                 assert read_exactly(client, 1) == b"x"
             with dial(plane.port) as surplus, contextlib.suppress(ConnectionResetError):
                 assert surplus.recv(1) == b""
-        until(lambda: plane.endpoint().open == 0)
+        wait_until(lambda: plane.endpoint().open == 0)
         with dial(plane.port) as client:
             client.sendall(b"x")
             assert read_exactly(client, 1) == b"x"
@@ -410,6 +398,7 @@ def test_two_ports_are_counted_separately(plane: Plane) -> None:
 
 def test_an_upgraded_connection_transfers_bulk_data_to_a_slow_reader(plane: Plane) -> None:
     """Tunnels are spliced like TCP endpoints."""
+    seed = choose_seed()
     total = (4 if is_sanitized() else 48) * MIB
 
     def upgrade(connection: socket.socket) -> None:
@@ -417,7 +406,7 @@ def test_an_upgraded_connection_transfers_bulk_data_to_a_slow_reader(plane: Plan
         while b"\r\n\r\n" not in head:
             head += connection.recv(1)
         connection.sendall(b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: test\r\n\r\n")
-        sender = threading.Thread(target=lambda: [connection.sendall(piece) for piece in bulk(SEED, total)])
+        sender = threading.Thread(target=lambda: [connection.sendall(piece) for piece in bulk(seed, total)])
         sender.start()
         digest = digest_of(received(connection))
         sender.join(60)
@@ -433,7 +422,7 @@ def test_an_upgraded_connection_transfers_bulk_data_to_a_slow_reader(plane: Plan
             assert head.startswith(b"HTTP/1.1 101")
 
             def send() -> None:
-                for piece in bulk(SEED + 1, total):
+                for piece in bulk(seed + 1, total):
                     client.sendall(piece)
                 client.shutdown(socket.SHUT_WR)
 
@@ -448,8 +437,8 @@ def test_an_upgraded_connection_transfers_bulk_data_to_a_slow_reader(plane: Plan
                 whole.update(got)
                 left -= len(got)
             sender.join(60)
-            assert whole.hexdigest() == digest_of(bulk(SEED, total))
-            assert read_all(client).decode() == digest_of(bulk(SEED + 1, total))
+            assert whole.hexdigest() == digest_of(bulk(seed, total))
+            assert read_all(client).decode() == digest_of(bulk(seed + 1, total))
 
 
 def test_held_connections_lose_no_data_when_a_backend_starts(plane: Plane) -> None:
@@ -459,9 +448,9 @@ def test_held_connections_lose_no_data_when_a_backend_starts(plane: Plane) -> No
         for number, client in enumerate(clients):
             client.sendall(bytes([number]) * 1000)
         gone = stack.enter_context(dial(plane.port))
-        until(lambda: plane.endpoint().held_open == 6)
+        wait_until(lambda: plane.endpoint().held_open == 6)
         reset(gone)
-        until(lambda: plane.endpoint().held_open == 5)
+        wait_until(lambda: plane.endpoint().held_open == 5)
         serve_tcp(plane, route(holds=True, retries=2))  # another snapshot without a backend
         port = stack.enter_context(tcp_backend(echo))
         serve_tcp(plane, route(backend(port), holds=True))
@@ -474,7 +463,7 @@ def test_a_held_connection_is_reset_if_no_backend_starts_in_time(plane: Plane) -
     serve_tcp(plane, route(holds=True, hold_s=0.2))
     with dial(plane.port) as client, pytest.raises(ConnectionResetError):
         client.recv(1)
-    until(lambda: plane.endpoint().failures.get("hold-timeout") == 1)
+    wait_until(lambda: plane.endpoint().failures.get("hold-timeout") == 1)
     assert plane.endpoint().held_open == 0
 
 
@@ -487,7 +476,7 @@ def test_a_pause_holds_new_connections_and_leaves_open_ones(plane: Plane) -> Non
             serve_tcp(plane, route(backend(port), paused=True))
             with dial(plane.port) as later:
                 later.sendall(b"2")
-                until(lambda: plane.endpoint().held_open == 1)
+                wait_until(lambda: plane.endpoint().held_open == 1)
                 earlier.sendall(b"3")
                 assert read_exactly(earlier, 1) == b"3"
                 serve_tcp(plane, route(backend(port)))
@@ -497,7 +486,7 @@ def test_a_pause_holds_new_connections_and_leaves_open_ones(plane: Plane) -> Non
 def test_a_waiting_connection_is_reset_when_no_backend_is_expected_any_more(plane: Plane) -> None:
     serve_tcp(plane, route(holds=True, hold_s=3600))
     with dial(plane.port) as client:
-        until(lambda: plane.endpoint().held_open == 1)
+        wait_until(lambda: plane.endpoint().held_open == 1)
         serve_tcp(plane, route())
         with pytest.raises(ConnectionResetError):
             client.recv(1)
