@@ -41,7 +41,7 @@ def check_log_flood(app: App, image: str) -> None:
         server.type("deploy", str(file), "--detach")
         server.wait(lambda: any(one["is_ready"] for one in server.replicas("flood/web")), "the writer", 120)
         started_at = time.monotonic()
-        server.wait(lambda: "lines wait for http:" in server.api_checks().get("log export", ""), "the problem", 9)
+        server.wait(lambda: "lines wait for http:" in server.api_checks().get("log export", ""), "the problem")
         assert "log export" in server.zlayer("status", check=False).stdout
         server.kill_server()
         server.start(warm=False)
@@ -51,7 +51,7 @@ def check_log_flood(app: App, image: str) -> None:
         def is_current() -> bool:
             return server.metric("zlayer_log_lines_exported_total") > (time.monotonic() - started_at - 3) * RATE
 
-        server.wait(is_current, "the backlog to be sent", 30)
+        server.wait(is_current, "the backlog to be sent")
         assert "log export" not in server.api_checks()
         before = (_cpu_s(server.server_pid()), time.monotonic())
         time.sleep(MEASURED_S)  # polling the node would add to its CPU time
@@ -60,7 +60,7 @@ def check_log_flood(app: App, image: str) -> None:
         server.start(warm=False)
         server.type("down", "flood", "--yes")
         positions = server.data / "logs" / "unsent" / "positions.json"
-        server.wait(lambda: "flood" not in positions.read_text(), "the rest of the lines", 20)
+        server.wait(lambda: "flood" not in positions.read_text(), "the rest of the lines")
         collector.stop()  # the collector sends its buffered lines before it exits
         records = (one for resource, one in collector.records() if resource.get("service.namespace") == "flood")
         texts = [one.body.string_value for one in records if one.attributes[0].key == "log.iostream"]

@@ -130,7 +130,7 @@ class Server(Instance):
         Path("/run/sshd").mkdir(mode=0o755, exist_ok=True)
         argv = [need("sshd", "openssh-server"), "-D", "-f", str(config), "-E", str(self.base / "sshd.log")]
         self._sshd = subprocess.Popen(self.space.enter(argv), stdin=subprocess.DEVNULL)
-        self.wait(lambda: self.inside("ss", "-Hltn", f"src {address}:22"), "sshd to listen", 20)
+        self.wait(lambda: self.inside("ss", "-Hltn", f"src {address}:22"), "sshd to listen")
 
     def restic(self, version: str) -> Path:
         """Return the program of one of the versions in RESTIC."""

@@ -47,7 +47,7 @@ def test_every_node_runs_replicas_and_every_proxy_reaches_all_of_them(cluster: C
     places = [address.split(".")[2] for address in cluster.server.addresses("shop/web")]
     assert sorted(places) == ["1", "1", "2", "2", "3", "3"]
     for machine in cluster.machines:
-        machine.wait(lambda machine=machine: len(hosts(machine)) == 6, "a turn for all, who begin slowly", 20)
+        machine.wait(lambda machine=machine: len(hosts(machine)) == 6, "a turn for all, who begin slowly")
 
 
 def test_a_proxy_prefers_replicas_on_its_own_node(cluster: Cluster) -> None:
@@ -66,14 +66,14 @@ def test_purges_of_an_operator_and_of_the_app_reach_all_nodes(cluster: Cluster) 
 
     cluster.server.deploy(deployment("lab", web=cached_service("cache.test")))
     for machine in cluster.machines:
-        machine.wait(lambda machine=machine: machine.ask("/", host="cache.test").status == 200, "the route", 20)
+        machine.wait(lambda machine=machine: machine.ask("/", host="cache.test").status == 200, "the route")
     stored = pages()
     assert (len(stored), pages()) == (3, stored)
     assert cluster.server.zlayer("cache", "purge", "lab/web").stdout == "purged on 3 of 3 nodes\n"
     renewed = pages()
     assert not renewed & stored
     cluster.machines[-1].ask("/edit", method="POST", host="cache.test")
-    cluster.server.wait(lambda: not pages() & renewed, "the app's purge on all nodes", 10)
+    cluster.server.wait(lambda: not pages() & renewed, "the app's purge on all nodes")
     assert cluster.server.zlayer("cache", "purge", "lab/web", "--tag", "news").stdout == "purged on 3 of 3 nodes\n"
     cluster.server.zlayer("down", "lab")
 
@@ -196,9 +196,9 @@ def test_every_node_presents_the_certificate_of_the_server(cluster: Cluster) -> 
                 return channel.getpeercert(binary_form=True)
         return None
 
-    expected = cluster.server.wait(lambda: shown(cluster.server), "https to be served", 20)
+    expected = cluster.server.wait(lambda: shown(cluster.server), "https to be served")
     for worker in cluster.workers:
-        worker.wait(lambda worker=worker: shown(worker) == expected, "the same certificate", 10)
+        worker.wait(lambda worker=worker: shown(worker) == expected, "the same certificate")
     cluster.server.zlayer("down", "lab")
 
 
@@ -211,11 +211,11 @@ def test_a_command_on_another_node_stops_when_its_client_is_killed(cluster: Clus
 
     typed = server.spawn("exec", f"shop/web/{there['replica']}", "--", "sleep", "4711")
     try:
-        worker.wait(sleepers, "the command to run", 20)
+        worker.wait(sleepers, "the command to run")
     finally:
         typed.kill()
         typed.wait()
-    worker.wait(lambda: not sleepers(), "the command to end", 20)
+    worker.wait(lambda: not sleepers(), "the command to end")
 
 
 def test_a_port_of_a_replica_on_another_node_is_forwarded(cluster: Cluster) -> None:
@@ -242,7 +242,7 @@ def test_a_request_to_any_node_wakes_a_sleeping_replica_on_another(cluster: Clus
     }
     server.deploy(deployment("nap", **sleepers))
     for name in sleepers:
-        server.wait(lambda name=name: server.replicas(f"nap/{name}")[0]["is_asleep"], f"{name} to sleep", 30)
+        server.wait(lambda name=name: server.replicas(f"nap/{name}")[0]["is_asleep"], f"{name} to sleep")
     for name, machine in zip(sleepers, (server, cluster.machines[2]), strict=True):
         assert machine.get("/", host=f"{name}.test")[0] == 200
     server.zlayer("down", "nap")
@@ -264,11 +264,11 @@ def test_restarting_a_killed_server_fails_no_request(cluster: Cluster) -> None:
     before = [containers(machine) for machine in cluster.machines]
     with steady_load(cluster.workers[0], 30) as first, steady_load(cluster.server, 30) as second:
         cluster.server.kill_server()
-        cluster.workers[0].wait(lambda: cluster.workers[0].zlayer("status", check=False).returncode, "the loss", 10)
+        cluster.workers[0].wait(lambda: cluster.workers[0].zlayer("status", check=False).returncode, "the loss")
         cluster.server.start()
         for worker in cluster.workers:
-            worker.wait(lambda worker=worker: not worker.zlayer("status", check=False).returncode, "orders", 10)
-        cluster.server.wait(lambda: min(first.sent, second.sent) > 50, "enough requests", 10)
+            worker.wait(lambda worker=worker: not worker.zlayer("status", check=False).returncode, "orders")
+        cluster.server.wait(lambda: min(first.sent, second.sent) > 50, "enough requests")
     assert (first.failed, second.failed) == (0, 0)
     assert [containers(machine) for machine in cluster.machines] == before
 
@@ -283,7 +283,7 @@ def test_a_restarted_worker_adopts_its_running_containers(cluster: Cluster) -> N
     assert load.failed == 0
     assert containers(worker) == before
     cluster.server.zlayer("scale", "shop/web", "9")
-    worker.wait(lambda: len(hosts(worker, 90)) == 9, "a turn for the new ones, which begin slowly", 20)
+    worker.wait(lambda: len(hosts(worker, 90)) == 9, "a turn for the new ones, which begin slowly")
     cluster.server.zlayer("scale", "shop/web", "6")
 
 
@@ -301,9 +301,9 @@ def test_workers_keep_replicas_that_a_restored_old_state_does_not_know(cluster: 
         path.unlink()
     shutil.copy(backup, server.data / "store.sqlite")
     server.start()
-    worker.wait(lambda: "went back" in worker.zlayer("status", check=False).stdout, "the refusal", 15)
+    worker.wait(lambda: "went back" in worker.zlayer("status", check=False).stdout, "the refusal")
     assert containers(worker) == before
     assert len(hosts(worker)) == 6
     assert "follows its servers again" in worker.zlayer("node", "confirm").stdout
-    worker.wait(lambda: len(containers(worker)) < len(before), "what the servers do not know to end", 20)
+    worker.wait(lambda: len(containers(worker)) < len(before), "what the servers do not know to end")
     assert worker.zlayer("status").returncode == 0

@@ -17,7 +17,7 @@ def test_servers_trust_only_the_new_authority_and_lose_no_data() -> None:
         first, second, third = cluster.machines
         cluster.start_servers(3)
         first.deploy(deployment("shop", web=service(replicas=2)))
-        first.wait(lambda: first.json("cluster", "status")["may_fail"] == 1, "three to vote", 30)
+        first.wait(lambda: first.json("cluster", "status")["may_fail"] == 1, "three to vote")
         before = read_authority(first)
         with steady_load(first, 20) as load:
             second.zlayer("cluster", "rotate-ca")
@@ -36,5 +36,5 @@ def test_servers_trust_only_the_new_authority_and_lose_no_data() -> None:
         for machine in cluster.machines:
             machine.stop_server()
             machine.start()
-        first.wait(lambda: first.json("cluster", "status")["may_fail"] == 1, "all to answer", 30)
+        first.wait(lambda: first.json("cluster", "status")["may_fail"] == 1, "all to answer")
         first.wait(lambda: first.json("cluster", "status")["authority"] == "", "all to forget the former", 60)

@@ -46,7 +46,7 @@ def cluster() -> Iterator[Cluster]:
         first.start()
         for machine in made.workers:
             machine.join_with(made.token("--server"), "--server", "--advertise", machine.address)
-            machine.wait(machine._is_ready, f"{machine.name} to be ready", 30)
+            machine.wait(machine._is_ready, f"{machine.name} to be ready")
         wait_for_all(first)
         yield made
 
@@ -123,11 +123,9 @@ def measure_recovery_s(cluster: Cluster, replicas: int) -> float:
     for."""
     begun = time.monotonic()
     first, *others = cluster.machines
-    first.wait(
-        lambda: first.zlayer("scale", NAME, str(replicas), "--no-wait", check=False).returncode == 0, "scale", 30
-    )
+    first.wait(lambda: first.zlayer("scale", NAME, str(replicas), "--no-wait", check=False).returncode == 0, "scale")
     for machine in (first, *others):
-        machine.wait(lambda machine=machine: count_ready(machine) == replicas, f"{replicas} replicas", 30)
+        machine.wait(lambda machine=machine: count_ready(machine) == replicas, f"{replicas} replicas")
     return time.monotonic() - begun
 
 

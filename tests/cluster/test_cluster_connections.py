@@ -24,7 +24,7 @@ def wait_for_former_listeners(machine: Machine) -> None:
     """Wait until the supervisor has left the containers' port 7000. That of HTTP stays while its client is connected,
     and the former worker keeps its sockets until it exits."""
     supervisor = f"pid={machine.json('proxy', 'status')['keeper']['pid']},"
-    machine.wait(lambda: supervisor not in machine.inside("ss", "-Hltunp", "sport = 7000"), "the listeners' end", 20)
+    machine.wait(lambda: supervisor not in machine.inside("ss", "-Hltunp", "sport = 7000"), "the listeners' end")
 
 
 def test_addresses_and_isolation_across_nodes() -> None:
@@ -85,7 +85,7 @@ def test_waiting_clients_get_an_error_when_their_servers_node_is_given_up() -> N
         second.inside("ip", "link", "set", "lan0", "down")
         first.wait(lambda: first.node_states()[second.name] == "lost", "the loss of the node", 60)
         lost_at = time.monotonic()
-        first.wait(lambda: counts.failures().keys() == set(targets), "errors for both clients", 10)
+        first.wait(lambda: counts.failures().keys() == set(targets), "errors for both clients")
         print(f"errors after {time.monotonic() - lost_at:.1f} s")
 
 

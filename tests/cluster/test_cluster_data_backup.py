@@ -49,7 +49,7 @@ def database_on_a_worker(folder: Path) -> Iterator[Cluster]:
         }
         server.deploy(deployment("shop", db=db))
         create = "create table if not exists orders (n int); select 1"
-        server.wait(lambda: sql(cluster, create) == "1", "the database", 20)
+        server.wait(lambda: sql(cluster, create) == "1", "the database")
         yield cluster
 
 
@@ -66,7 +66,7 @@ def test_a_database_on_a_worker_is_backed_up_and_restored_there(tmp_path: Path) 
         assert "1 table, 1 row" in server.zlayer("backup", "verify", "shop/db").stdout
         sql(cluster, "delete from orders")
         server.zlayer("restore", "shop/db", "--yes")
-        server.wait(lambda: sql(cluster, "select n from orders") == "7", "the restored row", 20)
+        server.wait(lambda: sql(cluster, "select n from orders") == "7", "the restored row")
         assert server.replicas("shop/db")[0]["node"] == "node-2"
         assert (cluster.workers[0].data / "volumes/shop/data").is_dir()
         assert not (server.data / "volumes/shop").exists()

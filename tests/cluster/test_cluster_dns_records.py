@@ -25,18 +25,18 @@ def test_records_follow_the_nodes_that_answer() -> None:
             server.zlayer(*add, piped=names.key_text())
             deployed = server.deploy(shop)
             both = {server.address, worker.address}
-            server.wait(lambda: names.addresses(NEW) == both, "records of both nodes", 30)
+            server.wait(lambda: names.addresses(NEW) == both, "records of both nodes")
 
             assert f"zlayer dns adopt {OLD}" in server.zlayer("dns", "ls").stdout
             assert f"warning: services.web: {OLD} has DNS records" in deployed.stderr
             assert f"zlayer dns adopt {OLD}" in server.zlayer("why", f"http://{OLD}:8080/", check=False).stdout
             assert names.addresses(OLD) == {"127.0.0.1"}
             server.zlayer("dns", "adopt", OLD, "--yes")
-            server.wait(lambda: names.addresses(OLD) == both, "the replaced records", 30)
+            server.wait(lambda: names.addresses(OLD) == both, "the replaced records")
 
             worker.unplug()
             server.wait(lambda: names.addresses(NEW) == {server.address}, "the removal of the dead node", 60)
-            server.wait(lambda: names.addresses(OLD) == {server.address}, "the same for the other host", 10)
+            server.wait(lambda: names.addresses(OLD) == {server.address}, "the same for the other host")
             assert "does not answer" in server.zlayer("events").stdout
 
 
@@ -52,7 +52,7 @@ def test_another_server_removes_the_address_of_the_dead_leader() -> None:
             servers[0].zlayer(*add, piped=names.key_text())
             servers[0].deploy(deployment("shop", web=service("web:v1", endpoints=[endpoint])))
             all_addresses = {server.address for server in servers}
-            servers[0].wait(lambda: names.addresses(NEW) == all_addresses, "records of all nodes", 30)
+            servers[0].wait(lambda: names.addresses(NEW) == all_addresses, "records of all nodes")
             servers[0].wait(lambda: servers[0].cluster_status()["may_fail"] == 1, "one server to be replaceable", 60)
             leader = next(node["name"] for node in servers[0].json("node", "ls") if node["is_leader"])
             dead = next(server for server in servers if server.name == leader)

@@ -84,7 +84,7 @@ def test_drain_names_replicas_that_wait_for_their_data_and_the_command_that_retu
         told = "shop/db/1: stops now; its volume `data` is on node-2 (back after `zlayer node undrain node-2`)"
         assert told in done.stderr
         server.wait(
-            lambda: "zlayer node undrain node-2" in server.zlayer("why", "shop/db", check=False).stdout, "the hint", 20
+            lambda: "zlayer node undrain node-2" in server.zlayer("why", "shop/db", check=False).stdout, "the hint"
         )
 
 

@@ -37,7 +37,7 @@ def test_a_drill_fails_no_request_and_never_drains_the_node_of_a_last_replica() 
         second.join_with(cluster.token("--server"), "--server", "--advertise", second.address)
         worker.join_with(cluster.token())
         for machine in (second, worker):
-            machine.wait(machine._is_ready, f"{machine.name} to be ready", 30)
+            machine.wait(machine._is_ready, f"{machine.name} to be ready")
         first.deploy(deployment("shop", web=service(replicas=3)))
         leader = next(node["name"] for node in first.json("node", "ls") if node["is_leader"])
         with steady_load(second, 20) as load:

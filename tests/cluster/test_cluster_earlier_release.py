@@ -44,5 +44,5 @@ def test_login_rules_are_refused_until_the_last_node_knows_them(tmp_path: Path) 
         guarded = deployment("lab", web=service("web:v1", replicas=2, endpoints=endpoint(auth={"basic": "staging"})))
         server.wait(lambda: server.deploy(guarded, check=False).returncode == 0, "the edition that knows logins", 60)
         for machine in (server, worker):
-            machine.wait(lambda machine=machine: machine.ask("/version").status == 401, "the login", 30)  # type: ignore[misc]
+            machine.wait(lambda machine=machine: machine.ask("/version").status == 401, "the login")  # type: ignore[misc]
             assert machine.ask("/version", login="ann:one").status == 200

@@ -26,7 +26,7 @@ def test_a_node_becomes_the_first_server_and_no_container_restarts() -> None:
         node.kill_server()
         node.start()
         node.wait(
-            lambda: [replica["is_ready"] for replica in node.replicas("shop/web")] == [True] * 3, "three replicas", 20
+            lambda: [replica["is_ready"] for replica in node.replicas("shop/web")] == [True] * 3, "three replicas"
         )
         node.zlayer("down", "shop")
         node.stop_server()

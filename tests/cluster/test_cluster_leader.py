@@ -20,7 +20,7 @@ def measure_scale_s(machine: Machine, replicas: int) -> float:
         told = machine.json("events", "shop/web")
         return [one["at"] for one in told if one["kind"] == "created" and one["at"] > begun]
 
-    return float(min(machine.wait(made, "a replica more", 20))) - begun
+    return float(min(machine.wait(made, "a replica more"))) - begun
 
 
 def leader_of(machine: Machine) -> str:
@@ -36,7 +36,7 @@ def test_the_other_server_takes_over_from_a_killed_or_frozen_leader() -> None:
         assert begun.returncode == 0, begun.stderr
         first.start()
         second.join_with(cluster.token("--server"), "--server", "--advertise", second.address)
-        second.wait(second._is_ready, "the second server to be ready", 30)
+        second.wait(second._is_ready, "the second server to be ready")
         first.deploy(deployment("shop", web=service(replicas=1)))
         for machine in cluster.machines:
             machine.prioritize()
@@ -56,5 +56,5 @@ def test_the_other_server_takes_over_from_a_killed_or_frozen_leader() -> None:
             os.kill(second.server_pid(), signal.SIGCONT)
         measure_scale_s(second, 4)  # the request goes through the former leader
         assert leader_of(second) == first.name
-        second.wait(lambda: len(second.addresses("shop/web")) == 4, "all replicas", 20)
+        second.wait(lambda: len(second.addresses("shop/web")) == 4, "all replicas")
         print(f"decided {killed_s:.1f} s after a kill, {stopped_s:.1f} s after a stop")

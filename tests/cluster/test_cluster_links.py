@@ -38,16 +38,16 @@ def test_a_partition_between_servers_disconnects_no_worker() -> None:
     with cluster_of(4) as cluster:
         cluster.start_servers(3)
         *servers, worker = cluster.machines
-        servers[0].wait(lambda: may_fail(servers[0]) == 1, "three to vote", 30)
+        servers[0].wait(lambda: may_fail(servers[0]) == 1, "three to vote")
         [cut] = (server for server in servers if server.address == followed_server(worker))
         others = [server for server in servers if server is not cut]
         for one in others:
             cut.inside("ip", "route", "add", "blackhole", f"{one.address}/32")
         worker.wait(
-            lambda: followed_server(worker) in {server.address for server in others}, "it to follow another server", 30
+            lambda: followed_server(worker) in {server.address for server in others}, "it to follow another server"
         )
         assert node_state(others[0], "node-4") != "lost"
-        others[0].wait(lambda: node_state(others[0], "node-4") == "ready", "its reports to arrive", 10)
+        others[0].wait(lambda: node_state(others[0], "node-4") == "ready", "its reports to arrive")
 
 
 def test_a_worker_finds_a_server_whose_address_changed() -> None:
@@ -65,11 +65,11 @@ def test_a_server_votes_again_after_its_address_changed() -> None:
     with cluster_of(3) as cluster:
         cluster.start_servers(3)
         first, _, third = cluster.machines
-        first.wait(lambda: may_fail(first) == 1, "three to vote", 30)
+        first.wait(lambda: may_fail(first) == 1, "three to vote")
         third.stop_server()
         third.end_etcd(signal.SIGTERM)
         move(third, "198.51.100.33")
-        first.wait(lambda: may_fail(first) == 0, "its silence", 30)
+        first.wait(lambda: may_fail(first) == 0, "its silence")
         third.extra = []
         third.start(ready=False)
         first.wait(lambda: may_fail(first) == 1, "three to vote again", 45)
@@ -91,9 +91,9 @@ def test_servers_that_all_changed_addresses_restart_from_one_of_them() -> None:
         forced = first.run_on_machine("cluster", "force-leader", "--yes")
         assert forced.returncode == 0, forced.stderr
         first.start()
-        first.wait(lambda: hosts(first) == {first.address}, "its address", 30)
+        first.wait(lambda: hosts(first) == {first.address}, "its address")
         first.zlayer("node", "rm", "node-2", "--yes", "--force")
         token = cluster.token("--server")
         second.join_with(token, "--server", "--advertise", second.address)
-        second.wait(second._is_ready, "the second", 30)
-        first.wait(lambda: hosts(first) == {first.address, second.address}, "both", 30)
+        second.wait(second._is_ready, "the second")
+        first.wait(lambda: hosts(first) == {first.address, second.address}, "both")

@@ -38,5 +38,5 @@ def test_replicas_of_a_lost_node_are_replaced_and_a_singleton_only_after_it_stop
                 signal.pidfd_send_signal(held, 0)
         assert load.failed == 0
         worker.start()
-        worker.wait(lambda: not list((worker.run / "containers").iterdir()), "the replaced ones to end", 30)
+        worker.wait(lambda: not list((worker.run / "containers").iterdir()), "the replaced ones to end")
         assert replica_nodes(server, "shop/web") == ["1"] * 4

@@ -25,15 +25,15 @@ def test_a_lost_server_is_removed_and_the_last_one_continues_alone() -> None:
         first, second, third = cluster.machines
         cluster.start_servers(3)
         first.deploy(deployment("shop", web=service(replicas=1)))
-        first.wait(lambda: first.json("cluster", "status")["may_fail"] == 1, "three to vote", 30)
+        first.wait(lambda: first.json("cluster", "status")["may_fail"] == 1, "three to vote")
 
         third.switch_off()
-        first.wait(lambda: member_states(first).get("node-3") == "silent", "its silence to be noticed", 30)
+        first.wait(lambda: member_states(first).get("node-3") == "silent", "its silence to be noticed")
         first.wait(lambda: node_state(first, "node-3") == "unknown", "its last report to expire", 60)
         first.zlayer("node", "rm", "node-3", "--yes", "--force")
-        first.wait(lambda: member_states(first) == {"node-1": "votes", "node-2": "votes"}, "its member to go", 30)
+        first.wait(lambda: member_states(first) == {"node-1": "votes", "node-2": "votes"}, "its member to go")
         third.start(ready=False)
-        third.wait(lambda: "removed from the cluster" in third.log_end(), "the refusal", 30)
+        third.wait(lambda: "removed from the cluster" in third.log_end(), "the refusal")
 
         second.switch_off()
         refused = first.run_on_machine("cluster", "force-leader", "--yes")
@@ -42,7 +42,7 @@ def test_a_lost_server_is_removed_and_the_last_one_continues_alone() -> None:
         alone = first.run_on_machine("cluster", "force-leader", "--yes")
         assert alone.returncode == 0, alone.stderr
         first.start()
-        first.wait(lambda: member_states(first) == {"node-1": "votes"}, "it to be alone", 30)
+        first.wait(lambda: member_states(first) == {"node-1": "votes"}, "it to be alone")
         first.wait(lambda: node_state(first, "node-2") == "unknown", "the other's last report to expire", 60)
         first.zlayer("node", "rm", "node-2", "--yes", "--force")
         first.zlayer("scale", "shop/web", "2", "--no-wait")
@@ -57,7 +57,7 @@ def test_the_second_of_two_servers_continues_alone() -> None:
         cluster.machines.remove(other)
         cluster.start_servers(2)
         first.deploy(deployment("shop", web=service(replicas=3)))
-        second.wait(lambda: len(second.addresses("shop/web")) == 3, "three replicas", 20)
+        second.wait(lambda: len(second.addresses("shop/web")) == 3, "three replicas")
         pids = {replica["allocation"]: replica["pid"] for replica in second.replicas("shop/web")}
 
         first.switch_off()
@@ -66,7 +66,7 @@ def test_the_second_of_two_servers_continues_alone() -> None:
         assert alone.returncode == 0, alone.stderr
         second.start()
         assert member_states(second) == {"node-2": "votes"}
-        worker.wait(lambda: node_state(second, "node-3") == "ready", "the worker to follow", 30)
+        worker.wait(lambda: node_state(second, "node-3") == "ready", "the worker to follow")
         left = {
             replica["allocation"]: replica["pid"]
             for replica in second.replicas("shop/web")

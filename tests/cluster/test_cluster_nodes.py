@@ -37,10 +37,10 @@ def test_a_removed_machine_is_refused_until_it_joins_again() -> None:
         _leave(cluster)
         worker.stop_server()
         worker.join_with(cluster.token())
-        worker.wait(worker._is_ready, "the node to be ready again", 30)
-        server.wait(lambda: _state(cluster) == "ready", "the server to know it", 15)
+        worker.wait(worker._is_ready, "the node to be ready again")
+        server.wait(lambda: _state(cluster) == "ready", "the server to know it")
         worker.kill_server()
-        server.wait(lambda: _state(cluster) == "unknown", "its silence to be noticed", 30)
+        server.wait(lambda: _state(cluster) == "unknown", "its silence to be noticed")
         refused = server.zlayer("node", "rm", "node-2", "--yes", check=False)
         assert (refused.returncode, "switch it off" in refused.stderr) == (1, True)
         server.zlayer("node", "rm", "node-2", "--yes", "--force")
@@ -71,7 +71,7 @@ def _leave(cluster: Cluster) -> None:
     server, worker = cluster.server, cluster.workers[0]
     assert "node-2 removed" in server.zlayer("node", "rm", "node-2", "--yes").stdout
     assert {replica["node"] for replica in server.replicas("shop/web") if replica["is_ready"]} == {"node-1"}
-    worker.wait(lambda: "removed from the cluster" in worker.zlayer("status", check=False).stdout, "the refusal", 15)
+    worker.wait(lambda: "removed from the cluster" in worker.zlayer("status", check=False).stdout, "the refusal")
 
 
 def _state(cluster: Cluster) -> str:

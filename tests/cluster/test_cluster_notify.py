@@ -61,7 +61,7 @@ def test_the_next_leader_sends_what_the_lost_one_did_not() -> None:
             (replica,) = first.replicas("shop/echo")
             host = next(machine for machine in others if machine.name == replica["node"])
             assert host.ask("/health?status=503", method="POST", address=replica["address4"]).status == 200
-            leader.wait(lambda: leader.metric("zlayer_notify_problems"), "the problem to be stored", 30)
+            leader.wait(lambda: leader.metric("zlayer_notify_problems"), "the problem to be stored")
             leader.switch_off()
             assert hook.messages == []
 

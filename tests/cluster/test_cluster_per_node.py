@@ -23,17 +23,17 @@ def test_each_node_has_one_replica_also_a_node_that_joins_later(tmp_path: Path, 
             (machine.config / "config.yaml").write_text(f"allow_host_path: [{tmp_path}]\n")
         server.start()
         second.join_with(cluster.token())
-        second.wait(second._is_ready, "the second node", 30)
+        second.wait(second._is_ready, "the second node")
         agent = service(scale={"mode": "per_node"}, volumes=volumes)
         server.deploy(deployment("shop", agent=agent))
-        server.wait(lambda: nodes_of(server) == ["node-1", "node-2"], "both nodes", 20)
+        server.wait(lambda: nodes_of(server) == ["node-1", "node-2"], "both nodes")
         third.join_with(cluster.token())
-        server.wait(lambda: nodes_of(server) == ["node-1", "node-2", "node-3"], "the third node", 30)
+        server.wait(lambda: nodes_of(server) == ["node-1", "node-2", "node-3"], "the third node")
         server.zlayer("node", "drain", "node-2")
-        server.wait(lambda: nodes_of(server) == ["node-1", "node-3"], "the others", 20)
+        server.wait(lambda: nodes_of(server) == ["node-1", "node-3"], "the others")
         before = {replica["pid"] for replica in server.replicas("shop/agent")}
         server.zlayer("node", "undrain", "node-2")
-        server.wait(lambda: nodes_of(server) == ["node-1", "node-2", "node-3"], "all nodes", 20)
+        server.wait(lambda: nodes_of(server) == ["node-1", "node-2", "node-3"], "all nodes")
         assert before < {replica["pid"] for replica in server.replicas("shop/agent")}
         server.deploy(deployment("shop", agent=agent | {"env": {"ROLL": "2"}}))
         assert nodes_of(server) == ["node-1", "node-2", "node-3"]
@@ -41,4 +41,4 @@ def test_each_node_has_one_replica_also_a_node_that_joins_later(tmp_path: Path, 
         assert "one replica per node" in refused.stderr
         server.zlayer("stop", "shop/agent")
         server.zlayer("start", "shop/agent")
-        server.wait(lambda: len(nodes_of(server)) == 3, "all nodes again", 20)
+        server.wait(lambda: len(nodes_of(server)) == 3, "all nodes again")

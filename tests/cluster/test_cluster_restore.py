@@ -32,12 +32,12 @@ def join(cluster: Cluster, machine: Machine, *words: str, needs_confirmation: bo
     machine.join_with(cluster.token(*(["--server"] if "--server" in words else [])), *words)
     if needs_confirmation:
         confirm(machine)
-    machine.wait(machine._is_ready, f"{machine.name} to be ready", 30)
+    machine.wait(machine._is_ready, f"{machine.name} to be ready")
 
 
 def confirm(machine: Machine) -> None:
     """Run `zlayer node confirm` as soon as there is something to confirm."""
-    machine.wait(lambda: machine.zlayer("node", "confirm", check=False).returncode == 0, "its doubt", 30)
+    machine.wait(lambda: machine.zlayer("node", "confirm", check=False).returncode == 0, "its doubt")
 
 
 def restore(machine: Machine, file: Path, *more: str) -> str:
@@ -60,7 +60,7 @@ def test_a_further_server_restores_the_state_and_the_others_follow_it() -> None:
         assert len(before) == 4
         first.zlayer("backup", "create")
         for machine in (first, second, third):
-            machine.wait(lambda machine=machine: machine.json("get", "node")["backup_place"], "it to be known", 10)
+            machine.wait(lambda machine=machine: machine.json("get", "node")["backup_place"], "it to be known")
             assert machine.json("get", "node")["backup_place"].startswith("node-1:/")
         file = Path(first.json("backup", "ls")[0]["path"])
         first.deploy(deployment("late", web=service(replicas=4, endpoints=[], health={})))
@@ -70,7 +70,7 @@ def test_a_further_server_restores_the_state_and_the_others_follow_it() -> None:
         assert "To add node-1, node-3 again: zlayer cluster init" in told
         assert "node-4 keep running; to reconnect each, type there: zlayer node confirm" in told
         for machine in (first, third):  # they make no decisions any more, and report the reason
-            why = machine.wait(lambda machine=machine: _store_problem(machine), "its state to count no more", 30)
+            why = machine.wait(lambda machine=machine: _store_problem(machine), "its state to count no more")
             assert f"it was replaced by a backup, which was restored on {second.address}" in why
         second.start(ready=False)
         confirm(second)
@@ -90,7 +90,7 @@ def test_a_further_server_restores_the_state_and_the_others_follow_it() -> None:
         first.stop_server()
         first.uninstall()
         join(cluster, first, "--server", "--advertise", first.address)
-        second.wait(lambda: second.json("cluster", "status")["may_fail"] == 1, "three to vote again", 30)
+        second.wait(lambda: second.json("cluster", "status")["may_fail"] == 1, "three to vote again")
 
 
 def _store_problem(machine: Machine) -> str:
@@ -158,9 +158,7 @@ def test_a_worker_of_several_servers_follows_the_restored_machine(tmp_path: Path
         start_servers(cluster, [first, second])
         join(cluster, worker)
         followed = worker.data / "agent" / "followed.json"
-        worker.wait(
-            lambda: followed.exists() and second.address in followed.read_text(), "both servers to be noted", 30
-        )
+        worker.wait(lambda: followed.exists() and second.address in followed.read_text(), "both servers to be noted")
         key, file = tmp_path / "key", tmp_path / "prod.zlbackup"
         key.write_text(first.zlayer("backup", "key").stdout)
         first.zlayer("backup", "create", "-o", str(file))
@@ -175,9 +173,7 @@ def test_a_worker_of_several_servers_follows_the_restored_machine(tmp_path: Path
         worker.stop_server()
         worker.join_with(cluster.token())
         confirm(worker)
-        new.wait(
-            lambda: {node["name"]: node["state"] for node in new.json("node", "ls")}["node-3"] == "ready", "it", 30
-        )
+        new.wait(lambda: {node["name"]: node["state"] for node in new.json("node", "ls")}["node-3"] == "ready", "it")
 
 
 def test_no_volume_changes_on_a_worker_that_waits_for_node_confirm(tmp_path: Path) -> None:
@@ -201,7 +197,7 @@ def test_no_volume_changes_on_a_worker_that_waits_for_node_confirm(tmp_path: Pat
         server.stop_server()
         restore(server, tmp_path / "state.zlbackup")
         server.start()
-        worker.wait(lambda: "was restored" in worker.zlayer("status", check=False).stdout, "the refusal", 30)
+        worker.wait(lambda: "was restored" in worker.zlayer("status", check=False).stdout, "the refusal")
         server.zlayer("node", "label", "node-1", "disk=ssd")
 
         for words in (
@@ -219,8 +215,8 @@ def test_no_volume_changes_on_a_worker_that_waits_for_node_confirm(tmp_path: Pat
         assert "zlayer node confirm" in worker.zlayer("status", check=False).stdout
 
         worker.zlayer("node", "confirm")
-        server.wait(lambda: server.zlayer("volume", "rm", "old/data", "-y", check=False).returncode == 0, "it", 30)
-        server.wait(lambda: server.zlayer("exec", "shop/web", "--", "true", check=False).returncode == 0, "it", 30)
+        server.wait(lambda: server.zlayer("volume", "rm", "old/data", "-y", check=False).returncode == 0, "it")
+        server.wait(lambda: server.zlayer("exec", "shop/web", "--", "true", check=False).returncode == 0, "it")
         server.zlayer("restore", "shop/web", "--yes", timeout_s=60)
         assert order.read_text() == "7"
         server.zlayer("backup", "verify", "shop/web")

@@ -152,7 +152,7 @@ def restart_etcds(machines: Sequence[Machine], number: signal.Signals = signal.S
     for machine in machines:
         machine.end_etcd(number)
     for machine in machines:
-        machine.wait(lambda machine=machine: machine.etcd_pid() not in {0, *ended}, "another etcd", 30)
+        machine.wait(lambda machine=machine: machine.etcd_pid() not in {0, *ended}, "another etcd")
         machine.wait(lambda machine=machine: votes(machine) == 3, "three to vote", 60)
 
 
@@ -376,7 +376,7 @@ def test_a_slow_name_does_not_delay_names_of_the_first_resolver(site: Site, reco
 
     with running_inside(node, node_programs.answer_names), ThreadPoolExecutor(4) as pool:
         node.inside("mount", "--bind", str(file), "/etc/resolv.conf")
-        node.wait(lambda: ask("git.corp") == ["192.0.2.7"], "the machine's resolvers to be asked", 30)
+        node.wait(lambda: ask("git.corp") == ["192.0.2.7"], "the machine's resolvers to be asked")
         slow = [pool.submit(ask, f"{number}.slow.example") for number in range(40)]
         while not all(client.done() for client in slow):
             asked = time.monotonic()
@@ -444,7 +444,7 @@ def test_a_new_machine_replaces_all_lost_servers_from_a_backup(
         for worker in site.workers:
             worker.stop_server()
             worker.join_with(site.cluster.token())
-            worker.wait(lambda worker=worker: worker.zlayer("node", "confirm", check=False).returncode == 0, "it", 30)
+            worker.wait(lambda worker=worker: worker.zlayer("node", "confirm", check=False).returncode == 0, "it")
         new.wait(lambda: are_ready(new, site.workers), "the workers", 60)
         trial.stop_timer()
     trial.record(
@@ -480,7 +480,7 @@ def test_a_full_store_of_two_servers_accepts_writes_again(pair: Cluster, record_
 
         first.wait(lambda: scale(5), "another replica", 120)
         trial.stop_timer()
-        first.wait(lambda: scale(4), "one replica less", 30)
+        first.wait(lambda: scale(4), "one replica less")
     trial.record(
         record_property,
         "the store is full: 2 GiB",

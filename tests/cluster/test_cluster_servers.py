@@ -93,7 +93,7 @@ def test_an_image_in_the_registry_of_one_server_runs_on_every_node(cluster: Clus
     address = "127.0.0.1:5055"
     registry = start_registry(registry_storage(), second.base / "own.yml", address, second.space.enter([]))
     try:
-        second.wait(lambda: _listens(second, 5055), "the registry", 20)
+        second.wait(lambda: _listens(second, 5055), "the registry")
         app = service(replicas=4, endpoints=endpoint(host="app.test")) | {"image": {"name": f"{address}/zlayer/web:v1"}}
         cluster.server.deploy(deployment("lab", app=app), timeout="60s")
         assert len({replica["node"] for replica in cluster.server.replicas("lab/app")}) == 4
@@ -118,9 +118,9 @@ def test_a_port_changed_on_any_server_changes_on_every_node(cluster: Cluster) ->
     second.stop_server()
     second.start()
     for machine in (first, second, worker):
-        machine.wait(lambda machine=machine: _serves(machine, 8090), f"{machine.name} to follow", 20)
+        machine.wait(lambda machine=machine: _serves(machine, 8090), f"{machine.name} to follow")
     third.start()  # it was stopped, and its settings still contain 8080
-    third.wait(lambda: _serves(third, 8090), "the last one to follow", 20)
+    third.wait(lambda: _serves(third, 8090), "the last one to follow")
     shown = {setting["name"]: setting for setting in third.json("config", "show")}["http_port"]
     assert (shown["value"], shown["origin"]) == (8090, "the cluster")
     assert not _serves(worker, 8080)
@@ -137,7 +137,7 @@ def test_one_of_three_servers_may_fail(cluster: Cluster) -> None:
     first, second, third, worker = cluster.machines
     token = cluster.token(by=third)
     places = {replica["node"]: f"shop/web/{replica['replica']}" for replica in first.replicas("shop/web")}
-    first.wait(lambda: first.json("cluster", "status")["may_fail"] == 1, "three to vote", 30)
+    first.wait(lambda: first.json("cluster", "status")["may_fail"] == 1, "three to vote")
     third.switch_off()
     refused = first.zlayer("exec", places[third.name], "--", "true", check=False)
     assert (refused.returncode, "node node-3 does not answer" in refused.stderr) == (1, True)
@@ -146,15 +146,14 @@ def test_one_of_three_servers_may_fail(cluster: Cluster) -> None:
     first.wait(  # the worker followed the lost server, and now follows another one
         lambda: first.zlayer("exec", places[worker.name], "--", "true", check=False).returncode == 0,
         "the worker to be found",
-        20,
     )
     more = ("scale", "shop/web", "5", "--no-wait")
-    second.wait(lambda: second.zlayer(*more, check=False).returncode == 0, "a leader", 30)
-    second.wait(lambda: len(second.replicas("shop/web")) == 5, "what it decides", 30)
+    second.wait(lambda: second.zlayer(*more, check=False).returncode == 0, "a leader")
+    second.wait(lambda: len(second.replicas("shop/web")) == 5, "what it decides")
     assert first.get(port=8090)[0] == 200
     status = second.zlayer("cluster", "status", check=False)
     assert (status.returncode, "silent" in status.stdout) == (1, True)
     first.zlayer("node", "rm", worker.name, "--yes")
     worker.stop_server()
     worker.join_with(token)  # the server that created the token is down
-    worker.wait(worker._is_ready, "the worker to be ready again", 30)
+    worker.wait(worker._is_ready, "the worker to be ready again")

@@ -37,7 +37,7 @@ def test_a_container_in_its_nodes_network_is_reached_from_other_nodes() -> None:
         del agent["placement"]
         everywhere = agent | {"scale": {"mode": "per_node"}}
         server.deploy(deployment("home", agent=everywhere))
-        server.wait(lambda: len(places(server, "home/agent")) == 2, "one on each node", 30)
+        server.wait(lambda: len(places(server, "home/agent")) == 2, "one on each node")
         server.deploy(
             deployment("home", agent=everywhere | {"env": {"ROLL": "2"}})
         )  # the old replica holds the port until then
@@ -58,6 +58,6 @@ def test_a_service_follows_the_one_whose_network_it_uses() -> None:
         assert [node for node, _ in before] == ["node-2"]
         assert server.get()[0] == 200
         server.zlayer("node", "drain", "node-2")
-        server.wait(lambda: [node for node, _ in places(server, "home/client")] == ["node-1"], "the move", 30)
+        server.wait(lambda: [node for node, _ in places(server, "home/client")] == ["node-1"], "the move")
         assert places(server, "home/client") == places(server, "home/vpn")
         assert server.get()[0] == 200

@@ -42,7 +42,7 @@ def database_with_standby(folder: Path, nodes: int) -> Iterator[Cluster]:
         server = cluster.server
         server.zlayer("node", "cordon", "node-1")
         server.deploy(deployment("shop", db=database(image)))
-        server.wait(lambda: sql(cluster, "create table orders (n int)") == "", "the database", 20)
+        server.wait(lambda: sql(cluster, "create table orders (n int)") == "", "the database")
         if nodes == 2:
             server.zlayer("node", "undrain", "node-1")
         yield cluster
@@ -103,7 +103,7 @@ def test_a_standby_receives_every_row(tmp_path: Path) -> None:
         cluster.server.wait(lambda: sql(cluster, "select count(*) from orders", COPY) == "1000", "the rows", 60)
         refused = cluster.server.zlayer("exec", COPY, "--", "psql", "-c", "insert into orders values (1)", check=False)
         assert "read-only transaction" in refused.stderr
-        cluster.server.wait(lambda: standby_state(cluster) == "streaming", "the next check", 20)
+        cluster.server.wait(lambda: standby_state(cluster) == "streaming", "the next check")
         assert "shop/db: standby on node-1, " in cluster.server.zlayer("status").stdout
         assert "standby on node-1, " in cluster.server.zlayer("describe", "shop/db").stdout
         assert cluster.server.metric("zlayer_standby_streaming") == 1
@@ -116,7 +116,7 @@ def test_the_standby_takes_over_from_a_lost_node_and_gets_a_new_standby(tmp_path
         server, (worker,) = cluster.server, cluster.workers
         server.wait(lambda: standby_state(cluster) == "streaming", "the standby", 60)
         sql(cluster, "insert into orders select generate_series(1, 1000)")
-        server.wait(lambda: sql(cluster, "select count(*) from orders", COPY) == "1000", "the rows", 20)
+        server.wait(lambda: sql(cluster, "select count(*) from orders", COPY) == "1000", "the rows")
         worker.kill_server()
         server.wait(lambda: sql(cluster, "insert into orders values (1001) returning n") == "1001", "the standby", 200)
         assert sql(cluster, "select count(*) from orders") == "1001"
@@ -129,7 +129,6 @@ def test_the_standby_takes_over_from_a_lost_node_and_gets_a_new_standby(tmp_path
         server.wait(
             lambda: [path.name.partition("-")[0] for path in folders.iterdir()] == [".data.former"],
             "the former data",
-            30,
         )
 
 
@@ -156,13 +155,13 @@ def lose_node(cluster: Cluster, number: int, chance: random.Random) -> None:
         kill(cluster, by_name, victim)
     server.wait(lambda: standby_state(cluster) == "streaming", "the standby", 90)
     sql(cluster, f"insert into orders select generate_series({rows - 99}, {rows})")
-    server.wait(lambda: sql(cluster, "select count(*) from orders", COPY) == str(rows), "the rows", 30)
+    server.wait(lambda: sql(cluster, "select count(*) from orders", COPY) == str(rows), "the rows")
     lost = by_name[server.replicas("shop/db")[0]["node"]]
     lost.kill_server()
     lost.simulate_reboot()
     declare = ("node", "lost", lost.name, "--yes")
     assert "shop/db: standby on " in server.zlayer(*declare[:-1], check=False).stderr
-    server.wait(lambda: server.zlayer(*declare, check=False).returncode == 0, "the node to be lost", 30)
+    server.wait(lambda: server.zlayer(*declare, check=False).returncode == 0, "the node to be lost")
     time.sleep(chance.uniform(0, 4))
     state = standby_state(cluster)
     kill(cluster, by_name, victim)
@@ -194,7 +193,7 @@ def test_a_standby_takes_over_from_one_of_several_servers(tmp_path: Path) -> Non
         cluster.start_servers(3)
         server = cluster.server
         server.deploy(deployment("shop", db=database(image) | {"placement": {"nodes": ["node-2", "node-3"]}}))
-        server.wait(lambda: sql(cluster, "create table orders as select generate_series(1, 9)") == "", "the table", 20)
+        server.wait(lambda: sql(cluster, "create table orders as select generate_series(1, 9)") == "", "the table")
         server.wait(lambda: standby_state(cluster) == "streaming", "the standby", 60)
         (replica,) = server.replicas("shop/db")
         lost = next(machine for machine in cluster.machines if machine.name == replica["node"])

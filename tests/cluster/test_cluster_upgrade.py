@@ -28,7 +28,7 @@ def start_nodes(cluster: Cluster) -> None:
     second.join_with(cluster.token("--server"), "--server", "--advertise", second.address)
     worker.join_with(cluster.token())
     for machine in (second, worker):
-        machine.wait(machine._is_ready, f"{machine.name} to be ready", 30)
+        machine.wait(machine._is_ready, f"{machine.name} to be ready")
 
 
 def restart(machine: Machine, program: Path) -> None:
@@ -60,7 +60,7 @@ def test_two_releases_run_side_by_side_until_the_last_node_is_upgraded(tmp_path:
                     restart(second, newer)
                 asked.zlayer("upgrade", "--to", NEXT, "--check")
                 assert edition(first) == KNOWN.newest or machine is worker
-            first.wait(lambda: edition(second) == KNOWN.newest + 1, "the new edition", 10)
+            first.wait(lambda: edition(second) == KNOWN.newest + 1, "the new edition")
             second.deploy(NEW)
             _check_late_downgrade(first, second, worker)
         assert (one.failed, two.failed) == (0, 0)
@@ -78,7 +78,7 @@ def _check_late_downgrade(first: Machine, second: Machine, worker: Machine) -> N
     assert second.server.wait(timeout=60) == 1
     second.server = None
     assert f"zlayer {__version__} is too old for this state" in second.log_end()
-    told = worker.wait(lambda: worker.api_checks().get("server", ""), "the worker's word", 20)
-    worker.wait(lambda: NEXT in worker.api_checks().get("server", ""), f"the refusal, not {told}", 20)
+    told = worker.wait(lambda: worker.api_checks().get("server", ""), "the worker's word")
+    worker.wait(lambda: NEXT in worker.api_checks().get("server", ""), f"the refusal, not {told}")
     message = next(node["message"] for node in first.json("node", "ls") if node["name"] == worker.name)
     assert f"install zlayer {NEXT} on it" in message

@@ -70,7 +70,7 @@ def test_a_service_stays_when_the_disk_of_its_new_node_becomes_full(cluster: Clu
     at_end = f"trap '{fill} of=/data/more 2>/dev/null; exit' TERM; " if moment == "stopped" else ""
     begin = f"test -e /data/first || {fill} of=/data/first 2>/dev/null; date >>/data/starts; "
     here, there = start(cluster, moment, f"{at_end}{begin}touch /tmp/ready; while :; do sleep 0.1; done", "20s")
-    server.wait(lambda: "ready" in server.zlayer("exec", f"{moment}/app", "--", "ls", "/tmp").stdout, "the files", 30)
+    server.wait(lambda: "ready" in server.zlayer("exec", f"{moment}/app", "--", "ls", "/tmp").stdout, "the files")
     folder = there.data / "volumes" / moment
     folder.mkdir(parents=True)
     subprocess.run(
@@ -78,13 +78,13 @@ def test_a_service_stays_when_the_disk_of_its_new_node_becomes_full(cluster: Clu
     )
     move = server.spawn("volume", "move", f"{moment}/data", there.name, stderr=subprocess.PIPE)
     if moment == "running":
-        server.wait(lambda: list_files(there, moment), "the copy", 20)
+        server.wait(lambda: list_files(there, moment), "the copy")
         subprocess.run(there.space.enter(["fallocate", "-l", "40M", str(folder / "other")]), check=True)
     _, errors = move.communicate(timeout=120)
     assert move.returncode == 1
     assert f"volume {moment}/data was not moved; it stays on {here.name}" in errors.decode()
     assert f"the disk is too full for the copy of volume {moment}/data" in errors.decode()
-    server.wait(lambda: server.replicas(f"{moment}/app")[0]["is_ready"], "the service", 30)
+    server.wait(lambda: server.replicas(f"{moment}/app")[0]["is_ready"], "the service")
     assert server.replicas(f"{moment}/app")[0]["node"] == here.name
     starts = server.zlayer("exec", f"{moment}/app", "--", "cat", "/data/starts").stdout.splitlines()
     assert len(starts) == (1 if moment == "running" else 2)
@@ -105,16 +105,16 @@ def test_data_that_only_the_image_declares_moves(cluster: Cluster, tmp_path: Pat
     server.deploy(spec(folder))
     here = server.replicas("base/db")[0]["node"]
     there = next(machine for machine in cluster.machines if machine.name != here)
-    server.wait(lambda: "first" in server.zlayer("logs", "base/db").stdout, "the first start", 20)
+    server.wait(lambda: "first" in server.zlayer("logs", "base/db").stdout, "the first start")
     assert "base/@db/1 moved to" in server.zlayer("volume", "move", "base/@db/1", there.name).stdout
     found = "first\nrows\nold rows\n"
-    server.wait(lambda: server.zlayer("logs", "base/db").stdout.endswith(found), "it to find its data", 20)
+    server.wait(lambda: server.zlayer("logs", "base/db").stdout.endswith(found), "it to find its data")
     server.deploy(spec(folder, edition=2))
     assert [replica["node"] for replica in server.replicas("base/db")] == [there.name]
     assert server.zlayer("logs", "base/db").stdout.endswith(found)
     server.zlayer("down", "base")
     places = [machine.data / "agent/allocations/kept" for machine in cluster.machines]
-    server.wait(lambda: not any(place.exists() and any(place.glob("*/*/")) for place in places), "its removal", 30)
+    server.wait(lambda: not any(place.exists() and any(place.glob("*/*/")) for place in places), "its removal")
 
 
 def test_a_volume_with_a_replica_on_each_node_cannot_move(cluster: Cluster) -> None:
@@ -167,7 +167,7 @@ def test_a_former_copy_comes_back_by_the_listed_command(cluster: Cluster) -> Non
         assert (server.replicas("back/app")[0]["node"], starts()) == (node.name, count)
     (former,) = server.json("volume", "describe", "back/data")["formers"]
     server.zlayer("volume", "rm", "back/data", "--former", former["id"], "--yes")
-    server.wait(lambda: list_files(here, "back") == [], "the former copy to be removed", 20)
+    server.wait(lambda: list_files(here, "back") == [], "the former copy to be removed")
     assert starts() == 13
     server.zlayer("down", "back")
 
@@ -209,13 +209,13 @@ def test_a_service_starts_from_its_regular_copy_when_its_node_is_lost(cluster: C
     assert gap > 1, "the time between the copy and the start"
     worker.start()
     server.wait(lambda: list_files(worker, "spare") == [".data.former"], "the old data to be put aside", 60)
-    server.wait(lambda: len(server.replicas("spare/app")) == 1, "the old replica to be removed", 30)
+    server.wait(lambda: len(server.replicas("spare/app")) == 1, "the old replica to be removed")
     assert server.replicas("spare/app")[0]["node"] == server.name
     server.wait(lambda: ".data.standby" in list_files(worker, "spare"), "a copy on the node that was lost", 60)
     server.zlayer("down", "spare")
     assert ".data.standby" in list_files(worker, "spare"), "copies stay, as their volumes do"
     server.zlayer("volume", "rm", "--yes", "spare/data")
-    server.wait(lambda: not list_files(worker, "spare") + list_files(server, "spare"), "all copies to be removed", 30)
+    server.wait(lambda: not list_files(worker, "spare") + list_files(server, "spare"), "all copies to be removed")
 
 
 @pytest.mark.long
@@ -231,11 +231,11 @@ def test_the_last_copy_of_a_database_is_complete_whatever_is_killed(tmp_path: Pa
         db |= {"endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}], "standby": {"every": "2s"}}
         server.deploy(deployment("shop", db=db))
         server.zlayer("node", "undrain")
-        server.wait(lambda: sql(server, "create table orders (n int primary key, at float)") == "", "the database", 20)
+        server.wait(lambda: sql(server, "create table orders (n int primary key, at float)") == "", "the database")
         sql(server, "create table filler as select md5(random()::text) from generate_series(1, 1000000)")  # 65 MB
         for number in range(rounds):
             writers = [start_writer(server)]
-            server.wait(lambda: sql(server, "select count(*) > 10 from orders") == "t", "some rows", 20)
+            server.wait(lambda: sql(server, "select count(*) > 10 from orders") == "t", "some rows")
             begun = time.time()
             server.wait(lambda since=begun: copied_at(server) > since, "a copy", 60)
             victim = ("worker", "server", "copy", "none")[number % 4]
@@ -255,7 +255,7 @@ def test_the_last_copy_of_a_database_is_complete_whatever_is_killed(tmp_path: Pa
             server.wait(lambda: server.node_states()[worker.name] != "ready", "the node to be lost", 60)
             at = copied_at(server)
             server.zlayer("volume", "move", "shop/data", server.name, "--from-standby", "--yes")
-            server.wait(lambda: sql(server, "select 1") == "1", "the database", 30)
+            server.wait(lambda: sql(server, "select 1") == "1", "the database")
             count, last, newest = sql(server, "select count(*), max(n), max(at) from orders").split("|")
             print(number, victim, f"{count} rows, the last one {at - float(newest):.2f} s before the copy")
             assert count == last

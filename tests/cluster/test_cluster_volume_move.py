@@ -93,7 +93,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             "backup": {"schedule": "never"},
         }
         made.server.deploy(deployment("shop", db=db))
-        made.server.wait(lambda: sql(made, "create table orders (n int)") == "", "the database", 20)
+        made.server.wait(lambda: sql(made, "create table orders (n int)") == "", "the database")
         yield made
 
 
@@ -133,11 +133,11 @@ def assert_complete(cluster: Cluster, writer: Writer) -> None:
 def test_a_volume_moves_with_its_service_and_loses_nothing(cluster: Cluster) -> None:
     here, there = nodes_of(cluster.server, "node-1", "node-2")
     writer = Writer(cluster)
-    cluster.server.wait(lambda: len(writer.confirmed) > 20, "some rows", 20)
+    cluster.server.wait(lambda: len(writer.confirmed) > 20, "some rows")
     moved = cluster.server.zlayer("volume", "move", "shop/data", there)
     assert f"shop/data moved to {there} (shop/db; stopped for " in moved.stdout
     count = len(writer.confirmed)
-    cluster.server.wait(lambda: len(writer.confirmed) > count + 20, "more rows", 20)
+    cluster.server.wait(lambda: len(writer.confirmed) > count + 20, "more rows")
     assert_complete(cluster, writer)
     folders = {machine.name: machine.data / "volumes/shop" for machine in cluster.machines}
     (former,) = cluster.server.json("volume", "describe", "shop/data")["formers"]
@@ -164,10 +164,10 @@ def test_a_cancelled_move_leaves_the_service_where_it_was(cluster: Cluster) -> N
     assert f"moving shop/data from {here} to {there}" in cluster.server.zlayer("status", check=False).stdout
     cancelled = cluster.server.zlayer("volume", "move", "--cancel", "shop/data").stdout
     assert f"was cancelled; it stays on {here}" in cancelled
-    cluster.server.wait(lambda: sql(cluster, "select 1") == "1", "the database", 20)
+    cluster.server.wait(lambda: sql(cluster, "select 1") == "1", "the database")
     assert nodes_of(cluster.server, "node-1", "node-2") == (here, there)
     copies = next(machine for machine in cluster.machines if machine.name == there).data / "volumes/shop"
-    cluster.server.wait(lambda: not (copies / ".data.moving").exists(), "the copy to be removed", 10)
+    cluster.server.wait(lambda: not (copies / ".data.moving").exists(), "the copy to be removed")
 
 
 @pytest.mark.long
@@ -178,10 +178,10 @@ def test_requests_wait_while_a_web_server_moves(cluster: Cluster) -> None:
     here = server.replicas("site/web")[0]["node"]
     there = next(machine.name for machine in cluster.machines if machine.name != here)
     with steady_load(server, 30) as load:
-        server.wait(lambda: load.sent > 10, "some requests", 20)
+        server.wait(lambda: load.sent > 10, "some requests")
         server.zlayer("volume", "move", "site/pages", there)
         sent = load.sent
-        server.wait(lambda: load.sent > sent + 10, "more requests", 20)
+        server.wait(lambda: load.sent > sent + 10, "more requests")
     assert load.failed == 0
     assert server.replicas("site/web")[0]["node"] == there
     server.zlayer("down", "site")

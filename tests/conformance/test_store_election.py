@@ -5,6 +5,7 @@ import contextlib
 from collections.abc import AsyncIterator, Sequence
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.aio import supervise
 from zlayer.base.clock import ManualClock, SteadyClock
@@ -43,7 +44,7 @@ class Process:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator["Process"]:
-        async with asyncio.timeout(20), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(DEADLINE_S), asyncio.TaskGroup() as group:
             cache = group.create_task(self.cache.run())
             leader = group.create_task(supervise("leader", lambda: self.election.hold(self.work), SteadyClock(), LOOP))
             try:

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 from rig.control.pebble import free_ports
 from rig.etcd import Etcd
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.clock import ManualClock
 from zlayer.config import StoreLimits
@@ -47,7 +48,7 @@ def own_etcd(tmp_path: Path) -> Iterator[Etcd]:
 
 
 async def next_of(store: EtcdStore, prefix: str, start: int) -> WatchBatch:
-    async with asyncio.timeout(30), store.watch(prefix, from_revision=start) as batches:
+    async with asyncio.timeout(DEADLINE_S), store.watch(prefix, from_revision=start) as batches:
         return await anext(batches)
 
 
@@ -160,7 +161,7 @@ async def test_acknowledged_writes_survive_a_kill_and_watches_continue(own_etcd:
         kv = await store.get("k")
         assert kv is not None
         assert (kv.value, await store.put("k", b"2", if_revision=2)) == (b"1", True)
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(DEADLINE_S):
             assert (await waiting).events[0].kv.value == b"2"
 
 

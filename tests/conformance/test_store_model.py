@@ -11,6 +11,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.clock import Clock, ManualClock
 from zlayer.config import StoreLimits
@@ -195,7 +196,7 @@ class StoreMachine(RuleBasedStateMachine):
         expected = {revision: changes for revision, changes in expected.items() if changes}
 
         async def run() -> list[WatchBatch]:
-            async with asyncio.timeout(10), self.store.watch(prefix, from_revision=start) as batches:
+            async with asyncio.timeout(DEADLINE_S), self.store.watch(prefix, from_revision=start) as batches:
                 return [await anext(batches) for _ in expected]
 
         received = self.runner.run(run())

@@ -12,6 +12,7 @@ from typing import Any
 
 import apsw
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.clock import ManualClock
 from zlayer.config import StoreLimits
@@ -277,7 +278,7 @@ async def check_whole(store: SqliteStore, done: set[str]) -> None:
     items = (await store.range("")).items
     assert {kv.key for kv in items} == {f"{half}/{name}" for name in done for half in "ab"}
     start = 2
-    async with asyncio.timeout(10), store.watch("", from_revision=start) as batches:
+    async with asyncio.timeout(DEADLINE_S), store.watch("", from_revision=start) as batches:
         received = [await anext(batches) for _ in done]
     assert [batch.revision for batch in received] == list(range(start, start + len(done)))
     assert all(len(batch.events) == 2 for batch in received)
@@ -339,7 +340,7 @@ async def test_a_lock_of_another_tool_is_reported_and_writes_recover(tmp_path: P
             await store.put("a", b"2")
         other.execute("ROLLBACK")
         other.close()
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 try:
                     await store.put("b", b"1")

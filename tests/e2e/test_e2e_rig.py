@@ -5,7 +5,7 @@ from rig.instance import Instance
 from rig.node.cgroups import cgroups_of
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.root, pytest.mark.long]
 
 
 class InterruptedInstance(Instance):

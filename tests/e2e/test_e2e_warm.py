@@ -8,7 +8,7 @@ import pytest
 from rig.instance import ROOT, Instance
 from rig.warm import run_warm
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(60)]
+pytestmark = pytest.mark.root
 
 
 def circumstances(node: Instance) -> dict[str, object]:

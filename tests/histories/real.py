@@ -18,6 +18,7 @@ from typing import Any
 
 from rig.cluster import Cluster, Machine, cluster_of
 from rig.data.postgres import BINARIES, START, write_postgres_image
+from rig.waiting import DEADLINE_S
 
 from histories.rules import KEEP_S, PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_other
 from histories.steps import Step
@@ -232,7 +233,7 @@ class RealWorld:
 
     async def _get(self, path: str) -> Any:
         """Ask the API, and wait while the server restarts."""
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 with contextlib.suppress(OSError):
                     answer = await asyncio.to_thread(self._server.api, "GET", path)

@@ -105,7 +105,7 @@ class Cluster:
         for worker in self.workers:
             worker.join_with(self.token())
         for worker in self.workers:
-            worker.wait(worker._is_ready, f"{worker.name} to be ready", 30)
+            worker.wait(worker._is_ready, f"{worker.name} to be ready")
         return time.monotonic() - begun
 
     def start_servers(self, count: int) -> None:
@@ -118,11 +118,11 @@ class Cluster:
         servers, workers = self.machines[:count], self.machines[count:]
         for machine in servers[1:]:
             machine.join_with(self.token("--server"), "--server", "--advertise", machine.address)
-            machine.wait(machine._is_ready, f"{machine.name} to be ready", 30)
+            machine.wait(machine._is_ready, f"{machine.name} to be ready")
         for machine in workers:
             machine.join_with(self.token(by=servers[-1]))
         for machine in workers:
-            machine.wait(machine._is_ready, f"{machine.name} to be ready", 30)
+            machine.wait(machine._is_ready, f"{machine.name} to be ready")
 
     def token(self, *more: str, by: Machine | None = None) -> str:
         """Create a join token on a server."""

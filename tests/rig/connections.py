@@ -136,12 +136,12 @@ class Counts:
     def failures(self) -> dict[str, object]:
         """Wait until each target has answered again, then return the errors of those that had any."""
         before = {target: counts["ok"] for target, counts in self.read().items() if not target.startswith("waits")}
-        self._node.wait(lambda: all(self.read()[key]["ok"] != ok for key, ok in before.items()), "more answers", 20)
+        self._node.wait(lambda: all(self.read()[key]["ok"] != ok for key, ok in before.items()), "more answers")
         return {target: counts["failed"] for target, counts in self.read().items() if counts["failed"]}
 
     def wait_to_see(self, target: str, answer: str) -> None:
         """Wait until the target's answer starts with this text."""
-        self._node.wait(lambda: str(self.read()[target]["seen"]).startswith(answer), f"{target}: {answer}", 20)
+        self._node.wait(lambda: str(self.read()[target]["seen"]).startswith(answer), f"{target}: {answer}")
 
 
 def seen_from_container(

@@ -118,7 +118,7 @@ class Instance:
         with self.log.open("ab") as log:
             self.server = self._in_space(argv, log, warm=warm)
         if ready:
-            self.wait(self._is_ready, "the node to be ready", 20)
+            self.wait(self._is_ready, "the node to be ready")
 
     def _in_space(self, argv: list[str], output: IO[bytes], *, warm: bool) -> subprocess.Popen[bytes] | WarmProcess:
         if warm and self.program == ROOT and can_be_warm():

@@ -61,7 +61,7 @@ class Minio(App):
 
     def try_features(self) -> None:
         console = f"http://{self.host}:{self.console_port}/"  # opens a moment after the port that the node checks
-        self.server.wait(lambda: "MinIO Console" in self.http.get(console).text, "the console", 20)
+        self.server.wait(lambda: "MinIO Console" in self.http.get(console).text, "the console")
         for key in ODD_KEYS:
             self.s3.put_object(Bucket=BUCKET, Key=key, Body=key.encode())
             presigned = self.s3.generate_presigned_url("get_object", {"Bucket": BUCKET, "Key": key})

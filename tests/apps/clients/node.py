@@ -52,7 +52,7 @@ class NodeRed(App):
     def read(self) -> set[str]:
         labels = {node["label"] for node in self.http.get("/flows").raise_for_status().json() if node["type"] == "tab"}
         for label in labels:  # flows start a moment after the editor's API answers
-            self.server.wait(lambda path=label: self.http.get(f"/{path}").text == path, f"the flow {label}", 10)
+            self.server.wait(lambda path=label: self.http.get(f"/{path}").text == path, f"the flow {label}")
         return labels
 
     def damage(self) -> None:

@@ -383,9 +383,9 @@ class Previews(App):
             return statements if statements and mark in statements[-1] else []
 
         queries: list[str] = []
-        before = self.server.wait(lambda: logged("start"), "the first mark in the log", 10)
+        before = self.server.wait(lambda: logged("start"), "the first mark in the log")
         yield queries
-        after = self.server.wait(lambda: logged("end"), "the last mark in the log", 10)
+        after = self.server.wait(lambda: logged("end"), "the last mark in the log")
         queries += [line for line in after[len(before) :] if "select 'end'" not in line]
 
     def _list_containers(self) -> set[str]:

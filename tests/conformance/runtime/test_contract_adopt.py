@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from rig.seeds import choose_seed
-from rig.waiting import until
+from rig.waiting import DEADLINE_S, until
 
 from zlayer.base.clock import SteadyClock
 from zlayer.errors import RuntimeFailedError
@@ -57,7 +57,7 @@ async def test_a_new_process_finds_runs_in_and_stops_a_container(machine, runtim
 
 async def test_the_exit_code_is_there_though_nobody_lived_to_see_it(machine, runtime, abandoned):
     container_id = abandoned("exit 6")
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         assert (await runtime.wait(container_id)).code == 6
 
 
@@ -123,7 +123,7 @@ async def test_after_a_reboot_containers_are_lost_and_can_be_deleted(machine, ru
     await runtime.start(spec.id)
     after = create_runtime(machine.config, machine.paths, SteadyClock(), boot_id="another boot")
     try:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             ended = await after.wait(spec.id)
         assert (ended.code, ended.reason) == (255, "lost: the machine was restarted")
         (state,) = await after.list()

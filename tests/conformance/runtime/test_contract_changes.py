@@ -6,6 +6,7 @@ import os
 import time
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.errors import ConflictError, RuntimeFailedError
 from zlayer.node.runtime import CommandSpec, Phase, ResourceLimits
@@ -73,7 +74,7 @@ async def code_of_greedy_command(runtime, container):
     command = await runtime.open_command(container, CommandSpec(("sh", "-c", script), has_input=True))
     try:
         os.write(command.input, b"go\n")
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(DEADLINE_S):
             return await command.wait()
     finally:
         await command.end()

@@ -9,6 +9,7 @@ import pytest
 from rig.node.containerd import Containerd
 from rig.node.runtimes import Machine, disk_at
 from rig.seeds import choose_seed
+from rig.waiting import DEADLINE_S
 
 from zlayer.errors import (
     ConflictError,
@@ -113,7 +114,7 @@ async def test_wait_gives_the_exit_of_a_container_that_nobody_watched(machine, r
     spec = machine.sh("exit 5")
     await runtime.create(spec)
     await runtime.start(spec.id)
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         while (await runtime.list())[0].phase is not Phase.STOPPED:  # noqa: ASYNC110 - by looking only, not by wait
             await asyncio.sleep(0.02)
     assert (await runtime.wait(spec.id)).code == 5

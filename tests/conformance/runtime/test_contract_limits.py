@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.root
 MIB = 1 << 20
@@ -57,7 +58,7 @@ async def test_a_fork_bomb_stays_inside_and_ends_with_its_container(machine, run
     spec = machine.sh("bomb() { bomb | bomb & }; while :; do bomb; sleep 0.1; done", pids=48, memory_bytes=128 * MIB)
     await runtime.create(spec)
     await runtime.start(spec.id)
-    async with asyncio.timeout(25):
+    async with asyncio.timeout(DEADLINE_S):
         while (usage := await runtime.usage(spec.id)).forks_refused == 0:
             assert usage.pids <= 48
             await asyncio.sleep(0.01)  # polls a counter of the kernel, which has no event
@@ -99,7 +100,7 @@ async def test_what_it_waits_for_is_told(machine, runtime):
     spec = machine.sh("while :; do :; done", cpu_millicores=20)
     await runtime.create(spec)
     await runtime.start(spec.id)
-    async with asyncio.timeout(25):
+    async with asyncio.timeout(DEADLINE_S):
         while not (usage := await runtime.usage(spec.id)).cpu_pressure:  # noqa: ASYNC110
             await asyncio.sleep(0.1)  # polls: the kernel updates the averages every 2 s without an event
     assert usage.memory_pressure is not None

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 from rig.node.runtimes import LOGGING_KINDS
+from rig.waiting import DEADLINE_S
 
 from zlayer.node.runtime import remove_log
 from zlayer.node.runtime.logs.log_files import is_cut, log_files
@@ -81,7 +82,7 @@ async def test_following_shows_a_line_when_it_is_written(machine, runtime):
     spec = machine.sh("echo early; sleep 60")
     await runtime.create(spec)
     await runtime.start(spec.id)
-    async with asyncio.timeout(20), contextlib.aclosing(runtime.logs(spec.log_path, follow=True)) as lines:
+    async with asyncio.timeout(DEADLINE_S), contextlib.aclosing(runtime.logs(spec.log_path, follow=True)) as lines:
         assert (await anext(lines)).text == "early"
 
 

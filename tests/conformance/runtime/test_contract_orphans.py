@@ -6,6 +6,7 @@ import os
 import subprocess
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.errors import RuntimeFailedError, TimedOutError
 from zlayer.node.runtime import CommandSpec, Size
@@ -108,7 +109,7 @@ async def test_a_container_at_its_limit_of_processes_still_takes_a_command(machi
     await runtime.start(spec.id)
     async with contextlib.aclosing(runtime.logs(spec.log_path, follow=True)) as lines:
         await anext(lines)
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         while (await runtime.usage(spec.id)).pids < 2:  # noqa: ASYNC110 - the container's own doing
             await asyncio.sleep(0.01)
     assert (await runtime.exec(spec.id, ("echo", "hi"), timeout_s=20)).stdout == b"hi\n"
@@ -123,7 +124,7 @@ async def _readable(descriptor):
     ready, loop = asyncio.Event(), asyncio.get_running_loop()
     loop.add_reader(descriptor, ready.set)
     try:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             await ready.wait()
     finally:
         loop.remove_reader(descriptor)

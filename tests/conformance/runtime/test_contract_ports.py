@@ -5,6 +5,7 @@ import contextlib
 import os
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.errors import RuntimeFailedError
 
@@ -35,14 +36,14 @@ async def started(machine, runtime, script):
     spec = machine.sh(script)
     await runtime.create(spec)
     await runtime.start(spec.id)
-    async with asyncio.timeout(20), contextlib.aclosing(runtime.logs(spec.log_path, follow=True)) as lines:
+    async with asyncio.timeout(DEADLINE_S), contextlib.aclosing(runtime.logs(spec.log_path, follow=True)) as lines:
         await anext(lines)
     return spec.id
 
 
 async def until_connected(runtime, container_id, port):
     """Connect repeatedly: a server does not report that it listens."""
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         while True:
             try:
                 return await runtime.open_port(container_id, port)
@@ -56,7 +57,7 @@ async def test_a_port_of_the_containers_loopback_answers(machine, runtime):
     for descriptor in (first.input, first.outputs["stdout"]):
         os.close(descriptor)
     await first.end()
-    async with connected(runtime, container_id, 7007) as (connection, reader), asyncio.timeout(20):
+    async with connected(runtime, container_id, 7007) as (connection, reader), asyncio.timeout(DEADLINE_S):
         rest = memoryview(DATA)
         found = bytearray()
         while len(found) < len(DATA):

@@ -5,6 +5,7 @@ import contextlib
 import os
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.node.runtime import CommandSpec, Size
 
@@ -34,7 +35,7 @@ class Session:
 
     async def see(self, text, stream="stdout"):
         """Read until the text arrives."""
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             while text.encode() not in self._seen[stream]:
                 data = await read(self.command.outputs[stream])
                 assert data, f"ended with {self._seen[stream]!r}"
@@ -43,7 +44,7 @@ class Session:
 
     async def rest(self, stream="stdout"):
         """Read until the end."""
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             while data := await read(self.command.outputs[stream]):
                 self._seen[stream] += data
         return self._seen[stream].decode()
@@ -168,7 +169,7 @@ async def test_a_megabyte_goes_in_and_comes_back(runtime, container):
             while piece := await read(session.command.outputs["stdout"]):
                 found.extend(piece)
 
-        async with asyncio.timeout(25), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(DEADLINE_S), asyncio.TaskGroup() as group:
             group.create_task(take())
             sent = 0
             while sent < len(data):

@@ -226,7 +226,7 @@ def test_a_link_for_other_machines_is_read_only(instance: Instance) -> None:
     instance.extra = ["--api-listen", "127.0.0.1"]
     instance.start()
     # the API listens when its certificate exists
-    instance.wait(lambda: ":3669" in instance.inside("ss", "-ltn"), "the API's port", 20)
+    instance.wait(lambda: ":3669" in instance.inside("ss", "-ltn"), "the API's port")
     link = instance.zlayer("ui", "--anywhere").stdout.strip()
     place, _, token = link.partition("/ui/#token=")
     assert place == "https://127.0.0.1:3669"

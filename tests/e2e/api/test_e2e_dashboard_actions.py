@@ -182,7 +182,7 @@ async def test_logs_of_all_services_are_shown_and_downloaded(shared: Instance, t
                 "[...document.querySelectorAll('button')].find(one => one.innerText === 'Download').click()"
             )
             await result(browser, "The log is downloaded")
-            shared.wait((tmp_path / "talk.log").exists, "the download", 10)
+            shared.wait((tmp_path / "talk.log").exists, "the download")
             assert "b.1 | " in (tmp_path / "talk.log").read_text()
             assert browser.complaints == []
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from rig.instance import Instance
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 REGISTRY = "127.0.0.1:3675/zlayer"
 

@@ -6,7 +6,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import web
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def test_files_and_folders_are_copied_in_and_out(shared: Instance, tmp_path: Path) -> None:

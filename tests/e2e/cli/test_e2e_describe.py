@@ -8,7 +8,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import web
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 GREEDY = """\
 version: v1
@@ -46,14 +46,14 @@ def test_a_fork_bomb_and_a_log_flood_are_limited_and_reported(shared: Instance) 
         (found,) = shared.json("describe", f"greedy/{service}")["services"][0]["instances"]
         return dict(found)
 
-    bomb = shared.wait(lambda: (found := replica("bomb"))["forks_refused"] and found, "refused forks", 20)
+    bomb = shared.wait(lambda: (found := replica("bomb"))["forks_refused"] and found, "refused forks")
     assert bomb["processes"] <= bomb["max_processes"] == 32
-    cut = shared.wait(lambda: (found := replica("chatter")["log"])["is_cut"] and found, "a cut log", 20)  # type: ignore[index]
+    cut = shared.wait(lambda: (found := replica("chatter")["log"])["is_cut"] and found, "a cut log")  # type: ignore[index]
     assert 0 < cut["size_bytes"] <= cut["max_bytes"] == 300_000
     text = shared.zlayer("describe", "greedy").stdout
     assert "forks: reached pids limit 32" in text
     assert "of at most 293Ki; older lines were deleted" in text
-    shared.wait(lambda: replica("busy")["cpu_pressure"], "the next measurement", 20)
+    shared.wait(lambda: replica("busy")["cpu_pressure"], "the next measurement")
     assert re.search(r"waits for +cpu [0-9.]+ % of the time", shared.zlayer("describe", "greedy/busy").stdout)
     assert shared.metric("zlayer_service_pressure_ratio") > 0
     log_bytes = sum(file.stat().st_size for file in {f.stat().st_ino: f for f in logs_of(shared, "chatter")}.values())

@@ -17,7 +17,7 @@ import pytest
 from rig.namespaces import Namespaces
 from rig.node.cgroups import cgroups_of
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 ROOT = Path(__file__).parents[3]
 MOUNTS = "cut -d' ' -f5 /proc/self/mountinfo | sort"

@@ -9,7 +9,7 @@ import pytest
 from rig.instance import Instance
 from rig.warm import WarmProcess
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def deployments(node: Instance) -> list[str]:
@@ -42,7 +42,7 @@ def test_an_interrupted_drill_restores_everything(shared: Instance) -> None:
     with tempfile.TemporaryFile() as output:
         drill = WarmProcess(argv, output=output, inside=shared.space.pid)
         try:
-            shared.wait(lambda: deployments(shared), "the drill to begin", 20)
+            shared.wait(lambda: deployments(shared), "the drill to begin")
             other = shared.run_on_machine("drill", "--step", "proxy", "--yes")
             assert (other.returncode, "another drill is running" in other.stderr) == (1, True)
             drill.send_signal(signal.SIGTERM)

@@ -33,7 +33,7 @@ class Shop:
         database = {"image": IMAGE, "volumes": ["data:/data"], "ports": [f"{PORT}:5432"], "restart": "always"}
         environment = {"POSTGRES_PASSWORD": "pa$$word"}
         docker.compose_up("shop", {"db": {**database, "environment": environment}}, volumes={"data": {}})
-        node.wait(lambda: self.try_sql("select 1"), "the database to start", 30)
+        node.wait(lambda: self.try_sql("select 1"), "the database to start")
 
     def words(self, *more: str) -> list[str]:
         return ["import", "docker", "shop", "--host", self.docker.address, "--out", str(self.out), *more]
@@ -98,7 +98,7 @@ def test_a_database_moves_and_returns_if_the_new_one_fails(shop: Shop) -> None:
     assert failed.returncode == 1, failed.stderr
     assert "shop runs in Docker again" in failed.stderr
     assert shop.is_in_docker()
-    shop.node.wait(lambda: shop.try_sql("insert into rows values (1001) returning n"), "the old database", 20)
+    shop.node.wait(lambda: shop.try_sql("insert into rows values (1001) returning n"), "the old database")
 
     file.write_text(good)
     running = subprocess.Popen(
@@ -109,7 +109,7 @@ def test_a_database_moves_and_returns_if_the_new_one_fails(shop: Shop) -> None:
         assert line
     running.send_signal(signal.SIGKILL)
     running.communicate()
-    shop.node.wait(lambda: shop.try_sql("insert into rows values (1002) returning n"), "the old database", 20)
+    shop.node.wait(lambda: shop.try_sql("insert into rows values (1002) returning n"), "the old database")
 
     moved = shop.switch()
     assert moved.returncode == 0, moved.stderr
@@ -185,7 +185,7 @@ def test_a_busy_database_of_one_gigabyte_stands_still_only_for_the_last_changes(
     try:
         moved = shop.switch()
         count = len(committed)
-        shop.node.wait(lambda: len(committed) > count + 3, "new rows", 30)
+        shop.node.wait(lambda: len(committed) > count + 3, "new rows")
     finally:
         is_over.set()
         writer.join()

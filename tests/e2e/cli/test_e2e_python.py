@@ -13,7 +13,7 @@ from rig.specs import web
 from zlayer.client import ApiError, connect
 from zlayer.errors import DeployFailedError
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def run_example(node: Instance, folder: Path, number: int) -> list[str]:

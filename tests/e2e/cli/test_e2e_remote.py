@@ -20,7 +20,7 @@ from rig.security.issuer import PULL_REQUEST, REQUEST_SECRET, Issuer
 from rig.specs import web
 from rig.waiting import DEADLINE_S
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 @pytest.fixture(scope="module")

@@ -17,7 +17,7 @@ import pytest
 from rig.instance import ROOT, Instance
 from rig.specs import deployment, service, web
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def words(node: Instance, *argv: str) -> list[str]:
@@ -64,7 +64,7 @@ def test_a_command_that_times_out_is_killed_and_exits_with_124(shared: Instance)
     assert (done.returncode, done.stdout) == (124, "up\n")
     assert "did not end in 1 s and was killed" in done.stderr
     listed = lambda: shared.zlayer("exec", "shop/web", "--", "ps").stdout  # noqa: E731
-    shared.wait(lambda: "4322" not in listed(), "the command to be gone", 10)
+    shared.wait(lambda: "4322" not in listed(), "the command to be gone")
 
 
 def test_a_shell_at_a_terminal_follows_its_size_and_ends(shared: Instance) -> None:
@@ -153,7 +153,7 @@ def test_a_command_ends_with_its_caller(shared: Instance) -> None:
         assert child.stdout.readline() == b"up\n"
         child.kill()
     listed = lambda: shared.zlayer("exec", "shop/web", "--", "ps").stdout  # noqa: E731
-    shared.wait(lambda: "4321" not in listed(), "the command to be gone", 10)
+    shared.wait(lambda: "4321" not in listed(), "the command to be gone")
 
 
 def test_a_port_of_a_replica_can_be_forwarded(shared: Instance) -> None:
@@ -223,7 +223,6 @@ def test_an_interactive_run_has_its_own_container_and_leaves_nothing(shared: Ins
             == {("failed", 3), ("failed", 4)}
         ),
         "both ends",
-        20,
     )
 
 
@@ -236,5 +235,5 @@ def test_an_interactive_run_that_loses_its_client_has_failed(shared: Instance) -
         assert client.stdout.readline() == b"up\n"
         client.kill()
     shared.wait(
-        lambda: {one["status"] for one in shared.json("job", "ls", "lab/web")} == {"succeeded", "failed"}, "both", 30
+        lambda: {one["status"] for one in shared.json("job", "ls", "lab/web")} == {"succeeded", "failed"}, "both"
     )

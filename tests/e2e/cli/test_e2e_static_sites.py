@@ -94,7 +94,7 @@ def test_hashed_files_outlast_updates_an_undo_a_prune_and_a_reboot(node: Instanc
     node.kill_server()
     node.simulate_reboot()
     node.start()
-    node.wait(lambda: node.try_get("/") == 200, "the site", 30)
+    node.wait(lambda: node.try_get("/") == 200, "the site")
     assert answering(node) == [3, 4, 5]
 
 

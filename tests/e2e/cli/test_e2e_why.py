@@ -68,12 +68,12 @@ def test_after_a_rollback_the_failed_service_is_first_with_its_last_lines(shared
     broken = service(endpoints=[], health={}, command={"entrypoint": ["sh", "-c", script]}, update=update)
     assert shared.deploy(deployment("trio", **{**good, "web": broken}), check=False).returncode == 1
     text = "trio/web runs the spec of revision 1 again, because revision 2 failed: "
-    shared.wait(functools.partial(says, shared, "trio", text), "the end of the roll-back", 20)
+    shared.wait(functools.partial(says, shared, "trio", text), "the end of the roll-back")
     page = shared.zlayer("why", "trio").stdout
     assert page.startswith(text)
     assert "no database" in page.partition("last lines of trio/web/1 before the roll-back")[2]
     states = lambda: {one["name"]: one["status"] for one in shared.json("get", "services", "trio")}  # noqa: E731
-    shared.wait(lambda: states() == {"cache": "ready", "db": "ready", "web": "rolled-back"}, "the states", 20)
+    shared.wait(lambda: states() == {"cache": "ready", "db": "ready", "web": "rolled-back"}, "the states")
 
 
 def test_each_failure_names_its_own_cause(shared: Instance) -> None:
@@ -85,7 +85,7 @@ def test_each_failure_names_its_own_cause(shared: Instance) -> None:
         assert holder.stdout.readline() == b"held\n"
         shared.deploy(BROKEN, check=False, timeout="1s")
         for target, text in CAUSES.items():
-            shared.wait(functools.partial(says, shared, target, text), f"{target}: {text}", 30)
+            shared.wait(functools.partial(says, shared, target, text), f"{target}: {text}")
         page = shared.zlayer("why", "broken/crash").stdout
         assert page.startswith("broken/crash/1 crashed")
         assert "no database" in page
@@ -106,7 +106,7 @@ def test_the_named_command_enables_what_an_operator_disabled(shared: Instance) -
         assert found["state"] in ("off", "wrong"), found
         assert found["fix"].startswith("zlayer "), found
         shared.zlayer(*found["fix"].split()[1:])
-        shared.wait(lambda: shared.json("why", url)["state"] == "ok", f"{found['fix']} to mend it", 20)
+        shared.wait(lambda: shared.json("why", url)["state"] == "ok", f"{found['fix']} to mend it")
     for target, text in (
         ("nothing", "no deployment"),
         ("shop/db", "its services: web"),

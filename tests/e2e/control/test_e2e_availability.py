@@ -94,12 +94,12 @@ def test_a_killed_control_process_fails_no_request_and_recovers_its_state(node: 
     inside = ["nsenter", "-t", str(min(before.values())), "-m", "-p", "--", "/bin/sh", "-c"]
     subprocess.run([*inside, "echo written-while-it-was-dead > /proc/1/fd/1"], check=True, timeout=10)
     node.start()
-    node.wait(lambda: node.json("get", "deployments")[0]["status"] == "ready", "the status to be right", 20)
+    node.wait(lambda: node.json("get", "deployments")[0]["status"] == "ready", "the status to be right")
     result = load.end()
     assert result.failed == 0, result.text
     assert {replica["container"]: replica["pid"] for replica in node.replicas("shop/web")} == before
     node.zlayer("exec", "shop/web", "--", "sh", "-c", "echo still-logged > /proc/1/fd/1")
-    node.wait(lambda: "still-logged" in node.zlayer("logs", "shop/web").stdout, "logs to go on", 20)
+    node.wait(lambda: "still-logged" in node.zlayer("logs", "shop/web").stdout, "logs to go on")
     assert "written-while-it-was-dead" in node.zlayer("logs", "shop/web").stdout
 
 
@@ -123,7 +123,7 @@ def test_restarts_of_a_node_with_an_advertised_address_cut_no_container_off_its_
         instance.stop_server()
         instance.start()
         count = results().count("answered")
-        instance.wait(lambda count=count: results().count("answered") > count + 10, "more requests", 20)
+        instance.wait(lambda count=count: results().count("answered") > count + 10, "more requests")
     assert "failed" not in results()
 
 
@@ -142,7 +142,7 @@ def test_a_killed_data_plane_process_serves_again(node: Instance, role: str) -> 
     node.deploy(web())
     before = {replica["container"]: replica["pid"] for replica in node.replicas("shop/web")}
     os.kill(node.dataplane_pid(role), signal.SIGKILL)
-    node.wait(lambda: _answers(node), "an answer", 20)
+    node.wait(lambda: _answers(node), "an answer")
     assert {replica["container"]: replica["pid"] for replica in node.replicas("shop/web")} == before
     # The new process also accepts new routing.
     node.zlayer("scale", "shop/web", "3")
@@ -176,13 +176,12 @@ def test_a_reboot_brings_services_back_without_a_command(node: Instance) -> None
     node.wait(
         lambda: all(time.time() - one["started_at"] > long_enough_s for one in node.replicas("shop/web")),
         "replicas that have run for a while",
-        20,
     )
     node.kill_server()
     node.simulate_reboot()
     node.start(warm=False)
-    node.wait(lambda: _answers(node), "an answer after the reboot", 20)
-    node.wait(lambda: node.json("get", "deployments")[0]["status"] == "ready", "readiness after the reboot", 20)
+    node.wait(lambda: _answers(node), "an answer after the reboot")
+    node.wait(lambda: node.json("get", "deployments")[0]["status"] == "ready", "readiness after the reboot")
     assert not before & {replica["container"] for replica in node.replicas("shop/web")}
     wait_for_containers(node, 2)
     # the reboot does not count as a restart of the replicas
@@ -209,7 +208,7 @@ def test_after_a_power_cut_no_replica_is_ready_before_it_runs(node: Instance, is
             return False
         return answer.status == 200 and any(one["is_ready"] for one in json.loads(answer.body)["instances"])
 
-    node.wait(is_ready, "a ready replica", 30)
+    node.wait(is_ready, "a ready replica")
     assert node.get("/")[0] == 200
 
 

@@ -55,7 +55,7 @@ def begin(node: Instance, text: str) -> subprocess.Popen[str]:
     child = subprocess.Popen(
         [*node.command(), *argv], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
     )
-    node.wait(lambda: new(node), "the canary", 30)
+    node.wait(lambda: new(node), "the canary")
     return child
 
 
@@ -69,7 +69,7 @@ def new(node: Instance) -> list[str]:
 def test_a_good_canary_continues_the_rollout(lab: Instance) -> None:
     with Visitors(lab) as visitors:
         child = begin(lab, shop(2))
-        lab.wait(lambda: new(lab), "the canary", 30)
+        lab.wait(lambda: new(lab), "the canary")
         assert len(lab.replicas("lab/echo")) == 3  # all old replicas still serve
         shown, _ = child.communicate(timeout=90)
     assert child.returncode == 0, shown
@@ -133,7 +133,7 @@ def test_undoing_a_waiting_canary_needs_no_decision(lab: Instance) -> None:
 def test_a_canary_ends_at_once_when_a_newer_revision_is_deployed(lab: Instance) -> None:
     faulty = begin(lab, shop(2, hold="1m"))
     mended = begin(lab, shop(3, hold="1m"))
-    lab.wait(lambda: {lab.get("/env?name=N")[1] for _ in range(50)} == {b"1\n", b"3\n"}, "the faulty one to end", 10)
+    lab.wait(lambda: {lab.get("/env?name=N")[1] for _ in range(50)} == {b"1\n", b"3\n"}, "the faulty one to end")
     lab.zlayer("rollout", "promote", "lab")
     for child, status in ((mended, 0), (faulty, 1)):
         shown, _ = child.communicate(timeout=60)
@@ -146,13 +146,13 @@ def test_a_paused_rollout_stops_until_it_is_resumed(shared: Instance) -> None:
     shared.deploy(deployment("lab", echo=service(env={"N": "1"}, replicas=4, update=slow)))
     second = deployment("lab", echo=service(env={"N": "2"}, replicas=4, update=slow))
     shared.zlayer("deploy", str(shared.spec_file(second)), "--detach")
-    shared.wait(lambda: new(shared), "a new replica", 30)
+    shared.wait(lambda: new(shared), "a new replica")
     shared.zlayer("rollout", "pause", "lab")
 
     def revisions() -> list[int]:
         return sorted(one["revision"] for one in shared.replicas("lab/echo"))
 
-    shared.wait(lambda: len(revisions()) == 4, "the rollout to pause", 30)
+    shared.wait(lambda: len(revisions()) == 4, "the rollout to pause")
     held = revisions()
     time.sleep(3)  # an update takes about 1 s for each step: asserts that no step follows
     assert revisions() == held
@@ -167,7 +167,7 @@ def test_a_canary_survives_kills_of_the_control_process(node: Instance) -> None:
     with Visitors(node) as visitors:
         node.zlayer("deploy", str(node.spec_file(shop(2))), "--detach")
         for _ in range(4):
-            node.wait(lambda: new(node), "the canary", 30)
+            node.wait(lambda: new(node), "the canary")
             node.kill_server()
             node.start()
         node.zlayer("rollout", "status", "lab")

@@ -67,7 +67,7 @@ def is_issued(node: Instance, name: str = HOST) -> bool:
 def test_an_https_endpoint_gets_a_real_certificate(node: Instance, pebble: Pebble) -> None:
     node.deploy(deployment("shop", web=web(HOST)))
     node.wait(lambda: is_issued(node), "the certificate", 40)
-    answer = node.wait(lambda: _ok(curl(node, f"https://{HOST}:8443/version", ca=pebble.root_pem())), "a 200", 10)
+    answer = node.wait(lambda: _ok(curl(node, f"https://{HOST}:8443/version", ca=pebble.root_pem())), "a 200")
     assert answer.stdout == "v1\n"
     assert pebble.orders() == 1
     shown = node.zlayer("status").stdout
@@ -92,7 +92,7 @@ def test_tls_alpn_01_is_answered_by_the_data_plane(node: Instance, pebble: Pebbl
         node.wait(lambda: certificate(node).get("failures", 0) >= 1, "HTTP-01 to fail", 40)
         node.zlayer("certificate", "renew", HOST)
         node.wait(lambda: is_issued(node), "the certificate by the other challenge", 40)
-        node.wait(lambda: _ok(curl(node, f"https://{HOST}:8443/version", ca=other.root_pem())), "a 200", 10)
+        node.wait(lambda: _ok(curl(node, f"https://{HOST}:8443/version", ca=other.root_pem())), "a 200")
 
 
 @pytest.mark.long
@@ -116,7 +116,7 @@ def test_addresses_get_certificates_that_curl_accepts(instance: Instance, challe
             host = f"[{address}]" if ":" in address else address
             argv = ["curl", "-sSL", "--noproxy", "*", "--cacert", str(root), f"http://{host}:8080/version"]
             request = partial(subprocess.run, instance.space.enter(argv), capture_output=True, text=True, timeout=20)
-            assert instance.wait(lambda: _ok(request()), "a 200", 10).stdout == "v1\n"  # noqa: B023
+            assert instance.wait(lambda: _ok(request()), "a 200").stdout == "v1\n"  # noqa: B023
         assert "shop/web" in instance.zlayer("why", "https://[2001:db8::7]:8443/version", check=False).stdout
         behind_nat = curl(instance, "https://203.0.113.7:8443/version", "--noproxy", "*", ca=pebble.root_pem())
         assert behind_nat.stdout == "v1\n", behind_nat.stderr
@@ -126,8 +126,8 @@ def test_without_acme_the_certificate_of_the_clusters_ca_is_served(instance: Ins
     instance.extra += ["--https-port", "8443"]
     instance.start()
     instance.deploy(deployment("shop", web=web(HOST)))
-    ca = instance.wait(lambda: _text(instance.zlayer("certificate", "ca", check=False)), "the CA", 20)
-    instance.wait(lambda: _ok(curl(instance, f"https://{HOST}:8443/version", ca=ca)), "a 200", 20)
+    ca = instance.wait(lambda: _text(instance.zlayer("certificate", "ca", check=False)), "the CA")
+    instance.wait(lambda: _ok(curl(instance, f"https://{HOST}:8443/version", ca=ca)), "a 200")
     assert certificate(instance)["state"] == "self-signed"
     assert "acme_agree_terms: true" in certificate(instance)["message"]
     refused = curl(instance, f"https://{HOST}:8443/version")
@@ -140,16 +140,16 @@ def test_a_manual_certificate_is_served_and_can_be_replaced(instance: Instance, 
     first, second = (_own_ca(tmp_path / name, instance) for name in ("one", "two"))
     instance.zlayer("certificate", "add", "shop", "--cert", str(first[1]), "--key", str(first[2]))
     instance.deploy(deployment("shop", web=web(HOST, tls="manual", tls_secret="shop")))
-    instance.wait(lambda: _ok(curl(instance, f"https://{HOST}:8443/version", ca=first[0])), "a 200", 20)
+    instance.wait(lambda: _ok(curl(instance, f"https://{HOST}:8443/version", ca=first[0])), "a 200")
     instance.zlayer("certificate", "add", "shop", "--cert", str(second[1]), "--key", str(second[2]))
-    instance.wait(lambda: _ok(curl(instance, f"https://{HOST}:8443/version", ca=second[0])), "the new one", 20)
+    instance.wait(lambda: _ok(curl(instance, f"https://{HOST}:8443/version", ca=second[0])), "the new one")
 
 
 def test_a_restarted_server_reuses_its_certificate(node: Instance, pebble: Pebble) -> None:
     node.deploy(deployment("shop", web=web(HOST)))
     node.wait(lambda: is_issued(node), "the certificate", 40)
     serial = certificate(node)["serial"]
-    node.wait(lambda: _ok(curl(node, f"https://{HOST}:8443/version", ca=pebble.root_pem())), "it to be served", 10)
+    node.wait(lambda: _ok(curl(node, f"https://{HOST}:8443/version", ca=pebble.root_pem())), "it to be served")
     node.kill_server()
     # served by the data plane alone
     assert curl(node, f"https://{HOST}:8443/version", ca=pebble.root_pem()).stdout == "v1\n"

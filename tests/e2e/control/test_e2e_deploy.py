@@ -12,7 +12,7 @@ from rig.node.cgroups import cgroups_of
 from rig.node.image_rig import build, file, image, layer
 from rig.specs import deployment, echo, service, web
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def test_a_deployed_service_answers_and_down_removes_everything(instance: Instance) -> None:
@@ -26,7 +26,7 @@ def test_a_deployed_service_answers_and_down_removes_everything(instance: Instan
     assert {replica["health"] for replica in instance.replicas("shop/web")} == {"healthy"}
     instance.zlayer("down", "shop")
     assert instance.zlayer("get", "deployments", "-o", "name").stdout == ""
-    instance.wait(lambda: instance.try_get("/") is None, "nobody to listen any more", 5)
+    instance.wait(lambda: instance.try_get("/") is None, "nobody to listen any more")
     instance.stop_server()
     instance.uninstall()
     assert {name: instance.inside(*argv) for name, argv in LOOKS.items()} == before
@@ -92,7 +92,6 @@ def test_a_failed_update_is_rolled_back_while_the_service_answers(shared: Instan
     shared.wait(
         lambda: shared.json("get", "deployments")[0]["status"] in ("rolled-back", "ready"),
         "the roll-back to settle",
-        20,
     )
     assert b"v1" in shared.get("/")[1]
 
@@ -129,16 +128,16 @@ def test_a_failed_deploy_names_the_service_that_failed_and_no_other(shared: Inst
     assert "why: shop.second.1 cannot start: cannot pull 127.0.0.1:3675/zlayer/web:nope" in reason
     assert "\nshop.first.1: " not in done.stderr
     message = "rolled-back (shop.second.1 cannot start"
-    shared.wait(lambda: message in shared.zlayer("status", "shop", check=False).stdout, "the status to say why", 20)
+    shared.wait(lambda: message in shared.zlayer("status", "shop", check=False).stdout, "the status to say why")
 
 
 def test_a_container_over_its_memory_is_reported_with_its_limit(shared: Instance) -> None:
     shared.deploy(echo(resources="{memory: 64Mi}"))
     assert shared.try_get("/alloc?mb=200") in (None, 502)  # the response is lost with the process
-    shared.wait(lambda: any(one["oom_killed"] for one in shared.replicas("lab/echo")), "the OOM report", 20)
+    shared.wait(lambda: any(one["oom_killed"] for one in shared.replicas("lab/echo")), "the OOM report")
     assert "64Mi" in shared.zlayer("events", "lab").stdout
-    shared.wait(lambda: shared.replicas("lab/echo")[0]["restarts"] >= 1, "the restart to be counted", 20)
-    shared.wait(lambda: shared.replicas("lab/echo")[0]["is_ready"], "the next attempt", 20)
+    shared.wait(lambda: shared.replicas("lab/echo")[0]["restarts"] >= 1, "the restart to be counted")
+    shared.wait(lambda: shared.replicas("lab/echo")[0]["is_ready"], "the next attempt")
     assert "before: out of memory: limit 64Mi" in shared.zlayer("status", "lab").stdout
 
 
@@ -181,10 +180,10 @@ def cpu_s(pid: int) -> float:
 def test_exit_codes_and_reasons_are_in_status_and_events(shared: Instance) -> None:
     shared.deploy(echo())
     shared.zlayer("exec", "lab/echo", "--", "sh", "-c", "echo first life > /proc/1/fd/1")
-    shared.wait(lambda: "first life" in shared.zlayer("logs", "lab/echo").stdout, "the log line", 20)
+    shared.wait(lambda: "first life" in shared.zlayer("logs", "lab/echo").stdout, "the log line")
     shared.try_get("/exit?code=7")
-    shared.wait(lambda: shared.replicas("lab/echo")[0]["exit_code"] == 7, "the exit code", 10)
-    shared.wait(lambda: shared.replicas("lab/echo")[0]["is_ready"], "the next attempt", 20)
+    shared.wait(lambda: shared.replicas("lab/echo")[0]["exit_code"] == 7, "the exit code")
+    shared.wait(lambda: shared.replicas("lab/echo")[0]["is_ready"], "the next attempt")
     assert re.search(r" 1 +10[.0-9]+ .*before: exited with code 7, \d+s ago", shared.zlayer("status", "lab").stdout)
     assert "exited with code 7" in shared.zlayer("events", "lab").stdout
     assert "first life" in shared.zlayer("logs", "lab/echo/1", "--previous").stdout
@@ -206,7 +205,7 @@ def test_exec_and_logs_reach_the_replica(shared: Instance) -> None:
     done = shared.zlayer("exec", "shop/web", "--", "sh", "-c", "echo out; echo err >&2; exit 5", check=False)
     assert (done.returncode, done.stdout, done.stderr) == (5, "out\n", "err\n")
     shared.zlayer("exec", "shop/web", "--", "sh", "-c", "echo from-exec > /proc/1/fd/1")
-    shared.wait(lambda: "from-exec" in shared.zlayer("logs", "shop/web").stdout, "the log line", 20)
+    shared.wait(lambda: "from-exec" in shared.zlayer("logs", "shop/web").stdout, "the log line")
 
 
 def test_internal_endpoints_are_reachable_only_in_their_deployment(shared: Instance) -> None:
@@ -231,8 +230,8 @@ def test_a_port_in_use_is_named_and_served_once_it_is_free(node: Instance) -> No
         timed = node.deploy(web(), check=False, timeout="5s")  # an explicit --timeout keeps waiting
         assert timed.returncode == 124
         assert "Address already in use" in timed.stderr
-    node.wait(lambda: node.try_get("/") == 200, "the port to be served", 15)
-    node.wait(lambda: node.json("get", "deployments")[0]["status"] == "ready", "readiness", 10)
+    node.wait(lambda: node.try_get("/") == 200, "the port to be served")
+    node.wait(lambda: node.json("get", "deployments")[0]["status"] == "ready", "readiness")
 
 
 @pytest.mark.long

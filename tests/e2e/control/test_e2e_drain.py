@@ -10,7 +10,7 @@ from rig.page_monitor import PageMonitor
 from rig.specs import deployment, service
 from rig.waiting import DEADLINE_S
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def slow(node: Instance, count: int, seconds: float) -> list["Future[tuple[int | None, float]]"]:
@@ -26,7 +26,7 @@ def slow(node: Instance, count: int, seconds: float) -> list["Future[tuple[int |
     pool = ThreadPoolExecutor(count)
     requests = [pool.submit(ask) for _ in range(count)]
     pool.shutdown(wait=False)
-    node.wait(lambda: node.metric("zlayer_proxy_open_requests") >= count, "the requests to be open", 20)
+    node.wait(lambda: node.metric("zlayer_proxy_open_requests") >= count, "the requests to be open")
     return requests
 
 
@@ -57,7 +57,7 @@ def test_the_last_page_of_a_version_gets_its_script(shared: Instance) -> None:
         shared.wait(lambda: all(open_page() == "/app-2.js" for _ in range(6)), "only new pages", 60)
         assert shared.get("/app-1.js") == (200, b"/app-1.js")
         update.result()
-    shared.wait(lambda: shared.get("/app-1.js")[0] == 404, "the old version to stop", 20)
+    shared.wait(lambda: shared.get("/app-1.js")[0] == 404, "the old version to stop")
 
 
 VOLUME = [{"name": "data", "target": "/data"}]  # writable, so the old replica stops before the new one starts
@@ -98,7 +98,7 @@ def test_slow_requests_finish_during_a_scale_down(shared: Instance) -> None:
     requests = slow(shared, 4, 3)
     shared.zlayer("scale", "lab/echo", "1")
     assert [one.result()[0] for one in requests] == [200] * 4
-    shared.wait(lambda: len(shared.replicas("lab/echo")) == 1, "one replica", 20)
+    shared.wait(lambda: len(shared.replicas("lab/echo")) == 1, "one replica")
 
 
 def test_a_request_beyond_the_drain_time_is_cut(shared: Instance) -> None:
@@ -115,11 +115,11 @@ def test_a_drain_continues_after_a_kill_of_the_control_process(shared: Instance)
     shared.deploy(deployment("lab", echo=service(env={"ROLL": "1"})))
     (asked,) = slow(shared, 1, 5)
     shared.zlayer("deploy", str(shared.spec_file(deployment("lab", echo=service(env={"ROLL": "2"})))), "--detach")
-    shared.wait(lambda: "draining" in shared.zlayer("events", "lab").stdout, "the drain", 10)
+    shared.wait(lambda: "draining" in shared.zlayer("events", "lab").stdout, "the drain")
     shared.kill_server()
     shared.start()
     assert asked.result()[0] == 200
-    shared.wait(lambda: len(shared.replicas("lab/echo")) == 1, "the old replica's end", 10)
+    shared.wait(lambda: len(shared.replicas("lab/echo")) == 1, "the old replica's end")
     assert shared.get("/env?name=ROLL")[1] == b"2\n"
 
 
@@ -127,7 +127,7 @@ def test_a_name_can_be_deployed_again_once_its_deletion_has_finished(shared: Ins
     shared.deploy(deployment("lab", echo=service(env={"ROLL": "1"})))
     (asked,) = slow(shared, 1, 3)
     going = shared.spawn("down", "lab")
-    shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "deleting", "the deletion to begin", 5)
+    shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "deleting", "the deletion to begin")
     again = deployment("lab", echo=service(env={"ROLL": "2"}))
     done = shared.deploy(again, check=False)
     assert done.returncode == 1
@@ -168,7 +168,7 @@ def test_a_deploy_that_only_changes_limits_restarts_nothing(shared: Instance) ->
     shared.deploy(deployment("lab", echo=service(resources={"memory": "100Mi"})))
     (before,) = shared.replicas("lab/echo")
     shared.deploy(deployment("lab", echo=service(resources={"memory": "200Mi", "pids": 50, "cpu": 0.5})))
-    shared.wait(lambda: "without a restart" in shared.zlayer("events", "lab").stdout, "the new limits", 10)
+    shared.wait(lambda: "without a restart" in shared.zlayer("events", "lab").stdout, "the new limits")
     (after,) = shared.replicas("lab/echo")
     assert (after["pid"], after["allocation"]) == (before["pid"], before["allocation"])
-    shared.wait(lambda: shared.replicas("lab/echo")[0]["memory_limit_bytes"] == 200 << 20, "the usage to say so", 20)
+    shared.wait(lambda: shared.replicas("lab/echo")[0]["memory_limit_bytes"] == 200 << 20, "the usage to say so")

@@ -7,7 +7,7 @@ from rig.instance import Instance
 from rig.node.dataplane.tls import Authority
 from rig.specs import deployment, endpoint, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 # Opens its port before it has loaded the app, as gunicorn does
 PROGRAM = """\
@@ -118,7 +118,7 @@ def test_a_new_server_error_fails_the_deploy_although_the_old_version_had_to_sto
     failed = shared.deploy(app(500, volumes=volumes), check=False)
     assert (failed.returncode, "answered 500, unlike revision 1" in failed.stderr) == (1, True), failed
     shared.zlayer("rollout", "undo", "shop")
-    shared.wait(lambda: shared.try_get("/") == 200, "the earlier version", 20)
+    shared.wait(lambda: shared.try_get("/") == 200, "the earlier version")
 
 
 @pytest.mark.long
@@ -147,7 +147,7 @@ def test_a_sleeping_version_is_woken_to_compare_the_answers(shared: Instance) ->
 def test_a_slow_start_is_awaited_across_a_restart_of_the_node(node: Instance) -> None:
     node.deploy(app(404))
     node.zlayer("deploy", str(node.spec_file(app(load_s=15))), "--detach")
-    node.wait(lambda: any("no answer yet" in one["message"] for one in node.replicas("shop/web")), "the request", 20)
+    node.wait(lambda: any("no answer yet" in one["message"] for one in node.replicas("shop/web")), "the request")
     node.kill_server()
     node.start()
     assert node.get("/")[0] == 404
@@ -186,7 +186,7 @@ def test_a_server_error_fails_each_deploy_until_the_app_recovers(shared: Instanc
     assert shared.zlayer("rollout", "status", "shop", check=False).returncode == 1
     assert "but answers with an error" in shared.zlayer("why", "shop", check=False).stdout
     shared.zlayer("exec", "shop/web", "--", "python3", "-c", "open('/tmp/well', 'w')")
-    shared.wait(lambda: not shared.replicas("shop/web")[0]["answer_error"], "the recovery", 20)
+    shared.wait(lambda: not shared.replicas("shop/web")[0]["answer_error"], "the recovery")
     shared.deploy(spec)
     assert "500" not in shared.zlayer("why", "shop").stdout.partition("health")[2].splitlines()[0]
 

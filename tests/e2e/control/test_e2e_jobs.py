@@ -15,7 +15,7 @@ from rig.instance import ROOT, Instance
 from rig.node.image_rig import build, image, layer
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def job(script: str, **more: object) -> dict[str, object]:
@@ -142,7 +142,7 @@ def test_a_run_interrupted_by_a_reboot_is_retried_if_retries_allow_it(node: Inst
     node.deploy(deployment("shop", once=once, again=again))
     for name in ("once", "again"):
         node.zlayer("job", "run", f"shop/{name}")
-    node.wait(lambda: (len(lines(node, "cut")), len(lines(node, "tried"))) == (1, 1), "both to write", 20)
+    node.wait(lambda: (len(lines(node, "cut")), len(lines(node, "tried"))) == (1, 1), "both to write")
     node.stop_server()
     node.simulate_reboot()
     node.start()
@@ -168,24 +168,24 @@ def trigger(node: Instance, wish: str) -> dict[str, Any] | None:
 
 def test_a_cron_runs_on_its_schedule_until_it_is_disabled(shared: Instance) -> None:
     shared.deploy(deployment("shop", tick=job("echo run >> /data/ticks", rtype="cron", schedule="*/2 * * * * *")))
-    shared.wait(lambda: len(lines(shared, "ticks")) >= 2, "two runs", 20)
+    shared.wait(lambda: len(lines(shared, "ticks")) >= 2, "two runs")
     (shown,) = shared.json("cron", "ls")
     assert (shown["name"], shown["schedule"], shown["enabled"]) == ("shop.tick", "*/2 * * * * *", True)
     shared.zlayer("cron", "disable", "shop/tick")
-    shared.wait(lambda: not shared.json("job", "ls", "shop")[0]["open_runs"], "the last run to end", 20)
+    shared.wait(lambda: not shared.json("job", "ls", "shop")[0]["open_runs"], "the last run to end")
     before = shared.json("job", "ls", "shop/tick")
     assert {one["trigger"] for one in before} == {"schedule"}
     assert len({one["scheduled_at"] for one in before}) == len(before)
     number = before[0]["run"] + 1  # the number of the next run, whether scheduled or triggered
     assert shared.zlayer("cron", "trigger", "shop/tick").stdout == f"shop.tick.{number}\n"
-    shared.wait(lambda: len(lines(shared, "ticks")) == number, "the run that was asked for", 20)
+    shared.wait(lambda: len(lines(shared, "ticks")) == number, "the run that was asked for")
 
 
 def test_a_failing_cron_does_not_fail_the_deploys_after_it(shared: Instance) -> None:
     spec = deployment("shop", tick=job("exit 3", rtype="cron", schedule="* * * * * *"))
     shared.deploy(spec)
     ended = lambda: [one["status"] for one in shared.json("job", "ls", "shop/tick")]  # noqa: E731
-    shared.wait(lambda: "failed" in ended(), "a failed run", 20)
+    shared.wait(lambda: "failed" in ended(), "a failed run")
     assert "unchanged at revision 1" in shared.deploy(spec).stderr
     assert shared.zlayer("status", "shop").returncode == 0
 
@@ -200,7 +200,7 @@ def test_each_moment_of_a_schedule_starts_one_run_whenever_serve_is_killed(node:
         node.kill_server()
         node.start()
     node.zlayer("cron", "disable", "shop/tick")
-    node.wait(lambda: not node.json("job", "ls", "shop")[0]["open_runs"], "the last run to end", 20)
+    node.wait(lambda: not node.json("job", "ls", "shop")[0]["open_runs"], "the last run to end")
     runs = node.json("job", "ls", "shop/tick")
     assert len({one["scheduled_at"] for one in runs}) == len(runs) == len(lines(node, "moments")) > 0
     assert {one["status"] for one in runs} == {"succeeded"}
@@ -223,7 +223,7 @@ def test_a_service_waits_for_its_migration(shared: Instance) -> None:
     assert broken.returncode == 1
     assert "migrate has failed: run 2 failed: exited with code 3" in broken.stderr
     assert shared.get("/")[0] == 200
-    shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "rolled-back", "the way back", 20)
+    shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "rolled-back", "the way back")
     assert [one["pid"] for one in shared.replicas("shop/api")] == [api["pid"]]  # the replica was not restarted
     assert len(shared.json("job", "ls", "shop/migrate")) == 2  # a rollback does not run the migration
 
@@ -239,7 +239,7 @@ def test_a_single_command_runs_in_a_new_container_of_a_service(shared: Instance)
         "run", "-d", "shop/web", "--", "sh", "-c", "echo run >> /data/single; echo later"
     ).stdout.strip()
     assert name == "shop.web.2"
-    shared.wait(lambda: shared.zlayer("job", "logs", "shop/web/2", check=False).stdout == "later\n", "its log", 20)
+    shared.wait(lambda: shared.zlayer("job", "logs", "shop/web/2", check=False).stdout == "later\n", "its log")
     assert lines(shared, "single") == ["run"]
     assert [run["status"] for run in shared.json("job", "ls", "shop/web")] == ["succeeded", "failed"]
     assert [one["replicas"] for one in shared.json("get", "services", "shop")] == [1]
@@ -291,7 +291,7 @@ def test_a_single_command_continues_after_ctrl_c(shared: Instance) -> None:
         client.send_signal(signal.SIGINT)
         assert b"continues anyway" in client.stderr.read()
     shared.zlayer("exec", "shop/web", "--", "touch", "/data/go")
-    shared.wait(lambda: runs(shared, "web") == ["succeeded"], "the end of the run", 30)
+    shared.wait(lambda: runs(shared, "web") == ["succeeded"], "the end of the run")
     assert shared.zlayer("job", "logs", "-n", "1", "shop/web").stdout == "30000\n"
 
 

@@ -75,15 +75,15 @@ def test_a_host_that_the_ask_url_approves_gets_a_certificate(instance: Instance,
         def questions() -> list[str]:
             return [line.split("domain=")[1].split()[0] for line in (tmp_path / "asked").read_text().splitlines()]
 
-        first = instance.wait(lambda: _refused(curl(instance, "customer.shops.test")), "the port to listen", 20)
+        first = instance.wait(lambda: _refused(curl(instance, "customer.shops.test")), "the port to listen")
         # curl(1): the handshake failed, because there is no certificate for this name yet
         assert first.returncode == 35
-        instance.wait(lambda: "customer.shops.test" in questions(), "the question", 20)
+        instance.wait(lambda: "customer.shops.test" in questions(), "the question")
         instance.wait(
             lambda: curl(instance, "customer.shops.test", pebble.root_pem()).stdout == "v1\n", "its certificate", 60
         )
         assert curl(instance, "stranger.shops.test").returncode == 35
-        instance.wait(lambda: "stranger.shops.test" in questions(), "the second question", 20)
+        instance.wait(lambda: "stranger.shops.test" in questions(), "the second question")
         assert "no-route" in curl(instance, "elsewhere.test").stdout  # no endpoint has this host
         for number in range(24):
             assert curl(instance, f"s{number}.shops.test").returncode == 35

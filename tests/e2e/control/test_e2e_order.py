@@ -10,7 +10,7 @@ from rig.instance import Instance
 from rig.page_monitor import PageMonitor
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 INNER = [{"name": "http", "protocol": "http", "port": 8080}]
 
@@ -45,7 +45,6 @@ def test_only_dependent_services_wait_for_a_slow_database(shared: Instance) -> N
     shared.wait(
         lambda: "waits until db is healthy" in shared.zlayer("status", "shop", check=False).stdout,
         "the reason in the status",
-        10,
     )
     # unchanged: the command only waits; its deadline of 4 s starts when the replica starts
     shared.deploy(file.read_text())
@@ -103,9 +102,9 @@ def test_services_start_in_order_after_a_reboot(node: Instance) -> None:
     node.stop_server()
     node.simulate_reboot()
     node.start()
-    node.wait(lambda: len(started_at(node, "web")) == 2, "the web service after the reboot", 30)
+    node.wait(lambda: len(started_at(node, "web")) == 2, "the web service after the reboot")
     assert started_at(node, "web")[1] >= healthy_at(node, "db")[1]
-    node.wait(lambda: node.json("get", "deployments")[0]["status"] == "ready", "readiness after the reboot", 20)
+    node.wait(lambda: node.json("get", "deployments")[0]["status"] == "ready", "readiness after the reboot")
 
 
 def test_a_missing_image_leaves_all_services_unchanged(shared: Instance) -> None:
@@ -163,10 +162,10 @@ def test_on_panic_shutdown_keeps_a_crashed_service_stopped_until_restarted(share
     web = service("web:v1", endpoints=[], health={}, command=brief, errors={"on_panic": {"action": "shutdown"}})
     web["volumes"] = [{"name": "data", "target": "/data"}]
     shared.deploy(deployment("shop", web=web))
-    shared.wait(lambda: "zlayer restart shop/web" in shared.zlayer("status", "shop", check=False).stdout, "a word", 20)
+    shared.wait(lambda: "zlayer restart shop/web" in shared.zlayer("status", "shop", check=False).stdout, "a word")
     assert len(started_at(shared, "web")) == 1
     shared.zlayer("restart", "shop/web")
-    shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "ready", "the restart", 20)
+    shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "ready", "the restart")
 
 
 def kills(count: int) -> Iterator[float]:

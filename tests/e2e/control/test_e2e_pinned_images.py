@@ -32,7 +32,7 @@ def shop() -> str:
 @pytest.mark.long
 def test_a_broken_image_under_the_same_tag_never_replaces_the_good_one(node: Instance) -> None:
     def serves(page: str) -> None:
-        node.wait(lambda: node.get()[1] == page.encode(), f"the page {page}", 30)
+        node.wait(lambda: node.get()[1] == page.encode(), f"the page {page}")
 
     push(node, "good")
     node.deploy(shop())
@@ -44,9 +44,7 @@ def test_a_broken_image_under_the_same_tag_never_replaces_the_good_one(node: Ins
 
     (replica,) = [one for one in node.replicas("shop/web") if one["phase"] == "running"]
     os.kill(replica["pid"], signal.SIGKILL)
-    node.wait(
-        lambda: [one["attempt"] for one in node.replicas("shop/web")] == [replica["attempt"] + 1], "a restart", 30
-    )
+    node.wait(lambda: [one["attempt"] for one in node.replicas("shop/web")] == [replica["attempt"] + 1], "a restart")
     serves("good")
     node.stop_server()
     node.simulate_reboot()
@@ -62,7 +60,7 @@ def test_a_broken_image_under_the_same_tag_never_replaces_the_good_one(node: Ins
     node.zlayer("rollout", "undo", "shop")
     serves("good")
     node.zlayer("scale", "shop/web", "2")
-    node.wait(lambda: node.json("get", "services", "shop")[0]["replicas"] == 2, "a second replica", 30)
+    node.wait(lambda: node.json("get", "services", "shop")[0]["replicas"] == 2, "a second replica")
     assert {node.get()[1] for _ in range(8)} == {b"good"}
     changed = node.zlayer("rollout", "history", "shop").stdout
     assert "web.image: sha256:" in changed

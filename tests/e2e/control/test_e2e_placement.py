@@ -5,7 +5,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import web
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def test_a_replica_waits_for_a_node_with_its_label(shared: Instance) -> None:
@@ -16,9 +16,9 @@ def test_a_replica_waits_for_a_node_with_its_label(shared: Instance) -> None:
     found = shared.json("why", "shop/web")
     assert found["cause"] == "shop/web/1 has no node: node-1 lacks label disk=ssd"
     shared.zlayer("node", "label", "disk=ssd")
-    shared.wait(lambda: shared.json("why", "shop/web")["state"] == "ok", "the replica to be placed", 20)
+    shared.wait(lambda: shared.json("why", "shop/web")["state"] == "ok", "the replica to be placed")
     shared.deploy(text.replace("web:v1", "web:v2"))  # v2 may run on the same node as v1 during the update
     shared.zlayer("scale", "shop/web", "2", "--no-wait")
     reason = "each replica needs its own node"
-    shared.wait(lambda: reason in shared.json("why", "shop/web")["cause"], reason, 20)
+    shared.wait(lambda: reason in shared.json("why", "shop/web")["cause"], reason)
     shared.zlayer("node", "label", "disk-")

@@ -10,7 +10,7 @@ from rig.specs import deployment, endpoint, service
 
 from zlayer.config import ImageLimits
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 UPDATE = {"min_healthy_time": "0s"}
 BRIEF = UPDATE | {"healthy_deadline": "2s"}  # for revisions that fail: on a busy machine, good ones need longer
@@ -48,7 +48,7 @@ def test_a_wrong_update_never_interrupts_a_database(shared: Instance) -> None:
             file = deployment("lab", echo=service(**{"update": UPDATE, **DATABASE} | mistake))
             done = shared.zlayer("deploy", str(shared.spec_file(file)), check=False)
             assert (done.returncode, told in done.stderr) == (1, True), done.stderr
-            shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "rolled-back", "the way back", 15)
+            shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "rolled-back", "the way back")
         assert page.failed == 0, shared.zlayer("events", "lab").stdout
         assert pid in [replica["pid"] for replica in shared.replicas("lab/echo")]
     wait_for_containers(shared, 1)
@@ -60,7 +60,7 @@ def test_a_revision_that_never_becomes_healthy_is_rolled_back(shared: Instance) 
     done = shared.deploy(echo(2, update=BRIEF, health={"interval": "200ms", "check": check}), check=False)
     assert done.returncode == 1
     assert "answered 500" in done.stderr
-    shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "rolled-back", "the way back", 15)
+    shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "rolled-back", "the way back")
     assert shared.get("/env?name=N")[1] == b"1\n"
     wait_for_containers(shared, 1)
     assert "answered 500" in shared.zlayer("events", "lab").stdout
@@ -79,7 +79,7 @@ def test_an_impossible_rollback_explains_why(shared: Instance) -> None:
     def is_failed() -> bool:
         return "failed" in {one["status"] for one in shared.json("get", "deployments") if one["name"] == "lab"}
 
-    shared.wait(is_failed, "the roll to fail", 30)
+    shared.wait(is_failed, "the roll to fail")
     for output in (shared.zlayer("status", "lab", check=False).stdout, shared.zlayer("events", "lab").stdout):
         assert "roll-back to the earlier revision is not possible: " in output
         assert "one.test" in output
@@ -100,7 +100,7 @@ def test_a_wrong_check_or_port_does_not_affect_running_replicas(shared: Instance
         assert shared.get("/")[0] == 200
         return bool(shared.json("get", "deployments")[0]["status"] == "rolled-back")
 
-    shared.wait(is_taken_back, "the way back", 15)
+    shared.wait(is_taken_back, "the way back")
     assert before <= {one["allocation"] for one in shared.replicas("lab/echo") if one["is_ready"]}
 
 
@@ -135,7 +135,7 @@ def test_down_cancels_a_hanging_pull(shared: Instance) -> None:
         silent.listen()
         file = deployment("lab", echo=service() | {"image": {"name": "127.0.0.1:3699/never/comes:v1"}})
         shared.zlayer("deploy", str(shared.spec_file(file)), "--detach")
-        shared.wait(lambda: shared.replicas("lab/echo")[0]["phase"] == "pulling", "the pull", 20)
+        shared.wait(lambda: shared.replicas("lab/echo")[0]["phase"] == "pulling", "the pull")
         began = time.monotonic()
         shared.zlayer("down", "lab")
         assert time.monotonic() - began < ImageLimits().stall_timeout_s  # the pull did not end by its timeout
@@ -169,7 +169,7 @@ def test_running_services_resolve_the_name_of_a_new_service(shared: Instance) ->
     shared.deploy(deployment("lab", echo=service(), later=later))
     script = "import urllib.request as u; print(u.urlopen('http://later:8080/version', timeout=5).read())"
     seen = shared.wait(
-        lambda: shared.zlayer("exec", "lab/echo", "--", "python3", "-c", script, check=False).stdout, "the name", 5
+        lambda: shared.zlayer("exec", "lab/echo", "--", "python3", "-c", script, check=False).stdout, "the name"
     )
     assert "v1" in seen
 
@@ -188,11 +188,11 @@ def test_a_revision_without_replicas_is_checked_when_its_first_replica_starts(sh
     manual = {"scale": {"mode": "manual"}, "update": UPDATE}
     shared.deploy(deployment("lab", echo=service(**manual)))
     shared.zlayer("scale", "lab/echo", "1")
-    shared.wait(lambda: shared.try_get("/") == 200, "the first replica", 20)
+    shared.wait(lambda: shared.try_get("/") == 200, "the first replica")
     shared.zlayer("scale", "lab/echo", "0")
     shared.deploy(deployment("lab", echo=service(**manual, command={"entrypoint": ["/no/such/program"]})))
     shared.zlayer("scale", "lab/echo", "1", check=False)
-    shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "rolled-back", "the way back", 20)
+    shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "rolled-back", "the way back")
     assert shared.get("/")[0] == 200
 
 

@@ -31,7 +31,6 @@ def changes(node: Instance) -> list[str]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(90)
 def test_requests_add_a_replica_and_status_explains_it(node: Instance) -> None:
     deployed(node, {"min": 1, "max": 2, "targets": {"rps": 5}})
     with steady_load(node, 30) as load:

@@ -11,7 +11,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import web
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 PASSWORD = secrets.token_hex(8)  # random: no other test on the machine uses this value
 ENV = (

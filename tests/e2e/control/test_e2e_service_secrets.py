@@ -16,7 +16,7 @@ from rig.instance import Instance
 from rig.node.containerd import Containerd
 from rig.specs import web
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 FILES = "[{target: /run/key, secret: tls/key, mode: 0440}, {target: /etc/motd, content: 'hello ${S:tls/key}'}]"
 ENV = '{DB_PASSWORD: $S:db-password, OF_NODE: $E:OF_NODE, URL: "db://${E:OF_NODE}:${S:db-password}@db"}'
@@ -55,7 +55,7 @@ def uses_secrets(node: Instance, disks: Iterable[Path]) -> None:
     done.append(node.zlayer("secret", "rotate", "db-password", piped=second))
     assert "shop/web" in done[-1].stdout
     echo = ("exec", "shop/web", "--", "sh", "-c", "echo $DB_PASSWORD")  # fails in an old replica that is just ending
-    node.wait(lambda: node.zlayer(*echo, check=False).stdout == f"{second}\n", "the new value", 20)
+    node.wait(lambda: node.zlayer(*echo, check=False).stdout == f"{second}\n", "the new value")
     done.append(node.zlayer("keys", "rotate"))
     done.append(node.zlayer("secret", "rm", "-y", "db-password", check=False))
     assert (done[-1].returncode, "shop/web" in done[-1].stderr) == (1, True)
@@ -125,7 +125,7 @@ def test_a_bad_value_is_rolled_back(shared: Instance) -> None:
     )
     shared.deploy(text)
     shared.zlayer("secret", "rotate", "db-password", piped="bad")
-    shared.wait(lambda: "failed, back to" in shared.zlayer("events", "shop").stdout, "the way back", 30)
+    shared.wait(lambda: "failed, back to" in shared.zlayer("events", "shop").stdout, "the way back")
     assert shared.get("/")[0] == 200
     assert seen(shared, "echo $DB_PASSWORD") == "good\n"
 
@@ -148,7 +148,7 @@ def test_each_new_value_is_rolled_out_once_even_if_the_server_is_killed(node: In
         node.start()
         if node.json("secret", "ls")[0]["version"] > version:
             value, version = f"value-{turn}", version + 1
-        node.wait(lambda: seen(node, "echo $DB_PASSWORD") == f"{value}\n", value, 30)  # noqa: B023 - awaited here
+        node.wait(lambda: seen(node, "echo $DB_PASSWORD") == f"{value}\n", value)  # noqa: B023 - awaited here
     assert version > 5
     assert node.json("get", "deployments")[0]["revision"] == version
 

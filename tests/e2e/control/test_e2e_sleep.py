@@ -14,7 +14,7 @@ from rig.instance import Instance
 from rig.seeds import choose_seed
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def sleeper(idle: str = "1s", stop_after: str = "1h", **more: object) -> str:
@@ -34,11 +34,11 @@ def replicas(node: Instance) -> list[dict[str, object]]:
 
 
 def wait_asleep(node: Instance) -> None:
-    node.wait(lambda: [one["is_asleep"] for one in replicas(node)] == [True], "it to sleep", 30)
+    node.wait(lambda: [one["is_asleep"] for one in replicas(node)] == [True], "it to sleep")
 
 
 def wait_stopped(node: Instance) -> None:
-    node.wait(lambda: not replicas(node), "it to be stopped", 30)
+    node.wait(lambda: not replicas(node), "it to be stopped")
 
 
 def test_a_service_sleeps_after_its_deploy_until_a_request_wakes_it(shared: Instance) -> None:
@@ -50,7 +50,7 @@ def test_a_service_sleeps_after_its_deploy_until_a_request_wakes_it(shared: Inst
     assert "asleep; a request wakes it" in output
     (before,) = replicas(shared)
     assert [one.status for one in ask_at_once(shared, 20)] == [200] * 20
-    shared.wait(lambda: not replicas(shared)[0]["is_asleep"], "it to be awake", 10)
+    shared.wait(lambda: not replicas(shared)[0]["is_asleep"], "it to be awake")
     assert replicas(shared)[0]["pid"] == before["pid"]
     assert events(shared, "sleeping")[0] == "no request for 1s"
     assert events(shared, "waking")[0].startswith("a request came after ")
@@ -103,7 +103,7 @@ def test_exec_and_thaw_wake_a_service(shared: Instance) -> None:
     assert shared.zlayer("exec", "lab/echo", "--", "echo", "here").stdout == "here\n"
     wait_asleep(shared)
     shared.zlayer("thaw", "lab/echo")
-    shared.wait(lambda: len(events(shared, "awake")) >= before + 2, "the events, which the node writes later", 10)
+    shared.wait(lambda: len(events(shared, "awake")) >= before + 2, "the events, which the node writes later")
     assert len(events(shared, "awake")) == before + 2
 
 

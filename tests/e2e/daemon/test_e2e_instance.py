@@ -11,7 +11,7 @@ from rig.machine_state import wait_for_containers
 from rig.node.cgroups import cgroups_of
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def test_a_second_serve_is_refused_with_the_pid_of_the_first(node: Instance) -> None:
@@ -178,9 +178,7 @@ def test_state_of_a_newer_agent_is_one_clear_error(instance: Instance) -> None:
 def test_sigterm_during_a_deploy_exits_cleanly_and_the_next_start_finishes_it(node: Instance) -> None:
     text = deployment("shop", web=service("web:v1", replicas=4))
     client = node.spawn("deploy", str(node.spec_file(text)), "--timeout", "30s")
-    node.wait(
-        lambda: "shop" in node.zlayer("get", "deployments", "-o", "name").stdout, "the deploy to be under way", 20
-    )
+    node.wait(lambda: "shop" in node.zlayer("get", "deployments", "-o", "name").stdout, "the deploy to be under way")
     assert node.server is not None
     node.server.terminate()
     assert node.server.wait(timeout=15) == 0
@@ -226,7 +224,7 @@ def test_an_unreadable_state_file_only_affects_its_replica(instance: Instance) -
         mended = now[first["allocation"]]
         return bool(mended["is_ready"] and mended["pid"] != first["pid"])
 
-    instance.wait(is_mended, "another container for the lost one", 15)
+    instance.wait(is_mended, "another container for the lost one")
     assert {one["pid"] for one in instance.replicas("shop/web")} >= {second["pid"]}
     assert instance.get("/")[0] == 200
     wait_for_containers(instance, 2)

@@ -24,6 +24,6 @@ def test_an_unavailable_requirement_fails_immediately(shared: Instance) -> None:
         assert done.returncode == 1, text
         assert f"shop.web.1 cannot start: {said}" in text.replace("no node: node-1 ", ""), text
         assert "Try: " in text
-        shared.wait(lambda: len(shared.replicas("shop/web")) == 1, "the end of the one that failed", 10)
+        shared.wait(lambda: len(shared.replicas("shop/web")) == 1, "the end of the one that failed")
         (after,) = shared.replicas("shop/web")
         assert (after["pid"], shared.get("/")[0]) == (before["pid"], 200)

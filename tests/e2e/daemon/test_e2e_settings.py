@@ -33,7 +33,7 @@ def reload(node: Instance, text: str, said: str = "settings read again") -> str:
     before = node.log.read_text().count(said)
     assert node.server is not None
     node.server.send_signal(signal.SIGHUP)
-    node.wait(lambda: node.log.read_text().count(said) > before, said, 15)
+    node.wait(lambda: node.log.read_text().count(said) > before, said)
     return next(line for line in reversed(node.log.read_text().splitlines()) if said in line)
 
 
@@ -65,7 +65,7 @@ def test_a_reload_loses_no_request_or_stream(from_files: Instance) -> None:
         assert (
             "taken_over=trusted_proxy, threads, tls_records, allow_capability, log_level needs_a_restart=userns" in line
         )
-        node.wait(lambda: node.json("get", "node")["dataplane"]["threads"] == "2", "another thread", 15)
+        node.wait(lambda: node.json("get", "node")["dataplane"]["threads"] == "2", "another thread")
         assert tls_records(node) == "own"
         node.deploy(deployment("lab", admin=service(capabilities={"add": ["NET_ADMIN"]}, endpoints=[])))
         result = load.end()
@@ -99,8 +99,8 @@ def test_a_public_port_changes_and_open_requests_finish_on_the_old_one(from_file
     waiting = threading.Thread(target=lambda: answers.append(slow.getresponse().status))
     waiting.start()
     reload(node, "http_port: 8090\n")
-    node.wait(_answers(node, 8090), "the new port", 10)
-    node.wait(lambda: not _answers(node, 8080)(), "the end of the old port", 10)
+    node.wait(_answers(node, 8090), "the new port")
+    node.wait(lambda: not _answers(node, 8080)(), "the end of the old port")
     waiting.join()
     slow.close()
     assert answers == [200]
@@ -122,7 +122,7 @@ def test_balancers_are_trusted_after_the_reload(from_files: Instance) -> None:
     node.deploy(deployment("lab", echo=service()))
     assert "203.0.113.9" not in _forwarded_for(node)
     reload(node, f"{BEFORE}trusted_proxy: [127.0.0.0/8]\n")
-    node.wait(lambda: "203.0.113.9" in _forwarded_for(node), "the client that the balancer names", 10)
+    node.wait(lambda: "203.0.113.9" in _forwarded_for(node), "the client that the balancer names")
 
 
 def _forwarded_for(node: Instance) -> str:
@@ -168,13 +168,13 @@ def test_a_reload_moves_listeners_unless_the_new_port_is_in_use(from_files: Inst
 
     line = reload(node, f"{BEFORE}api_listen: 127.0.0.1\nmetrics_listen: 127.0.0.1:9100\n")
     assert "taken_over=api_listen, metrics_listen needs_a_restart=nothing" in line
-    node.wait(lambda: listens(3669) and listens(9100), "both", 10)
+    node.wait(lambda: listens(3669) and listens(9100), "both")
     assert node.get("/livez", port=9100)[0] == 200
 
     reload(node, f"{BEFORE}api_listen: 127.0.0.1\nmetrics_listen: 127.0.0.1:3669\n")
-    node.wait(lambda: "metrics_listen is not in effect yet" in node.zlayer("status").stdout, "the reason", 10)
+    node.wait(lambda: "metrics_listen is not in effect yet" in node.zlayer("status").stdout, "the reason")
     assert node.get("/livez", port=9100)[0] == 200
 
     reload(node, f"{BEFORE}metrics_listen: 127.0.0.1:9101\n")
-    node.wait(lambda: listens(9101) and not listens(9100) and not listens(3669), "the moves", 10)
+    node.wait(lambda: listens(9101) and not listens(9100) and not listens(3669), "the moves")
     assert "followed" not in node.zlayer("status").stdout

@@ -27,7 +27,7 @@ def test_signals_that_other_daemons_handle_do_not_end_the_process(node: Instance
     assert node.server is not None
     for number in (signal.SIGUSR1, signal.SIGUSR2):
         node.server.send_signal(number)
-        node.wait(lambda name=number.name: f"signal ignored signal={name}" in node.log.read_text(), number.name, 5)
+        node.wait(lambda name=number.name: f"signal ignored signal={name}" in node.log.read_text(), number.name)
     assert node.api("GET", "/readyz").status == 200
 
 
@@ -39,7 +39,7 @@ def test_a_shutdown_stops_containers_by_their_own_stop_rules(node: Instance) -> 
     node.server = None
     assert not {*node.space.processes()} - node._registry_pids()
     node.start()
-    node.wait(lambda: node.json("get", "deployments")[0]["status"] == "ready", "readiness after it", 10)
+    node.wait(lambda: node.json("get", "deployments")[0]["status"] == "ready", "readiness after it")
     log = node.zlayer("exec", "shop/database", "--", "cat", "/data/log").stdout.split()
     assert log == ["began", "asked", "ended", "began"]
     assert [one["restarts"] for one in node.replicas("shop/database")] == [0]

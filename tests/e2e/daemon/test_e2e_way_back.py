@@ -36,7 +36,7 @@ def test_the_release_without_backups_needs_no_restore(tmp_path: Path) -> None:
         [before] = node.replicas("shop/web")
         switch(node, ROOT)
         assert [backup["version"] for backup in node.json("backup", "ls")] == [__version__]
-        node.wait(lambda: "supports a later edition" in node.log_end(100_000), "the next edition", 30)
+        node.wait(lambda: "supports a later edition" in node.log_end(100_000), "the next edition")
         switch(node, old)
         node.wait(node._is_ready, "the earlier release to be ready again", 60)
         assert ([replica["pid"] for replica in node.replicas("shop/web")], node.get("/")[0]) == ([before["pid"]], 200)
@@ -61,7 +61,7 @@ def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str, 
         upgrade, daily = node.json("backup", "ls")
         assert (upgrade["version"], daily["version"]) == (__version__, version)
         node.wait(node._is_ready, "the new release to be ready", 60)
-        node.wait(lambda: node.json("cluster", "status")["edition"] == KNOWN.newest, "the newest edition", 30)
+        node.wait(lambda: node.json("cluster", "status")["edition"] == KNOWN.newest, "the newest edition")
         switch(node, ROOT)
         assert len(node.json("backup", "ls")) == 2, "a restart is no upgrade"
 
@@ -80,7 +80,7 @@ def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str, 
         node.start(ready=False)
         node.wait(node._is_ready, "the earlier release to be ready again", 60)
         assert node.json("get", "node")["version"] == version
-        node.wait(lambda: pids(node) == before, "the same containers", 30)
+        node.wait(lambda: pids(node) == before, "the same containers")
         assert [node.get(path)[0] for path in ("/", "/late")] == [200, 200]
         assert node.zlayer("exec", "late/web", "--", "sh", "-c", "echo $PASSWORD").stdout == "hidden\n"
 

@@ -35,14 +35,14 @@ def test_replicas_unknown_to_a_restored_state_keep_running_until_confirmed(node:
     assert "deployments: shop" in output
     assert "before-restore-" in output
     node.start(ready=False)
-    checks = node.wait(lambda: node.api_checks().get("restored"), "the node to say what it does not know", 20)
+    checks = node.wait(lambda: node.api_checks().get("restored"), "the node to say what it does not know")
     assert "does not contain late.web.1: all keeps running until `zlayer node confirm`" in checks
     assert node.get("/")[0] == 200
     assert node.get("/late")[0] == 200
 
     assert "does not contain late.web.1" in node.zlayer("node", "confirm").stdout
-    node.wait(lambda: node.json("get", "node")["containers"] == 1, "the end of what it does not know", 20)
-    (after,) = node.wait(lambda: node.replicas("shop/web"), "the replica", 10)
+    node.wait(lambda: node.json("get", "node")["containers"] == 1, "the end of what it does not know")
+    (after,) = node.wait(lambda: node.replicas("shop/web"), "the replica")
     assert after["pid"] == before["pid"]
     assert "last backup" in node.zlayer("status", check=False).stdout
 
@@ -64,7 +64,7 @@ def test_a_backup_restores_the_node_on_an_empty_machine(node: Instance) -> None:
     assert "is complete" in node.zlayer("backup", "verify", str(file), "--key-file", str(key)).stdout
     restore(node, str(file), "--key-file", str(key))
     node.start()
-    node.wait(lambda: node.try_get("/") == 200, "the service", 30)
+    node.wait(lambda: node.try_get("/") == 200, "the service")
     (replica,) = node.replicas("shop/web")
     shown = node.zlayer("exec", "shop/web", "--", "env").stdout
     assert "A=hidden" in shown
@@ -86,7 +86,7 @@ def test_backups_of_data_that_are_newer_than_a_restored_state_are_found(node: In
 
     restore(node, str(file))
     node.start()
-    (found,) = node.wait(lambda: node.json("backup", "ls", "shop/web"), "the later backup", 30)
+    (found,) = node.wait(lambda: node.json("backup", "ls", "shop/web"), "the later backup")
     assert found["id"] == later["id"]
     node.zlayer("restore", "shop/web", "--at", later["id"], "--file", "order", "--to", str(node.base))
     assert (node.base / "order").read_text() == "7"
@@ -108,7 +108,7 @@ def save_state_and_stop(node: Instance, *later: tuple[str, ...]) -> str:
 def test_a_recovery_key_that_is_newer_than_a_restored_state_stays(node: Instance) -> None:
     restore(node, save_state_and_stop(node, ("backup", "key", "--new"), ("backup", "create", "shop/web")))
     node.start()
-    node.wait(lambda: node.json("backup", "ls", "shop/web"), "the later backup", 30)
+    node.wait(lambda: node.json("backup", "ls", "shop/web"), "the later backup")
     node.zlayer("restore", "shop/web", "--file", "order", "--to", str(node.base))
     assert (node.base / "order").read_text() == "7"
 
@@ -118,7 +118,7 @@ def test_a_folder_that_is_not_mounted_after_a_restore_is_reported_and_read_later
     (node.base / "nas").rename(node.base / "away")
     (node.base / "nas").mkdir()
     node.start()
-    node.wait(lambda: "later backups not listed" in node.log.read_text(), "a warning", 30)
+    node.wait(lambda: "later backups not listed" in node.log.read_text(), "a warning")
     assert json.loads(node.api("POST", "/api/v1/data-backups/shop/refresh").body) == {"added": 0, "unread": 1}
 
     (node.base / "nas").rmdir()
@@ -151,14 +151,14 @@ def test_no_volume_changes_under_a_replica_that_waits_for_node_confirm(node: Ins
     order.write_text("8")
     restore(node, file)
     node.start(ready=False)
-    node.wait(lambda: node.api_checks().get("restored"), "the node to ask for a confirmation", 20)
+    node.wait(lambda: node.api_checks().get("restored"), "the node to ask for a confirmation")
 
     refused = node.zlayer("restore", "shop/web", "--yes", check=False)
     assert (refused.returncode, order.read_text()) == (1, "8")
     assert "zlayer node confirm" in refused.stderr
 
     node.zlayer("node", "confirm")
-    node.wait(lambda: node.api_checks().get("agent") == "ok", "the restored orders", 30)
+    node.wait(lambda: node.api_checks().get("agent") == "ok", "the restored orders")
     node.zlayer("restore", "shop/web", "--yes")
     assert order.read_text() == "7"
 
@@ -175,7 +175,7 @@ def test_an_unfinished_search_for_later_backups_is_reported_and_outlasts_a_resta
     node.start()
     node.stop_server()
     node.start()
-    node.wait(lambda: "backups of shop may be missing" in node.zlayer("status", check=False).stdout, "a warning", 30)
+    node.wait(lambda: "backups of shop may be missing" in node.zlayer("status", check=False).stdout, "a warning")
     read = ("restore", "shop/web", "--file", "order", "--to", str(node.base))
     assert "may have newer backups" in node.zlayer(*read, check=False).stderr
 
@@ -234,7 +234,7 @@ def test_a_service_that_waits_for_its_data_and_has_no_backup_can_be_started(node
     assert refused.returncode == 1
     assert "start it without data: zlayer start shop/web" in refused.stderr
     node.zlayer("start", "shop/web")
-    node.wait(lambda: node.try_get("/") == 200, "the service", 30)
+    node.wait(lambda: node.try_get("/") == 200, "the service")
 
 
 # Needs 4 s to stop, as a database may, and leaves a mark if another process uses the volume
@@ -255,14 +255,14 @@ def test_a_replica_of_a_restored_state_starts_only_after_the_unknown_one_has_sto
     volumes, folder = [{"name": "data", "target": "/data"}], node.data / "volumes/shop/data"
     db = service(command=program(LOCKS_ITS_VOLUME), volumes=volumes, endpoints=[], health={}, stop={"grace": "10s"})
     node.deploy(deployment("shop", db=db))
-    node.wait((folder / "starts").exists, "the first start", 20)
+    node.wait((folder / "starts").exists, "the first start")
     node.zlayer("backup", "create", "-o", str(node.base / "node.zlbackup"))
     node.zlayer("restart", "shop/db")
-    node.wait(lambda: (folder / "starts").read_text().count("started") == 2, "the second start", 20)
+    node.wait(lambda: (folder / "starts").read_text().count("started") == 2, "the second start")
     node.stop_server()
     restore(node, str(node.base / "node.zlbackup"))
     node.start(ready=False)
-    node.wait(lambda: node.zlayer("node", "confirm", check=False).returncode == 0, "the confirmation", 20)
+    node.wait(lambda: node.zlayer("node", "confirm", check=False).returncode == 0, "the confirmation")
 
     node.wait(lambda: (folder / "starts").read_text().count("started") == 3, "the third start", 60)
     assert not (folder / "shared").exists()

@@ -94,7 +94,7 @@ def test_a_restore_in_place_keeps_the_former_data(shop: Instance) -> None:
     assert "zlayer restore shop/db --undo" in restored
     assert [path.name for path in (shop.data / "volumes/shop/archive").iterdir()] == ["earlier"]
     assert (shop.data / "volumes/shop/data/invoices/1.pdf").read_text() == "paid"
-    shop.wait(lambda: is_ready(shop), "the database", 20)
+    shop.wait(lambda: is_ready(shop), "the database")
     assert sql(shop, "shop/db", count, DATABASE) == "1"
     assert sql(shop, "shop/db", "table seed; drop table seed", "template1") == "7"
     assert sql(shop, "shop/db", "select datistemplate from pg_database where datname = 'template1'") == "t"
@@ -103,7 +103,7 @@ def test_a_restore_in_place_keeps_the_former_data(shop: Instance) -> None:
 
     [former] = next(one for one in shop.json("volume", "ls") if one["name"] == "shop/data")["formers"]
     shop.zlayer(*former["command"].split()[1:], "--yes")
-    shop.wait(lambda: is_ready(shop), "the database", 20)
+    shop.wait(lambda: is_ready(shop), "the database")
     assert sql(shop, "shop/db", count, DATABASE) == "2"
     sql(shop, "shop/db", "drop table seed", "template1")
     for name in ("archive/earlier", "archive/later"):
@@ -124,7 +124,7 @@ def test_a_schedule_in_the_file_makes_backups_and_restarts_nothing(shop: Instanc
     assert "data backups: 0 of 1 good; not backed up: shop/db" in shop.zlayer("status").stdout
     (before,) = shop.replicas("shop/db")
     assert "backup" not in shop.deploy(spec(image, backup={})).stderr
-    shop.wait(lambda: "data backups: 1 of 1 good" in shop.zlayer("status").stdout, "the first backup", 30)
+    shop.wait(lambda: "data backups: 1 of 1 good" in shop.zlayer("status").stdout, "the first backup")
     assert shop.replicas("shop/db")[0]["pid"] == before["pid"]
     assert shop.metric("zlayer_data_backup_problem") == 0
     assert 0 < shop.metric("zlayer_data_backup_age_seconds") < 100
@@ -151,7 +151,7 @@ def test_what_is_killed_during_a_backup_leaves_no_bad_one(shop: Instance) -> Non
 def test_a_restic_that_is_killed_during_a_proof_does_not_count_against_the_dump(shop: Instance) -> None:
     shop.zlayer("backup", "create", "shop/db")
     client = shop.spawn("backup", "verify", "shop/db", stderr=subprocess.PIPE)
-    shop.wait(lambda: kill_process(shop, "restic"), "restic", 30)
+    shop.wait(lambda: kill_process(shop, "restic"), "restic")
     error = client.communicate(timeout=120)[1].decode()
     assert "shop/db: postgres" in shop.zlayer("backup", "create", "shop/db").stdout
     assert (client.returncode, "was killed by signal 9" in error) == (1, True)
@@ -195,7 +195,7 @@ def test_a_restore_that_is_killed_leaves_the_old_or_the_new_data(shop: Instance)
         shop.kill_server()
         client.wait(60)
         shop.start()
-        shop.wait(lambda: is_ready(shop), "the database to run again", 30)
+        shop.wait(lambda: is_ready(shop), "the database to run again")
         assert sql(shop, "shop/db", count) in ("10", "50")
     sql(shop, "shop/db", "drop table killed")
 

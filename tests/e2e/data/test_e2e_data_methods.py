@@ -28,7 +28,7 @@ def mix(module_node: Instance, tmp_path_factory: pytest.TempPathFactory) -> Inst
     module_node.deploy(
         deployment("mix", sql=sql, cache=service("redis", "/data", backup={"method": "redis"}), files=files)
     )
-    module_node.wait(lambda: "yes" in query(module_node, "mix/sql", "select 'yes'"), "MariaDB", 15)
+    module_node.wait(lambda: "yes" in query(module_node, "mix/sql", "select 'yes'"), "MariaDB")
     return module_node
 
 
@@ -61,7 +61,7 @@ def test_each_method_restores_the_data_of_the_backup(mix: Instance) -> None:
 
     redis(mix, "set", "colour", "red")
     mix.zlayer("restore", "mix/cache", "--yes")
-    mix.wait(lambda: redis(mix, "get", "colour") == "green", "the restored key", 30)
+    mix.wait(lambda: redis(mix, "get", "colour") == "green", "the restored key")
 
     for name, saved in (("a/b", "b"), ("uploads/a", "a.tar")):
         mix.zlayer("restore", "mix/files", "--file", name, "--to", str(mix.base))

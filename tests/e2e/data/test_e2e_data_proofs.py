@@ -35,7 +35,7 @@ def test_the_first_backup_and_each_new_secret_are_proven_at_once(server: Instanc
     server.deploy(deployment("own", app=checked('test "${WORD%-*}" = leaf', env={"WORD": "$S:word"})))
     first = wait_for_proof(server, "own/app")
     assert (first["found"], first["is_healthy"]) == ("all files of files; health check passed", True)
-    server.wait(lambda: "1 of 1 good, 1 proven\n" in server.zlayer("status").stdout, "the status", 20)
+    server.wait(lambda: "1 of 1 good, 1 proven\n" in server.zlayer("status").stdout, "the status")
     server.zlayer("secret", "set", "word", piped="leaf-2")
     assert wait_for_proof(server, "own/app", first["at"])["is_healthy"]
     assert len(server.json("backup", "ls", "own/app")) == 1
@@ -66,7 +66,7 @@ def test_a_copy_reaches_no_other_service_and_that_is_no_alarm(server: Instance) 
     assert (proof["problem"], proof["is_healthy"]) == ("", False)
     assert proof["found"].endswith("health not tested: the service needs its network")
     assert "only restored" in server.zlayer("backup", "ls", "needy/app").stdout
-    server.wait(lambda: "1 of 1 good, 0 proven\n" in server.zlayer("status").stdout, "the status", 20)
+    server.wait(lambda: "1 of 1 good, 0 proven\n" in server.zlayer("status").stdout, "the status")
     for name in ("needy", "bank"):
         server.zlayer("down", name)
 

@@ -87,7 +87,7 @@ def test_each_problem_of_a_target_is_one_message_and_one_when_it_is_solved(
     with S3Server(disk / "files", instance.space) as server:
         added = instance.zlayer("backup", "target", "add", "s3", server.address, "--all", piped=f"{KEY}\n{SECRET}\n")
         assert "All services with data" in added.stdout
-        instance.wait(lambda: "data backups: 1 of 1 good" in instance.zlayer("status", check=False).stdout, "it", 30)
+        instance.wait(lambda: "data backups: 1 of 1 good" in instance.zlayer("status", check=False).stdout, "it")
 
         def restart(secret: str) -> None:
             server.stop()
@@ -158,7 +158,7 @@ def test_a_kill_during_a_restore_leaves_all_volumes_with_data_of_the_same_time(i
         instance.kill_server()
         client.wait(60)
         instance.start()
-        instance.wait(are_ready, "both replicas", 20)
+        instance.wait(are_ready, "both replicas")
         (content,) = {note.read_text() for note in notes}
         results[f"{content}, {'undo' if is_undone else 'restore'}"] += 1
     assert len(results) == 4, results
@@ -167,7 +167,7 @@ def test_a_kill_during_a_restore_leaves_all_volumes_with_data_of_the_same_time(i
 def test_a_broken_target_stops_no_other_and_each_has_the_state(node: Instance) -> None:
     for name in ("near", "far"):
         node.zlayer("backup", "target", "add", name, str(node.base / name))
-    node.wait(lambda: any((node.base / "far/@cluster/snapshots").iterdir()), "the state at the second target", 30)
+    node.wait(lambda: any((node.base / "far/@cluster/snapshots").iterdir()), "the state at the second target")
     (node.base / "near/lab").touch()
     backup = {"to": ["near", "far"], "proof": {"every": "never"}}
     node.deploy(deployment("lab", echo=service(volumes=[{"name": "files", "target": "/files"}], backup=backup)))
@@ -217,11 +217,11 @@ def test_a_restore_after_which_the_service_is_not_healthy_is_undone(node: Instan
     broken.touch()
     node.zlayer("backup", "create", "lab/echo")
     broken.unlink()
-    node.wait(lambda: node.replicas("lab/echo")[0]["health"] == "healthy", "the service", 20)
+    node.wait(lambda: node.replicas("lab/echo")[0]["health"] == "healthy", "the service")
     failed = node.zlayer("restore", "lab/echo", "--yes", check=False)
     assert (failed.returncode, "has its former data again" in failed.stderr) == (1, True)
     assert not broken.exists()
-    node.wait(lambda: node.try_get("/") == 200, "the proxy", 10)
+    node.wait(lambda: node.try_get("/") == 200, "the proxy")
 
 
 def test_the_second_target_alone_brings_a_server_back_with_the_newest_restic(

@@ -212,7 +212,7 @@ def test_no_acknowledged_row_is_lost_when_the_node_is_killed_at_each_step(shop: 
         node.wait(lambda: proxied.has_written_since(now), "a row through the endpoint", 100)
         network, _, last = node.replicas("shop/db")[0]["address4"].rpartition(".")
         addresses.update(f"{network}.{int(last) + step}" for step in range(3))
-        node.wait(lambda: direct.has_written_since(now), "a row through the container's address", 30)
+        node.wait(lambda: direct.has_written_since(now), "a row through the container's address")
         if not sessions or sessions[-1].poll() is not None:
             sessions.append(node.spawn("exec", "shop/db", "--", "sh", "-c", LOCAL_WRITER))
             ending.callback(sessions[-1].communicate, timeout=30)

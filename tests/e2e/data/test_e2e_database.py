@@ -16,7 +16,7 @@ from rig.data.postgres import BINARIES, write_postgres_image
 from rig.instance import ROOT, Instance
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(60)]
+pytestmark = pytest.mark.root
 
 LOAD = "create temp table if not exists seen (n int); insert into seen select count(*) from seen;\n"
 CHECK = "psql -qtc 'select 1' | cat; test ! -e /tmp/overloaded || psql -qtc 'select pg_sleep(20)' | cat; pg_isready -q"
@@ -42,7 +42,7 @@ class Database:
             stderr=subprocess.PIPE,
             text=True,
         )
-        node.wait(lambda: self.sessions() == 2, "the load to begin", 10)
+        node.wait(lambda: self.sessions() == 2, "the load to begin")
 
     def spec(self, image: str, **others: dict[str, object]) -> str:
         """Return a deployment whose database runs this image; `others` are more services."""
@@ -121,7 +121,7 @@ def test_a_terminal_that_is_closed_ends_no_session(database: Database) -> None:
         os.close(ours)
         child.kill()
         child.wait()
-    database.node.wait(lambda: not re.search("(?m) psql$", database.processes()), "psql to be gone", 10)
+    database.node.wait(lambda: not re.search("(?m) psql$", database.processes()), "psql to be gone")
     database.assert_nothing_happened()
 
 
@@ -129,9 +129,9 @@ def test_a_health_check_that_takes_too_long_ends_no_session(database: Database) 
     node = database.node
     health = lambda: node.replicas("lab/db")[0]["health"]  # noqa: E731
     node.zlayer("exec", "lab/db", "--", "touch", "/tmp/overloaded")
-    node.wait(lambda: health() == "unhealthy", "two checks to fail", 10)
+    node.wait(lambda: health() == "unhealthy", "two checks to fail")
     node.zlayer("exec", "lab/db", "--", "rm", "/tmp/overloaded")
-    node.wait(lambda: health() == "healthy", "a check to pass", 10)
+    node.wait(lambda: health() == "healthy", "a check to pass")
     database.assert_nothing_happened()
 
 
@@ -165,7 +165,7 @@ def test_an_update_to_a_missing_image_ends_no_session(database: Database) -> Non
 def test_a_restart_of_the_node_during_a_health_check_ends_no_session(database: Database, end) -> None:
     node = database.node
     node.zlayer("exec", "lab/db", "--", "touch", "/tmp/overloaded")
-    node.wait(lambda: "psql -qtc select pg_sleep" in database.processes(), "a check to be under way", 10)
+    node.wait(lambda: "psql -qtc select pg_sleep" in database.processes(), "a check to be under way")
     end(node)
     node.start()
     node.zlayer("exec", "lab/db", "--", "rm", "/tmp/overloaded")

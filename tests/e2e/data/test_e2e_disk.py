@@ -10,7 +10,7 @@ from rig.instance import Answer, Instance
 from rig.machine_state import wait_for_containers
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def test_services_survive_a_full_disk_and_changes_work_afterwards(instance: Instance) -> None:
@@ -22,14 +22,12 @@ def test_services_survive_a_full_disk_and_changes_work_afterwards(instance: Inst
     instance.inside("sh", "-c", f"dd if=/dev/zero of={instance.data}/filler bs=64k 2>/dev/null; true")
 
     attempts = itertools.count()
-    answer = instance.wait(lambda: refusal(instance, next(attempts)), "the store to refuse a write", 15)
+    answer = instance.wait(lambda: refusal(instance, next(attempts)), "the store to refuse a write")
     assert b"the disk is full" in answer.body
     assert "retry-after" in answer.headers
     assert instance.get("/")[0] == 200
     os.kill(before[0]["pid"], signal.SIGKILL)  # the other replica serves meanwhile
-    instance.wait(
-        lambda: all(instance.get("/")[0] == 200 for _ in range(5)), "the routing to leave the dead one out", 5
-    )
+    instance.wait(lambda: all(instance.get("/")[0] == 200 for _ in range(5)), "the routing to leave the dead one out")
     assert instance.zlayer("get", "node").returncode == 0
 
     instance.inside("rm", f"{instance.data}/filler")

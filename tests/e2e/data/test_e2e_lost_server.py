@@ -19,11 +19,11 @@ def test_a_lost_server_comes_back_with_its_data(node: Instance) -> None:
     node.zlayer("backup", "target", "add", "offsite", str(target))
     db = {"image": {"name": image}, "volumes": [{"name": "data", "target": "/data"}], "backup": {"schedule": "never"}}
     node.deploy(deployment("shop", db=db))
-    node.wait(lambda: sql(node, "create table if not exists orders (n int); select 1") == "1", "the database", 20)
+    node.wait(lambda: sql(node, "create table if not exists orders (n int); select 1") == "1", "the database")
     key = node.base / "key"
     key.write_text(node.zlayer("backup", "key").stdout)
     node.zlayer("backup", "create")
-    node.wait(lambda: any((target / "@cluster/snapshots").iterdir()), "the copy of the state", 20)
+    node.wait(lambda: any((target / "@cluster/snapshots").iterdir()), "the copy of the state")
     sql(node, "insert into orders values (7)")
     node.zlayer("backup", "create", "shop/db")  # later than the backup of the state, which does not know it
     node.stop_server()
@@ -35,7 +35,7 @@ def test_a_lost_server_comes_back_with_its_data(node: Instance) -> None:
     assert "zlayer restore --all" in restored
     node.start()
     assert "shop/db runs with the data of" in node.zlayer("restore", "--all").stdout
-    node.wait(lambda: sql(node, "select n from orders") == "7", "the database", 20)
+    node.wait(lambda: sql(node, "select n from orders") == "7", "the database")
     assert "no service waits" in node.zlayer("restore", "--all").stdout
 
 

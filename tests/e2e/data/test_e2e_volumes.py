@@ -7,7 +7,7 @@ import pytest
 from rig.data.database import USER, check_data_survives_crashes, declared_volume_folders, spec, write_image
 from rig.instance import Instance
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 SPEC = """\
 version: v1
@@ -57,7 +57,7 @@ def test_a_backup_of_a_writing_service_is_consistent_and_can_be_restored(shared:
     assert first - second in (0, 1)  # the service was paused, at most between two writes
     assert first > 0
     place = shared.data / "volumes/pen/pages/a"
-    shared.wait(lambda: place.stat().st_size > first, "the service to resume", 10)
+    shared.wait(lambda: place.stat().st_size > first, "the service to resume")
     refused = shared.zlayer("volume", "restore", "--replace", "pen/pages", str(file), check=False)
     assert "pen.log.1 may write to it" in refused.stderr
     shared.zlayer("stop", "pen")
@@ -98,7 +98,7 @@ def test_folders_deeper_than_the_longest_path_are_removed(shared: Instance, data
     nest = "i=0; while [ $i -lt 1100 ]; do mkdir d && cd d; i=$((i+1)); done"
     shared.zlayer("exec", "deep/db", "--", "sh", "-c", f"cd /var/lib/db; {nest}; cd /tmp; {nest}")
     shared.zlayer("down", "deep")
-    shared.wait(lambda: not declared_volume_folders(shared), "nothing to be left", 10)
+    shared.wait(lambda: not declared_volume_folders(shared), "nothing to be left")
     assert list((shared.data / "writable").iterdir()) == []
 
 
@@ -125,7 +125,7 @@ def test_volumes_work_in_a_user_namespace_and_after_a_reboot(instance: Instance,
     instance.stop_server()
     instance.simulate_reboot()
     instance.start()
-    instance.wait(lambda: "old rows" in instance.zlayer("logs", "base/db").stdout, "it to find its data", 20)
+    instance.wait(lambda: "old rows" in instance.zlayer("logs", "base/db").stdout, "it to find its data")
 
 
 def test_a_service_waits_for_a_late_disk(instance: Instance, database: Path) -> None:
@@ -143,4 +143,4 @@ def test_a_service_waits_for_a_late_disk(instance: Instance, database: Path) -> 
     assert "waiting for the disk" in instance.zlayer("status", "base", check=False).stdout
     assert list(disk.iterdir()) == []
     instance.inside("mount", "-t", "tmpfs", "-o", f"uid={USER}", "disk", str(disk))
-    instance.wait(lambda: instance.replicas("base/db")[0]["is_ready"], "it to start by itself", 20)
+    instance.wait(lambda: instance.replicas("base/db")[0]["is_ready"], "it to start by itself")

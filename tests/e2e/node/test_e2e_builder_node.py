@@ -143,7 +143,7 @@ def test_a_starved_build_is_reported(node: Instance, shop: Path) -> None:
 
     with node.spawn("ship", str(shop), "--builder", "node-1", stderr=subprocess.PIPE) as ship:
         try:
-            node.wait(lambda: has_processes() and set_quota("1000", "1000 100000"), "the build", 20)
+            node.wait(lambda: has_processes() and set_quota("1000", "1000 100000"), "the build")
             warning = ship.stderr.readline().decode()
         finally:
             set_quota("-1", "max")

@@ -7,7 +7,7 @@ import pytest
 from rig.images import NOBODY
 from rig.instance import Instance
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 SPEC = """\
 version: v1

@@ -133,9 +133,9 @@ def test_a_public_port_stays_closed_by_the_firewall_and_strict_path_filters_do_n
         assert seen_from(outside, NODE, 7000) == OUTSIDE
         node.inside("ip", "rule", "del", "priority", "99")
         node.inside("nft", "flush ruleset")
-        node.wait(lambda: seen_from(outside, NODE, 7000, wait_s=1) == OUTSIDE, "the repair", 10)
+        node.wait(lambda: seen_from(outside, NODE, 7000, wait_s=1) == OUTSIDE, "the repair")
     node.zlayer("down", "mail")
-    node.wait(lambda: "fwmark" not in node.inside("ip", "rule"), "the removal of the rule", 10)
+    node.wait(lambda: "fwmark" not in node.inside("ip", "rule"), "the removal of the rule")
 
 
 @pytest.mark.long
@@ -213,7 +213,7 @@ def test_requests_and_connections_wait_while_services_with_volumes_are_replaced(
     shared.zlayer("restart", "shop/db")
     assert counts.failures() == {}
     shared.zlayer("proxy", "pause", "shop/db")
-    shared.wait(lambda: shared.metric("zlayer_proxy_held_requests") == 1, "a waiting connection", 10)
+    shared.wait(lambda: shared.metric("zlayer_proxy_held_requests") == 1, "a waiting connection")
     shared.zlayer("proxy", "resume", "shop/db")
     assert counts.failures() == {}
     address = virtual_address(shared, "shop/db")

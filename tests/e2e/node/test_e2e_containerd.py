@@ -7,7 +7,7 @@ from rig.instance import Instance
 from rig.node.containerd import Containerd
 from rig.specs import web
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 @pytest.mark.long
@@ -42,7 +42,7 @@ def change_runtime(node: Instance, runtime: str, socket: str) -> None:
     # the node is still drained after the restart
     assert "is drained" in node.zlayer("status", "shop", check=False).stdout
     node.zlayer("node", "undrain")
-    node.wait(lambda: node.try_get("/") == 200, "the deployment to run again automatically", 20)
+    node.wait(lambda: node.try_get("/") == 200, "the deployment to run again automatically")
     assert node.json("get", "node")["runtime"].startswith(runtime)
 
 

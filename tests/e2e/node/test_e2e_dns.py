@@ -89,4 +89,4 @@ def test_records_are_written_through_the_api_of_a_provider(instance: Instance, t
         instance.deploy(SHOP)
         wait_for_certificate(instance, pebble, tmp_path)
         dig = enter(["dig", "+short", f"@{server.address}", f"_acme-challenge.{ZONE}", "TXT"])
-        instance.wait(lambda: not subprocess.check_output(dig), "the removal of the challenge's record", 20)
+        instance.wait(lambda: not subprocess.check_output(dig), "the removal of the challenge's record")

@@ -8,7 +8,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 FOLDER = Path("/run/cdi")
 HOOK = """#!/bin/sh
@@ -69,7 +69,7 @@ def test_each_replica_has_its_own_card(gpu_node: Instance) -> None:
     gpu_node.deploy(deployment("chat", model=model | {"env": {"ROLL": "2"}}))  # no third card is needed
     gpu_node.zlayer("scale", "chat/model", "3", "--no-wait")
     reason = "too few graphics cards: 1 needed, 0 of 2 free"
-    gpu_node.wait(lambda: reason in gpu_node.zlayer("why", "chat/model", check=False).stdout, reason, 20)
+    gpu_node.wait(lambda: reason in gpu_node.zlayer("why", "chat/model", check=False).stdout, reason)
     gpu_node.zlayer("scale", "chat/model", "1")
     every = service("web:v1", devices=["nvidia.com/gpu=all"], endpoints=[])
     gpu_node.deploy(deployment("every", model=every))

@@ -7,7 +7,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import deployment, endpoint, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 CHECK = {"type": "http", "url": "http://echo:8080/health"}
 # The grace period is long, because on a busy machine the program may need more than two intervals to start.
@@ -29,12 +29,10 @@ def test_a_sick_replica_leaves_the_routing_and_comes_back(shared: Instance) -> N
     first, second = shared.replicas("lab/echo")
     make_sick(shared, first["address4"], 503)
     # The status is checked first, because all 20 requests may go to the faster replica.
-    shared.wait(
-        lambda: shared.json("get", "deployments")[0]["status"] == "degraded", "the sick replica in the status", 20
-    )
-    shared.wait(lambda: hostnames(shared) == {f"echo-{second['replica']}"}, "the sick one to be left out", 20)
+    shared.wait(lambda: shared.json("get", "deployments")[0]["status"] == "degraded", "the sick replica in the status")
+    shared.wait(lambda: hostnames(shared) == {f"echo-{second['replica']}"}, "the sick one to be left out")
     make_sick(shared, first["address4"], 200)
-    shared.wait(lambda: hostnames(shared) == {"echo-1", "echo-2"}, "the recovered one to be routed to", 20)
+    shared.wait(lambda: hostnames(shared) == {"echo-1", "echo-2"}, "the recovered one to be routed to")
     after = shared.replicas("lab/echo")
     assert [one["pid"] for one in after] == [first["pid"], second["pid"]]
     events = shared.zlayer("events", "lab").stdout
@@ -51,7 +49,7 @@ def test_on_unhealthy_restart_restarts_the_replica(shared: Instance) -> None:
         (now,) = shared.replicas("lab/echo")
         return bool(now["is_ready"] and now["pid"] != before["pid"] and now["restarts"] == 1)
 
-    shared.wait(is_back, "another container", 10)
+    shared.wait(is_back, "another container")
     assert shared.get("/health")[0] == 200
     assert "unhealthy: GET /health on port 8080 answered 503" in shared.zlayer("events", "lab").stdout
 
@@ -68,7 +66,7 @@ def test_a_crash_loop_backs_off_and_disturbs_no_other_service(shared: Instance) 
     file = shared.spec_file(deployment("lab", crash=crash))
     shared.zlayer("deploy", str(file), "--detach")
     began = time.monotonic()
-    shared.wait(lambda: "attempt 4 in 4 s" in shared.zlayer("events", "lab").stdout, "three restarts", 15)
+    shared.wait(lambda: "attempt 4 in 4 s" in shared.zlayer("events", "lab").stdout, "three restarts")
     assert time.monotonic() - began >= 3  # after delays of 1 s and 2 s
     events = shared.zlayer("events", "lab").stdout
     for text in ("attempt 2 in 1 s: exited with code 3", "attempt 3 in 2 s", "attempt 4 in 4 s"):

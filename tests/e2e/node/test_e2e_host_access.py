@@ -5,7 +5,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def test_a_container_reads_the_whole_disk_except_zlayers_own_folders() -> None:
@@ -41,6 +41,6 @@ def test_an_init_process_reaps_zombies_and_passes_signals_on() -> None:
             read = "grep State: /proc/[0-9]*/status"
             return "zombie" in node.zlayer("exec", f"init/{name}", "--", "sh", "-c", read).stdout
 
-        node.wait(lambda: has_zombie("plain"), "a zombie", 5)
+        node.wait(lambda: has_zombie("plain"), "a zombie")
         assert not has_zombie("patient")
         node.zlayer("stop", "init/patient", timeout_s=60)  # process 1 would ignore SIGTERM

@@ -7,7 +7,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import deployment, endpoint, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 HTTPD = {"entrypoint": ["httpd"], "args": ["-f", "-p", "8090", "-h", "/www"]}
 CHECK = {"interval": "200ms", "check": {"type": "tcp", "port": 8090}}
@@ -51,21 +51,21 @@ def test_a_service_shares_the_network_of_another_one_also_after_its_restart(shar
     del client["scale"]
     vpn = service("web:v1", replicas=2, endpoints=endpoint(expose="internal"))
     shared.deploy(deployment("home", vpn=vpn, client=client))
-    shared.wait(lambda: len(addresses(shared, "home/client")) == 2, "as many replicas", 20)
+    shared.wait(lambda: len(addresses(shared, "home/client")) == 2, "as many replicas")
     assert addresses(shared, "home/client") == addresses(shared, "home/vpn")
     ask = ("exec", "home/client/1", "--", "wget", "-q", "-O", "-", "http://127.0.0.1:8080/")
     assert shared.zlayer(*ask).stdout
     assert shared.get()[0] == 200
     first = next(replica for replica in shared.replicas("home/vpn") if replica["replica"] == 1)
     os.kill(first["pid"], signal.SIGKILL)
-    shared.wait(lambda: first["address4"] not in addresses(shared, "home/client").values(), "the restart", 20)
-    shared.wait(lambda: len(addresses(shared, "home/client")) == 2, "the new network", 20)
+    shared.wait(lambda: first["address4"] not in addresses(shared, "home/client").values(), "the restart")
+    shared.wait(lambda: len(addresses(shared, "home/client")) == 2, "the new network")
     assert addresses(shared, "home/client") == addresses(shared, "home/vpn")
     assert shared.zlayer(*ask).stdout
     shared.kill_server()
     shared.start()
     shared.zlayer("scale", "home/vpn", "1")
-    shared.wait(lambda: len(shared.replicas("home/client")) == 1, "one replica", 20)
+    shared.wait(lambda: len(shared.replicas("home/client")) == 1, "one replica")
     assert addresses(shared, "home/client") == addresses(shared, "home/vpn")
 
 

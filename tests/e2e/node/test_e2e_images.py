@@ -6,7 +6,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def test_verify_and_prune_keep_the_root_of_running_containers(instance: Instance) -> None:

@@ -9,7 +9,7 @@ from rig.machine_state import wait_for_containers
 from rig.node.containerd import Containerd
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def crash(node: Instance, word: str) -> None:
@@ -17,7 +17,7 @@ def crash(node: Instance, word: str) -> None:
     node.zlayer("exec", "lab/echo", "--", "sh", "-c", f"echo {word} > /tmp/core")
     before = replica(node)["attempt"]
     node.try_get("/exit?code=3")
-    node.wait(lambda: replica(node)["attempt"] != before and replica(node)["is_ready"], "the next attempt", 30)
+    node.wait(lambda: replica(node)["attempt"] != before and replica(node)["is_ready"], "the next attempt")
 
 
 def replica(node: Instance) -> dict[str, object]:
@@ -53,7 +53,7 @@ def test_the_newest_is_kept_for_cp_and_goes_with_a_restart(
     assert "kept for zlayer cp --isolated" in instance.zlayer("status", "lab").stdout
     assert len(list((instance.run / "containers").iterdir())) == 2
     instance.zlayer("restart", "lab/echo")
-    instance.wait(lambda: len(list((instance.run / "containers").iterdir())) == 1, "the kept one to go", 20)
+    instance.wait(lambda: len(list((instance.run / "containers").iterdir())) == 1, "the kept one to go")
     instance.zlayer("down", "lab")
     if runtime == "oci":
         wait_for_containers(instance, 0)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from rig.instance import Instance
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 EXAMPLE = (Path(__file__).parents[3] / "examples" / "tcp-udp.yaml").read_text()
 ASK_UDP = textwrap.dedent("""
     import socket, sys

@@ -10,7 +10,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import deployment, endpoint, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
+pytestmark = pytest.mark.root
 
 DNS = "10.200.240.0"
 HERE = endpoint(expose="internal")
@@ -90,11 +90,11 @@ def test_the_machines_resolvers_answer_other_names_and_may_change(deployed_node:
         machine_resolver(deployed_node, "127.0.0.2", "192.0.2.81"),
     ):
         deployed_node.wait(
-            lambda: look(deployed_node, "www.example") == {"192.0.2.80"}, "the machine's resolver to be asked", 15
+            lambda: look(deployed_node, "www.example") == {"192.0.2.80"}, "the machine's resolver to be asked"
         )
         file.write_text("\ufeffnameserver 127.0.0.2\r\n")
         deployed_node.wait(
-            lambda: look(deployed_node, "www.example") == {"192.0.2.81"}, "the other resolver to be asked", 15
+            lambda: look(deployed_node, "www.example") == {"192.0.2.81"}, "the other resolver to be asked"
         )
     deployed_node.inside("umount", "/etc/resolv.conf")
 
@@ -109,10 +109,10 @@ def test_containers_use_the_machines_search_domains(deployed_node: Instance) -> 
         return deployed_node.zlayer("exec", "shop/db", "--", "head", "-n", "1", "/etc/resolv.conf").stdout
 
     try:
-        deployed_node.wait(lambda: search() == "search shop.zlayer.internal corp.example\n", "the machine's domain", 15)
+        deployed_node.wait(lambda: search() == "search shop.zlayer.internal corp.example\n", "the machine's domain")
     finally:
         deployed_node.inside("umount", "/etc/resolv.conf")
-    deployed_node.wait(lambda: search() == "search shop.zlayer.internal\n", "the former ones", 15)
+    deployed_node.wait(lambda: search() == "search shop.zlayer.internal\n", "the former ones")
 
 
 def test_a_service_without_endpoints_is_reachable_on_any_port(deployed_node: Instance) -> None:
@@ -127,7 +127,7 @@ def test_a_service_without_endpoints_is_reachable_on_any_port(deployed_node: Ins
 
     for _ in range(2):
         for name in ("ml", "my_ml", "ml.photos.zlayer.internal"):
-            deployed_node.wait(lambda name=name: is_reached(name), f"{name} to answer", 15)
+            deployed_node.wait(lambda name=name: is_reached(name), f"{name} to answer")
         before = addresses(deployed_node, "photos/ml")
         deployed_node.zlayer("restart", "photos/ml")
         assert addresses(deployed_node, "photos/ml") != before
@@ -184,5 +184,5 @@ def test_entries_that_a_program_adds_to_the_hosts_file_are_kept(deployed_node: I
     def hosts() -> str:
         return deployed_node.zlayer("exec", "hall/first", "--", "cat", "/etc/hosts").stdout
 
-    deployed_node.wait(lambda: "second.hall.zlayer.internal" in hosts(), "the new service in hosts", 15)
+    deployed_node.wait(lambda: "second.hall.zlayer.internal" in hosts(), "the new service in hosts")
     assert added in hosts()

@@ -12,7 +12,7 @@ from rig.instance import Instance
 from rig.machine_state import pids_of, wait_for_containers
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def is_replaced(node: Instance, before: dict[str, object]) -> bool:
@@ -31,7 +31,7 @@ def shop(shared: Instance) -> Instance:
 def test_a_killed_container_is_reported_and_replaced(shop: Instance) -> None:
     (before,) = shop.replicas("shop/web")
     os.kill(before["pid"], signal.SIGKILL)
-    shop.wait(lambda: is_replaced(shop, before), "another container", 10)
+    shop.wait(lambda: is_replaced(shop, before), "another container")
     assert "ended by SIGKILL" in shop.zlayer("events", "shop").stdout
     wait_for_containers(shop, 1)
     assert shop.get("/")[0] == 200
@@ -43,7 +43,7 @@ def test_a_container_survives_its_conmon_and_can_be_stopped(shop: Instance) -> N
     os.kill(monitor, signal.SIGKILL)
     assert shop.get("/")[0] == 200
     os.kill(before["pid"], signal.SIGKILL)
-    shop.wait(lambda: is_replaced(shop, before), "another container", 10)
+    shop.wait(lambda: is_replaced(shop, before), "another container")
     assert "conmon ended before the container" in shop.zlayer("events", "shop").stdout
     wait_for_containers(shop, 1)
 
@@ -60,7 +60,7 @@ def test_a_container_deleted_by_its_oci_runtime_is_replaced(shop: Instance) -> N
     # The exit code is ignored: the node may already be removing the container while the command runs.
     delete = f"{oci_program(shop)} --root {shop.run}/oci delete --force {before['container']} || true"
     shop.inside("sh", "-c", delete)
-    shop.wait(lambda: is_replaced(shop, before), "another container", 10)
+    shop.wait(lambda: is_replaced(shop, before), "another container")
     wait_for_containers(shop, 1)
 
 
@@ -70,7 +70,7 @@ def test_flushed_rules_and_deleted_links_are_restored(shop: Instance) -> None:
     shop.inside("nft", "flush", "ruleset")
     link = next(word for word in shop.inside("ip", "-o", "link").split() if word.startswith("zlv")).split("@")[0]
     shop.inside("ip", "link", "del", link)
-    shop.wait(lambda: shop.try_get("/") == 200, "the way to the container", 20)
+    shop.wait(lambda: shop.try_get("/") == 200, "the way to the container")
     assert sorted(shop.inside("nft", "-s", "list", "table", "inet", shop.tag).split()) == sorted(rules.split())
     (after,) = shop.replicas("shop/web")
     assert after["pid"] == before["pid"]
@@ -86,19 +86,19 @@ def test_a_firewall_that_blocks_containers_is_opened_or_reported_with_a_fix(shop
         return done.returncode, done.stdout
 
     other("ip filter", "policy drop;")  # the policy that Docker sets
-    shop.wait(lambda: "zlv" in shop.inside("nft", "list", "table", "ip", "filter"), "the rules for containers", 20)
-    shop.wait(lambda: status()[0] == 0, "a good status", 10)
+    shop.wait(lambda: "zlv" in shop.inside("nft", "list", "table", "ip", "filter"), "the rules for containers")
+    shop.wait(lambda: status()[0] == 0, "a good status")
     shop.inside("nft", "delete", "table", "ip", "filter")
     other("inet wall", "reject;")
     shop.inside("nft", "delete", "table", "inet", shop.tag)  # triggers a check immediately, instead of within 30 s
     command = "nft insert rule inet wall FORWARD iifname 'zlv*' accept"
-    shop.wait(lambda: status()[0] == 1 and command in " ".join(status()[1].split()), "the cure in the status", 20)
+    shop.wait(lambda: status()[0] == 1 and command in " ".join(status()[1].split()), "the cure in the status")
     doctor = shop.inside("sh", "-c", f"{Path(sys.executable).with_name('zlayer')} doctor || echo ended with $?")
     assert "nft insert rule inet wall FORWARD" in doctor
     assert "ended with 1" in doctor
     shop.inside("nft", "delete", "table", "inet", "wall")
     shop.inside("nft", "delete", "table", "inet", shop.tag)
-    shop.wait(lambda: status()[0] == 0, "a good status", 20)
+    shop.wait(lambda: status()[0] == 0, "a good status")
 
 
 def test_a_container_without_its_namespace_is_replaced(shop: Instance) -> None:
@@ -106,7 +106,7 @@ def test_a_container_without_its_namespace_is_replaced(shop: Instance) -> None:
     shop.inside("umount", str(shop.run / "netns" / before["container"]))
     # the kernel reports this change; the missing namespace is found by a check every 30 s
     shop.inside("nft", "flush", "ruleset")
-    shop.wait(lambda: is_replaced(shop, before), "another container", 20)
+    shop.wait(lambda: is_replaced(shop, before), "another container")
     assert "another program removed its network" in shop.zlayer("events", "shop").stdout
     wait_for_containers(shop, 1)
     assert shop.get("/")[0] == 200
@@ -116,9 +116,9 @@ def test_killed_data_plane_processes_leave_an_event(shop: Instance) -> None:
     for role, name in (("worker", "worker"), ("keeper", "supervisor")):
         (pid,) = pids_of(shop, "zlayer-dataplane", role)
         os.kill(pid, signal.SIGKILL)
-        shop.wait(lambda name=name: f"data plane's {name}" in shop.zlayer("events").stdout, f"the {name}'s event", 20)
+        shop.wait(lambda name=name: f"data plane's {name}" in shop.zlayer("events").stdout, f"the {name}'s event")
     # the next process starts after the event was written
-    shop.wait(lambda: shop.try_get("/") == 200, "an answer of the next one", 20)
+    shop.wait(lambda: shop.try_get("/") == 200, "an answer of the next one")
 
 
 def test_uninstall_also_ends_a_worker_without_supervisor(instance: Instance) -> None:
@@ -127,7 +127,7 @@ def test_uninstall_also_ends_a_worker_without_supervisor(instance: Instance) -> 
     instance.kill_server()
     (keeper,) = pids_of(instance, "zlayer-dataplane", "keeper")
     os.kill(keeper, signal.SIGKILL)
-    instance.wait(lambda: not pids_of(instance, "zlayer-dataplane", "keeper"), "the keeper's end", 20)
+    instance.wait(lambda: not pids_of(instance, "zlayer-dataplane", "keeper"), "the keeper's end")
     assert pids_of(instance, "zlayer-dataplane", "worker")
     instance.uninstall()
     assert not pids_of(instance, "zlayer-dataplane")

@@ -11,7 +11,7 @@ from rig.images import registry_storage, start_registry
 from rig.instance import Instance
 from rig.specs import web
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 GUARDED = "127.0.0.1:3677"
 PASSWORD = "s3cret:pw"
@@ -37,7 +37,7 @@ def guarded_registry(node: Instance) -> Iterator[None]:
     enter = node.space.enter([])
     registry = start_registry(registry_storage(), node.base / "guarded.yml", GUARDED, enter, extra=auth)
     try:
-        node.wait(lambda: _listens(node), "the guarded registry to listen", 20)
+        node.wait(lambda: _listens(node), "the guarded registry to listen")
         yield
     finally:
         registry.terminate()

@@ -19,7 +19,7 @@ from rig.specs import deployment, service
 
 from zlayer.config import NetworkConfig
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 NAME = "back.shop.zlayer.internal"
 NODE = {4: "192.0.2.2", 6: "2001:db8::2"}
@@ -231,16 +231,14 @@ def test_containers_cannot_reach_other_programs_on_the_node(network: Network) ->
         endpoint = {"name": "web", "protocol": "http", "port": 8080, "listen": contested, "expose": "public"}
         node.zlayer("deploy", str(node.spec_file(deployment("late", web=program("late", [endpoint])))), "--detach")
         refused = f"0.0.0.0 port {contested}: Address already in use"
-        node.wait(lambda: refused in node.zlayer("status", check=False).stdout, "status to name the port", 20)
+        node.wait(lambda: refused in node.zlayer("status", check=False).stdout, "status to name the port")
         targets = [(NODE[v], port, "tcp", v) for v in NODE for port in (free, contested)]
         expected = ["silent", "silent", "silent", "late"]
-        node.wait(lambda: ask(network, "other deployment", targets) == expected, "the IPv6 side to answer", 20)
+        node.wait(lambda: ask(network, "other deployment", targets) == expected, "the IPv6 side to answer")
         assert ask(network, "node", targets[:2]) == ["program", "program"]
     expected = ["silent", "late", "silent", "late"]
-    node.wait(lambda: ask(network, "other deployment", targets) == expected, "the data plane to bind the port", 20)
-    node.wait(
-        lambda: "already in use" not in node.zlayer("status", check=False).stdout, "status to forget the port", 20
-    )
+    node.wait(lambda: ask(network, "other deployment", targets) == expected, "the data plane to bind the port")
+    node.wait(lambda: "already in use" not in node.zlayer("status", check=False).stdout, "status to forget the port")
     node.zlayer("down", "late")
     assert set(ask(network, "other deployment", targets)) == {"silent"}
 
@@ -254,7 +252,7 @@ def test_containers_reach_allowed_programs_of_their_machine(network: Network) ->
     (node.config / "config.yaml").write_text(f"allow_host_port: [{local}, {everywhere}]\n")
     assert node.server is not None
     node.server.send_signal(signal.SIGHUP)
-    node.wait(lambda: "settings read again" in node.log.read_text(), "the setting to be read", 10)
+    node.wait(lambda: "settings read again" in node.log.read_text(), "the setting to be read")
     node.deploy(spec)
     app = (str(node.replicas("moved/app")[0]["pid"]), "-n", "-m")
     places = Network(node, {**network.places, "app": app})
@@ -262,7 +260,7 @@ def test_containers_reach_allowed_programs_of_their_machine(network: Network) ->
     with listening(network, local, "127.0.0.1"), listening(network, everywhere), listening(network, other, "127.0.0.1"):
         targets = [(name, port, "tcp", 4) for name in names for port in (local, everywhere, other)]
         expected = ["program", "program", "refused"] * 2
-        node.wait(lambda: ask(places, "app", targets) == expected, "the programs to answer", 20)
+        node.wait(lambda: ask(places, "app", targets) == expected, "the programs to answer")
         address = node.inside("sh", "-c", f"cat /proc/{app[0]}/root/etc/hosts").split(names[0])[0].split()[-1]
         others = [(address, port, "tcp", 4) for port in (local, everywhere)]
         assert ask(network, "other deployment", others) == ["refused", "refused"]
@@ -298,7 +296,7 @@ def test_removed_endpoints_and_services_are_refused_immediately(network: Network
     node.deploy(shop("internal", "public"))
     assert set(ask(network, "other deployment", targets)) == {"refused"}
     assert set(ask(network, "node", targets)) == {"refused"}
-    node.wait(lambda: NAME not in run(network, "other deployment", *hosts), "the name to go", 10)
+    node.wait(lambda: NAME not in run(network, "other deployment", *hosts), "the name to go")
     node.zlayer("down", "shop")
     for source in ("other deployment", "node"):
         assert set(ask(network, source, targets)) == {"refused"}

@@ -6,7 +6,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import cached_service, deployment, endpoint, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def test_two_deployments_share_a_port_by_host(shared: Instance) -> None:
@@ -18,7 +18,7 @@ def test_two_deployments_share_a_port_by_host(shared: Instance) -> None:
     assert shared.ask("/version", host="two.test", address="::1").body == b"v2\n"
     assert shared.ask("/version", host="three.test").status == 404
     shared.zlayer("down", "one")
-    shared.wait(lambda: shared.ask("/version", host="one.test").status == 404, "the route to go", 20)
+    shared.wait(lambda: shared.ask("/version", host="one.test").status == 404, "the route to go")
     assert shared.ask("/version", host="two.test").body == b"v2\n"
 
 
@@ -74,7 +74,7 @@ def test_an_endpoint_with_a_login_opens_only_with_the_password(shared: Instance)
     shared.zlayer("exec", "lab/web", "--", "touch", "/tmp/mark")
     assert [shared.ask("/version", login=login).status for login in ("", "ann:two", "ann:one")] == [401, 401, 200]
     shared.zlayer("secret", "set", "staging", piped="ann:two\n")
-    shared.wait(lambda: shared.ask("/version", login="ann:two").status == 200, "the new password to work", 20)
+    shared.wait(lambda: shared.ask("/version", login="ann:two").status == 200, "the new password to work")
     assert shared.ask("/version", login="ann:one").status == 401
     shared.zlayer("exec", "lab/web", "--", "test", "-e", "/tmp/mark")
 
@@ -91,7 +91,7 @@ def test_an_auth_service_decides_and_errors_have_the_sites_own_page(shared: Inst
         found = shared.ask("/version")
         assert (found.status, found.body) == expected
     shared.zlayer("scale", "lab/login", "0")
-    shared.wait(lambda: shared.ask("/version").status == 502, "the auth service to stop", 20)
+    shared.wait(lambda: shared.ask("/version").status == 502, "the auth service to stop")
     assert shared.ask("/version").body == b"<h1>Back soon</h1>"
 
 
@@ -119,7 +119,7 @@ def test_maintenance_outlasts_a_deploy_and_admits_single_clients(shared: Instanc
     spec = deployment("lab", web=service("web:v1", endpoints=endpoint(host="one.test")))
     shared.deploy(spec)
     shared.zlayer("maintenance", "on", "lab/web", "--message", "Back at <21:00>")
-    shared.wait(lambda: shared.ask("/version", host="one.test").status == 503, "the page", 20)
+    shared.wait(lambda: shared.ask("/version", host="one.test").status == 503, "the page")
     assert b"Back at &lt;21:00&gt;" in shared.ask("/version", host="one.test").body
     shared.deploy(deployment("lab", web=service("web:v2", endpoints=endpoint(host="one.test"))))
     assert shared.ask("/version", host="one.test").status == 503
@@ -133,7 +133,7 @@ def test_maintenance_outlasts_a_deploy_and_admits_single_clients(shared: Instanc
     assert refused.returncode != 0
     assert "'office' is no IP address or network" in refused.stderr
     shared.zlayer("maintenance", "on", "lab/web", "--allow", "127.0.0.1")
-    shared.wait(lambda: shared.ask("/version", host="one.test").body == b"v2\n", "the service", 20)
+    shared.wait(lambda: shared.ask("/version", host="one.test").body == b"v2\n", "the service")
     shared.zlayer("maintenance", "off", "lab/web")
     assert not shared.json("get", "replicas", "lab/web")["in_maintenance"]
 
@@ -154,7 +154,7 @@ def test_a_cached_page_answers_until_a_purge_or_a_deploy(shared: Instance) -> No
     shared.ask("/cart", host="one.test")
     assert "not cached: the response has Set-Cookie" in shared.zlayer("why", "http://one.test:8080/cart").stdout
 
-    shared.wait(lambda: shared.json("cache", "status", "lab")["lab/web/http"]["requests"] == 9, "the counters", 20)
+    shared.wait(lambda: shared.json("cache", "status", "lab")["lab/web/http"]["requests"] == 9, "the counters")
     row = shared.zlayer("cache", "status", "lab").stdout.splitlines()[1].split()
     assert (row[:4], row[-2:]) == (["lab/web/http", "44", "%", "9"], ["1", "set-cookie"])
     assert shared.metric("zlayer_proxy_cache_requests_total") == 9
@@ -169,5 +169,5 @@ def test_a_cached_page_answers_until_a_purge_or_a_deploy(shared: Instance) -> No
     assert "'' is not a tag" in shared.zlayer("cache", "purge", "lab/web", "--tag", "", check=False).stderr
 
     shared.zlayer("stop", "lab/web")
-    shared.wait(lambda: shared.ask("/news", host="one.test").status == 503, "the stop", 20)
+    shared.wait(lambda: shared.ask("/news", host="one.test").status == 503, "the stop")
     shared.zlayer("cache", "purge", "lab/web")

@@ -37,7 +37,7 @@ def test_a_visitor_signs_in_also_while_the_control_process_is_down(instance: Ins
         registered = ["--client-id", CLIENT[0], "--issuer", issuer.url, "--issuer-ca", str(issuer.ca)]
         instance.zlayer("sign-in", "add", "keycloak", *registered, "--host", "zlayer.test", piped=CLIENT[1])
         instance.deploy(spec)
-        headers = instance.wait(page, "the page after a sign-in", 20)
+        headers = instance.wait(page, "the page after a sign-in")
         assert (headers["x-forwarded-user"], headers["x-forwarded-email"]) == ("ada@example.com",) * 2
         assert "cookie" not in headers
         why = instance.zlayer("why", URL).stdout
@@ -52,5 +52,5 @@ def test_a_visitor_signs_in_also_while_the_control_process_is_down(instance: Ins
         status = ("-o", "/dev/null", "-w", "%{http_code}")
         assert visit(*status).stdout == "200"
         instance.zlayer("sign-in", "add", "keycloak", *registered, "--host", "zlayer.test", piped=CLIENT[1])
-        instance.wait(lambda: visit(*status).stdout == "401", "the end of all sessions", 20)
+        instance.wait(lambda: visit(*status).stdout == "401", "the end of all sessions")
         assert re.search("ada@example.com .* sign-in +https://wiki.test", instance.zlayer("access", "log").stdout)

@@ -6,7 +6,7 @@ import pytest
 from rig.instance import Instance
 from rig.specs import deployment, endpoint, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 
 def over_tls(shared: Instance) -> bytes:
@@ -31,7 +31,7 @@ def over_tls(shared: Instance) -> bytes:
 def test_a_deployment_is_served_over_https_and_http_redirects_there(shared: Instance) -> None:
     ends = endpoint(protocol="https", host="www.test", listen=8443, redirect_https=True)
     shared.deploy(deployment("shop", web=service("web:v1", endpoints=ends)))
-    shared.wait(lambda: over_tls(shared).startswith(b"HTTP/1.1 200 "), "https to be served", 30)
+    shared.wait(lambda: over_tls(shared).startswith(b"HTTP/1.1 200 "), "https to be served")
     assert over_tls(shared).endswith(b"v1\n")
     found = shared.ask("/version?x=1", host="www.test")
     assert found.status == 308
@@ -42,7 +42,7 @@ def test_one_container_port_is_served_over_http_and_https(shared: Instance) -> N
     plain, secure = endpoint(host="plain.test"), endpoint(name="tls", protocol="https", host="www.test", listen=8443)
     shared.deploy(deployment("shop", web=service("web:v1", endpoints=[*plain, *secure])))
     assert shared.ask("/version", host="plain.test").body == b"v1\n"
-    shared.wait(lambda: over_tls(shared).endswith(b"v1\n"), "https to be served", 30)
+    shared.wait(lambda: over_tls(shared).endswith(b"v1\n"), "https to be served")
 
 
 def test_containers_reach_a_service_by_its_name_whatever_its_public_host(shared: Instance) -> None:
@@ -55,7 +55,7 @@ def test_containers_reach_a_service_by_its_name_whatever_its_public_host(shared:
             secure=service("web:v2", endpoints=secure),
         )
     )
-    ca = shared.wait(lambda: shared.zlayer("certificate", "ca", check=False).stdout, "the cluster's CA", 20)
+    ca = shared.wait(lambda: shared.zlayer("certificate", "ca", check=False).stdout, "the cluster's CA")
 
     def answer(url: str) -> str:
         script = f"import ssl, urllib.request as u; c = ssl.create_default_context(cadata={ca!r}); "
@@ -63,5 +63,5 @@ def test_containers_reach_a_service_by_its_name_whatever_its_public_host(shared:
         return shared.zlayer("exec", "shop/client", "--", "python3", "-c", script, check=False).stdout.strip()
 
     assert answer("http://plain:8080/version") == "v1"
-    shared.wait(lambda: answer("https://secure:8080/version") == "v2", "a certificate for the service's name", 30)
+    shared.wait(lambda: answer("https://secure:8080/version") == "v2", "a certificate for the service's name")
     assert shared.ask("/version", host="plain").status == 404  # public requests need one of the declared hosts

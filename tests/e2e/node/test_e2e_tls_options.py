@@ -11,7 +11,7 @@ from rig.namespaces import need
 from rig.node.dataplane.tls import Authority, pem_file
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 HOST = "www.test"
 PORT = 8443
@@ -57,7 +57,7 @@ def test_versions_client_certificates_and_hsts_are_as_the_file_says(shared: Inst
     options = {"min_version": "1.3", "client_ca": ca.pem.decode(), "hsts": {"max_age": "1h"}}
     shared.deploy(deployment("shop", web=service(endpoints=https(tls_options=options))))
     mine = ["--cert", str(pem_file(tmp_path, "user", user.chain_pem, user.key_pem))]
-    shared.wait(lambda: is_ok(curl(shared, *mine)), "https with a client certificate", 30)
+    shared.wait(lambda: is_ok(curl(shared, *mine)), "https with a client certificate")
     answer = curl(shared, *mine).stdout
     assert "\nstrict-transport-security: max-age=3600" in answer.lower()
     assert '"CN=alice"' in answer.replace(" ", "")  # the proxy passes the client's name to the container
@@ -68,7 +68,7 @@ def test_versions_client_certificates_and_hsts_are_as_the_file_says(shared: Inst
 
     options = {"client_auth": "optional", "client_ca": ca.pem.decode()}
     shared.deploy(deployment("shop", web=service(endpoints=https(tls_options=options))))
-    shared.wait(lambda: is_ok(curl(shared, "--tls-max", "1.2")), "an optional certificate, and TLS 1.2", 30)
+    shared.wait(lambda: is_ok(curl(shared, "--tls-max", "1.2")), "an optional certificate, and TLS 1.2")
     assert "CN=alice" in curl(shared, *mine).stdout.replace(" ", "")
     assert "strict-transport-security" not in curl(shared, *mine).stdout.lower()
 
@@ -83,7 +83,7 @@ def test_the_certificate_of_a_container_is_verified(shared: Instance) -> None:
         return service(endpoints=ends, env=env, command={"args": ["-c", OVER_TLS]})
 
     shared.deploy(deployment("shop", web=inner()))
-    shared.wait(lambda: is_ok(curl(shared)), "a container that nobody verifies", 30)
+    shared.wait(lambda: is_ok(curl(shared)), "a container that nobody verifies")
     shared.deploy(deployment("shop", web=inner(ca=ca.pem.decode(), server_name="inner.test")))
     assert curl(shared).stdout.endswith("inner")
     for wrong in (
@@ -93,6 +93,6 @@ def test_the_certificate_of_a_container_is_verified(shared: Instance) -> None:
         {"ca": "system", "server_name": "inner.test"},
     ):
         shared.deploy(deployment("shop", web=inner(**wrong)))
-        shared.wait(lambda: " 502 " in curl(shared).stdout, f"{sorted(wrong)} to be refused", 20)
+        shared.wait(lambda: " 502 " in curl(shared).stdout, f"{sorted(wrong)} to be refused")
     shared.deploy(deployment("shop", web=inner(ca=stranger.pem.decode() + ca.pem.decode(), server_name="inner.test")))
-    shared.wait(lambda: is_ok(curl(shared)), "one of two authorities to do", 20)
+    shared.wait(lambda: is_ok(curl(shared)), "one of two authorities to do")

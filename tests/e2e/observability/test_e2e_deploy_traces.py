@@ -10,7 +10,7 @@ from rig.instance import Instance
 from rig.observability.otlp_receiver import OtlpReceiver
 from rig.specs import web
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
+pytestmark = pytest.mark.root
 
 PORT = 4318
 CHORE = """\
@@ -43,7 +43,7 @@ def test_a_deploy_is_one_trace_even_if_the_control_process_is_killed(
     monkeypatch.setenv("TRACEPARENT", f"00-{CALLER}-00f067aa0ba902b7-01")
     instance.deploy(web(replicas=1))
     assert instance.get("/")[0] == 200
-    instance.wait(lambda: receiver.spans, "the first trace", 20)
+    instance.wait(lambda: receiver.spans, "the first trace")
     tree = receiver.tree(CALLER)
     assert tree[""] == ["deploy shop"]
     assert tree["deploy shop"] == ["roll shop.web"]
@@ -58,7 +58,7 @@ def test_a_deploy_is_one_trace_even_if_the_control_process_is_killed(
     second = CALLER[::-1]
     monkeypatch.setenv("TRACEPARENT", f"00-{second}-00f067aa0ba902b7-01")
     instance.zlayer("deploy", "--detach", str(instance.spec_file(web("v2", replicas=1))))
-    instance.wait(lambda: any(one["revision"] == 2 for one in instance.replicas("shop/web")), "the new replica", 20)
+    instance.wait(lambda: any(one["revision"] == 2 for one in instance.replicas("shop/web")), "the new replica")
     instance.kill_server()
     instance.start()
     instance.wait(lambda: receiver.tree(second), "the second trace", 40)

@@ -9,7 +9,7 @@ import pytest
 from rig.instance import Instance
 from rig.node.containerd import Containerd
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.root
 
 JOURNAL = "/run/log/journal"
 OWN = f"""
@@ -33,7 +33,7 @@ services:
 def journal(instance: Instance) -> Iterator[None]:
     """A journald that only the instance's mount namespace can see."""
     daemon = subprocess.Popen(instance.space.enter(["sh", "-c", OWN]), stdin=subprocess.DEVNULL)
-    instance.wait(lambda: "socket" in instance.inside("sh", "-c", "ls /run/systemd/journal || true"), "journald", 20)
+    instance.wait(lambda: "socket" in instance.inside("sh", "-c", "ls /run/systemd/journal || true"), "journald")
     yield
     daemon.terminate()
     daemon.wait(timeout=20)
@@ -71,6 +71,6 @@ def test_the_journal_gets_a_copy(instance: Instance, journal: None, kind: str) -
             lines = map(json.loads, instance.inside(*words).splitlines())
             return {line["MESSAGE"].rstrip(): line["PRIORITY"] for line in lines}  # conmon includes the newline
 
-        instance.wait(lambda: len(told()) == 2, "both lines in the journal", 20)
+        instance.wait(lambda: len(told()) == 2, "both lines in the journal")
         assert told() == {"fine": "6", "bad": "3"}
         assert set(instance.zlayer("logs", "lab/talk").stdout.splitlines()) == {"fine", "bad"}

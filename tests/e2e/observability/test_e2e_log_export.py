@@ -29,8 +29,8 @@ def test_lines_and_events_name_their_service(instance: Instance, collector: Coll
     instance.kill_server()  # neither the lines nor the events were sent
     collector.start()
     instance.start()
-    instance.wait(lambda: collector.texts() == ["café \x1b[1m", "\ufffd"], "the lines", 20)
-    instance.wait(lambda: any("rolled-out" in text for text in collector.texts("zlayer.event")), "the events", 20)
+    instance.wait(lambda: collector.texts() == ["café \x1b[1m", "\ufffd"], "the lines")
+    instance.wait(lambda: any("rolled-out" in text for text in collector.texts("zlayer.event")), "the events")
     resource, record = next(entry for entry in collector.records() if entry[1].body.string_value == "\ufffd")
     assert record.attributes[0].value.string_value == "stderr"
     assert resource.pop("zlayer.allocation")
@@ -42,7 +42,7 @@ def test_lines_and_events_name_their_service(instance: Instance, collector: Coll
         "host.name": instance.name,
     }
     instance.zlayer("scale", "shop/web", "0")
-    instance.wait(lambda: any("scaled" in text for text in collector.texts("zlayer.event")), "a later event", 20)
+    instance.wait(lambda: any("scaled" in text for text in collector.texts("zlayer.event")), "a later event")
 
     instance.stop_server()
     instance.extra.remove("--otlp-logs")

@@ -14,7 +14,7 @@ from rig.observability.prometheus import Prometheus
 from rig.specs import web
 from rig.surface import breaks, metrics
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(60)]
+pytestmark = pytest.mark.root
 
 PLACE = "127.0.0.1:9100"
 RETYPED = {  # their types were corrected as `promtool check metrics` demands; queries only use names and labels
@@ -88,13 +88,13 @@ def test_prometheus_alerts_when_a_service_is_down(instance: Instance) -> None:
     instance.start()
     instance.deploy(web(replicas=1))
     with Prometheus(instance, PLACE, yaml.safe_dump(rules)) as prometheus:
-        instance.wait(lambda: prometheus.query("zlayer_service_replicas == 1"), "the first scrape", 20)
+        instance.wait(lambda: prometheus.query("zlayer_service_replicas == 1"), "the first scrape")
         assert prometheus.firing() == set()
 
         broken = web("v2", replicas=1).replace("http://web:8080/", "http://web:8080/nowhere")
         instance.zlayer("down", "shop")
         instance.zlayer("deploy", "--detach", str(instance.spec_file(broken)))
-        instance.wait(lambda: "ZlayerServiceDown" in prometheus.firing(), "the alert", 20)
+        instance.wait(lambda: "ZlayerServiceDown" in prometheus.firing(), "the alert")
 
 
 @pytest.mark.long

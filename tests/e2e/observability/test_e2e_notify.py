@@ -46,17 +46,17 @@ def test_a_sick_service_is_two_messages_even_if_the_leader_is_killed(instance: I
         return instance.metric("zlayer_notify_problems")
 
     answer(503)
-    instance.wait(problems, "the problem to be stored", 20)
+    instance.wait(problems, "the problem to be stored")
     instance.kill_server()
     assert hook.messages == []
     instance.start()
-    instance.wait(lambda: hook.messages, "the message of the next leader", 20)
+    instance.wait(lambda: hook.messages, "the message of the next leader")
     (message,) = hook.messages
     assert (message["title"], message["kind"]) == ("lab/echo has no ready replica", "failure")
     assert "Type: zlayer why lab/echo" in message["text"]
     assert message["at"] - message["problems"][0]["since"] >= 4  # the delay, and the wait for other problems
     answer(200)
-    instance.wait(lambda: len(hook.messages) > 1, "the message that it works again", 20)
+    instance.wait(lambda: len(hook.messages) > 1, "the message that it works again")
     assert states(hook) == [[("service/lab/echo", "new")], [("service/lab/echo", "resolved")]]
     assert hook.messages[1]["title"] == "lab/echo is ready again"
 
@@ -67,12 +67,12 @@ def test_a_failed_deploy_is_reported_with_its_cause(instance: Instance, hook: We
     instance.deploy(deployment("lab", web=service("web:v1")))
     crash = service("web:v1", command={"entrypoint": ["/bin/sh", "-c", "echo s3cret; exit 3"]})
     assert instance.deploy(deployment("lab", web=crash), check=False).returncode == 1
-    instance.wait(lambda: hook.messages, "the message", 20)
+    instance.wait(lambda: hook.messages, "the message")
     (message,) = hook.messages
     assert message["title"] == "revision 2 of lab failed and was rolled back"
     assert ("exited with code 3" in message["text"], "s3cret" in message["text"]) == (True, False)
     instance.deploy(deployment("lab", web=service("web:v2")))
-    instance.wait(lambda: len(hook.messages) > 1, "the message about the next deploy", 20)
+    instance.wait(lambda: len(hook.messages) > 1, "the message about the next deploy")
     assert states(hook)[1:] == [[("deploy/lab", "resolved")]]
     beats = [path for method, path, _, _ in hook.requests if method == "GET"]
     assert (set(beats), len(beats) > 1) == ({"/beat"}, True)

@@ -8,6 +8,7 @@ from integration.api.test_api_previews import FILE, NAME, PATH, keys, previews_o
 from rig.api.browser import browsing
 from rig.api.remote import reached
 from rig.control.control_plane import shop
+from rig.waiting import DEADLINE_S
 
 from zlayer.control.certificates.secret_sealer import ACME
 from zlayer.model.previews import preview_name
@@ -110,7 +111,7 @@ async def test_the_certificates_of_a_removed_preview_are_deleted(tmp_path):
             await api.cache.write(api.tables, (), [api.tables.certificates.op_put((ACME, host), record)])
         await api.request("DELETE", f"{PATH}/{NAME}")
         previews = previews_of(api)
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             while (record := api.cache.find(api.tables.deployments, NAME).value) and not record.is_cleared:
                 await previews.watch_ends()
         assert [key for key in keys(api, api.tables.certificates) if key.startswith(ACME)] == [

@@ -6,6 +6,7 @@ import contextlib
 import pytest
 from rig.api.remote import reached
 from rig.control.control_plane import NODE, serving
+from rig.waiting import DEADLINE_S
 
 from zlayer.config import SpecLimits
 from zlayer.data.previews import Previews
@@ -158,7 +159,7 @@ async def test_an_ended_preview_leaves_nothing(tmp_path, end):
         if end == "down":
             await api.request("DELETE", f"{PATH}/{NAME}")
         previews = previews_of(api)
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             while NAME in keys(api, api.tables.deployments):
                 await previews.watch_ends()
                 if (record := api.cache.find(api.tables.deployments, NAME).value) and record.is_cleared:

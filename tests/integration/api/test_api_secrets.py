@@ -8,7 +8,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from rig.control.control_plane import WITHIN_S, ControlPlane, serving, shop
+from rig.control.control_plane import ControlPlane, serving, shop
+from rig.waiting import DEADLINE_S
 
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.store import CLUSTER
@@ -153,7 +154,7 @@ async def test_a_typed_value_is_not_echoed(tmp_path: Path) -> None:
         child = await asyncio.create_subprocess_exec(*words, stdin=theirs, stdout=theirs, stderr=theirs, env=env)
         os.close(theirs)
         shown = b""
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(DEADLINE_S):
             for question in (b"Value of db: ", b"Repeat for confirmation: "):
                 while question not in shown:
                     shown += await asyncio.to_thread(os.read, ours, 4096)

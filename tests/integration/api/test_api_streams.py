@@ -15,8 +15,8 @@ from typing import Any
 
 import msgspec
 import pytest
-from rig.control.control_plane import CONFIG, WITHIN_S, ControlPlane, StreamReader, serving, shop
-from rig.waiting import until
+from rig.control.control_plane import CONFIG, ControlPlane, StreamReader, serving, shop
+from rig.waiting import DEADLINE_S, until
 
 from zlayer.errors import UnreachableError
 from zlayer.model.api import ReplicaView
@@ -345,8 +345,8 @@ async def test_a_command_stops_when_its_caller_disconnects(tmp_path: Path, monke
         )
         async with no_leak(api):
             async with api.connected(head.encode() + body):
-                await asyncio.wait_for(began.wait(), WITHIN_S)
-            await asyncio.wait_for(ended.wait(), WITHIN_S)
+                await asyncio.wait_for(began.wait(), DEADLINE_S)
+            await asyncio.wait_for(ended.wait(), DEADLINE_S)
 
 
 class Script(Command):
@@ -441,7 +441,7 @@ async def test_open_streams_do_not_delay_the_servers_stop(tmp_path: Path) -> Non
         for stream in streams:
             await stream.lines()
             assert stream.is_whole
-        await asyncio.wait_for(asyncio.gather(api.api, return_exceptions=True), WITHIN_S)
+        await asyncio.wait_for(asyncio.gather(api.api, return_exceptions=True), DEADLINE_S)
 
 
 async def test_a_hanging_request_delays_the_servers_stop_by_its_grace_period_at_most(
@@ -457,10 +457,10 @@ async def test_a_hanging_request_delays_the_servers_stop_by_its_grace_period_at_
 
         monkeypatch.setattr(api.runtime, "exec", hang)
         waiting = asyncio.create_task(api.request("POST", EXEC, {"command": ["ls"]}))
-        await asyncio.wait_for(began_hanging.wait(), WITHIN_S)
+        await asyncio.wait_for(began_hanging.wait(), DEADLINE_S)
         assert api.api is not None
         api.api.cancel()
-        await asyncio.wait_for(asyncio.gather(api.api, return_exceptions=True), WITHIN_S)
+        await asyncio.wait_for(asyncio.gather(api.api, return_exceptions=True), DEADLINE_S)
         answer = await waiting
         assert (answer.status, answer.json["error"]) == (503, "service_unavailable")
 

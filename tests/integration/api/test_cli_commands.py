@@ -15,7 +15,8 @@ from pathlib import Path
 import msgspec
 import pytest
 import yaml
-from rig.control.control_plane import CONFIG, ROOT, WITHIN_S, ControlPlane, serving, shop
+from rig.control.control_plane import CONFIG, ROOT, ControlPlane, serving, shop
+from rig.waiting import DEADLINE_S
 
 from zlayer.api import bind_unix, serve_app
 from zlayer.cli.completion.completion import completion
@@ -98,7 +99,7 @@ async def test_a_list_ends_silently_when_its_reader_closes_the_pipe(tmp_path: Pa
                 cwd=ROOT,
                 env={**os.environ, "ZLAYER_SOCKET": str(api.socket)},
             )
-            out, err = await asyncio.wait_for(child.communicate(), WITHIN_S)
+            out, err = await asyncio.wait_for(child.communicate(), DEADLINE_S)
             assert err == b"", (argv, err)
             assert len(out.splitlines()) == 2
 
@@ -348,10 +349,10 @@ async def test_a_wait_continues_after_a_restart_of_the_server(tmp_path: Path) ->
         api.runtime.fail_start = "not now"
         async with spawned(api, "scale", "shop/web", "2") as child:
             assert child.stderr is not None
-            await asyncio.wait_for(child.stderr.readline(), WITHIN_S)  # the command follows the deployment now
+            await asyncio.wait_for(child.stderr.readline(), DEADLINE_S)  # the command follows the deployment now
             await restart(api)
             api.runtime.fail_start = ""
-            out, err = await asyncio.wait_for(child.communicate(), WITHIN_S)
+            out, err = await asyncio.wait_for(child.communicate(), DEADLINE_S)
             assert (child.returncode, out) == (0, b"shop/web: 2 replicas run\n"), err
 
 
@@ -396,7 +397,7 @@ async def following(api: ControlPlane, *argv: str) -> AsyncIterator[asyncio.subp
     """Run a command that follows a stream, after reading its first line."""
     async with spawned(api, *argv) as child:
         assert child.stdout is not None
-        assert await asyncio.wait_for(child.stdout.readline(), WITHIN_S)
+        assert await asyncio.wait_for(child.stdout.readline(), DEADLINE_S)
         yield child
 
 
@@ -406,7 +407,7 @@ async def test_ctrl_c_stops_followed_logs_at_once_with_130(tmp_path: Path) -> No
         api.runtime.print_line(api.deployments.service("shop", "web").instances[0].container, "first")
         async with following(api, "logs", "shop/web", "-f") as child:
             child.send_signal(signal.SIGINT)
-            _, err = await asyncio.wait_for(child.communicate(), WITHIN_S)
+            _, err = await asyncio.wait_for(child.communicate(), DEADLINE_S)
             assert (child.returncode, err.strip()) == (130, b"")
 
 
@@ -418,10 +419,10 @@ async def test_followed_logs_wait_for_a_killed_server(tmp_path: Path) -> None:
         async with following(api, "logs", "shop/web", "-f") as child:
             assert child.stderr is not None
             api.abort_connections()
-            said = await asyncio.wait_for(child.stderr.readline(), WITHIN_S)
+            said = await asyncio.wait_for(child.stderr.readline(), DEADLINE_S)
             assert said == b"the server does not answer; trying again for up to 30 s\n"
             child.send_signal(signal.SIGINT)
-            assert await asyncio.wait_for(child.wait(), WITHIN_S) == 130
+            assert await asyncio.wait_for(child.wait(), DEADLINE_S) == 130
 
 
 async def test_an_interrupted_wait_exits_with_130(tmp_path: Path) -> None:
@@ -429,10 +430,10 @@ async def test_an_interrupted_wait_exits_with_130(tmp_path: Path) -> None:
         await api.deploy(shop())
         async with spawned(api, "-v", "down", "shop") as child:
             assert child.stderr is not None
-            while (line := await asyncio.wait_for(child.stderr.readline(), WITHIN_S)) and b"/watch: 200" not in line:
+            while (line := await asyncio.wait_for(child.stderr.readline(), DEADLINE_S)) and b"/watch: 200" not in line:
                 pass
             child.send_signal(signal.SIGINT)
-            _, err = await asyncio.wait_for(child.communicate(), WITHIN_S)
+            _, err = await asyncio.wait_for(child.communicate(), DEADLINE_S)
             assert (child.returncode, b"Traceback" in err) == (130, False), err
             assert err.strip() == b"the deletion of shop continues anyway: zlayer status shop"
 
@@ -442,9 +443,9 @@ async def test_an_interrupted_deploy_reports_that_the_rollout_continues(tmp_path
     file.write_text(shop().replace("/web:", "/stuck:"))
     async with serving(tmp_path) as api, spawned(api, "deploy", str(file)) as child:
         assert child.stderr is not None
-        assert await asyncio.wait_for(child.stderr.readline(), WITHIN_S)
+        assert await asyncio.wait_for(child.stderr.readline(), DEADLINE_S)
         child.send_signal(signal.SIGINT)
-        _, err = await asyncio.wait_for(child.communicate(), WITHIN_S)
+        _, err = await asyncio.wait_for(child.communicate(), DEADLINE_S)
         assert (child.returncode, b"shop continues anyway: zlayer status shop" in err) == (130, True), err
 
 
@@ -511,7 +512,7 @@ async def run_at_terminal(api: ControlPlane, *argv: str, typed: str = "", **env:
     os.close(theirs)
     os.write(ours, typed.encode())
     reading = asyncio.create_task(asyncio.to_thread(_read_all, ours))
-    code = await asyncio.wait_for(child.wait(), WITHIN_S)
+    code = await asyncio.wait_for(child.wait(), DEADLINE_S)
     shown = await reading
     os.close(ours)
     return code, shown
@@ -596,7 +597,7 @@ async def test_bash_completes_commands_and_options(line: str, wanted: set[str]) 
     child = await asyncio.create_subprocess_exec(
         "bash", "-c", script, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE, cwd=ROOT
     )
-    out, err = await asyncio.wait_for(child.communicate(), WITHIN_S)
+    out, err = await asyncio.wait_for(child.communicate(), DEADLINE_S)
     assert err == b""
     assert set(out.decode().split()) == wanted
 

@@ -6,7 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from rig.control.control_plane import ROOT, WITHIN_S, ControlPlane, serving, shop
+from rig.control.control_plane import ROOT, ControlPlane, serving, shop
+from rig.waiting import DEADLINE_S
 
 API = """\
   api:
@@ -72,7 +73,7 @@ async def test_followed_events_are_printed_as_they_happen(tmp_path: Path) -> Non
         child = await api.spawn("events", "shop", "-f", "-n", "1")
         assert child.stdout is not None
         try:
-            async with asyncio.timeout(WITHIN_S):
+            async with asyncio.timeout(DEADLINE_S):
                 await child.stdout.readline()
                 await api.admission.scale("shop", "web", 2, "wanted by a test")
                 lines = b""
@@ -100,7 +101,7 @@ COMP_WORDS=({line}); COMP_CWORD={len(words)}; _zlayer; printf '%s\\n' "${{COMPRE
         cwd=ROOT,
         env={**os.environ, "ZLAYER_SOCKET": str(api.socket), **env},
     )
-    out, err = await asyncio.wait_for(child.communicate(), WITHIN_S)
+    out, err = await asyncio.wait_for(child.communicate(), DEADLINE_S)
     assert err == b""
     return set(out.decode().split())
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import msgspec
 import pytest
 import yaml
-from rig.control.control_plane import CONFIG, ROOT, WITHIN_S, ControlPlane, serving, shop
+from rig.control.control_plane import CONFIG, ROOT, ControlPlane, serving, shop
+from rig.waiting import DEADLINE_S
 
 from zlayer.config import StoreLimits
 from zlayer.model.editions import KNOWN, EditionRecord
@@ -193,7 +194,7 @@ async def run_and_answer(api: ControlPlane, answer: str, *argv: str) -> tuple[in
     )
     os.close(theirs)
     try:
-        shown, _ = await asyncio.wait_for(child.communicate(), WITHIN_S)
+        shown, _ = await asyncio.wait_for(child.communicate(), DEADLINE_S)
     finally:
         os.close(ours)
     assert child.returncode is not None

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import yaml
 from rig.api.tls_front import Front, tls_front
-from rig.control.control_plane import WITHIN_S, ControlPlane, Ended, serving, shop
+from rig.control.control_plane import ControlPlane, Ended, serving, shop
 from rig.node.dataplane.tls import Authority
+from rig.waiting import DEADLINE_S
 
 from zlayer.client.api_client import ApiClient
 from zlayer.client.invitation import Invitation, write_invitation
@@ -176,6 +177,6 @@ async def devctl(api: ControlPlane, *argv: str) -> bytes:
         stdout=asyncio.subprocess.PIPE,
         env={**os.environ, "ZLAYER_SOCKET": str(api.socket)},
     )
-    out, _ = await asyncio.wait_for(child.communicate(), WITHIN_S)
+    out, _ = await asyncio.wait_for(child.communicate(), DEADLINE_S)
     assert child.returncode == 0
     return out

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 from rig.cli.sshd import NAME, Sshd
-from rig.control.control_plane import ROOT, WITHIN_S, ControlPlane, Ended, serving, shop
+from rig.control.control_plane import ROOT, ControlPlane, Ended, serving, shop
+from rig.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.root
 
@@ -32,7 +33,7 @@ async def start_command(sshd: Sshd, api: ControlPlane, *argv: str, program: Sequ
 
 async def zlayer(sshd: Sshd, api: ControlPlane, *argv: str, program: Sequence[str] = ()) -> Ended:
     child = await start_command(sshd, api, *argv, program=program)
-    out, err = await asyncio.wait_for(child.communicate(), WITHIN_S)
+    out, err = await asyncio.wait_for(child.communicate(), DEADLINE_S)
     assert child.returncode is not None
     return Ended(child.returncode, out.decode(), err.decode())
 
@@ -52,11 +53,11 @@ async def test_a_killed_command_ends_its_ssh_process(tmp_path: Path, sshd: Sshd)
         await api.deployed(shop())
         forwarding = await start_command(sshd, api, "port-forward", "shop/web", "0:80")
         assert forwarding.stdout is not None
-        assert await asyncio.wait_for(forwarding.stdout.readline(), WITHIN_S)
+        assert await asyncio.wait_for(forwarding.stdout.readline(), DEADLINE_S)
         [ssh] = map(os.pidfd_open, sshd.clients())
         forwarding.kill()
         await forwarding.communicate()
-        assert (await asyncio.to_thread(select.select, [ssh], [], [], WITHIN_S))[0], "ssh goes on"
+        assert (await asyncio.to_thread(select.select, [ssh], [], [], DEADLINE_S))[0], "ssh goes on"
         os.close(ssh)
 
 

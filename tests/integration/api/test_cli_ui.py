@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientSession
 from rig.api.tls_front import tls_front
-from rig.control.control_plane import ROOT, WITHIN_S, ControlPlane, serving, shop
+from rig.control.control_plane import ROOT, ControlPlane, serving, shop
 from rig.node.dataplane.tls import Authority
+from rig.waiting import DEADLINE_S
 
 
 @contextlib.asynccontextmanager
@@ -23,7 +24,7 @@ async def linked(api: ControlPlane, **env: str) -> AsyncIterator[tuple[ClientSes
     child = await api.spawn("ui", **env)
     assert child.stdout is not None
     try:
-        link = (await asyncio.wait_for(child.stdout.readline(), WITHIN_S)).decode().strip()
+        link = (await asyncio.wait_for(child.stdout.readline(), DEADLINE_S)).decode().strip()
         found = re.fullmatch(r"(http://127\.0\.0\.1:\d+)/ui/#token=([\w-]{32})", link)
         assert found, link
         async with ClientSession() as session:
@@ -58,7 +59,7 @@ async def test_bytes_after_a_request_are_not_forwarded(tmp_path: Path) -> None:
         reader, writer = await asyncio.open_connection(host, int(port))
         hosted = f"HTTP/1.1\r\nHost: {host}:{port}\r\n\r\n"
         writer.write(f"GET /ui/ {hosted}GET /api/v1/node {hosted}".encode())
-        answered = await asyncio.wait_for(reader.read(), WITHIN_S)
+        answered = await asyncio.wait_for(reader.read(), DEADLINE_S)
         writer.close()
         assert answered.count(b"HTTP/1.1 ") == 1
         assert b"store_revision" not in answered
@@ -70,7 +71,7 @@ async def test_the_api_cannot_be_reached_through_paths_of_the_page(tmp_path: Pat
         host, port = place.removeprefix("http://").split(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         writer.write(f"GET {way} HTTP/1.1\r\nHost: {host}:{port}\r\n\r\n".encode())
-        answered = await asyncio.wait_for(reader.read(), WITHIN_S)
+        answered = await asyncio.wait_for(reader.read(), DEADLINE_S)
         writer.close()
         assert answered.startswith(b"HTTP/1.1 401 ")
 
@@ -81,12 +82,12 @@ async def test_bodies_and_streams_are_forwarded(tmp_path: Path) -> None:
         async with session.post(f"{place}/api/v1/deployments", json=body, headers=allowed) as answer:
             assert answer.status == 201
         async with session.get(f"{place}/api/v1/deployments/shop/watch", headers=allowed) as answer:
-            async with asyncio.timeout(WITHIN_S):
+            async with asyncio.timeout(DEADLINE_S):
                 async for line in answer.content:
                     if b'"status":"ready"' in line:
                         break
             assert api.app.streams.count == 1
-        async with asyncio.timeout(WITHIN_S):  # a disconnected client ends the stream at the server too
+        async with asyncio.timeout(DEADLINE_S):  # a disconnected client ends the stream at the server too
             while api.app.streams.count:  # noqa: ASYNC110 - nothing tells of it
                 await asyncio.sleep(0.01)
 
@@ -101,7 +102,7 @@ async def test_the_relay_also_connects_to_a_remote_node(tmp_path: Path) -> None:
             async with session.get(f"{place}/swagger-ui") as answer:
                 assert answer.status == 200
             async with session.get(f"{place}/api/v1/deployments/shop/watch", headers=allowed) as answer:
-                first = await asyncio.wait_for(answer.content.readline(), WITHIN_S)
+                first = await asyncio.wait_for(answer.content.readline(), DEADLINE_S)
                 assert b'"status":"ready"' in first
 
 
@@ -132,7 +133,7 @@ async def test_top_restores_the_terminal(tmp_path: Path, code: int) -> None:
         )
         try:
             drawn = b""
-            async with asyncio.timeout(WITHIN_S):
+            async with asyncio.timeout(DEADLINE_S):
                 while b"q ends" not in drawn:
                     drawn += await asyncio.to_thread(os.read, ours, 4096)
                 if code:

@@ -10,8 +10,9 @@ import pytest
 from rig.api.tls_front import tls_front
 from rig.cli.client_install import install_client
 from rig.cli.pages import pasted
-from rig.control.control_plane import WITHIN_S, serving, shop
+from rig.control.control_plane import serving, shop
 from rig.node.dataplane.tls import Authority
+from rig.waiting import DEADLINE_S
 
 EVERY_MODULE = """
 import importlib, pkgutil, sys, zlayer
@@ -34,7 +35,7 @@ def run(command: Path, folder: Path, *argv: str, **env: str) -> CompletedProcess
         capture_output=True,
         text=True,
         stdin=subprocess.DEVNULL,
-        timeout=WITHIN_S,
+        timeout=DEADLINE_S,
         env=settings,
         cwd=folder,
     )

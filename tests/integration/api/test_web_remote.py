@@ -14,7 +14,7 @@ from zlayer.store import CLUSTER
 SERVICES = '[aria-label^="Services of "]'
 SIGN_OUT = "[...document.querySelectorAll('.tools button')].at(-1).click()"
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.root, pytest.mark.long]
 
 
 async def test_a_pasted_token_shows_the_deployments_in_its_scope(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ import asyncio
 from pathlib import Path
 
 from rig.control.control_plane import CONFIG, NODE, serving
+from rig.waiting import DEADLINE_S
 
 from zlayer.daemon.cluster.clocks import ServerClocks
 from zlayer.model.ids import NodeId
@@ -22,7 +23,7 @@ async def test_a_server_whose_clock_is_ahead_is_named_until_it_is_correct(tmp_pa
                 for node in ("other", "worker"):
                     await plane.tables.stats.put(node, NodeStats(node=NodeId(node), at=plane.clock.now() + ahead_s))
                 await plane.cache.reached(await plane.store.revision())
-                async with asyncio.timeout(10):
+                async with asyncio.timeout(DEADLINE_S):
                     await clocks.turn()
 
         await report(0.0)

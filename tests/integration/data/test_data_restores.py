@@ -6,6 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from rig.control.control_plane import NODE, ControlPlane, serving, shop
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.clock import WallClock
 from zlayer.control.scheduler import Scheduler
@@ -309,7 +310,7 @@ async def test_a_killed_restore_gets_one_true_event(tmp_path: Path, steps: int, 
         volumes = Volumes(plane.tables, plane.cache, plane.clock, plane.config)
         disk.steps_left = steps
         restoring = asyncio.create_task(restores.restore("shop", "web", is_beside=False))
-        await asyncio.wait_for(disk.killed.wait(), 20)
+        await asyncio.wait_for(disk.killed.wait(), DEADLINE_S)
         assert volumes.get(DATA).activity == "is being restored"
         await (await restores_of(plane, disk, "")).turn()  # the server starts again
         assert (disk.volumes[DATA], await events_of(plane)) == (data, [event])

@@ -15,9 +15,10 @@ from urllib.parse import urlencode
 import httpx
 import msgspec
 import pytest
-from rig.control.control_plane import NODE, NODE_NAME, ROOT, WITHIN_S, ControlPlane, NoOtherNodes, serving, shop
+from rig.control.control_plane import NODE, NODE_NAME, ROOT, ControlPlane, NoOtherNodes, serving, shop
 from rig.node.image_rig import fake_registry, file, image, layer
 from rig.samples import TEXT, handlers, samples
+from rig.waiting import DEADLINE_S
 
 from zlayer.api import ServerDeps, create_server_app
 from zlayer.api.auth.callers import PEER, Peer
@@ -210,7 +211,7 @@ async def call_routes(plane: ControlPlane, routes: list[str], registry: str) -> 
         body = msgspec.json.encode(samples(kind, is_full=False, given=given)[0]) if kind is not None else b""
         head = f"{method} {target}?{urlencode(query)} HTTP/1.1\r\nHost: zlayer\r\nContent-Length: {len(body)}\r\n"
         head += "Content-Type: application/json\r\n\r\n" if body else "\r\n"
-        async with plane.connected(head.encode() + body) as (reader, _), asyncio.timeout(WITHIN_S):
+        async with plane.connected(head.encode() + body) as (reader, _), asyncio.timeout(DEADLINE_S):
             statuses[route] = int((await reader.readline()).split()[1])
     return statuses
 

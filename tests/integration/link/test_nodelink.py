@@ -11,7 +11,7 @@ import grpc.aio
 import msgspec
 import pytest
 from rig.link import CLOCK, SERVER, following, replaced, serving
-from rig.waiting import until
+from rig.waiting import DEADLINE_S, until
 
 from zlayer.base.aio import supervise
 from zlayer.config import LoopLimits
@@ -57,7 +57,7 @@ async def test_each_node_gets_its_own_orders_and_the_common_routing(tmp_path: Pa
 async def test_a_node_of_an_earlier_release_gets_complete_orders_each_time(tmp_path: Path) -> None:
     async with serving(tmp_path / "store") as hub:
         two = await hub.join("n2")
-        async with following(hub, two) as node, asyncio.timeout(10):
+        async with following(hub, two) as node, asyncio.timeout(DEADLINE_S):
             await until(lambda: node.newest)
             greeting = Greeting(cluster="c1", epoch=1, node=two.record)
             ask = node.upstream._connection.channel().unary_stream(f"/{SERVICE}/{ORDERS}")
@@ -83,7 +83,7 @@ async def test_reports_are_stored_and_a_node_cannot_report_for_another(tmp_path:
                 await second.upstream.report_status([RUNS])
             with pytest.raises(StoreError, match="node n3 cannot report for n2"):
                 await second.upstream.report_stats(NodeStats(node=NodeId("n2"), at=0.0))
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(DEADLINE_S):
                 while not hub.missing:  # a notice is dropped if the server does not answer in time
                     await first.upstream.note_missing("a.example")
             assert set(hub.missing) == {"a.example"}
@@ -198,7 +198,7 @@ async def test_a_restarted_server_is_followed_again_within_seconds(tmp_path: Pat
             await hub.deploy(WEB, "n2", "late")
             await hub.open()
             await until(lambda: node.has("late-web"))
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(DEADLINE_S):
                 await report
             assert (await hub.tables.status.get("shop-web")).value == RUNS
 

@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 import pytest
 from rig.link import CLOCK, LIMITS, Follower, Hub, Member, following, serving
-from rig.waiting import until
+from rig.waiting import DEADLINE_S, until
 
 from zlayer.base.aio import supervise
 from zlayer.config import LoopLimits
@@ -325,7 +325,7 @@ async def test_a_node_leaves_a_server_that_lost_the_store(tmp_path: Path, monkey
             await until(lambda: node.newest)
             assert node.upstream.server == f"127.0.0.1:{pair.second.port}"
             lose_store(pair.second, monkeypatch)
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(DEADLINE_S):
                 await node.upstream.report_stats(NodeStats(node=member.record.id, at=CLOCK.now()))
             assert node.upstream.server == f"127.0.0.1:{pair.first.port}"
 
@@ -345,6 +345,6 @@ async def test_a_node_keeps_its_server_while_no_server_has_the_store(
                 await until(lambda: min(map(len, failed)) >= 3)
                 await until(lambda: pair.second.link.reverse_calls.has(member.record.id))  # it may reconnect just now
                 assert not report.done()
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(DEADLINE_S):
                 await report
             assert node.upstream.server == f"127.0.0.1:{pair.second.port}"

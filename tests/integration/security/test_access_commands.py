@@ -13,6 +13,7 @@ import msgspec
 import pytest
 from rig.api.remote import Remote, reached
 from rig.control.control_plane import ROOT, ControlPlane, serving, shop
+from rig.waiting import DEADLINE_S
 
 from zlayer.api import WriteLog, bind_unix
 from zlayer.api.auth import audit
@@ -118,7 +119,7 @@ async def test_the_certificate_is_renewed_while_the_api_listens(
         async with remote.connected(b"") as (_, writer):
             return str(writer.get_extra_info("peercert")["serialNumber"])
 
-    async with reached(plane) as remote, asyncio.timeout(20):
+    async with reached(plane) as remote, asyncio.timeout(DEADLINE_S):
         first = await serial(remote)
         while await serial(remote) == first:
             pass

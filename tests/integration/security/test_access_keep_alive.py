@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from rig.api.remote import Remote, reached
 from rig.control.control_plane import CONFIG, serving, shop
+from rig.waiting import DEADLINE_S
 
 from zlayer.api.listeners.connection_limits import LimitedProtocol
 
@@ -28,7 +29,7 @@ def asked(token: str, *more: str, path: str = LIST, method: str = "GET") -> byte
 
 async def read_one(reader: asyncio.StreamReader) -> tuple[int, dict[str, str], bytes]:
     """Read the next response."""
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")
         headers = dict(line.split(": ", 1) for line in lines if line)
         return int(first.split()[1]), headers, await reader.readexactly(int(headers["content-length"]))
@@ -47,7 +48,7 @@ async def test_pipelined_requests_are_answered_in_order(remote: Remote) -> None:
         writer.write(asked(token, "X-Request-Id: mine", "Connection: close"))
         status, headers, body = await read_one(reader)
         assert (status, headers["x-request-id"], headers["connection"], body) == (200, "mine", "close", once)
-        assert await asyncio.wait_for(reader.read(), 20) == b""
+        assert await asyncio.wait_for(reader.read(), DEADLINE_S) == b""
 
 
 async def test_a_pipelined_request_has_the_full_time_for_its_body(remote: Remote) -> None:
@@ -70,7 +71,7 @@ async def test_a_refused_request_gets_its_reason_and_ends_the_connection(remote:
     token = await remote.token("reader")
     async with remote.connected(asked(token) * 2 + asked("nonsense") + asked(token)) as (reader, _):
         assert [(await read_one(reader))[0] for _ in range(3)] == [200, 200, 401]
-        assert await asyncio.wait_for(reader.read(), 20) == b""
+        assert await asyncio.wait_for(reader.read(), DEADLINE_S) == b""
 
 
 async def test_a_revoked_token_is_refused_on_an_open_connection(remote: Remote) -> None:
@@ -144,4 +145,4 @@ async def test_an_idle_connection_stays_open_longer_than_an_incomplete_request(r
         assert (protocol._timer, protocol.timeout_keep_alive_task is None) == (None, False)
         protocol._limits = msgspec.structs.replace(protocol._limits, head_s=0.05)
         writer.write(b"\r\n")  # an empty line is no request and does not extend the time
-        assert b"408 Request Timeout" in await asyncio.wait_for(reader.read(), 20)
+        assert b"408 Request Timeout" in await asyncio.wait_for(reader.read(), DEADLINE_S)

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from rig.api.remote import WITHIN_S, Answer, Remote, reached
+from rig.api.remote import Answer, Remote, reached
 from rig.control.control_plane import serving, shop
 from rig.node.image_rig import Answer as FakeAnswer
 from rig.node.image_rig import fake_registry, file, image, layer
+from rig.waiting import DEADLINE_S
 
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.model.security.access import ApiKeyRequest
@@ -169,7 +170,7 @@ async def test_a_limited_caller_gets_a_link_to_the_dashboard(remote: Remote) -> 
     child = await remote.plane.spawn("ui", ZLAYER_TOKEN=await remote.token("reader", "shop"), **place)
     assert child.stdout is not None
     try:
-        assert b"/ui/#token=" in await asyncio.wait_for(child.stdout.readline(), WITHIN_S)
+        assert b"/ui/#token=" in await asyncio.wait_for(child.stdout.readline(), DEADLINE_S)
     finally:
         with contextlib.suppress(ProcessLookupError):
             child.kill()
@@ -183,7 +184,7 @@ async def test_a_stream_ends_with_its_token(remote: Remote, end: str) -> None:
     if end == "key removed":
         token = (await remote.plane.access.create_key(ApiKeyRequest(name="ci", role="reader"), "root")).key
     head = f"GET /api/v1/deployments/shop/watch HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n"
-    async with remote.connected(head.encode()) as (reader, _), asyncio.timeout(WITHIN_S):
+    async with remote.connected(head.encode()) as (reader, _), asyncio.timeout(DEADLINE_S):
         assert b" 200 " in await reader.readuntil(b"\r\n\r\n")
         if end != "expired":
             await remote.plane.access.revoke(token, "root")
@@ -197,7 +198,7 @@ async def test_a_session_says_that_its_token_was_revoked(remote: Remote) -> None
         f"POST /api/v1/deployments/shop/services/web/attach HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n"
         "Content-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
     )
-    async with remote.connected(head.encode()) as (reader, _), asyncio.timeout(WITHIN_S):
+    async with remote.connected(head.encode()) as (reader, _), asyncio.timeout(DEADLINE_S):
         assert b" 200 " in await reader.readuntil(b"\r\n\r\n")
         await remote.plane.access.revoke(token, "root")
         assert b'"error":"the token was revoked' in await reader.readuntil(b"\r\n0\r\n\r\n")

@@ -10,6 +10,7 @@ import pytest
 from rig.api.remote import Remote, reached
 from rig.control.control_plane import serving, shop
 from rig.node.dataplane.proxy import free_port, until
+from rig.waiting import DEADLINE_S
 
 LIST = "/api/v1/deployments"
 
@@ -53,7 +54,7 @@ async def test_the_old_port_closes_and_its_open_request_continues(moving: Moving
     remote, old, new = moving.remote, moving.remote.port, free_port()
     await remote.plane.deploy(shop())
     head = f"GET {LIST}/shop/watch HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {await remote.token()}\r\n\r\n"
-    async with remote.connected(head.encode()) as (reader, _), asyncio.timeout(20):
+    async with remote.connected(head.encode()) as (reader, _), asyncio.timeout(DEADLINE_S):
         await reader.readuntil(b"200 OK")
         await moving.move(new)
         assert await moving.status(new) == 200
@@ -63,7 +64,10 @@ async def test_the_old_port_closes_and_its_open_request_continues(moving: Moving
 
 
 async def test_an_idle_connection_closes_with_its_port(moving: Moving) -> None:
-    async with moving.remote.connected(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n") as (reader, _), asyncio.timeout(20):
+    async with (
+        moving.remote.connected(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n") as (reader, _),
+        asyncio.timeout(DEADLINE_S),
+    ):
         await reader.readuntil(b"}")
         await moving.move(free_port())
         with contextlib.suppress(ConnectionResetError):

@@ -9,7 +9,7 @@ import pytest
 from rig.security.oidc_provider import OidcProvider
 from rig.security.signing_in import Person, cluster_for, text
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.long
 
 ADA = {"email": "ada@example.com", "email_verified": True, "groups": ["ops"]}
 EMAIL = ["email", "email_verified"]

@@ -18,6 +18,7 @@ from rig.control.control_plane import shop
 from rig.node.dataplane.tls import Authority
 from rig.security.issuer import ADA, CLIENT, Issuer
 from rig.security.signing_in import UPGRADED, VERIFIER, Person, cluster_for, text
+from rig.waiting import DEADLINE_S
 
 from zlayer.model.editions import EditionRecord
 from zlayer.security.access.provider_client import challenge_of
@@ -263,14 +264,14 @@ async def test_a_laptop_signs_in_and_stays_signed_in(person: Person, tmp_path: P
     laptop = {"ZLAYER_SOCKET": "", "XDG_CONFIG_HOME": str(tmp_path / "home"), "DISPLAY": ""}
     child = await plane.spawn(*invited.out.split()[1:], **laptop)
     assert child.stderr is not None
-    assert await asyncio.wait_for(child.stderr.readline(), 30) == b"Open this page to sign in:\n"
+    assert await asyncio.wait_for(child.stderr.readline(), DEADLINE_S) == b"Open this page to sign in:\n"
     url = (await child.stderr.readline()).decode().strip()
     assert url.startswith(f"https://{place}/auth/sign-in/keycloak?")
     page = await person.remote.get(url.removeprefix(f"https://{place}"))
     page = await person._come_back(await asyncio.to_thread(person._visit, page.headers["location"]))
     (link,) = re.findall(r'href="(http://127\.0\.0\.1:[^"]+)"', page.body.decode())
     assert "Go back to the terminal" in await asyncio.to_thread(lambda: urllib.request.urlopen(link).read().decode())
-    out, err = await asyncio.wait_for(child.communicate(), 30)
+    out, err = await asyncio.wait_for(child.communicate(), DEADLINE_S)
     assert out == b"prod: you are ada@example.com there (operator)\n", err
 
     contexts = tmp_path / "home" / "zlayer" / "contexts.yaml"
@@ -289,7 +290,7 @@ async def test_a_laptop_signs_in_and_stays_signed_in(person: Person, tmp_path: P
     child = await plane.spawn("ctx", "sign-in", **laptop)
     assert child.stderr is not None
     try:
-        lines = [await asyncio.wait_for(child.stderr.readline(), 30) for _ in range(2)]
+        lines = [await asyncio.wait_for(child.stderr.readline(), DEADLINE_S) for _ in range(2)]
         assert b"/auth/sign-in/keycloak?" in lines[1], lines  # the context remembers its provider
     finally:
         if child.returncode is None:
@@ -308,13 +309,13 @@ async def test_a_code_can_be_pasted_into_a_terminal(person: Person, tmp_path: Pa
     child = await asyncio.create_subprocess_exec(*argv, stdin=theirs, stdout=pipe, stderr=pipe, env=env)
     os.close(theirs)
     assert child.stderr is not None
-    shown = (await asyncio.wait_for(child.stderr.readuntil(b"shows: "), 30)).decode()
+    shown = (await asyncio.wait_for(child.stderr.readuntil(b"shows: "), DEADLINE_S)).decode()
     (url,) = re.findall(r"https://\S+", shown)
     page = await person.remote.get(urlsplit(url)._replace(scheme="", netloc="").geturl())
     page = await person._come_back(await asyncio.to_thread(person._visit, page.headers["location"]))
     (code,) = re.findall("<code>(.*)</code>", page.body.decode())
     os.write(ours, f"\n  {code} \n".encode())
-    out, err = await asyncio.wait_for(child.communicate(), 30)
+    out, err = await asyncio.wait_for(child.communicate(), DEADLINE_S)
     os.close(ours)
     assert out == b"prod: you are ada@example.com there (reader)\n", err
 
@@ -334,7 +335,7 @@ async def test_browsers_get_the_certificate_of_the_host_where_people_sign_in(per
     async def connect(authority_pem: str) -> None:
         """Repeat until the listener, which follows changes in the background, has the certificate."""
         context = ssl.create_default_context(cadata=authority_pem)
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 try:
                     _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context, server_hostname=host)

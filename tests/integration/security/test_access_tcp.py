@@ -11,6 +11,7 @@ import msgspec
 import pytest
 from rig.api.remote import Remote, reached
 from rig.control.control_plane import CONFIG, ControlPlane, serving, shop
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.ca_bundles import split_certificates
 from zlayer.model.security.access import ApiKeyRequest, RotateRequest
@@ -66,7 +67,7 @@ async def test_clients_with_the_old_and_the_new_ca_connect_after_a_rotation(remo
     assert (await remote.get("/api/v1/ca")).body == changed.body
     remote.listening.listener.renew_certificate()  # as the server's loop does
     remote.authority_pem = new
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         while True:
             try:
                 assert (await remote.get(LIST, token)).status == 200
@@ -164,9 +165,9 @@ async def test_a_caller_above_the_rate_limit_gets_a_retry_after(tmp_path: Path) 
 async def test_an_incomplete_request_is_closed_in_time(tmp_path: Path) -> None:
     quick = msgspec.structs.replace(CONFIG.api, head_s=0.2)
     async with serving(tmp_path, msgspec.structs.replace(CONFIG, api=quick)) as plane, reached(plane) as remote:
-        async with remote.connected(b"GET /livez HTTP/1.1\r\nHost:") as (reader, _), asyncio.timeout(10):
+        async with remote.connected(b"GET /livez HTTP/1.1\r\nHost:") as (reader, _), asyncio.timeout(DEADLINE_S):
             assert b"408 Request Timeout" in await reader.read()
-        async with remote.connected(b"") as (reader, _), asyncio.timeout(10):
+        async with remote.connected(b"") as (reader, _), asyncio.timeout(DEADLINE_S):
             assert await _rest(reader) == b""
 
 
@@ -215,7 +216,7 @@ async def test_a_terminal_session_is_accessible_only_to_its_caller(
     body = b'{"command": ["cat"], "input": true}'
     head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
     async with remote.connected(head.encode() + body) as (reader, _):
-        answer = await asyncio.wait_for(reader.readuntil(b'"}'), 10)
+        answer = await asyncio.wait_for(reader.readuntil(b'"}'), DEADLINE_S)
         session = answer.rpartition(b':"')[2].removesuffix(b'"}').decode()
         path, piece = f"/api/v1/sessions/{session}/input", {"data": "aGk="}
         assert (await remote.request("POST", path, piece, token=other)).status == 404

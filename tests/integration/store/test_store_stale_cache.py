@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from rig.data.backup_server import BackupServer
+from rig.waiting import DEADLINE_S
 
 from zlayer.config import LoopLimits, StoreLimits
 from zlayer.control.nodes.join_tokens import JoinTokens
@@ -30,7 +31,7 @@ async def stale_cache(server: BackupServer) -> WatchCache:
     limits = StoreLimits(call_timeout_s=0.2)
     cache = WatchCache(server.store, server.tables.watched, server.clock, limits, LoopLimits())
     changed, following = cache.changed(), asyncio.create_task(cache.run())
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(DEADLINE_S):
         while cache.revision == 0:
             await changed.wait()
     following.cancel()

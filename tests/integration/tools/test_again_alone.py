@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.timeout(120)
-
 TESTS = Path(__file__).parents[2]
 HEAD = '''
 import os, pathlib, time, pytest

@@ -18,14 +18,12 @@ from zlayer.daemon.listeners import ApiListener
 from zlayer.model.cluster import API_NAME, JOIN_PORT
 from zlayer.model.security.access import AccessTokenRequest, Role
 
-WITHIN_S = DEADLINE_S
-
 
 class TrustingConnection(http.client.HTTPConnection):
     """Trusts one CA, and expects the host name that all servers of a cluster share."""
 
     def __init__(self, host: str, port: int, authority_pem: str) -> None:
-        super().__init__(host, port, timeout=WITHIN_S)
+        super().__init__(host, port, timeout=DEADLINE_S)
         self._context = ssl.create_default_context(cadata=authority_pem)
 
     def connect(self) -> None:

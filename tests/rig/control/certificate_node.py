@@ -29,7 +29,6 @@ from zlayer.model.security.certificates import NodeCertificates
 from zlayer.security.keys import KeyringFile
 from zlayer.store import SqliteStore, Tables, WatchCache
 
-WITHIN_S = DEADLINE_S
 QUICK = CertificateLimits(
     retry_first_s=0.2, retry_refused_s=0.3, retry_cap_s=1.0, retry_unreachable_cap_s=1.0, lease_s=1.5, resync_s=1.0
 )
@@ -74,7 +73,7 @@ class CertificateNode:
         try:
             if pebble is not None:
                 await self.responder.listen(self, pebble.http, pebble.tls)
-            await asyncio.wait_for(self.cache.reached(1), WITHIN_S)
+            await asyncio.wait_for(self.cache.reached(1), DEADLINE_S)
             yield self
         finally:
             await self.responder.close()
@@ -142,7 +141,7 @@ class CertificateNode:
 
     async def until_told(self, kind: str) -> None:
         """Wait for an event of that kind."""
-        deadline = asyncio.get_running_loop().time() + WITHIN_S
+        deadline = asyncio.get_running_loop().time() + DEADLINE_S
         while kind not in (kinds := await self.events()):
             assert asyncio.get_running_loop().time() < deadline, kinds
             await asyncio.sleep(0.05)

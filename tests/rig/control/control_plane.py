@@ -84,7 +84,6 @@ ROOT = Path(__file__).parents[3]
 NODE = NodeId("n0123456789ab")
 NODE_NAME = "node-1"
 CONFIG = Config(loop=LoopLimits(pause_s=0.05), api=ApiLimits(watch_pause_s=0.3, shutdown_grace_s=1.0))
-WITHIN_S = DEADLINE_S
 
 SHOP = """\
 version: v1
@@ -430,7 +429,7 @@ class ControlPlane:
 
     async def raw(self, data: bytes) -> bytes:
         """Send bytes to the socket and return everything until the server closes the connection."""
-        async with self.connected(data) as (reader, _), asyncio.timeout(WITHIN_S):
+        async with self.connected(data) as (reader, _), asyncio.timeout(DEADLINE_S):
             return await reader.read()
 
     @contextlib.asynccontextmanager
@@ -449,12 +448,12 @@ class ControlPlane:
     async def stream(self, path: str) -> AsyncIterator["StreamReader"]:
         """Send a GET and read its response line by line."""
         async with self.connected(f"GET {path} HTTP/1.1\r\nHost: zlayer\r\n\r\n".encode()) as (reader, _):
-            head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), WITHIN_S)
+            head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), DEADLINE_S)
             yield StreamReader(reader, int(head.split()[1]))
 
     # -- command line ----------------------------------------------------------------------------------------------
 
-    async def zlayer(self, *argv: str, within_s: float = WITHIN_S, stdin: bytes = b"", **env: str) -> "Ended":
+    async def zlayer(self, *argv: str, within_s: float = DEADLINE_S, stdin: bytes = b"", **env: str) -> "Ended":
         """Run the command line against this API. Its output is not a terminal."""
         if not env and not stdin and can_be_warm():
             call = partial(run_warm, argv, folder=ROOT, timeout_s=within_s, env={"ZLAYER_SOCKET": str(self.socket)})
@@ -528,7 +527,7 @@ class StreamReader:
 
     async def line(self) -> bytes:
         """Return the next line with its newline. At the end, return the incomplete last line, then nothing."""
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(DEADLINE_S):
             while b"\n" not in self._rest:
                 chunk = await self._chunk()
                 if not chunk:
@@ -594,15 +593,15 @@ async def serving(
 async def _end(tasks: list[asyncio.Task[None]]) -> None:
     for task in tasks:
         task.cancel()
-    async with asyncio.timeout(WITHIN_S):
+    async with asyncio.timeout(DEADLINE_S):
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def _request(path: Path, method: str, target: str, data: bytes | None, headers: dict[str, str]) -> Answer:
-    connection = http.client.HTTPConnection("zlayer", timeout=WITHIN_S)
+    connection = http.client.HTTPConnection("zlayer", timeout=DEADLINE_S)
     connection.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        connection.sock.settimeout(WITHIN_S)
+        connection.sock.settimeout(DEADLINE_S)
         connection.sock.connect(str(path))
         connection.request(method, target, data, headers)
         answer = connection.getresponse()

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Sequence
 from types import TracebackType
 from typing import Any, Self
 
+from rig.waiting import DEADLINE_S
 from zlayer.base.aio import supervise
 from zlayer.base.clock import SteadyClock
 from zlayer.config import Config
@@ -81,7 +82,7 @@ class Line:
 
     async def settled(self) -> None:
         """Wait until all sent writes have arrived."""
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             while self._sent:
                 await asyncio.wait(set(self._sent))
 

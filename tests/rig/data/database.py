@@ -65,7 +65,7 @@ def check_data_survives_crashes(node: Instance, folder: Path) -> None:
     assert node.zlayer("logs", "base/db").stdout.splitlines()[0] == "first"
     killed = node.zlayer("exec", "base/db", "--", "kill", "-TERM", "1", check=False)
     assert killed.returncode in (0, 137), killed  # the exit of process 1 kills all others, including this command
-    node.wait(lambda: node.zlayer("logs", "base/db").stdout == "first\nrows\nold rows\n", "it to find its data", 20)
+    node.wait(lambda: node.zlayer("logs", "base/db").stdout == "first\nrows\nold rows\n", "it to find its data")
     assert line not in node.deploy(spec(folder)).stderr  # nothing has changed
     assert line not in node.deploy(spec(folder, edition=2)).stderr  # the next replica uses the data of this one
     assert node.zlayer("logs", "base/db").stdout.startswith("first\nrows\nold rows\n")
@@ -75,4 +75,4 @@ def check_data_survives_crashes(node: Instance, folder: Path) -> None:
     assert node.zlayer("logs", "base/db").stdout.startswith("first\nrows\nold rows\n")
     assert len(declared_volume_folders(node)) == 1
     node.zlayer("down", "base")
-    node.wait(lambda: not declared_volume_folders(node), "nothing to be left", 10)
+    node.wait(lambda: not declared_volume_folders(node), "nothing to be left")

@@ -53,7 +53,7 @@ async def test_a_notification_outlives_a_cancelled_wait() -> None:
         await wakeup.wait()
 
     waiting = asyncio.create_task(wait())
-    await asyncio.wait_for(is_waiting.wait(), 5)
+    await asyncio.wait_for(is_waiting.wait(), DEADLINE_S)
     wakeup.notify()
     waiting.cancel()
     await asyncio.wait([waiting], timeout=5)
@@ -158,7 +158,7 @@ async def test_a_program_gets_its_whole_input() -> None:
 
 async def test_a_child_is_reaped_even_if_no_task_waits() -> None:
     child = Child(["sh", "-c", "exit 7"])
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         while child.returncode is None:  # noqa: ASYNC110 - nobody waits for it: that is what is shown
             await asyncio.sleep(0.001)
     assert (child.returncode, await child.wait()) == (7, 7)

@@ -2,6 +2,8 @@
 
 import asyncio
 
+from rig.waiting import DEADLINE_S
+
 from zlayer.daemon.cluster.forwarder import Forwarder
 from zlayer.errors import ConflictError
 
@@ -19,7 +21,7 @@ async def test_a_call_without_an_answer_delays_no_other_request() -> None:
     forwarder = Forwarder(send)
     turn = asyncio.create_task(forwarder.turn())
     try:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(DEADLINE_S):
             for name in ("silent", "refused", "first"):
                 forwarder.note(name)
             assert await sent.get() == "first"

@@ -2,13 +2,10 @@
 
 from pathlib import Path
 
-import pytest
 from rig.control.control_plane import CONFIG, ControlPlane, serving
 
 from zlayer.base.ca_bundles import split_certificates
 from zlayer.security.keys import Authority, create_authority
-
-pytestmark = pytest.mark.timeout(60)
 
 SECURE = """\
 version: v1

@@ -9,10 +9,9 @@ import msgspec
 import pytest
 from cryptography import x509
 from rig.control.acme_front import AcmeFront
-from rig.control.certificate_node import WITHIN_S, CertificateNode, config_for
+from rig.control.certificate_node import CertificateNode, config_for
 from rig.control.pebble import Pebble
-
-pytestmark = pytest.mark.timeout(90)
+from rig.waiting import DEADLINE_S
 
 HOST = "www.shop.test"
 
@@ -101,7 +100,7 @@ async def test_a_certificate_is_renewed_when_the_authority_says(
                 await node.declare(HOST)
                 await node.until(lambda: node.is_issued(HOST) and acme.asked, "the certificate, and the question")
                 acme.window = days_from_now(-2, -1)
-                async with asyncio.timeout(WITHIN_S):
+                async with asyncio.timeout(DEADLINE_S):
                     while pebble.issued() < 2:
                         node.clock.shift_s += 61.0  # the next request for renewal information is due
                         with contextlib.suppress(TimeoutError):

@@ -14,8 +14,6 @@ from zlayer.config import Config
 from zlayer.daemon.settings_reload import SettingsReloader, copy_config
 from zlayer.model.security.sign_in import ProviderRecord
 
-pytestmark = pytest.mark.timeout(60)
-
 
 def issuer_of(chain: str) -> str:
     return x509.load_pem_x509_certificate(chain.encode()).issuer.rfc4514_string()

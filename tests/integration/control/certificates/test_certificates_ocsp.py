@@ -13,12 +13,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509 import ocsp
 from rig.control.certificate_node import CertificateNode, config_for
 from rig.control.pebble import Pebble, free_ports
+from rig.waiting import DEADLINE_S
 
 from zlayer.control.certificates.staples import Response, Staples
 from zlayer.model.security.certificate_records import CertificateRecord, HostRecord
 from zlayer.store import ISSUER, Election, Found, Store
-
-pytestmark = pytest.mark.timeout(90)
 
 HOST = "www.shop.test"
 DAY_S = 86400.0
@@ -187,7 +186,7 @@ async def test_a_reported_revocation_does_not_overwrite_a_concurrent_order(
         await staples.turn()
 
     monkeypatch.setattr("zlayer.control.certificates.staples.fetch_response", revoked)
-    async with node.store, asyncio.timeout(20):
+    async with node.store, asyncio.timeout(DEADLINE_S):
         await node.certificates.open()
         await tables.hosts.put(HOST, HostRecord(host=HOST))
         await tables.certificates.put(("acme", HOST), issued(node))

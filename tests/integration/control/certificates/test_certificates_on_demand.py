@@ -4,15 +4,13 @@ import asyncio
 from pathlib import Path
 
 import msgspec
-import pytest
 from aiohttp import web
 from rig.control.certificate_node import QUICK, CertificateNode, config_for
 from rig.control.pebble import Pebble, free_ports
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.metrics import REGISTRY
 from zlayer.control.certificates.on_demand import Approvals, OnDemand
-
-pytestmark = pytest.mark.timeout(90)
 
 YEAR_S = 365 * 86400.0
 
@@ -113,7 +111,7 @@ async def test_a_host_is_asked_about_once_despite_a_stale_cache(tmp_path: Path) 
         settings, limits = node.config.acme, node.config.certificates
         approvals = Approvals(node.tables, node.clock, settings, limits)
         on_demand = OnDemand(node.tables, node.cache, approvals, node.clock, settings, limits)  # no issuer is running
-        async with node.store, asyncio.timeout(20):
+        async with node.store, asyncio.timeout(DEADLINE_S):
             async with node.following():
                 assert on_demand.note_missing(host)
             asking = asyncio.create_task(on_demand.turn())

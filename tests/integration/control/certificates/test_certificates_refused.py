@@ -17,8 +17,6 @@ from zlayer.control.certificates.acme_process import AcmeProcess
 from zlayer.control.certificates.orders import _create_csr
 from zlayer.security.keys.ca import private_pem
 
-pytestmark = pytest.mark.timeout(90)
-
 HOST = "www.shop.test"
 
 
@@ -28,7 +26,7 @@ async def test_an_authority_that_refuses_most_nonces_still_issues(tmp_path: Path
         node = CertificateNode(tmp_path, config_for(pebble))
         async with node.running(pebble):
             await node.declare(HOST)
-            await node.until(lambda: node.is_issued(HOST), "the issued certificate", 60)
+            await node.until(lambda: node.is_issued(HOST), "the issued certificate")
             assert pebble.log.read_text().count("badNonce") > 0 or pebble.orders() >= 1
 
 
@@ -47,7 +45,7 @@ async def test_a_host_that_cannot_be_validated_reports_the_reason_and_is_retried
             assert node.shown(f"host/{HOST}")  # the certificate of the cluster's own CA
             await node.until(lambda: (node.view(HOST) or view).failures >= 2, "another try")
             await node.until(lambda: not node.served.http_challenges, "the challenge to be taken away")
-            await node.until(lambda: (node.view(HOST) or view).failures >= 3, "more tries", 45)
+            await node.until(lambda: (node.view(HOST) or view).failures >= 3, "more tries")
             event_count = (await node.events()).count("certificate-failed")
             # events are written for failures 1, 2, 4, 8 …
             assert 2 <= event_count <= 1 + math.log2((node.view(HOST) or view).failures)
@@ -80,7 +78,7 @@ async def test_one_refused_host_delays_no_other(tmp_path: Path) -> None:
             await node.declare("other.shop.test", *(f"w{number}.shop.test" for number in range(4)))
             for number in range(4):
                 name = f"w{number}.shop.test"
-                await node.until(lambda name=name: node.is_issued(name), name, 40)
+                await node.until(lambda name=name: node.is_issued(name), name)
             assert node.state("other.shop.test") == "failing"
 
 

@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from rig.control.certificate_node import CertificateNode, config_for
 from rig.control.pebble import Pebble
+from rig.waiting import DEADLINE_S
 
 from zlayer.control import Secrets
 from zlayer.errors import ConflictError, SealingKeyMissingError
@@ -18,8 +19,6 @@ from zlayer.model.security.sealed import Sealed
 from zlayer.model.security.secrets import SecretRequest
 from zlayer.security.keys import Authority, create_authority
 from zlayer.store import Records
-
-pytestmark = pytest.mark.timeout(90)
 
 HOST = "www.shop.test"
 ID = f"host/{HOST}"
@@ -283,7 +282,7 @@ async def test_a_removed_certificate_is_no_longer_listed_despite_a_stale_cache(t
     pem, key = create_authority("their CA", 1_700_000_000.0)
     node = CertificateNode(tmp_path, config_for(None))
     leaf = Authority(pem, key).issue(["a.shop.test"], now=node.clock.now(), life_s=86400)
-    async with node.store, asyncio.timeout(20):
+    async with node.store, asyncio.timeout(DEADLINE_S):
         await node.certificates.open()
         async with node.following():
             await node.certificates.add("shop", leaf.chain_pem, leaf.key_pem.decode())
@@ -297,7 +296,7 @@ async def test_a_removed_certificate_is_no_longer_listed_despite_a_stale_cache(t
 
 async def test_a_new_ca_is_shown_at_once_despite_a_stale_cache(tmp_path: Path) -> None:
     node = CertificateNode(tmp_path, config_for(None))
-    async with node.store, asyncio.timeout(20):
+    async with node.store, asyncio.timeout(DEADLINE_S):
         await node.certificates.open()
         await node.certificates.authority()
         async with node.following():

@@ -23,8 +23,6 @@ from zlayer.model.edge.dns_zones import SECRET_PREFIX, DnsHostRecord, DnsZone, H
 from zlayer.model.security.secrets import SecretRequest
 from zlayer.store import CLUSTER
 
-pytestmark = pytest.mark.timeout(60)
-
 HOST = f"app.{ZONE}"
 SERVERS = [NameServer, *(pytest.param(kind, marks=pytest.mark.long) for kind in (Knot, PowerDns))]
 
@@ -98,13 +96,11 @@ async def test_a_cname_is_a_record_of_others_until_it_is_adopted(tmp_path: Path,
             await node.declare(*targets, dns="auto")
             async with leading(node, "203.0.113.1"):
                 for host, target in targets.items():
-                    await node.until(lambda host=host: state_of(node, host).others, "the records of others", 60)
+                    await node.until(lambda host=host: state_of(node, host).others, "the records of others")
                     assert state_of(node, host).others == (f"CNAME {target}",)
                     assert answer_for(host)[0] == f"{target}."
                     await node.certificates.zones.adopt(host)
-                    await node.until(
-                        lambda host=host: state_of(node, host).addresses == ("203.0.113.1",), "the end", 60
-                    )
+                    await node.until(lambda host=host: state_of(node, host).addresses == ("203.0.113.1",), "the end")
                     assert answer_for(host) == ["203.0.113.1"]
                     assert state_of(node, host) == DnsHostRecord(host=host, addresses=("203.0.113.1",))
             assert answer_for(f"www.{ZONE}") == ["127.0.0.1"]
@@ -135,14 +131,14 @@ async def test_a_host_that_a_wildcard_leads_elsewhere_waits_to_be_adopted(
             await node.declare(live, deep, own, twin, dns="auto")
             async with leading(node, "203.0.113.1"):
                 written = DnsHostRecord(host=own, addresses=("203.0.113.1",))
-                await node.until(lambda: state_of(node, twin).others, "the records of others", 60)
+                await node.until(lambda: state_of(node, twin).others, "the records of others")
                 assert {state_of(node, host).others for host in (live, deep)} == {("CNAME shop.hoster.test",)}
-                await node.until(lambda: state_of(node, own) == written, "the host that does not move", 60)
+                await node.until(lambda: state_of(node, own) == written, "the host that does not move")
                 await node.certificates.zones.adopt(live)
-                await node.until(lambda: not state_of(node, live).is_due, "the adopted host", 60)
+                await node.until(lambda: not state_of(node, live).is_due, "the adopted host")
                 assert (state_of(node, live).error, answer_for(live)) == ("", ["203.0.113.1"])
             async with leading(node, "203.0.113.2"):
-                await node.until(lambda: answer_for(own) == ["203.0.113.2"], "a record of its own", 60)
+                await node.until(lambda: answer_for(own) == ["203.0.113.2"], "a record of its own")
             assert answer_for(f"other.old.{ZONE}") == ["shop.hoster.test."]
             assert answer_for(twin) == answer_for(f"other.own.{ZONE}") == ["203.0.113.1"]
 
@@ -175,11 +171,10 @@ async def test_refused_addresses_are_not_shown_as_records(tmp_path: Path) -> Non
                 await node.until(lambda: state_of(node, host).error, "the refusal")
                 assert state_of(node, host).present == ("127.0.0.1",)
                 await node.tables.secrets.delete(f"{SECRET_PREFIX}{ZONE}")
-                await node.until(lambda: "is not known" in state_of(node, host).error, "the note", 3)
+                await node.until(lambda: "is not known" in state_of(node, host).error, "the note")
 
 
 @pytest.mark.long
-@pytest.mark.timeout(120)
 async def test_no_challenge_hides_the_wildcard_from_a_host_that_is_not_adopted(tmp_path: Path) -> None:
     live, own = f"shop.old.{ZONE}", f"shop.own.{ZONE}"
     records = ["*.old A 198.51.100.5", "*.own A 203.0.113.1"]

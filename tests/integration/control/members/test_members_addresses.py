@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from rig.control.member_stores import servers
-from rig.waiting import until
+from rig.waiting import DEADLINE_S, until
 
 from zlayer.config import StoreLimits
 from zlayer.control.members import address, read_member, with_host
@@ -44,7 +44,7 @@ async def test_an_etcd_that_hangs_after_closing_its_port_is_replaced(
         try:
             files.pid.write_text(str(hanging.pid))
             os.kill(etcd, signal.SIGKILL)
-            async with asyncio.timeout(40):
+            async with asyncio.timeout(DEADLINE_S):
                 while hanging.returncode is None or watch.problem:
                     await watch.check()
                     await asyncio.sleep(0.1)

@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from rig.namespaces import need
 from rig.node.dataplane.proxy import Plane, backend, route
 from rig.node.dataplane.tls import Authority, serve_tls
+from rig.waiting import PROXY_DEADLINE_S
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(150)]
 EVENTS = 5
@@ -199,7 +200,7 @@ async def test_page_websocket_and_events_arrive_over_http_2(plane: Plane, tmp_pa
         assert result.events == [f"event {number}" for number in range(EVENTS)]
         assert (result.socket, result.large) == (MESSAGES, 3_000_000)
         assert result.closed == (1000, "", True)  # the server's response
-        assert await asyncio.wait_for(site.socket_closed, 10) == 4000
+        assert await asyncio.wait_for(site.socket_closed, PROXY_DEADLINE_S) == 4000
         assert site.upgrades == ["https"]
     protocols = plane.endpoint().protocols
     assert protocols["h2"] > 0, protocols

@@ -14,7 +14,7 @@ from rig.node.dataplane.h2_client import h2_client
 from rig.node.dataplane.proxy import HttpBackend, Message, Plane, backend, http_backend, ok, route
 from rig.node.dataplane.tls import Authority, pem_file, serve_tls
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(90), pytest.mark.usefixtures("tls_records")]
+pytestmark = [pytest.mark.root, pytest.mark.usefixtures("tls_records")]
 LARGE = bytes(range(256)) * 4096  # 1 MiB
 
 

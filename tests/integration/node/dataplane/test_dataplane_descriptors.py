@@ -26,8 +26,9 @@ from rig.node.dataplane.proxy import (
     running_plane,
     until,
 )
+from rig.waiting import PROXY_DEADLINE_S
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(60)]
+pytestmark = pytest.mark.root
 DESCRIPTORS = 128
 STEADY = 10
 FLOOD = 400
@@ -118,7 +119,7 @@ async def served_again(plane: Plane) -> None:
 
     A client that sends its request only after it was refused gets a reset, which may overtake the 503.
     """
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(PROXY_DEADLINE_S):
         while True:
             with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
                 response = await get(plane.port)
@@ -160,7 +161,7 @@ async def tunnel(plane: Plane, port: int):
 
             async def echo(said: bytes) -> None:
                 writer.write(said)
-                assert await asyncio.wait_for(reader.readexactly(len(said)), 15) == said
+                assert await asyncio.wait_for(reader.readexactly(len(said)), PROXY_DEADLINE_S) == said
 
             yield echo
 
@@ -192,7 +193,7 @@ async def test_a_new_client_gets_a_503_if_no_descriptor_is_free() -> None:
                         answers[reads(client)[:12]] += 1
                     return answers[b"HTTP/1.1 503"] >= 20
 
-                await until(have_answers, within_s=20.0)
+                await until(have_answers)
             assert set(answers) <= {b"HTTP/1.1 503", b"", b"reset"}, answers
             await served_again(plane)
 

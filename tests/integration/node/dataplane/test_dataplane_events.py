@@ -34,6 +34,7 @@ from rig.node.dataplane.proxy import (
 from rig.node.dataplane.slow_readers import slow_readers
 from rig.node.dataplane.tcp import echo, serve_tcp, tcp_backend
 from rig.node.dataplane.udp import serve_udp, udp_backend, udp_client
+from rig.waiting import PROXY_DEADLINE_S
 
 from zlayer.base.clock import SteadyClock
 from zlayer.node.dataplane import control, layout
@@ -127,7 +128,7 @@ async def test_ejection_and_return_of_a_backend_are_reported(plane: Plane) -> No
         assert 500 <= out.a <= 1000  # milliseconds
         assert events_of("backend-returned") == []
         async with backend_on(port):
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(PROXY_DEADLINE_S):
                 while not events_of("backend-returned"):
                     assert (await get(plane.port)).status == 200
                     await asyncio.sleep(0.01)  # the ejection must expire
@@ -156,7 +157,7 @@ async def test_a_backend_that_is_routed_again_is_not_ejected_for_earlier_failure
             restarted = backend(killed.port)
         both = route(restarted, backend(good.port), retries=1, lb="round_robin")
         plane.serve(both)
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(PROXY_DEADLINE_S):
             while plane.backend_state(restarted)["ejections_in_row"] < 2:  # the second ejection lasts 2 s
                 assert (await get(plane.port)).status == 200
                 await asyncio.sleep(0.01)
@@ -188,7 +189,7 @@ async def test_ejected_tcp_and_udp_backends_are_reported(plane: Plane) -> None:
             gone.close()
             serve_udp(plane, route(backend(gone.port, name="gone"), backend(stays.port), retries=1))
             with udp_client(plane.port) as first, udp_client(plane.port) as second:
-                async with asyncio.timeout(20):
+                async with asyncio.timeout(PROXY_DEADLINE_S):
                     while len(events_of("backend-ejected")) < 2:
                         for client in (first, second):  # one of the clients is assigned to the refusing backend
                             client.send(b"x")
@@ -347,7 +348,7 @@ async def test_a_forbidden_system_call_ends_the_worker_and_is_reported(plane: Pl
         pid = plane.hello().worker_pid
         tracer = await asyncio.create_subprocess_exec(*argv, "-p", str(pid), stdin=subprocess.DEVNULL)
         try:
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(PROXY_DEADLINE_S):
                 while not events_of("syscall-refused"):
                     with contextlib.suppress(OSError, asyncio.IncompleteReadError, TimeoutError):
                         async with asyncio.timeout(0.5):

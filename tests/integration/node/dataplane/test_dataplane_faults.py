@@ -25,6 +25,7 @@ from rig.node.dataplane.proxy import (
     running_plane,
 )
 from rig.node.dataplane.tls import Authority, tls_listener
+from rig.waiting import PROXY_DEADLINE_S
 
 from benchmarks.children import load_tool, load_tools
 from zlayer.model.deployment import Timeouts
@@ -48,7 +49,7 @@ class Origin:
 
     async def start(self) -> None:
         self._child = await asyncio.create_subprocess_exec(load_tool("origin"), "127.0.0.1", str(self.port))
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(PROXY_DEADLINE_S):
             while True:
                 with contextlib.suppress(OSError):
                     _, writer = await asyncio.open_connection("127.0.0.1", self.port)
@@ -63,7 +64,7 @@ class Origin:
     async def kill(self) -> None:
         self.signal(signal.SIGKILL)
         assert self._child is not None
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(PROXY_DEADLINE_S):
             await self._child.wait()
 
 

@@ -28,7 +28,6 @@ CEILING_MIB = 64
 SLOW = 2000
 pytestmark = [
     pytest.mark.root,
-    pytest.mark.timeout(120),
     pytest.mark.skipif(is_sanitized(), reason="a sanitizer's own memory counts, too"),
 ]
 

@@ -25,6 +25,7 @@ from rig.node.dataplane.proxy import (
     until,
 )
 from rig.node.dataplane.tls import Authority, serve_tls
+from rig.waiting import PROXY_DEADLINE_S
 
 pytestmark = pytest.mark.root
 Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -137,7 +138,7 @@ async def test_the_client_connection_closes_with_its_backend_connection(plane: P
     async with guarded(plane, ntlm_backend), connected(plane.port) as alice, connected(plane.port) as other:
         await log_in(alice)
         next(writer for writer, step in ntlm_backend.steps.items() if step == "in").close()
-        assert await asyncio.wait_for(alice[0].read(), 5) == b""
+        assert await asyncio.wait_for(alice[0].read(), PROXY_DEADLINE_S) == b""
         await log_in(other)
         # the request is not sent to a replica that does not know the login
         assert await ask(other, path="/leave") == b""
@@ -154,7 +155,7 @@ async def test_a_client_is_disconnected_when_its_replica_is_removed(plane: Plane
         await log_in(alice)
         known = next(writer for writer, step in ntlm_backend.steps.items() if step == "in")
         plane.serve(route(backend((two if known in one.writers else one).port)))
-        assert await asyncio.wait_for(alice[0].read(), 5) == b""
+        assert await asyncio.wait_for(alice[0].read(), PROXY_DEADLINE_S) == b""
         assert await ask(other) == b"who are you?"
 
 
@@ -162,7 +163,7 @@ async def test_a_replica_that_closes_after_its_response_closes_the_client_connec
     async with guarded(plane, NtlmBackend()), connected(plane.port) as alice, connected(plane.port) as other:
         await log_in(alice)
         assert await ask(alice, path="/last") == b"goodbye"
-        assert await asyncio.wait_for(alice[0].read(), 5) == b""
+        assert await asyncio.wait_for(alice[0].read(), PROXY_DEADLINE_S) == b""
         assert await ask(other, path="/last") == b"goodbye"
         assert await ask(other) == b"who are you?"  # there was no login to lose
 
@@ -198,7 +199,7 @@ async def test_an_authenticated_connection_does_not_block_others_at_the_connecti
         plane.serve(route(backend(up.port)))
         async with connected(plane.port) as alice, connected(plane.port) as stranger:
             await log_in(alice)
-            assert await asyncio.wait_for(ask(stranger), 5) == b"who are you?"
+            assert await asyncio.wait_for(ask(stranger), PROXY_DEADLINE_S) == b"who are you?"
 
 
 async def test_over_http_2_a_login_applies_to_one_request(plane: Plane) -> None:

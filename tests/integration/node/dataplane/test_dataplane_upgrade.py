@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from rig.node.dataplane.proxy import Plane, backend, get, http_backend, route, running_plane
+from rig.waiting import PROXY_DEADLINE_S
 
 from zlayer.base.clock import SteadyClock
 from zlayer.config import ProxyLimits
@@ -21,7 +22,7 @@ async def _one_turn(plane: Plane, limits: ProxyLimits) -> list[str]:
     ours = DataPlane(plane.folder, limits, SteadyClock(), lambda kind, *_: told.append(kind))
     await ours.start()
     try:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(PROXY_DEADLINE_S):
             await ours.watch()
     finally:
         ours.close()

@@ -14,7 +14,7 @@ from rig.specs import files_in
 
 from zlayer.model.deployment import Timeouts
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(60)]
+pytestmark = pytest.mark.root
 SCRIPTS = files_in(Path(__file__).with_name("varnishtest.txt"))
 
 

@@ -9,12 +9,13 @@ import pytest
 import websockets
 from rig.node.dataplane.proxy import Plane, backend, connected, route, until
 from rig.node.dataplane.tls import Authority, client_context, serve_tls
+from rig.waiting import PROXY_DEADLINE_S
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.asyncio.server import ServerConnection, serve
 
 from zlayer.node.dataplane import control
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(90), pytest.mark.usefixtures("tls_records")]
+pytestmark = [pytest.mark.root, pytest.mark.usefixtures("tls_records")]
 MESSAGES = 10_000
 AT_ONCE = 200  # messages in flight; more would only wait in kernel buffers
 Serve = Callable[[ServerConnection], Awaitable[None]]
@@ -106,13 +107,13 @@ async def test_fragments_are_preserved_and_a_large_message_arrives_completely(pl
 async def test_pings_are_answered_by_the_other_end(plane: Plane, served: Served) -> None:
     async def ping_back(connection: ServerConnection) -> None:
         async for _ in connection:
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(PROXY_DEADLINE_S):
                 await (await connection.ping(b"from the server"))
             await connection.send("pong came")
 
     async with socket_backend(ping_back) as port, opened(plane, served(port)) as client:
         for payload in (b"", b"x" * 125):
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(PROXY_DEADLINE_S):
                 await (await client.ping(payload))
         await client.send("now you")
         assert await client.recv() == "pong came"

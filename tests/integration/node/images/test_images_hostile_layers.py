@@ -224,7 +224,6 @@ def many_files(count: int) -> bytes:
     return bytes(out) + bytes(1024)
 
 
-@pytest.mark.timeout(60)
 async def test_a_layer_of_a_hundred_thousand_files_is_unpacked() -> None:
     tar = many_files(100_000)
     async with fake_registry(image(build.Layer(build.compress(tar, 1), build.digest_of(tar)))) as registry:

@@ -25,6 +25,7 @@ from rig.node.image_rig import (
     read_stack,
     real_registry,
 )
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.paths import Paths
 from zlayer.errors import AlreadyRunningError, ImageError, ImageNotStoredError, RegistryUnavailableError
@@ -128,7 +129,7 @@ async def test_a_registry_killed_during_a_pull_leaves_no_files() -> None:
 
 
 async def _retry_until_pulled(ensure: object, reference: str) -> object:
-    async with asyncio.timeout(15):
+    async with asyncio.timeout(DEADLINE_S):
         while True:
             try:
                 return await ensure(reference)

@@ -55,7 +55,6 @@ def folders(number: int) -> object:
     return build.Layer(build.compress(tar, 1), build.digest_of(tar))
 
 
-@pytest.mark.timeout(90)
 async def test_peak_memory_of_a_pull_is_limited_for_every_image() -> None:
     small = image(build.make_layer([build.Entry("small", b"small")], 1), tag="small")
     wide = [zstd_layer(25, build.Entry(f"wide{n}", bytes([n]) * 34 * MIB)) for n in range(2)]

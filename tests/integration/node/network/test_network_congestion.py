@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 InWorld = Callable[[Callable[[Any], Awaitable[None]]], None]
 
@@ -43,7 +44,7 @@ async def _congestion(world: Any, source: Path | None, target: Path | None, addr
     listener = world.open_socket(target, address, socket.SOCK_STREAM, PORT)
     listener.listen(1)
     client = world.open_socket(source, "", socket.SOCK_STREAM, 0, six=":" in address)
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         await loop.sock_connect(client, (address, PORT))
         accepted, _ = await loop.sock_accept(listener)
     ends = [end.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 16) for end in (client, accepted)]

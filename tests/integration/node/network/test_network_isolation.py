@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from rig.waiting import DEADLINE_S
 
 InWorld = Callable[[Callable[[Any], Awaitable[None]]], None]
 
@@ -145,7 +146,7 @@ def test_packets_with_a_forged_source_are_dropped(in_world: InWorld) -> None:
                 sender = world.open_socket(place, honest, socket.SOCK_DGRAM, 0)
                 sender.sendto(text, (target, 7000))
                 sender.close()
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(DEADLINE_S):
                 data, _ = await asyncio.get_running_loop().sock_recvfrom(receiver, 100)
             receiver.close()
             assert data == b"honest"

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.errors import AddressesExhaustedError, InvalidError, PrefixOverlapError, ProcessFailedError
 from zlayer.node.network.firewall import nft, ruleset_core
@@ -337,7 +338,7 @@ def test_forwarding_disabled_by_another_program_is_repaired(in_world: InWorld, n
         heard = asyncio.Event()
         with world.network.disturbances(heard.set):
             world.write(f"/proc/sys/net/{name}", "0")
-            await asyncio.wait_for(heard.wait(), 5)
+            await asyncio.wait_for(heard.wait(), DEADLINE_S)
         assert await world.network.reconcile() == [SetSysctl(name, "1")]
         for address in (world.outside4, world.outside6):
             await world.connect(web.netns, world.outside, address)
@@ -527,7 +528,6 @@ def test_the_next_process_repairs_the_state_after_a_kill_at_any_step(in_world: I
     in_world(body)
 
 
-@pytest.mark.timeout(120)  # about forty starts and kills
 def test_remove_all_cleans_up_after_a_kill_at_any_step(in_world: InWorld) -> None:
     async def body(world: Any) -> None:
         before = world.snapshot()
@@ -590,7 +590,7 @@ async def _run(*command: str) -> None:
 
 async def _advertise_router(world: Any) -> None:
     """Send router advertisements (RFC 4861 §4.2) from the outside until the node has the route."""
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(DEADLINE_S):
         while True:
             router = world.open_raw(world.outside)
             router.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)

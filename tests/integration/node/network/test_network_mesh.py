@@ -155,7 +155,7 @@ def test_an_idle_mesh_recovers_from_a_killed_wireguard_go(in_world: InWorld) -> 
                 daemon = _daemon_of(one)
                 assert daemon is not None
                 os.kill(daemon, signal.SIGKILL)
-                async with asyncio.timeout(5):
+                async with asyncio.timeout(DEADLINE_S):
                     while _daemon_of(one) in (None, daemon):  # noqa: ASYNC110 (no event tells of it)
                         await asyncio.sleep(0.05)
             turning.cancel()

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 InWorld = Callable[[Callable[[Any], Awaitable[None]]], None]
 
@@ -38,10 +39,10 @@ def test_a_lost_address_is_reported_and_its_connections_to_containers_are_closed
         with world.network.disturbances(heard.set):
             await loop.sock_connect(client, (web.address4, 7000))
             world.ip(None, "address", "del", f"{world.node4}/24", "dev", "eth0")
-            await asyncio.wait_for(heard.wait(), 5)
+            await asyncio.wait_for(heard.wait(), DEADLINE_S)
         await world.network.reconcile()
         with pytest.raises(ConnectionAbortedError):
-            await asyncio.wait_for(loop.sock_recv(client, 1), 5)
+            await asyncio.wait_for(loop.sock_recv(client, 1), DEADLINE_S)
         assert await world.connect(world.node, web.netns, web.address4) == "10.200.240.0"
         client.close()
         listener.close()

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 InWorld = Callable[[Callable[[Any], Awaitable[None]]], None]
 
@@ -25,7 +26,7 @@ def test_peers_of_a_container_send_no_segments_above_the_nodes_mtu(in_world: InW
             listener = world.open_socket(world.outside, address, socket.SOCK_STREAM, PORT)
             listener.listen(1)
             client = world.open_socket(web.netns, "", socket.SOCK_STREAM, 0, six=":" in address)
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(DEADLINE_S):
                 await loop.sock_connect(client, (address, PORT))
                 peer, _ = await loop.sock_accept(listener)
             assert peer.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= MTU - heads

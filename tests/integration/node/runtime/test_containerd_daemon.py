@@ -10,6 +10,7 @@ import msgspec
 import pytest
 from rig.node.containerd import Containerd
 from rig.node.runtimes import clean_runtime, new_machine, run_to_end
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.clock import SteadyClock
 from zlayer.errors import RuntimeUnavailableError
@@ -78,7 +79,7 @@ async def test_an_exit_during_an_outage_of_the_daemon_is_reported_after_it(machi
     await asyncio.wait([waiting], timeout=0.5)
     assert not waiting.done()
     daemon.start()
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         assert (await waiting).code == 7
 
 
@@ -110,7 +111,7 @@ async def test_exits_are_recorded_across_a_restart_without_a_caller_of_wait(mach
         await runtime.signal(specs[0].id, "TERM")
         daemon.start()
         await runtime.signal(specs[1].id, "TERM")
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             for spec in specs:
                 await wait_for_exit_file(machine, spec)
         assert [state.exit.code for state in await runtime.list()] == [4, 4]
@@ -129,7 +130,7 @@ async def test_an_exit_while_the_watch_starts_is_recorded(machine, runtime):
         await runtime.signal(spec.id, "KILL")
     watching = asyncio.create_task(runtime.watch())
     try:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(DEADLINE_S):
             await wait_for_exit_file(machine, ended[0])
             await runtime.signal(alive.id, "KILL")  # this container was already checked, and others were not
             await wait_for_exit_file(machine, alive)
@@ -143,7 +144,7 @@ async def test_a_killed_shim_is_reported_as_an_exit(machine, runtime):
     await start_and_wait(runtime, spec)
     (shim,) = shims_of(machine.tag, spec.id)
     os.kill(shim.pid, signal.SIGKILL)  # containerd then kills the container too
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         ended = await runtime.wait(spec.id)
     assert ended.code in (137, 255), ended
     await runtime.delete(spec.id)

@@ -9,6 +9,7 @@ import subprocess
 import msgspec
 import pytest
 from rig.node.runtimes import clean_runtime, new_machine
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.clock import SteadyClock
 from zlayer.errors import MissingToolError, RuntimeFailedError
@@ -25,7 +26,7 @@ async def test_a_container_survives_its_killed_conmon(machine, runtime):
     waiting = asyncio.create_task(runtime.wait(spec.id))
     os.kill(runtime._resources.bundle(spec.id).processes().monitor.pid, signal.SIGKILL)
     assert (await runtime.list())[0].phase is Phase.RUNNING
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         async with contextlib.aclosing(runtime.logs(spec.log_path, follow=True)) as lines:
             assert "its output is not recorded" in (await anext(lines)).text
     assert "conmon" in runtime.take_warning(spec.id)

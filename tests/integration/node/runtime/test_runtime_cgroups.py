@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from rig.namespaces import need
+from rig.waiting import DEADLINE_S
 
 from zlayer.errors import RuntimeFailedError
 from zlayer.node.runtime.cgroups.cgroups import Cgroups, Hierarchies, parse_hierarchies
@@ -165,7 +166,7 @@ async def test_a_program_whose_threads_call_execve_can_be_frozen(program, freeza
                 while select.select([output], [], [], 0)[0]:
                     os.read(output, 4096)
                 cgroups.thaw(CONTAINER)
-                async with asyncio.timeout(10):
+                async with asyncio.timeout(DEADLINE_S):
                     await asyncio.to_thread(os.read, output, 1)  # the program continues
         finally:
             await cgroups.kill(CONTAINER, 10)

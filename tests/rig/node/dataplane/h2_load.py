@@ -13,6 +13,7 @@ from hpack import Decoder, Encoder
 
 from rig.node.dataplane.h2_client import PREFACE
 from rig.node.dataplane.proxy import connected
+from rig.waiting import PROXY_DEADLINE_S
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY = 0, 1, 3, 4, 6, 7
 END_STREAM, END_HEADERS, ACK = 1, 4, 1
@@ -144,7 +145,7 @@ class H2Load:
     async def finish(self) -> None:
         """Start no new requests and wait for the open ones."""
         self._ended.set()
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(PROXY_DEADLINE_S):
             await asyncio.gather(*self.sessions)
 
 

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 from rig.node.dataplane.tls import Authority, pem_file
+from rig.waiting import DEADLINE_S
 from websockets.asyncio.server import serve
 
 from zlayer.config import SpecLimits
@@ -66,7 +67,7 @@ async def judge(port: int, fields="protocol: http", *, other: Backend | None = N
     )
     probe = FirstRequestProbe()
     probe.send(state, services, choose_endpoint(service), "127.0.0.1")
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(DEADLINE_S):
         return await probe.task, [event.message for event in events]
 
 

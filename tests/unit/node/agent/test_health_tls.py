@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from rig.node.dataplane.tls import Authority, pem_file
+from rig.waiting import DEADLINE_S
 
 from zlayer.node.agent.health.health_tls import connect_tls
 from zlayer.node.probes import probe_http
@@ -36,7 +37,7 @@ async def server(tmp_path: Path | None, status: int = 200) -> AsyncIterator[int]
     listener = await asyncio.start_server(answer, "127.0.0.1", 0, ssl=context)
     async with listener:
         yield listener.sockets[0].getsockname()[1]
-        await asyncio.wait_for(ended.wait(), 5)
+        await asyncio.wait_for(ended.wait(), DEADLINE_S)
 
 
 @pytest.mark.parametrize(("status", "is_ok"), [(200, True), (204, True), (503, False)])

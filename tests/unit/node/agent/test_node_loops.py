@@ -90,7 +90,7 @@ def stats_reporter(clock: ManualClock, proxy: FakeProxy) -> StatsReporter:
 
 
 async def report_routings(reporter: StatsReporter, revisions: range) -> None:
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(DEADLINE_S):
         for revision in revisions:
             reporter.note_routing(revision)
             await reporter.turn()

@@ -662,7 +662,7 @@ async def test_an_unlisted_allocation_leaves_no_file_and_holds_no_image(machine:
         assert machine.replica is not None
         assert machine.images.holders == {ID}
         machine.replica.set_assignment(None)
-        await asyncio.wait_for(task, 5)
+        await asyncio.wait_for(task, DEADLINE_S)
     assert list((machine.folder / "allocations").iterdir()) == []
     assert machine.images.holders == set()
 

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.node.images.storage import group_commit
 from zlayer.node.images.storage.group_commit import Gathering
@@ -39,13 +40,13 @@ async def test_a_layer_waits_until_the_last_one_has_finished(monkeypatch: pytest
     await first.finish()
     assert not first.task.done()
     await second.finish()
-    await asyncio.wait_for(asyncio.gather(first.task, second.task), 5)
+    await asyncio.wait_for(asyncio.gather(first.task, second.task), DEADLINE_S)
 
 
 async def test_a_stalled_layer_does_not_keep_the_others_from_their_commit() -> None:
     first, second = await two_layers()
     await first.finish()
-    await asyncio.wait_for(first.task, 5)
+    await asyncio.wait_for(first.task, DEADLINE_S)
     assert not second.task.done()
     await second.finish()
     assert second.task.done()

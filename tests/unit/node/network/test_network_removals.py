@@ -6,6 +6,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 import pytest
+from rig.waiting import DEADLINE_S
 
 from zlayer.base.clock import ManualClock
 from zlayer.base.paths import Paths
@@ -36,7 +37,7 @@ async def test_a_cancelled_removal_does_not_cancel_the_others(tmp_path: Path, mo
     monkeypatch.setattr(attachments, "_remove_now", remove)
     monkeypatch.setattr(network._isolation, "apply", isolate)
     first, second, third = (asyncio.create_task(network.detach(name)) for name in "abc")
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(DEADLINE_S):
         for wanted in (1, 2):
             while len(turns) < wanted:  # noqa: ASYNC110  (set by the kernel thread)
                 await asyncio.sleep(0.001)

@@ -27,6 +27,7 @@ from rig.node.dataplane.proxy import (
     running_plane,
     until,
 )
+from rig.waiting import PROXY_DEADLINE_S
 
 from zlayer.model.edge.cache import Cache
 from zlayer.model.edge.http_rules import HttpRules
@@ -94,7 +95,7 @@ BROWSER = "Accept-Encoding: gzip, deflate, br, zstd"
 
 async def until_copied(site: Site, target: str, *fields: str) -> Message:
     """Repeat a request until a compressed copy answers. Only that has a known length."""
-    async with asyncio.timeout(30.0):
+    async with asyncio.timeout(PROXY_DEADLINE_S):
         while True:
             response = await site.get(target, *fields)
             if response.header("content-length") is not None:

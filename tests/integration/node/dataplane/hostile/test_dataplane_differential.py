@@ -188,7 +188,6 @@ def judge(results: list[tuple[Odd, Seen, Seen, Seen]]) -> list[str]:
     return wrong
 
 
-@pytest.mark.timeout(90)
 async def test_unusual_requests_are_never_parsed_more_leniently_than_by_others(tmp_path: Path) -> None:
     wrong = judge(await compare(odd_requests(SEED + choose_seed(), 760), tmp_path))
     assert not wrong, "\n".join(wrong)

@@ -39,6 +39,7 @@ from rig.node.dataplane.proxy import (
     running_plane,
     until,
 )
+from rig.waiting import PROXY_DEADLINE_S
 
 from zlayer.errors import DataPlaneError
 from zlayer.model.deployment import Timeouts
@@ -317,7 +318,7 @@ async def test_50_slow_readers_of_10_megabytes_use_little_memory() -> None:
                 await until(lambda: plane.counters.thread_totals()["upstream_open"] == count)
                 await settled(plane)
                 each = (rss_kib(pid) - before) / count
-                async with asyncio.timeout(20):
+                async with asyncio.timeout(PROXY_DEADLINE_S):
                     await asyncio.gather(*[asyncio.to_thread(read_bytes, client, 200_000) for client in slow[:2]])
             await until(lambda: plane.endpoint().open == 0)
             await until(lambda: plane.counters.thread_totals()["upstream_open"] == 0)
@@ -530,7 +531,7 @@ async def test_processes_continue_after_sigstop_and_sigcont(plane: Plane) -> Non
         assert plane.hello().worker_pid == reply.worker_pid
 
 
-@pytest.mark.parametrize("deaths", [4, pytest.param(10, marks=[pytest.mark.long, pytest.mark.timeout(90)])])
+@pytest.mark.parametrize("deaths", [4, pytest.param(10, marks=pytest.mark.long)])
 async def test_a_worker_that_is_killed_repeatedly_is_restarted(deaths: int) -> None:
     with running_plane(threads=2) as plane:
         async with http_backend() as up:
@@ -550,10 +551,10 @@ async def test_a_worker_that_is_killed_repeatedly_is_restarted(deaths: int) -> N
             clients = [asyncio.create_task(client()) for _ in range(8)]
             killed = {0}
             for _ in range(deaths):
-                await until(lambda: plane.hello().worker_pid not in killed, within_s=20)
+                await until(lambda: plane.hello().worker_pid not in killed)
                 await until(more_than(answered + 5))
                 killed.add(plane.kill_worker())
-            await until(lambda: plane.hello().worker_pid not in killed, within_s=20)
+            await until(lambda: plane.hello().worker_pid not in killed)
             stop.set()
             await asyncio.gather(*clients)
             assert (await get(plane.port)).status == 200

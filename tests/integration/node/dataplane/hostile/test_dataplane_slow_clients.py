@@ -24,6 +24,7 @@ from rig.node.dataplane.proxy import (
     running_plane,
     until,
 )
+from rig.waiting import PROXY_DEADLINE_S
 
 from zlayer.model.deployment import Timeouts
 
@@ -101,7 +102,7 @@ async def test_a_stream_whose_body_stops_ends_alone(plane: Plane) -> None:
 async def test_a_reader_that_stops_releases_its_backend(plane: Plane) -> None:
     async with watched(plane, answers=True, idle_s=0.5) as up, narrow(plane.port) as client:
         await asyncio.get_running_loop().sock_sendall(client, GET)
-        await until(lambda: up.gone == 1 and plane.endpoint().open == 0, within_s=20.0)
+        await until(lambda: up.gone == 1 and plane.endpoint().open == 0)
         assert plane.endpoint().cut_responses == 1
         assert plane.counters.thread_totals()["client_timeouts"] == 1
 
@@ -124,7 +125,7 @@ async def ask_and_read_late(plane: Plane, up: HttpBackend, asked: asyncio.Event,
                     await asked.wait()
         seen = len(up.requests) - before
         reader, writer = await asyncio.open_connection(sock=client.dup())
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(PROXY_DEADLINE_S):
             for number in range(count):
                 assert (await read_response(reader)).body == numbered(number)
         writer.close()
@@ -163,7 +164,6 @@ async def trickle_h2(client: H2Client, stream: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(90)
 @pytest.mark.parametrize("version", ["1.1", "2"])
 async def test_a_trickling_body_is_aborted_if_connections_are_scarce(version: str) -> None:
     with running_plane(extra=("--max-connections", "1")) as plane:
@@ -191,7 +191,6 @@ async def cut_off(plane: Plane, version: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(90)
 async def test_an_upload_may_pause_and_trickle_if_connections_are_free(plane: Plane) -> None:
     """`timeouts.idle` applies to silence since the last byte."""
     async with http_backend() as up:
@@ -214,7 +213,6 @@ async def test_an_upload_may_pause_and_trickle_if_connections_are_free(plane: Pl
 
 
 @pytest.mark.long
-@pytest.mark.timeout(90)
 async def test_a_trickling_reader_is_disconnected(plane: Plane) -> None:
     async with watched(plane, answers=True, idle_s=60.0) as up, narrow(plane.port) as client:
         loop = asyncio.get_running_loop()
@@ -231,7 +229,6 @@ async def test_a_trickling_reader_is_disconnected(plane: Plane) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(90)
 async def test_a_steady_reader_is_not_disconnected(plane: Plane) -> None:
     """Kernel buffers on the way hold megabytes and report free space only from time to time."""
     async with watched(plane, answers=True, idle_s=60.0), connected(plane.port) as (reader, writer):
@@ -245,7 +242,6 @@ async def test_a_steady_reader_is_not_disconnected(plane: Plane) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(90)
 async def test_a_client_that_waits_for_its_backend_does_not_count_as_slow(plane: Plane) -> None:
     """One client waits for 100 Continue, another one reads before it sends more."""
 
@@ -274,7 +270,6 @@ async def test_a_client_that_waits_for_its_backend_does_not_count_as_slow(plane:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(90)
 async def test_a_slow_client_above_the_minimum_rate_is_served(plane: Plane) -> None:
     """One kilobyte a second in both directions, for longer than the measuring interval."""
     async with http_backend(ok(b"x" * 20_000)) as up:
@@ -294,7 +289,7 @@ async def test_a_client_that_reads_only_after_its_upload_gets_the_refusal_soon(p
     """Most HTTP libraries read only after the upload. The proxy reads the rest of it at full speed and discards it."""
     async with http_backend() as up:
         plane.serve(route(backend(up.port), max_body_bytes=10))
-        async with connected(plane.port) as (reader, writer), asyncio.timeout(20):
+        async with connected(plane.port) as (reader, writer), asyncio.timeout(PROXY_DEADLINE_S):
             writer.write(b"POST / HTTP/1.1\r\nHost: test\r\nContent-Length: 250000000\r\n\r\n")
             for _ in range(250):
                 writer.write(bytes(1_000_000))

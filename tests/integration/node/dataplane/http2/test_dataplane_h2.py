@@ -22,6 +22,7 @@ from rig.node.dataplane.proxy import (
     route,
     until,
 )
+from rig.waiting import PROXY_DEADLINE_S
 
 from zlayer.model.deployment import Timeouts
 from zlayer.node.dataplane import control
@@ -231,7 +232,7 @@ async def test_a_reset_stream_ends_only_its_own_request(plane: Plane) -> None:
             await until(lambda: plane.endpoint().open == 1)
             client.h2.reset_stream(stream, CANCEL)
             await client.flush()
-            await asyncio.wait_for(left.wait(), 10)
+            await asyncio.wait_for(left.wait(), PROXY_DEADLINE_S)
             assert (await client.ask(path="/stay")).status == 200
     await until(lambda: plane.endpoint().status[0] == 1)
 

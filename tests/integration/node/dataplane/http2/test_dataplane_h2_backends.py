@@ -26,6 +26,7 @@ from rig.node.dataplane.proxy import (
     route,
     until,
 )
+from rig.waiting import PROXY_DEADLINE_S
 
 from zlayer.model.deployment import Timeouts
 
@@ -250,7 +251,7 @@ async def test_a_malformed_response_head_is_a_502_at_once(plane: Plane) -> None:
 
     async with h2_backend(react) as up:
         plane.serve(route(backend(up.port), upstream="h2c"))
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(PROXY_DEADLINE_S):
             assert (await ask(plane.port, b"GET / HTTP/1.1\r\nHost: t\r\n\r\n")).status == 502
 
 
