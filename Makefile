@@ -121,7 +121,7 @@ test-apps: need-privileges ## real applications from their compose files, judged
 
 .PHONY: test-cluster
 test-cluster: need-privileges setup-test ## three servers with random faults; SECONDS=60 SEED=7 FAILOVERS=5 change the run
-	CLUSTER_SECONDS=$(SECONDS) CLUSTER_SEED=$(SEED) CLUSTER_FAILOVERS=$(FAILOVERS) \
+	CLUSTER_SECONDS=$(SECONDS) ZLAYER_TEST_SEED=$(SEED) CLUSTER_FAILOVERS=$(FAILOVERS) \
 	    $(PYTEST) -q -s $(CLUSTER_TESTS)
 
 .PHONY: test-histories
@@ -146,7 +146,7 @@ fmt: setup-test ## format Python and C in place
 	$(PYTHON) -m ruff check --fix .
 	.venv/bin/clang-format -i $$(git ls-files 'csrc/*.c' 'csrc/*.h')
 
-bench: bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-connections bench-dns bench-api bench-scheduler ## all benchmarks; `make bench-proxy` and so on run a single one
+bench: bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-connections bench-dns bench-api bench-scheduler bench-operations ## all benchmarks; `make bench-proxy` and so on run a single one
 BENCH = @packaging/bootstrap.sh node build example test bench && $(PYTHON) -m benchmarks
 bench-proxy: need-privileges
 	@packaging/bootstrap.sh bench && packaging/debian13.sh nginx haproxy
@@ -174,6 +174,9 @@ bench-dns: need-privileges
 	$(BENCH) dns $(BENCH_ARGS)
 bench-api: need-privileges
 	$(BENCH) api $(BENCH_ARGS)
+.PHONY: bench-operations
+bench-operations: need-privileges
+	$(BENCH) operations $(BENCH_ARGS)
 bench-scheduler: need-privileges
 	$(BENCH) scheduler $(BENCH_ARGS)
 	$(if $(findstring --case,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks scheduler-nodes $(BENCH_ARGS))

@@ -21,7 +21,13 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 os.umask(0o022)  # tests share files with programs of other users, even if root's umask is 077
 
-settings.register_profile("zlayer", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
+settings.register_profile(
+    "zlayer",
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+    derandomize=not os.environ.get("ZLAYER_TEST_SEED"),  # else Hypothesis draws a seed, and prints a failed example
+    print_blob=True,
+)
 settings.load_profile("zlayer")
 
 

@@ -43,6 +43,7 @@ def containers(machine: Machine) -> set[str]:
     return {f"{one.name} {(one / 'process.json').stat().st_mtime_ns}" for one in found}
 
 
+@pytest.mark.smoke
 def test_every_node_runs_replicas_and_every_proxy_reaches_all_of_them(cluster: Cluster) -> None:
     places = [address.split(".")[2] for address in cluster.server.addresses("shop/web")]
     assert sorted(places) == ["1", "1", "2", "2", "3", "3"]
@@ -78,6 +79,7 @@ def test_purges_of_an_operator_and_of_the_app_reach_all_nodes(cluster: Cluster) 
     cluster.server.zlayer("down", "lab")
 
 
+@pytest.mark.smoke
 def test_a_container_reaches_a_service_on_another_node(cluster: Cluster) -> None:
     server = cluster.server
     server.zlayer("node", "label", "zone=cellar")

@@ -8,7 +8,7 @@ from rig.cluster import Machine, cluster_of
 from rig.specs import deployment, service
 from rig.steady_load import steady_load
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
 
 def replica_nodes(server: Machine, name: str) -> list[str]:
@@ -16,6 +16,7 @@ def replica_nodes(server: Machine, name: str) -> list[str]:
     return sorted(address.split(".")[2] for address in server.addresses(name))
 
 
+@pytest.mark.smoke
 def test_replicas_of_a_lost_node_are_replaced_and_a_singleton_only_after_it_stopped_there() -> None:
     with cluster_of(2) as cluster:
         cluster.start()

@@ -28,6 +28,7 @@ def laptop(instance: Instance) -> Iterator[Laptop]:
         space.close()
 
 
+@pytest.mark.smoke
 def test_a_laptop_deploys_with_a_token_until_it_is_revoked(instance: Instance, laptop: Laptop, tmp_path: Path) -> None:
     authority = tmp_path / "ca.pem"
     authority.write_text(instance.zlayer("certificate", "ca").stdout)

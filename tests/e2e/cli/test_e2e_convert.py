@@ -83,6 +83,7 @@ def convert(node: Instance, folder: Path, *names: str) -> str:
     return folder.name
 
 
+@pytest.mark.smoke
 def test_three_projects_run(shared: Instance, tmp_path: Path) -> None:
     files = {
         "orders/compose.yaml": ORDERS,

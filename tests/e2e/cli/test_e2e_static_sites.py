@@ -40,6 +40,7 @@ def answering(node: Instance) -> list[int]:
     return [number for number in range(1, 6) if node.get(script_of(number)) == (200, f"release {number}".encode())]
 
 
+@pytest.mark.smoke
 def test_a_folder_is_shipped_without_a_builder(node: Instance, tmp_path: Path) -> None:
     build(tmp_path / "shop", 1)
     done = node.zlayer("ship", str(tmp_path / "shop/dist"))

@@ -31,6 +31,7 @@ def test_load_through_a_quiet_node_has_no_failure(shared: Instance) -> None:
     assert result.requests > 1000
 
 
+@pytest.mark.smoke
 def test_an_image_update_under_load_fails_no_request(shared: Instance) -> None:
     shared.deploy(web("v1"))
     load = Load(shared)
@@ -86,6 +87,7 @@ def test_scaling_up_and_down_under_load_fails_no_request(shared: Instance) -> No
     assert result.failed == 0, result.text
 
 
+@pytest.mark.smoke
 def test_a_killed_control_process_fails_no_request_and_recovers_its_state(node: Instance) -> None:
     node.deploy(web())
     before = {replica["container"]: replica["pid"] for replica in node.replicas("shop/web")}
@@ -138,6 +140,7 @@ def test_a_restarted_control_process_reports_meanwhile_killed_replicas(node: Ins
 
 
 @pytest.mark.parametrize("role", ["worker", "keeper"])
+@pytest.mark.smoke
 def test_a_killed_data_plane_process_serves_again(node: Instance, role: str) -> None:
     node.deploy(web())
     before = {replica["container"]: replica["pid"] for replica in node.replicas("shop/web")}

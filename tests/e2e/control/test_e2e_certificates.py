@@ -97,6 +97,7 @@ def test_tls_alpn_01_is_answered_by_the_data_plane(node: Instance, pebble: Pebbl
 
 @pytest.mark.long
 @pytest.mark.parametrize("challenge", ["http-01", "tls-alpn-01"])
+@pytest.mark.smoke
 def test_addresses_get_certificates_that_curl_accepts(instance: Instance, challenge: str) -> None:
     addresses = ("203.0.113.7", "203.0.113.8", "2001:db8::7")  # they exist only in the instance's own network
     for address in addresses:

@@ -15,6 +15,7 @@ from rig.specs import deployment, echo, service, web
 pytestmark = pytest.mark.root
 
 
+@pytest.mark.smoke
 def test_a_deployed_service_answers_and_down_removes_everything(instance: Instance) -> None:
     before = {name: instance.inside(*argv) for name, argv in LOOKS.items()}
     instance.start()
@@ -50,6 +51,7 @@ def test_an_unchanged_file_makes_no_new_revision(shared: Instance) -> None:
     assert {replica["pid"] for replica in shared.replicas("shop/web")} == pids
 
 
+@pytest.mark.smoke
 def test_a_bad_image_fails_the_deploy_with_the_reason(shared: Instance) -> None:
     done = shared.zlayer("deploy", str(shared.spec_file(web(tag="nope", deadline="300s"))), check=False)
     assert done.returncode == 1  # long before the deadline: waiting does not help a missing image
@@ -84,6 +86,7 @@ def test_a_container_that_ends_fails_the_deploy_with_the_end_of_its_log(shared: 
     assert [*shown[:1], *shown[-2:], len(shown)] == ["line 12", "line 30", "no database", 20]
 
 
+@pytest.mark.smoke
 def test_a_failed_update_is_rolled_back_while_the_service_answers(shared: Instance) -> None:
     shared.deploy(web("v1"))
     done = shared.deploy(web("nope", deadline="300s"), check=False)
@@ -200,6 +203,7 @@ def test_env_from_the_node_reaches_the_container_and_a_missing_one_names_itself(
     assert "ABSENT" in done.stderr
 
 
+@pytest.mark.smoke
 def test_exec_and_logs_reach_the_replica(shared: Instance) -> None:
     shared.deploy(web(replicas=1))
     done = shared.zlayer("exec", "shop/web", "--", "sh", "-c", "echo out; echo err >&2; exit 5", check=False)
@@ -208,6 +212,7 @@ def test_exec_and_logs_reach_the_replica(shared: Instance) -> None:
     shared.wait(lambda: "from-exec" in shared.zlayer("logs", "shop/web").stdout, "the log line")
 
 
+@pytest.mark.smoke
 def test_internal_endpoints_are_reachable_only_in_their_deployment(shared: Instance) -> None:
     shared.deploy(web(replicas=1))
     shared.deploy(echo().replace("expose: public", "expose: public, host: lab.test"))

@@ -36,6 +36,7 @@ def lines(node: Instance, name: str) -> list[str]:
     return found[0].read_text().split() if found else []
 
 
+@pytest.mark.smoke
 def test_a_deploy_runs_a_job_and_the_command_line_runs_it_again(shared: Instance) -> None:
     done = shared.deploy(deployment("shop", migrate=job("echo hello; echo run >> /data/deployed")))
     assert "shop revision 1 is ready" in done.stdout

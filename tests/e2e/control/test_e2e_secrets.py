@@ -20,6 +20,7 @@ ENV = (
 )
 
 
+@pytest.mark.smoke
 def test_a_password_is_shown_nowhere(shared: Instance) -> None:
     (shared.config / "workload.env").write_text(f"BAD: {PASSWORD}\nAPI_TOKEN='{PASSWORD}'\n")
     good = web(replicas=1).replace("    image:", f"    env: {ENV}\n    image:", 1)

@@ -41,6 +41,7 @@ def wait_stopped(node: Instance) -> None:
     node.wait(lambda: not replicas(node), "it to be stopped")
 
 
+@pytest.mark.smoke
 def test_a_service_sleeps_after_its_deploy_until_a_request_wakes_it(shared: Instance) -> None:
     shared.deploy(sleeper())
     assert replicas(shared)[0]["is_ready"]

@@ -47,6 +47,7 @@ def test_replicas_unknown_to_a_restored_state_keep_running_until_confirmed(node:
     assert "last backup" in node.zlayer("status", check=False).stdout
 
 
+@pytest.mark.smoke
 def test_a_backup_restores_the_node_on_an_empty_machine(node: Instance) -> None:
     (node.config / "workload.env").write_text("COLOUR=green\n")
     node.zlayer("secret", "set", "db", "--grant", "shop", piped="hidden")

@@ -55,6 +55,7 @@ def shop(module_node: Instance, image: str) -> Iterator[Instance]:
         yield node
 
 
+@pytest.mark.smoke
 def test_a_restored_database_has_the_rows_and_roles_of_the_backup(shop: Instance) -> None:
     assert "shop/db: postgres" in shop.zlayer("backup", "create", "shop/db").stdout
     sql(shop, "shop/db", "delete from orders", DATABASE)
@@ -76,6 +77,7 @@ def test_a_restored_database_has_the_rows_and_roles_of_the_backup(shop: Instance
     sql(shop, "shop/db", TABLE, DATABASE)
 
 
+@pytest.mark.smoke
 def test_a_restore_in_place_keeps_the_former_data(shop: Instance) -> None:
     deployments = shop.zlayer("get", "deployments", "-o", "name").stdout
     sql(shop, "shop/db", "alter system set work_mem = '5MB'")  # no dump contains it

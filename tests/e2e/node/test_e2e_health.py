@@ -24,6 +24,7 @@ def hostnames(node: Instance) -> set[str]:
     return {json.loads(node.get("/")[1])["hostname"] for _ in range(20)}
 
 
+@pytest.mark.smoke
 def test_a_sick_replica_leaves_the_routing_and_comes_back(shared: Instance) -> None:
     shared.deploy(deployment("lab", echo=service(replicas=2, health=HEALTH)))
     first, second = shared.replicas("lab/echo")

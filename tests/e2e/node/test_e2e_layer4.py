@@ -38,6 +38,7 @@ def ask_udp(instance: Instance, address: str, port: int, text: str) -> str:
     return instance.inside("python3", "-c", ASK_UDP, address, str(port), text).strip()
 
 
+@pytest.mark.smoke
 def test_the_example_answers_over_tcp_and_udp(shared: Instance) -> None:
     shared.deploy(EXAMPLE)
     assert ask_tcp(shared, "127.0.0.1", 7007, b"tcp here") == b"tcp here"

@@ -9,6 +9,7 @@ from rig.specs import cached_service, deployment, endpoint, service
 pytestmark = pytest.mark.root
 
 
+@pytest.mark.smoke
 def test_two_deployments_share_a_port_by_host(shared: Instance) -> None:
     shared.deploy(deployment("one", web=service("web:v1", endpoints=endpoint(host="one.test"))))
     shared.deploy(deployment("two", web=service("web:v2", endpoints=endpoint(host=["two.test", "*.two.test"]))))
@@ -22,6 +23,7 @@ def test_two_deployments_share_a_port_by_host(shared: Instance) -> None:
     assert shared.ask("/version", host="two.test").body == b"v2\n"
 
 
+@pytest.mark.smoke
 def test_paths_select_the_service_and_their_prefix_can_be_stripped(shared: Instance) -> None:
     shared.deploy(
         deployment(
@@ -67,6 +69,7 @@ def test_rules_of_an_endpoint_apply_outside_and_why_names_them(shared: Instance)
     assert ["/old in `redirects` of lab/web/http" in fact["text"] for fact in facts].count(True) == 1
 
 
+@pytest.mark.smoke
 def test_an_endpoint_with_a_login_opens_only_with_the_password(shared: Instance) -> None:
     shared.zlayer("secret", "set", "staging", "--grant", "lab", piped="ann:one\n")
     site = service("web:v1", endpoints=endpoint(auth={"basic": "staging"}))
@@ -138,6 +141,7 @@ def test_maintenance_outlasts_a_deploy_and_admits_single_clients(shared: Instanc
     assert not shared.json("get", "replicas", "lab/web")["in_maintenance"]
 
 
+@pytest.mark.smoke
 def test_a_cached_page_answers_until_a_purge_or_a_deploy(shared: Instance) -> None:
     def deploy(version: str) -> None:
         shared.deploy(deployment("lab", web=cached_service("one.test", version)))

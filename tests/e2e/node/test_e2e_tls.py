@@ -28,6 +28,7 @@ def over_tls(shared: Instance) -> bytes:
         return b""
 
 
+@pytest.mark.smoke
 def test_a_deployment_is_served_over_https_and_http_redirects_there(shared: Instance) -> None:
     ends = endpoint(protocol="https", host="www.test", listen=8443, redirect_https=True)
     shared.deploy(deployment("shop", web=service("web:v1", endpoints=ends)))

@@ -55,6 +55,7 @@ def used(shared: Instance) -> str:
 
 
 @pytest.mark.parametrize("release", ["first", "second", "third", "fourth"])
+@pytest.mark.smoke
 def test_no_metric_or_label_was_removed(used: str, release: str) -> None:
     """Dashboards and alerts written for an earlier release find every metric with its labels."""
     found = metrics(used)
