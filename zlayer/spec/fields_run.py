@@ -231,8 +231,26 @@ HEALTH = Table(
         Field(
             "first_request",
             Flag(),
-            "Before a replica is healthy for the first time, it must also answer a GET request for the path of its "
-            "HTTP endpoint. The status may be any below 500, and a 5xx if no other replica does better.",
+            "Before a replica is healthy, after each start of its container, it must also answer a GET request for "
+            "the path and host of the first public HTTP endpoint, or else at the checked port. Servers such as "
+            "gunicorn open their port before they load the app, and a command such as `curl localhost` passes "
+            "although no visitor reaches the server. The request is repeated until its answer counts. A status below "
+            "500 counts; `deploy` warns of a 403 or 404 if the revision before answered below 400. After redirects "
+            "within the endpoint, the last answer counts, and a circle is a 5xx; a redirect to another place is an "
+            "answer. So is the handshake of a WebSocket server, and that of HTTP/2 or TLS with `upstream: h2c` or "
+            "`tls: passthrough`. The replica gets no requests if it closes the connection, sends nothing of an "
+            "announced body, or does not answer within 60 s (or a longer `timeouts.request`); nor if it answers 400 "
+            "while a serving replica answers below 400, or 5xx while one answers below 500. If no replica does "
+            "better, a 502, 503 or 504 gets 30 s (`start_grace` + `interval` * `retries`). After that, and with "
+            "another 5xx at once, the replica is ready, because other pages may work, and `deploy` warns; it exits "
+            "with 1 and rolls nothing back if the earlier revision did better but had stopped first, for its volume "
+            "or in its sleep. In the first revision, a 5xx of a public endpoint gets three times as long, at most "
+            "half of `update.healthy_deadline`, since its database may still be created. Then the replica serves, but "
+            "`deploy` exits with 1, as it does for later revisions with a 5xx; a 501, or a 503 with Retry-After, only "
+            "gives a warning. While the last answer is an error other than 501, the node asks again at each "
+            "`interval`, also after its own restart. If that answer has failed a deploy, `deploy` of the same file, "
+            "`ship` and `rollout status` exit with 1 until the app recovers. The second request is described at "
+            "`update.min_healthy_time`.",
             default_text="`true` without `check`, or with a command and a public endpoint; else `false`",
         ),
         Field(
@@ -264,14 +282,15 @@ DEPENDENCY = Table(
         Field(
             "timeout",
             duration(),
-            "How long to wait, counted from the moment when the other service may start.",
+            "How long to wait, counted from the moment when the other service may start. `update.healthy_deadline` "
+            "starts after the wait.",
             "timeout_s",
         ),
         Field(
             "on_timeout",
             _ON_FAILURE,
-            "What happens after the timeout, or immediately if the other service was stopped manually. fail: roll "
-            "the revision back; warn, continue: start this service anyway.",
+            "What happens after the timeout, or immediately if the other service was stopped manually. fail: roll the "
+            "revision back; warn, continue: start this service anyway. A frozen service counts as stopped.",
         ),
     ),
     convert_value=translate.dependency,
@@ -301,7 +320,8 @@ ACTIONS = {
             Field(
                 "url",
                 URL,
-                "The URL to request, from the service's own network.",
+                "The URL to request, from the service's own network. With https, services of the cluster may show any "
+                "certificate; others need one that the machine trusts.",
                 required=True,
                 example="http://api:8080/",
             ),
@@ -434,7 +454,9 @@ ERRORS = Table(
             Table(
                 OnPanic,
                 "On panic",
-                "What happens if the process exits.",
+                "What happens if the process exits. A replica that `shutdown` left stopped still starts after a "
+                "reboot. An isolated container has no volumes and no network, and is removed with the next crash, "
+                "restart, update or reboot.",
                 (
                     Field(
                         "action",
@@ -472,9 +494,11 @@ JOB = Table(
 CANARY = Table(
     Canary,
     "Canary",
-    "The new revision gets a part of the requests first. As many new replicas as max_parallel allows start "
-    "beside the old ones. The canary fails if one of them exits, if the proxy stops using it, or if a "
-    "limit below is exceeded.",
+    "The new revision gets a part of the requests first. As many new replicas as max_parallel allows start beside the "
+    "old ones. The canary fails if one of them exits, if the proxy stops using it, or if a limit below is exceeded. "
+    "There is no canary on a first deploy, a roll-back or a restart without changes. If each replica has its own data "
+    "(`per_replica` volumes or a VOLUME of the image), the canary takes over the data of the replica that it "
+    "replaces; a single replica is then replaced without a canary.",
     (
         Field("weight", percent(1, 99), "The share of requests that the new revision gets.", "weight_percent"),
         Field(
@@ -486,13 +510,16 @@ CANARY = Table(
         Field(
             "max_error_ratio",
             Ratio(0, 1),
-            "The maximum share of requests that may get a status of 5xx, for example `0.01`.",
+            "The maximum share of requests that may get a status of 5xx, for example `0.01`. It is judged after 50 "
+            "requests, or after `min_requests` if that is set.",
             default_text="not checked",
         ),
         Field(
             "max_p99_ratio",
             Ratio(1, 1_000_000, above=True),
-            "The maximum p99 latency relative to the old revision, for example `1.5`.",
+            "The maximum p99 latency relative to the old revision, for example `1.5`. The time to the first byte is "
+            "compared at the end of `hold`. With fewer than 100 requests on either side, the canary waits as for "
+            "`min_requests`.",
             default_text="not checked",
         ),
         Field(
@@ -508,10 +535,10 @@ CANARY = Table(
 UPDATE = Table(
     Update,
     "Update",
-    "How a new revision replaces the old one: start new replicas, wait until they are healthy, send "
-    "requests to them, drain the old ones. This happens if the container, the health check or a container "
-    "port changes, so that a mistake there can be rolled back. Other changes (scale, resources, stop, "
-    "routing, labels) are applied to the running replicas.",
+    "How a new revision replaces the old one: start new replicas, wait until they are healthy, send requests to them, "
+    "drain the old ones. This happens if the container, the health check or a container port changes, so that a "
+    "mistake there can be rolled back. Other changes (scale, resources, stop, routing, labels) are applied to the "
+    "running replicas. Each replica is reached by the port, protocol and TLS of its own revision.",
     (
         Field(
             "strategy",
@@ -524,14 +551,27 @@ UPDATE = Table(
         Field(
             "min_healthy_time",
             duration(or_zero=True),
-            "How long a new replica must be healthy before the next old one is replaced. Without a health check, "
-            "or with `health.first_request`, the deploy waits this long as well.",
+            "How long a new replica must be healthy before the next old one is replaced. Without a health check, or "
+            "with `health.first_request`, the deploy waits this long as well. That field's request is then sent "
+            "again, and the old replica stops only after the answer. If the request fails, or takes longer than "
+            "`health.timeout`, the new replica gets no more requests until it answers again. Without an old replica, "
+            "as in a first deploy or with a named volume, the replica serves from its first answer on. `deploy` then "
+            "exits with 1 if the replica has exited by the second request, or if a public endpoint answers it with a "
+            "5xx, closes the connection, or does not answer within 60 s (or `timeouts.request`). If `--timeout` ends "
+            "the wait, `deploy` exits with 124 when that request has been open for `health.timeout`, and else with 0.",
             "min_healthy_time_s",
         ),
         Field(
             "healthy_deadline", duration(), "How long a new replica may take to become healthy.", "healthy_deadline_s"
         ),
-        Field("auto_rollback", Flag(), "Roll back a revision that does not become healthy."),
+        Field(
+            "auto_rollback",
+            Flag(),
+            "Roll back a revision that does not become healthy. That happens at once if waiting cannot help: for an "
+            "image that does not exist, a limit, sysctl, device or capability that the node cannot provide, or more "
+            "CPU or memory than any node has. It happens after three crashes in a row of a new replica if all other "
+            "services are ready, and never while a program with a writable volume runs.",
+        ),
         Field(
             "canary",
             CANARY,

@@ -69,6 +69,10 @@ def deploy(
 
     Exits 0 when ready, 1 when the deployment failed or was rolled back, 124 on --timeout, or when for longer than
     healthy_deadline no replica gets ready and none fails; 130 when interrupted (the deployment continues).
+
+    After a roll-back, it waits up to 30 s until the former revision serves again; `zlayer rollout status` follows the
+    rest. A public port that another program uses causes no roll-back, because the node serves it when it is free: the
+    command exits 1 after 3 s, or with --timeout 124 after at most 15 s.
     """
     client = connect()
     request = read_request(file, client, environment, is_preview=dry_run)

@@ -186,6 +186,9 @@ def undo(deployment: str, to: int | None, if_revision: int | None, wait: bool, t
     Examples:
       zlayer rollout undo shop
       zlayer rollout undo shop --to 3
+
+    Without --to, it takes the last revision that was fully live and differs. It skips one whose answers failed its
+    deploy and did not recover.
     """
     client = connect()
     accepted = send_undo(client, deployment, to or 0, if_revision)

@@ -16,7 +16,8 @@ RELEASE_FIELD = Field(
     CommandLine(),
     "A command that runs once before new replicas start, such as a migration. If it fails, the old replicas keep "
     "serving. It becomes the job SERVICE-release, with the service's image, `env`, `files`, `user`, `network` and "
-    "`depends`, but without its volumes, and replaces `command.args` there.",
+    "`depends`, but without its volumes, and replaces `command.args` there. Restarts and roll-backs do not run it. "
+    "Other services can wait for the job by `depends`.",
     default_text="none",
     is_short_form=True,
 )
