@@ -229,7 +229,8 @@ ENDPOINT = _EndpointTable(
         Field(
             "port",
             PORT,
-            "The port on which the container listens; 8080 for a service with `static`.",
+            "The port on which the container listens; 8080 for a service with `static`. It is independent of the "
+            "machine's ports: only `listen` must be free there.",
             required=True,
             unless=("static",),
             example="8080",
@@ -273,7 +274,9 @@ ENDPOINT = _EndpointTable(
             Choice("public", "cluster", "internal"),
             "internal: containers that the overlays admit reach the endpoint at the service's virtual address and "
             "`port`. cluster: containers of all deployments reach it there, as SERVICE.DEPLOYMENT.zlayer.internal. "
-            "public: like internal, and also at the nodes' addresses and `listen`.",
+            "public: like internal, and also at the nodes' addresses and `listen`. To give a public endpoint an "
+            "internal name for other deployments, declare it again with the same `port` and `cluster`. An internal "
+            "and a cluster endpoint cannot share a port.",
         ),
         Field(
             "listen",

@@ -232,13 +232,18 @@ NETWORK = Table(
             Flag(),
             "Use the node's own network: the container listens on the node's addresses and reaches whatever the node "
             "reaches. At most one replica per node, and only public endpoints. The node must allow it: setting "
-            "`allow_host_network`.",
+            "`allow_host_network`. An update stops the replica before the next one starts. Its ports must differ from "
+            "the public ports of other services. Other containers reach it by `host_ports`.",
         ),
         Field(
             "share",
             SERVICE_NAME,
             "Use the network of another service, for example of a VPN client: replica N runs beside replica N of that "
-            "service, and has its addresses and its way to the internet. `scale` comes from there, too.",
+            "service, and has its addresses and its way to the internet. `scale` comes from there, too. Each service "
+            "declares the endpoints on which it listens. When the other service is updated or restarted, new requests "
+            "wait, and open ones are cut. Public tcp and udp clients appear as 192.0.0.8, because answers to their "
+            "own addresses would go into the tunnel. Containers see that address and `address_range` as local "
+            "networks, which VPN clients keep outside of their tunnel.",
             default_text="none",
         ),
         Field(
@@ -541,7 +546,10 @@ SERVICE = ServiceTable(
             ListOf(EXTRA_HOST),
             'Additional lines of /etc/hosts: "name:ip", or "name:service" to give a service of this file another '
             'name. "name:service.deployment" is a service of another deployment, which needs an endpoint with '
-            "`expose: cluster`. These lines take precedence over names of services.",
+            "`expose: cluster`. These lines take precedence over names of services. In a replica of web, the name web "
+            'and the host name lead to that replica itself; `["web:web"]` leads the name web to the load-balanced '
+            "address instead, as do an internal https endpoint and `proxy_protocol: out`. Lines that programs add to "
+            "the file stay until the container is replaced.",
         ),
         Field(
             "ulimits",
