@@ -52,6 +52,9 @@ def join(
       zlayer join zlj14UadnKQYk8dauo5L… --name web-2 --label disk=ssd
       zlayer join --server zlj14UadnKQYk8dauo5L…
       zlayer join - --serve < token
+
+    The machine must have no deployments of its own, and a name that the cluster does not have yet. Its clock may differ
+    from the cluster's by at most 30 s.
     """
     from zlayer.cli.node.serve import join_node
 
