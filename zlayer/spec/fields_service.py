@@ -301,7 +301,12 @@ VOLUME = Table(
         Field("target", TARGET_PATH, "The path in the container.", required=True, example="/data"),
         Field("read_only", Flag(), "Mount it read-only."),
         Field(
-            "size", MEMORY, "The maximum size, for example `10Gi`. Not for host.", "size_bytes", default_text="no limit"
+            "size",
+            MEMORY,
+            "The maximum size, for example `10Gi`. Not for host. A named volume is then an ext4 file system in a "
+            "sparse file. It can grow while no container uses it, but not shrink.",
+            "size_bytes",
+            default_text="no limit",
         ),
         Field(
             "per_replica",

@@ -190,6 +190,9 @@ def release(name: str, yes: bool) -> None:
     \b
     Example:
       zlayer volume release shop/data
+
+    It is also refused if a lost volume has a standby or a regular copy. The data on the node becomes a former copy,
+    unless the next replica starts on that node again.
     """
     confirm(f"Let replicas start without the data of volume {name}?", yes=yes)
     released = connect().send("POST", f"{PATH}/release", VolumeRelease(name=name), VolumeView)
@@ -219,6 +222,10 @@ def move(name: str, node: str | None, cancel: bool, from_standby: bool, former: 
       zlayer volume move shop/data db2
       zlayer volume move shop/data db2 --from-standby
       zlayer volume move --cancel shop/data
+
+    All volumes of these services move together. Before anything stops, zlayer checks that NODE has the space and may
+    run the services. The volume of a service with `scale: {mode: per_node}` cannot move, because each node has its own
+    replica.
     """
     path, query = _parse_name(name)
     path = f"{path}/move"
