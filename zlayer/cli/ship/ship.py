@@ -107,6 +107,13 @@ def ship(
     Without such a program, a node with the label `builder` builds the images.
 
     Exits as `zlayer deploy` does. When a build fails, nothing is deployed.
+
+    Each build warns if the Dockerfile copies files with passwords: .env, .env.*, *.env, *.secrets, each env_file and
+    secret of the compose file, secrets of the build, and a deployment file with passwords in `env`. If the build or the
+    deploy is refused, no file is written. --dry-run lists each image as changed, because it does not build.
+
+    After a first deploy, the command waits up to 30 s for the certificate, requests the URL, and warns if it gets no
+    answer or a status of 400 or more.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # a build stops, too
     if preview is not None and (environment or images_from or not preview):
