@@ -107,14 +107,16 @@ TIMEOUTS = _TimeoutsTable(
         Field(
             "request",
             duration(),
-            "How long the first byte of the response may take. The rest of the response has no time limit.",
+            "How long the first byte of the response may take. The rest of the response has no time limit. `zlayer "
+            "convert` writes 1h.",
             "request_s",
         ),
         Field(
             "idle",
             OrNull(duration()),
             "How long a connection may transfer nothing before it is closed. For tcp and passthrough, 24h or more "
-            "means no limit. null means the default.",
+            "means no limit. null means the default. Without a limit, keepalive probes find a dead replica after 2 "
+            "minutes, and a dead client after 10.",
             "idle_s",
             default_text="none for tcp and passthrough; 1h for WebSockets and responses that have begun; otherwise, "
             "and for services that may sleep, 1m15s",
@@ -175,8 +177,10 @@ HSTS = Table(
 TLS_OPTIONS = Table(
     TlsOptions,
     "Endpoint TLS",
-    "How the proxy terminates TLS. Endpoints of one file that share a host and a port must have the "
-    "same options; if several files differ, the strictest value applies.",
+    "How the proxy terminates TLS. Endpoints of one file that share a host and a port must have the same options; if "
+    "several files differ, the strictest value applies. With two different `client_ca`, no client is accepted. A "
+    "request for a host with stricter options than those of its connection gets status 421, and browsers open another "
+    "connection.",
     (
         Field("min_version", TLS_VERSION, "The oldest TLS version that clients may use."),
         Field(
@@ -326,7 +330,8 @@ ENDPOINT = _EndpointTable(
             "upstream",
             Choice("h1", "h2c", "tls"),
             "The protocol that the container speaks. h1: HTTP/1.1; h2c: HTTP/2 without TLS, for example for gRPC; "
-            "tls: HTTP/1.1 with TLS, see `upstream_tls`.",
+            "tls: HTTP/1.1 with TLS, see `upstream_tls`. gRPC clients get the proxy's own errors as UNIMPLEMENTED "
+            "(404), RESOURCE_EXHAUSTED (413, 431), UNAVAILABLE (429, 502, 503, 504), INTERNAL (400) or UNKNOWN.",
         ),
         Field("upstream_tls", UPSTREAM_TLS, "How the proxy verifies the container. Only with `upstream: tls`."),
         Field("timeouts", TIMEOUTS, "Timeouts of the proxy."),

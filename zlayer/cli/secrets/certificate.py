@@ -49,6 +49,11 @@ def list_certificates(output: str) -> int:
     \b
     Example:
       zlayer certificate ls -o json
+
+    The states are ok; issuing (an order is in progress) and self-signed (ACME is off), both with the cluster's own
+    certificate in use; failing (the last order failed or its DNS zone was removed, but the certificate is still valid);
+    expiring (less than a sixth of the lifetime is left); expired; and missing (`tls_secret` names a certificate that
+    was not added). `zlayer status` exits with 1 for the last two.
     """
     raw = connect().raw("GET", PATH)
     print_response(raw, output, list[CertificateView], certificate_table, names_of)
