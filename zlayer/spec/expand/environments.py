@@ -133,7 +133,10 @@ PREVIEWS = Table(
     Previews,
     "Previews",
     "A deployment for each branch, DEPLOYMENT-preview-BRANCH. Only `like` and `services` come from the branch's file; "
-    "the other keys come from the deployed revision of production.",
+    "the other keys come from the deployed revision of production. A preview gets a new `host`, `auth` or `allow` "
+    "with its next deploy. A name with other characters than a-z 0-9 and -, or with more than 30, is changed and gets "
+    "4 characters of its hash. `zlayer spec dump FILE --env preview` prints the merged file, before the server "
+    "applies its limits.",
     (
         Field(
             "host",
@@ -146,7 +149,11 @@ PREVIEWS = Table(
         Field(
             "data",
             ParsedScalar("`none`, `production` or an environment", "write e.g. `staging`", kinds=("str",)),
-            "A new preview gets PostgreSQL databases and files from the newest backups of this environment.",
+            "A new preview gets PostgreSQL databases and files from the newest backups of this environment. Volumes "
+            "are matched by name, so one with another name starts empty. A PostgreSQL server needs a backup, the same "
+            "major version as the branch, POSTGRES_PASSWORD and a volume below /var/lib/postgresql, and must trust "
+            "its own socket, as the official image does. A preview that has production's data is not deployed again "
+            "while production has neither `auth` nor `allow`.",
         ),
         Field(
             "prepare",
