@@ -159,6 +159,9 @@ def verify(file: str | None, key_file: str | None) -> None:
       zlayer backup verify
       zlayer backup verify prod.zlbackup --key-file zlayer.key
       zlayer backup verify shop/db
+
+    A backup of the state is encrypted with AES-256-GCM. The recovery key opens it, and so does the sealing key that the
+    node had at that time. Without a key, it reveals only the node's name, the time and the version.
     """
     if file is not None and _SERVICE.fullmatch(file) and not Path(file).exists():
         verify_data_backup(file)
@@ -217,6 +220,16 @@ def restore(
       zlayer backup restore web-1.zlbackup
       zlayer backup restore web-1.zlbackup --key-file zlayer.key --stopped
       zlayer backup restore --from s3:https://s3.example.com/acme-backups
+
+    Settings that the machine already has are kept. Until `zlayer node confirm`, the node's volumes cannot be replaced,
+    moved or removed, and backups of their data cannot be tested. A recovery key that is newer than the backup stays. If
+    the present store is damaged or in etcd, first restore a backup that was made with the new key, and then the earlier
+    one.
+
+    The node then searches its targets for later backups of data; until it restarts, also for deployments and targets
+    that you add again. A target that cannot be read is tried every five minutes. `zlayer restore` first finishes or
+    repeats the search, unless --at names a listed backup; so does POST /api/v1/data-backups/DEPLOYMENT/refresh. Listed
+    backups that have expired in the meantime cannot be restored.
     """
     if (file is None) == (address is None):
         raise click.UsageError("name a FILE, or a target with --from")
