@@ -94,6 +94,11 @@ def import_docker(
     With --switch, volumes are copied while the containers run. Then these stop, the rest is copied, and zlayer starts
     the services. If that fails, the old containers start again. They and their volumes are never removed. A switch
     that would lose data is refused before anything stops.
+
+    Containers of one service with the same image, command, variables and volumes become replicas; others become
+    separate services, such as web-2. Stopped containers are left out, unless the whole project is stopped. The ports
+    for other containers are those on which the programs listen now. Coolify's `production` is left out of names, and
+    its resources whose services have equal names each become PROJECT-RESOURCE.
     """
     engine = Engine(host)
     if is_switched and not yes and not sys.stdin.isatty():  # fails now: reading a large host takes a while
