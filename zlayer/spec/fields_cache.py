@@ -77,7 +77,8 @@ _CACHE = Table(
         Field(
             "stale",
             duration(or_zero=True),
-            "How long expired responses answer while no replica does.",
+            "How long expired responses answer while no replica does. Those with must-revalidate, no-cache or "
+            "s-maxage do not. In place of the app's own errors, they answer only with stale-if-error.",
             "stale_s",
         ),
         Field(

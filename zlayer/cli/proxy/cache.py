@@ -41,6 +41,8 @@ def purge(service: Target, tags: tuple[str, ...], paths: tuple[str, ...]) -> Non
     Examples:
       zlayer cache purge my-app/web
       zlayer cache purge my-app/web --tag product-7 --path '/blog/*'
+
+    The case of tags does not matter, and `--tag a,b` purges both. The command needs the role operator.
     """
     path = service_path(service.deployment, service.service, "/cache/purge")
     view = connect().send("POST", path, PurgeRequest(tags=tags, paths=paths), PurgeView)
@@ -67,6 +69,12 @@ def status(target: Target, as_json: bool) -> None:
     \b
     Example:
       zlayer cache status my-app
+
+    The results of requests are hit; stale and outage (an expired response answered, while it was refreshed or because
+    the app did not); stored; revalidated (the app confirmed an expired response with status 304); and failed (no
+    complete response arrived). A response is not stored after too-large (the body is too long, or memory is short),
+    after revision (a canary or a draining replica answered), and by the rules in docs/cache.md: no-lifetime,
+    set-cookie, private, credentials, vary, status, method and bypass.
     """
     views = _read_views(target)
     if as_json:
