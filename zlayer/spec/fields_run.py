@@ -633,14 +633,22 @@ BACKUP = Table(
             Choice("auto", "postgres", "mysql", "mongodb", "redis", "files"),
             "auto: found by the service's files and image. postgres, mysql, mongodb: a dump by the server's own tool. "
             "files: a copy of the volumes; for the last changes, the replicas are paused and requests wait. redis: "
-            "the same, after the server has written its data.",
+            "the same, after the server has written its data. The tools log in by the variables of the official "
+            "images, also in their _FILE form; for Redis also by --requirepass. auto uses files if the dump cannot be "
+            "made, as with a random root password, or has failed the proof; also for MongoDB with --replSet, MariaDB "
+            "with system-versioned tables, and PostgreSQL with TimescaleDB or Citus. It tries a dump again after the "
+            "service has changed, or after `zlayer restart`.",
         ),
         Field(
             "proof",
             Table(
                 ProofPolicy,
                 "Backup proof",
-                "The newest backup is restored, and the service is started on this copy, without a network.",
+                "The newest backup is restored, and the service is started on this copy, without a network. A change "
+                "of the image, command, variables, secrets, volumes or health check counts as a change of the "
+                "service. PostgreSQL's indexes and tables must be sound. The backup's description, index and folders "
+                "are read from the target with an empty cache, as on a new machine. If the test fails and the backup "
+                "is older than the service's last change, a new one is made and tested.",
                 (
                     Field(
                         "every",
