@@ -108,8 +108,6 @@ def init(data_dir: Path | None, run_dir: Path | None, instance: str | None, adve
     \b
     Example:
       zlayer cluster init
-
-    Without systemd, stop `zlayer serve` before this command and start it afterwards.
     """
     from zlayer.cli.node.serve import begin_node_cluster
 

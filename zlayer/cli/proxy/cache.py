@@ -70,11 +70,19 @@ def status(target: Target, as_json: bool) -> None:
     Example:
       zlayer cache status my-app
 
-    The results of requests are hit; stale and outage (an expired response answered, while it was refreshed or because
-    the app did not); stored; revalidated (the app confirmed an expired response with status 304); and failed (no
-    complete response arrived). A response is not stored after too-large (the body is too long, or memory is short),
-    after revision (a canary or a draining replica answered), and by the rules in docs/cache.md: no-lifetime,
-    set-cookie, private, credentials, vary, status, method and bypass.
+    \b
+    Results of requests:
+    hit          a stored response answered
+    stale        an expired one answered while it was refreshed
+    outage       an expired one answered because the app did not
+    stored       the app's response was stored
+    revalidated  the app confirmed an expired one with status 304
+    too-large    not stored: the body is too long, or memory is short
+    revision     not stored: a canary or a draining replica answered
+    failed       no complete response arrived
+
+    The other results name the rule in docs/cache.md by which a response was not stored: no-lifetime, set-cookie,
+    private, credentials, vary, status, method and bypass.
     """
     views = _read_views(target)
     if as_json:

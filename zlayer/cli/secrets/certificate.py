@@ -50,10 +50,15 @@ def list_certificates(output: str) -> int:
     Example:
       zlayer certificate ls -o json
 
-    The states are ok; issuing (an order is in progress) and self-signed (ACME is off), both with the cluster's own
-    certificate in use; failing (the last order failed or its DNS zone was removed, but the certificate is still valid);
-    expiring (less than a sixth of the lifetime is left); expired; and missing (`tls_secret` names a certificate that
-    was not added). `zlayer status` exits with 1 for the last two.
+    \b
+    States:
+    ok           in use; renewal is not due, or works
+    issuing      an order is in progress; the cluster's own one is in use
+    self-signed  ACME is off; the cluster's own one is in use
+    failing      still valid, but an order failed or its DNS zone is gone
+    expiring     less than a sixth of the lifetime is left
+    expired      clients refuse it; `zlayer status` exits 1
+    missing      `tls_secret` names none that exists; `zlayer status` exits 1
     """
     raw = connect().raw("GET", PATH)
     print_response(raw, output, list[CertificateView], certificate_table, names_of)

@@ -158,7 +158,9 @@ PREVIEWS = Table(
         Field(
             "prepare",
             SERVICE_NAME,
-            "A job of that environment that masks or cuts the data first, or `none`.",
+            "A job of that environment that masks or cuts the data first, or `none`. The job names databases by URLs "
+            "in its `env`, `command` or `files`, and by PGDATABASE; without these, it gets the server's POSTGRES_DB. "
+            "`zlayer run` refuses the job in that environment.",
             default_text="none; required with `data: production`",
         ),
         Field(
