@@ -34,6 +34,9 @@ def cp(source: str, target: str, isolated: bool) -> None:
       zlayer cp my-app/web/2:/var/log/app ./logs
       zlayer cp ./site/. my-app/web:/www
       zlayer cp --isolated my-app/web:/tmp/core .
+
+    The command never follows a link out of the container's file system. It works in paused containers, but not in
+    stopped ones.
     """
     remote_source, remote_target = _REPLICA_PATH.fullmatch(source), _REPLICA_PATH.fullmatch(target)
     if (remote_source is None) == (remote_target is None):
