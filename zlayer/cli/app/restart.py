@@ -47,6 +47,9 @@ def restart(service: Target, same_image: bool, if_revision: int | None, wait: bo
     Examples:
       zlayer restart my-app/web
       zlayer restart my-app --same-image
+
+    The image is the last one pushed under its name, otherwise the registry's. Jobs and crons with the same image name
+    then use the new image, too.
     """
     client = connect()
     if service.service:
