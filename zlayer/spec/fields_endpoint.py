@@ -243,7 +243,10 @@ ENDPOINT = _EndpointTable(
             "path",
             URL_PATH,
             "Serve only requests whose path is below this one: /api matches /api/users, but not /apis. The longest "
-            "matching path wins. Only for http, https and websocket.",
+            "matching path wins. A path that an S3 client has signed is forwarded with its `.` and `..`, but only if "
+            "the endpoint has the whole host, and neither `hidden`, `add_prefix`, `redirects`, `respond`, `robots: "
+            "noindex`, `upstream: h2c`, nor `auth` with `except`, `forward` or `oidc`. Only for http, https and "
+            "websocket.",
         ),
         Field(
             "host",

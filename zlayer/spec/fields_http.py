@@ -320,7 +320,11 @@ HTTP_RULE_FIELDS = (
         "headers",
         MapOf(RESPONSE_HEADER, HEADER_VALUE),
         'Headers of responses, for example `{X-Frame-Options: DENY, Server: ""}`. Each replaces the app\'s header of '
-        'this name; "" removes it. Only for public endpoints.',
+        'this name; "" removes it. The proxy\'s own responses get them too, but keep their Location and Cache-Control, '
+        "and errors get no header that lets clients cache them. Every answer of a sign-in or an auth service, and "
+        "every response with one of their cookies, has `Cache-Control: no-store` and no other header for caches. The "
+        "app's Alt-Svc is removed if it names a port of the node, unless the service has a public udp endpoint there. "
+        "Only for public endpoints.",
         default_text="none",
     ),
     Field(
@@ -340,7 +344,9 @@ HTTP_RULE_FIELDS = (
         "compress",
         Flag(),
         "Compress text, JSON, JavaScript, XML, SVG and WebAssembly from 1 KiB on, for clients that accept gzip. "
-        "Responses with `Cache-Control: no-transform` stay as they are. Only for public endpoints.",
+        "Responses with `Cache-Control: no-transform` stay as they are. So do event streams, gRPC, ranges and "
+        'responses that are compressed already. Streamed responses are compressed without delay. The ETag "v1" '
+        'becomes "v1-gzip", and the app gets "v1" again in If-Match, If-None-Match and If. Only for public endpoints.',
     ),
     CACHE_FIELD,
     Field(
@@ -354,8 +360,9 @@ HTTP_RULE_FIELDS = (
     Field(
         "respond",
         MapOf(REPLY_PATH, TEXT),
-        'Texts that the proxy answers itself, by path, for example `{/robots.txt: "User-agent: *"}`. Only for public '
-        "endpoints.",
+        'Texts that the proxy answers itself, by path, for example `{/robots.txt: "User-agent: *"}`. The type follows '
+        "from .html, .json, .xml or .txt; without such an ending, JSON is recognized. Content-Type in `headers` sets "
+        "another. Only for public endpoints.",
         default_text="none",
     ),
     Field(
