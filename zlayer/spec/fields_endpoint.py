@@ -263,7 +263,9 @@ ENDPOINT = _EndpointTable(
             "dns",
             Choice("auto"),
             "auto: keep the A and AAAA records of `host` at the addresses of the nodes that answer. `zlayer dns add` "
-            "must know the DNS zone. Only for public endpoints.",
+            "must know the DNS zone. A node's address is that of its setting `advertise`, else the machine's own; "
+            "private ones are used only if no node has a public one. Certificates of these hosts are validated by DNS "
+            "first. When the endpoint is removed, its records stay. Only for public endpoints.",
             default_text="none: you manage the records",
         ),
         Field("strip_prefix", Flag(), "Remove `path` from the request before it is sent to the container."),

@@ -100,6 +100,10 @@ def add(domain: str, provider: str, server: str | None, key_file: Path | None, n
       zlayer dns add example.com --provider cloudflare
       pass show dns | zlayer dns add example.com --provider hetzner
       zlayer dns add example.com --provider rfc2136 --server 192.0.2.53 --key-file zlayer.key
+
+    Failed orders of hosts in known zones are then repeated at once. Also add a zone that its parent delegates by NS
+    records, and the zone of the target if _acme-challenge.HOST is a CNAME. The certificate for *.example.com is not
+    valid for a.b.example.com.
     """
     name = _parse_domain(domain)
     zone = _read_zone(server, key_file) if provider == "rfc2136" else _read_hosted_zone(provider, server, key_file)
@@ -210,6 +214,10 @@ def adopt(host: str, yes: bool) -> None:
     \b
     Example:
       zlayer dns adopt www.example.com
+
+    If the new records are refused, the former ones stay. Cloudflare's proxy stays on if it was on. A host without
+    records must be adopted, too, if a wildcard record above it leads elsewhere than to the nodes; the wildcard stays,
+    and the host's first certificate is ordered only then.
     """
     node = connect()
     name = host.lower().rstrip(".")
