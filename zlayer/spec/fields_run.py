@@ -64,16 +64,26 @@ _FIRST_PROBE_MS = HealthLimits().first_probe_s * 1000
 TARGETS = Table(
     Targets,
     "Scale targets",
-    "The load per replica that the autoscaler aims at. Without any target, the number of replicas does not change.",
+    "The load per replica that the autoscaler aims at. Without any target, the number of replicas does not change. "
+    "The load is measured every 5 s and averaged over half a minute. Scaling up starts when 10 % more replicas are "
+    "needed than run, and at most doubles their number at a time; it doubles if they use all the CPU time that they "
+    "may use. Scaling down happens after the need was 10 % lower for a whole `cooldown`, to the highest number that "
+    "was needed in that time, and not while a replica has no measurement.",
     (
         Field("cpu", percent(), "Percent of the replica's CPU limit, which `resources.cpu` sets.", "cpu_percent"),
         Field(
             "memory",
             percent(),
-            "Percent of the replica's memory limit, or of the node's memory if there is no limit.",
+            "Percent of the replica's memory limit, or of the node's memory if there is no limit. It adds one replica "
+            "at a time. If that does not lower the memory of each replica, the new one is removed, and memory is "
+            "ignored until it has grown by another 10 %.",
             "memory_percent",
         ),
-        Field("rps", Integer(1, 10_000_000), "Requests per second and replica."),
+        Field(
+            "rps",
+            Integer(1, 10_000_000),
+            "Requests per second and replica. For tcp and udp endpoints, connections and sessions count.",
+        ),
     ),
 )
 
@@ -98,7 +108,9 @@ SCALE = Variant(
         "adaptive": Table(
             AdaptiveScale,
             "Adaptive scale",
-            "The autoscaler keeps the number of replicas between min and max, by the targets.",
+            "The autoscaler keeps the number of replicas between min and max, by the targets. `zlayer scale` to 0 and "
+            "`zlayer stop` apply until `zlayer start`, another number or the next deploy; requests do not start such "
+            "a service. A deploy keeps any other number between min and max.",
             (
                 Field(
                     "min",
@@ -116,8 +128,11 @@ SCALE = Variant(
                 Field(
                     "idle",
                     duration(),
-                    "With min 0: how long there must be no requests before the service sleeps. Its processes are "
-                    "then paused until the next request.",
+                    "With min 0: how long there must be no requests before the service sleeps. Its processes are then "
+                    "paused until the next request. A TCP connection, `zlayer exec`, `port-forward` and `thaw` wake "
+                    "it, too; an open connection keeps it awake until `timeouts.idle`. A udp endpoint needs min 1, "
+                    "because datagrams cannot wait. A deploy starts one replica and checks it. No service falls "
+                    "asleep while `zlayer node ls` shows a proxy as `behind`, because that proxy could not wake it.",
                     "idle_s",
                     default_text="5m when min is 0",
                 ),
