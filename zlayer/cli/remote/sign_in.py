@@ -83,6 +83,11 @@ def add(
     Examples:
       zlayer sign-in add google --client-id 123.apps.googleusercontent.com --host zlayer.example.com
       zlayer sign-in add keycloak --client-id zlayer --issuer https://sso.example.com/realms/acme < secret.txt
+
+    zlayer requests the scopes openid, email and groups, or profile if the provider has no groups; the command line also
+    offline_access. If the provider refuses these, zlayer tries without offline_access, then without groups. A name of
+    --host stays until you give another. With an address instead of a name, browsers warn until they trust the cluster's
+    CA.
     """
     if no_secret and secret_file is not None:
         raise click.UsageError("--no-secret and --secret-file exclude each other")
@@ -123,6 +128,10 @@ def grant(who: str, role: str, deployments: tuple[str, ...], provider: str, revo
       zlayer sign-in grant @example.com
       zlayer sign-in grant group:ops --role admin
       zlayer sign-in grant ada@example.com --revoke
+
+    * is no wildcard, and @example.com does not cover subdomains. Repeating a grant ends all sessions that use it. A new
+    role for an address ends that person's sessions. A role for a group that gives less than a role for a domain ends
+    all sessions that use the domain's role.
     """
     client = connect()
     if not revoke:
