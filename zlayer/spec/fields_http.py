@@ -196,7 +196,9 @@ _BASIC_AUTH = Table(
         Field(
             "basic",
             _LoginsShape(),
-            "The name of a secret with lines of `user:password`. Browsers ask for both (HTTP Basic).",
+            "The name of a secret with lines of `user:password`. Browsers ask for both (HTTP Basic). Lines that start "
+            "with # are comments, and spaces at the end of a line do not count. A client that sends ten wrong "
+            "passwords gets status 429, and can then try one every 6 seconds.",
             "secret",
             required=True,
             example="staging",
@@ -214,7 +216,10 @@ _BASIC_AUTH = Table(
 _FORWARD_AUTH = Table(
     ForwardAuth,
     "Endpoint login by an auth service",
-    "A service such as Authelia or oauth2-proxy that decides about each request.",
+    "A service such as Authelia or oauth2-proxy that decides about each request. It gets a GET request with the "
+    "client's Cookie, Authorization, X-Api-Key, User-Agent, Accept, Accept-Language, Origin, Referer and "
+    "X-Requested-With headers, X-Real-IP, and X-Forwarded-Method, -Proto, -Host, -Uri and -For. Cookies that it sets "
+    "with a 2xx are added to the app's response.",
     (
         Field(
             "forward",
@@ -250,7 +255,9 @@ _FORWARD_AUTH = Table(
 _OIDC_AUTH = Table(
     OidcAuth,
     "Endpoint login by an identity provider",
-    "People sign in with Google, GitHub, Keycloak or another provider before they reach the container.",
+    "People sign in with Google, GitHub, Keycloak or another provider before they reach the container. No container "
+    "or auth service gets the cookie of the session. `zlayer access log` shows who signed in and who was refused at "
+    "the server that answers; each node keeps its own list in /var/lib/zlayer/logs/sign-ins.log.",
     (
         Field(
             "oidc",
