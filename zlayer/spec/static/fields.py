@@ -37,17 +37,27 @@ class _StaticTable(Table):
 STATIC = _StaticTable(
     Static,
     "Static",
-    "The files of a static site ([static-sites.md](static-sites.md)). Write exactly one of folder and path. "
-    "`static: ./dist` is short for `static: {folder: ./dist}`.",
+    "The files of a static site ([static-sites.md](static-sites.md)). Write exactly one of folder and path. `static: "
+    "./dist` is short for `static: {folder: ./dist}`. Only GET and HEAD are allowed, also with ranges. The media type "
+    "follows from the extension, and text is UTF-8. With `compress: false`, an existing FILE.br or FILE.gz answers "
+    "clients that accept it. The ETag is a hash of the content; above 16 MiB, it changes with each release.",
     (
         Field(
             "folder",
             ParsedScalar("the path of a folder", "write e.g. `./dist`", pattern=r".+"),
             "A folder of the machine on which `zlayer ship` or `zlayer deploy` runs. Relative paths start at the "
-            "folder of this file. The service has no `image` then.",
+            "folder of this file. The service has no `image` then. Each of its 40 largest files above 8 MiB is sent "
+            "only when it has changed; the others are sent together when one of them has.",
             default_text="none",
         ),
-        Field("path", TARGET_PATH, "A folder in the service's image or volumes.", default_text="none"),
+        Field(
+            "path",
+            TARGET_PATH,
+            "A folder in the service's image or volumes. The service's user must be able to read the files. Absolute "
+            "links, and links that leave the folder, are not followed. If a volume is mounted at, above or below it, "
+            "the proxy asks the replica for each request, so changed files answer at once.",
+            default_text="none",
+        ),
         Field(
             "fallback",
             ParsedScalar("a file of the site, with / at its start", "write e.g. `/index.html`", _parse_site_path),
@@ -62,7 +72,10 @@ STATIC = _StaticTable(
                 "write e.g. `[/assets]`",
             ),
             "Folders of the site whose files have a hash in their names, for example `[/assets]`. Browsers keep these "
-            "files for a year, and those of the two former revisions still answer.",
+            "files for a year, and those of the two former revisions still answer. After a roll-back, so do those of "
+            "the revision that was taken back. A node that cannot get one of their images reports the event "
+            "`former-files-missing`. With `auth`, the files have s-maxage=0 in place of public, so that a CDN passes "
+            "each request on to the login.",
             default_text="none",
         ),
     ),
