@@ -492,7 +492,9 @@ ERRORS = Table(
 JOB = Table(
     Job,
     "Job",
-    "How the runs of a job or cron behave.",
+    "How the runs of a job or cron behave. `timeout` limits a run with all its retries. With `parallelism`, each "
+    "container has its own retries, and the run succeeds if all do. If the image cannot be pulled, the node keeps "
+    "trying for about five minutes, which does not use up a retry.",
     (
         Field("retries", Integer(0, 1000), "How many times a failed run is repeated."),
         Field("timeout", duration(), "How long one run may take.", "timeout_s", default_text="none"),

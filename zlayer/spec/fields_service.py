@@ -507,7 +507,13 @@ SERVICE = ServiceTable(
             "field in front means seconds. Also `@hourly`, `@daily`, `@weekly`, `@monthly` and `@yearly`.",
             default_text="none; required for cron, not allowed for others",
         ),
-        Field("timezone", TIMEZONE, "The schedule's time zone, for example `Europe/Berlin`. Only for cron."),
+        Field(
+            "timezone",
+            TIMEZONE,
+            "The schedule's time zone, for example `Europe/Berlin`. A `*` in the hour or minute field matches every "
+            "hour or minute that passes. Time zones come from the server's system, otherwise from the Python package "
+            "tzdata; an unknown one stops only that schedule. Only for cron.",
+        ),
         Field(
             "concurrency",
             Choice("forbid", "allow", "replace"),
@@ -517,8 +523,9 @@ SERVICE = ServiceTable(
         Field(
             "catch_up",
             Choice("none", "once"),
-            "What happens if runs were missed, for example because all servers were down. none: nothing; once: "
-            "start one run. Only for cron.",
+            "What happens if runs were missed, for example because all servers were down. none: nothing; once: start "
+            "one run. A run that is more than a minute late was missed. If the clock is set back by up to three "
+            "hours, no run is repeated. Only for cron.",
         ),
         Field("update", UPDATE, "How a new revision replaces the old one."),
         Field("stop", STOP, "How a replica stops."),

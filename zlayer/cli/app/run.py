@@ -57,6 +57,11 @@ def run_command(
       zlayer run my-app/db -- pg_dump -h db -U postgres -Fc shop > shop.dump
       zlayer run -d my-app/web -- ./import /data/list.csv
       zlayer job logs my-app/web/3 -f
+
+    Standard output and standard error arrive apart, and a slow reader pauses the command. After a lost connection, this
+    command waits for the run and does not exit 0. With -i or -t, the run has no log. For a job with `retries` or
+    `parallelism`, and for the entrypoint /init of s6-overlay, the output is the log instead: text with both streams, of
+    which the node keeps what `logs` allows. With `per_replica` volumes, the container gets those of replica 1.
     """
     args = command[1:] if command[0] == "--" else command
     if not args:
