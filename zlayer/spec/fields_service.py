@@ -159,7 +159,8 @@ FILE = Table(
         Field(
             "secret",
             SECRET_NAME,
-            "The name of the secret whose value is the content, see `zlayer secret set`.",
+            "The name of the secret whose value is the content, see `zlayer secret set`. The file is in memory and "
+            "belongs to the container's user. Binary values work only here.",
             default_text="none",
         ),
         Field(
@@ -462,14 +463,14 @@ SERVICE = ServiceTable(
             "env",
             MapOf(ENV_NAME, ENV_VALUE),
             "Environment variables. `$E:NAME` is replaced at each start by a variable of the node: a line "
-            "`NAME=value` in /etc/zlayer/workload.env, or a variable that the setting `pass_env` names. The file "
-            "is read like an `EnvironmentFile` of systemd, except that `export NAME=value` works too and a "
-            "backslash outside quotes stays. `$S:name` is replaced by a secret, see `zlayer secret set`. Inside a "
-            "longer text, write `${E:NAME}` and `${S:name}`. With `expand`, `$R:name` and `${R:name}` are a secret "
-            "that zlayer generates, `${URL:service}` is a service's URL, and `${HOST:service}` its public host. "
-            "A second `$` before any of them keeps the text as it is. "
-            "Values keep the text that is written: `1.10` stays `1.10`. "
-            "Names contain neither spaces nor =.",
+            "`NAME=value` in /etc/zlayer/workload.env, or a variable that the setting `pass_env` names. The file is "
+            "read like an `EnvironmentFile` of systemd, except that `export NAME=value` works too and a backslash "
+            "outside quotes stays. `$S:name` is replaced by a secret, see `zlayer secret set`. Inside a longer text, "
+            "write `${E:NAME}` and `${S:name}`. With `expand`, `$R:name` and `${R:name}` are a secret that zlayer "
+            "generates, `${URL:service}` is a service's URL, and `${HOST:service}` its public host. A second `$` "
+            "before any of them keeps the text as it is. Values keep the text that is written: `1.10` stays `1.10`. "
+            "Names contain neither spaces nor =. In the user or password of a URL, special characters of a secret are "
+            "percent-encoded.",
         ),
         Field(
             "files",

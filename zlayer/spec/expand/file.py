@@ -20,7 +20,8 @@ EXPAND_FIELD = Field(
     "expand",
     Flag(),
     "Replace `$R:NAME`, `${R:NAME}`, `${URL:SERVICE}` and `${HOST:SERVICE}` in `env` and in the content of `files`. "
-    "Otherwise containers get these texts as they are.",
+    "Otherwise containers get these texts as they are. The secret of `$R:NAME` is DEPLOYMENT/NAME, with `app_` in "
+    "front if the deployment's name starts with a digit.",
     default_text="`true` in a file with `environments`, `release` or a database such as `postgres`; else `false`",
     is_short_form=True,
 )
