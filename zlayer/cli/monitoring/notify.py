@@ -49,6 +49,9 @@ def add(name: str | None, address: str | None, heartbeat: str | None) -> None:
       zlayer notify add phone ntfys://ntfy.example.com/acme-alerts
       zlayer notify add mail < address.txt
       zlayer notify add --heartbeat https://hc-ping.com/1f0c2d3e
+
+    A message waits 30 seconds for further problems and names all of them; that about a lost node also lists its
+    services. A target gets at most 10 messages an hour; further changes are collected for the next one.
     """
     if heartbeat is not None:
         name, address = name or "heartbeat", None if heartbeat == "-" else heartbeat

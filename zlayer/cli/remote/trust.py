@@ -196,6 +196,10 @@ def add(
     Examples:
       zlayer access trust add github acme/shop --deployment shop --branch main
       zlayer access trust add gitlab acme/shop --deployment shop --issuer https://gitlab.example
+
+    The events that deploy without --event are push, workflow_dispatch, schedule and repository_dispatch on GitHub, and
+    push, web, schedule, api, trigger, pipeline and parent_pipeline on GitLab. The servers fetch the keys of GitHub or
+    GitLab by HTTPS, and keep them for an hour.
     """
     request = TrustRequest(
         provider=provider,  # type: ignore[arg-type]

@@ -122,6 +122,10 @@ def restore(
       zlayer exec shop-restored/db -- psql -U postgres
       zlayer restore shop/db --table orders
       zlayer restore shop/uploads --file img/a.png
+
+    To give a restored database its present passwords, zlayer needs the earlier values, which are kept while a revision
+    uses them. PostgreSQL keeps its present configuration files. A dump by zlayer 0.1.0 contains no other files, so the
+    present ones stay.
     """
     client = connect()
     if is_all:
