@@ -55,6 +55,13 @@ def convert(
       zlayer convert compose.yaml --host www.example.com
       zlayer convert -o shop.yaml --secrets shop.secrets
       zlayer convert compose.yaml compose.prod.yaml --profile monitoring
+
+    Passwords are recognized by the names of variables and options, and in URLs. Their values are then also found in
+    other places, unless they are short or plain words such as `postgres`. With --secrets, one in a variable or a
+    mounted text file becomes a reference to the secret. One in a command or health check becomes a variable that a
+    shell inserts, if the command is a shell script already or the image is the official one of Redis, Valkey,
+    PostgreSQL, MySQL, MariaDB or MongoDB. A build argument from a variable becomes $E:NAME. Any other place gets a
+    warning.
     """
     from zlayer.convert import Disk, write_env_line
     from zlayer.convert import convert as convert_files
