@@ -26,17 +26,6 @@ def slow(endpoint: str, limit: int, as_json: bool) -> None:
     \b
     Example:
       zlayer proxy slow --endpoint my-app/web -n 3
-
-    \b
-    Reasons of failed requests, by their cause:
-    replica  connect-failed, connect-timeout, backend-tls, backend-closed,
-             backend-timeout, backend-idle, bad-response, bad-status
-    refusal  bad-request, no-route, head-too-large, body-too-large,
-             not-implemented, forbidden, rate-limited, connection-limit,
-             memory, descriptors, no-backend, circuit, hold-full,
-             hold-timeout, draining
-    client   client-gone, client-timeout, client-tls, flood
-    proxy    internal: a bug, or no memory
     """
     _show({"endpoint": endpoint, "slowest": "true", "limit": limit}, as_json)
 
