@@ -691,7 +691,7 @@ STANDBY = Table(
     StandbyPolicy,
     "Standby",
     "A second copy of the service's data on another node. `{}` is for PostgreSQL: a second server streams all changes "
-    "and takes over when the node of the first one is lost. A change of these fields restarts nothing. It needs "
+    "and takes over when the node of the first one is lost. A change of these fields restarts nothing. `{}` needs "
     "PostgreSQL 13 or newer, one named volume, and a tcp endpoint for the database's port. The service becomes a "
     "singleton. zlayer creates the role `zlayer_standby`, which can only replicate, and adds a line for it to "
     "pg_hba.conf. The standby does not take over if it received nothing in the last minute before the node was lost. "

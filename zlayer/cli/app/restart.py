@@ -48,7 +48,7 @@ def restart(service: Target, same_image: bool, if_revision: int | None, wait: bo
       zlayer restart my-app/web
       zlayer restart my-app --same-image
 
-    The image is the last one pushed under its name, otherwise the registry's. Jobs and crons with the same image name
+    A new image is the last one pushed under its name, else the registry's. Jobs and crons with the same image name
     then use the new image, too.
     """
     client = connect()

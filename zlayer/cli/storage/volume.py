@@ -191,7 +191,7 @@ def release(name: str, yes: bool) -> None:
     Example:
       zlayer volume release shop/data
 
-    It is also refused if a lost volume has a standby or a regular copy. The data on the node becomes a former copy,
+    A lost volume with a standby or a regular copy is not released. The data on the node becomes a former copy,
     unless the next replica starts on that node again.
     """
     confirm(f"Let replicas start without the data of volume {name}?", yes=yes)
