@@ -107,14 +107,16 @@ TIMEOUTS = _TimeoutsTable(
         Field(
             "request",
             duration(),
-            "How long the first byte of the response may take. The rest of the response has no time limit.",
+            "How long the first byte of the response may take. The rest of the response has no time limit. `zlayer "
+            "convert` writes 1h.",
             "request_s",
         ),
         Field(
             "idle",
             OrNull(duration()),
             "How long a connection may transfer nothing before it is closed. For tcp and passthrough, 24h or more "
-            "means no limit. null means the default.",
+            "means no limit. null means the default. Without a limit, keepalive probes find a dead replica after 2 "
+            "minutes, and a dead client after 10.",
             "idle_s",
             default_text="none for tcp and passthrough; 1h for WebSockets and responses that have begun; otherwise, "
             "and for services that may sleep, 1m15s",
@@ -175,8 +177,10 @@ HSTS = Table(
 TLS_OPTIONS = Table(
     TlsOptions,
     "Endpoint TLS",
-    "How the proxy terminates TLS. Endpoints of one file that share a host and a port must have the "
-    "same options; if several files differ, the strictest value applies.",
+    "How the proxy terminates TLS. Endpoints of one file that share a host and a port must have the same options; if "
+    "several files differ, the strictest value applies. With two different `client_ca`, no client is accepted. A "
+    "request for a host with stricter options than those of its connection gets status 421, and browsers open another "
+    "connection.",
     (
         Field("min_version", TLS_VERSION, "The oldest TLS version that clients may use."),
         Field(
@@ -229,7 +233,8 @@ ENDPOINT = _EndpointTable(
         Field(
             "port",
             PORT,
-            "The port on which the container listens; 8080 for a service with `static`.",
+            "The port on which the container listens; 8080 for a service with `static`. It is independent of the "
+            "machine's ports: only `listen` must be free there.",
             required=True,
             unless=("static",),
             example="8080",
@@ -238,7 +243,10 @@ ENDPOINT = _EndpointTable(
             "path",
             URL_PATH,
             "Serve only requests whose path is below this one: /api matches /api/users, but not /apis. The longest "
-            "matching path wins. Only for http, https and websocket.",
+            "matching path wins. A path that an S3 client has signed is forwarded with its `.` and `..`, but only if "
+            "the endpoint has the whole host, and neither `hidden`, `add_prefix`, `redirects`, `respond`, `robots: "
+            "noindex`, `upstream: h2c`, nor `auth` with `except`, `forward` or `oidc`. Only for http, https and "
+            "websocket.",
         ),
         Field(
             "host",
@@ -255,7 +263,9 @@ ENDPOINT = _EndpointTable(
             "dns",
             Choice("auto"),
             "auto: keep the A and AAAA records of `host` at the addresses of the nodes that answer. `zlayer dns add` "
-            "must know the DNS zone. Only for public endpoints.",
+            "must know the DNS zone. A node's address is that of its setting `advertise`, else the machine's own; "
+            "private ones are used only if no node has a public one. Certificates of these hosts are validated by DNS "
+            "first. When the endpoint is removed, its records stay. Only for public endpoints.",
             default_text="none: you manage the records",
         ),
         Field("strip_prefix", Flag(), "Remove `path` from the request before it is sent to the container."),
@@ -273,7 +283,9 @@ ENDPOINT = _EndpointTable(
             Choice("public", "cluster", "internal"),
             "internal: containers that the overlays admit reach the endpoint at the service's virtual address and "
             "`port`. cluster: containers of all deployments reach it there, as SERVICE.DEPLOYMENT.zlayer.internal. "
-            "public: like internal, and also at the nodes' addresses and `listen`.",
+            "public: like internal, and also at the nodes' addresses and `listen`. To give a public endpoint an "
+            "internal name for other deployments, declare it again with the same `port` and `cluster`. An internal "
+            "and a cluster endpoint cannot share a port.",
         ),
         Field(
             "listen",
@@ -317,13 +329,17 @@ ENDPOINT = _EndpointTable(
             "sticky",
             Flag(),
             "Send a browser's requests to the same replica, by a cookie of the proxy. `lb` selects the replica for "
-            "the first request, and when that replica is gone. Only for public http, https and websocket endpoints.",
+            "the first request, and when that replica is gone. Apps do not get the cookie `zlayer-replica-...`, and "
+            "the cache ignores it. It is not set on responses that the cache stores, on those that a CDN may store "
+            "(max-age or s-maxage above 0), or on the response that opens a WebSocket. Only for public http, https "
+            "and websocket endpoints.",
         ),
         Field(
             "upstream",
             Choice("h1", "h2c", "tls"),
             "The protocol that the container speaks. h1: HTTP/1.1; h2c: HTTP/2 without TLS, for example for gRPC; "
-            "tls: HTTP/1.1 with TLS, see `upstream_tls`.",
+            "tls: HTTP/1.1 with TLS, see `upstream_tls`. gRPC clients get the proxy's own errors as UNIMPLEMENTED "
+            "(404), RESOURCE_EXHAUSTED (413, 431), UNAVAILABLE (429, 502, 503, 504), INTERNAL (400) or UNKNOWN.",
         ),
         Field("upstream_tls", UPSTREAM_TLS, "How the proxy verifies the container. Only with `upstream: tls`."),
         Field("timeouts", TIMEOUTS, "Timeouts of the proxy."),

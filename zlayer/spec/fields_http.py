@@ -196,7 +196,9 @@ _BASIC_AUTH = Table(
         Field(
             "basic",
             _LoginsShape(),
-            "The name of a secret with lines of `user:password`. Browsers ask for both (HTTP Basic).",
+            "The name of a secret with lines of `user:password`. Browsers ask for both (HTTP Basic). Lines that start "
+            "with # are comments, and spaces at the end of a line do not count. A client that sends ten wrong "
+            "passwords gets status 429, and can then try one every 6 seconds.",
             "secret",
             required=True,
             example="staging",
@@ -214,7 +216,10 @@ _BASIC_AUTH = Table(
 _FORWARD_AUTH = Table(
     ForwardAuth,
     "Endpoint login by an auth service",
-    "A service such as Authelia or oauth2-proxy that decides about each request.",
+    "A service such as Authelia or oauth2-proxy that decides about each request. It gets a GET request with the "
+    "client's Cookie, Authorization, X-Api-Key, User-Agent, Accept, Accept-Language, Origin, Referer and "
+    "X-Requested-With headers, X-Real-IP, and X-Forwarded-Method, -Proto, -Host, -Uri and -For. Cookies that it sets "
+    "with a 2xx are added to the app's response.",
     (
         Field(
             "forward",
@@ -250,7 +255,9 @@ _FORWARD_AUTH = Table(
 _OIDC_AUTH = Table(
     OidcAuth,
     "Endpoint login by an identity provider",
-    "People sign in with Google, GitHub, Keycloak or another provider before they reach the container.",
+    "People sign in with Google, GitHub, Keycloak or another provider before they reach the container. No container "
+    "or auth service gets the cookie of the session. `zlayer access log` shows who signed in and who was refused at "
+    "the server that answers; each node keeps its own list in /var/lib/zlayer/logs/sign-ins.log.",
     (
         Field(
             "oidc",
@@ -320,7 +327,11 @@ HTTP_RULE_FIELDS = (
         "headers",
         MapOf(RESPONSE_HEADER, HEADER_VALUE),
         'Headers of responses, for example `{X-Frame-Options: DENY, Server: ""}`. Each replaces the app\'s header of '
-        'this name; "" removes it. Only for public endpoints.',
+        'this name; "" removes it. The proxy\'s own responses get them too, but keep their Location and Cache-Control, '
+        "and errors get no header that lets clients cache them. Every answer of a sign-in or an auth service, and "
+        "every response with one of their cookies, has `Cache-Control: no-store` and no other header for caches. The "
+        "app's Alt-Svc is removed if it names a port of the node, unless the service has a public udp endpoint there. "
+        "Only for public endpoints.",
         default_text="none",
     ),
     Field(
@@ -340,7 +351,9 @@ HTTP_RULE_FIELDS = (
         "compress",
         Flag(),
         "Compress text, JSON, JavaScript, XML, SVG and WebAssembly from 1 KiB on, for clients that accept gzip. "
-        "Responses with `Cache-Control: no-transform` stay as they are. Only for public endpoints.",
+        "Responses with `Cache-Control: no-transform` stay as they are. So do event streams, gRPC, ranges and "
+        'responses that are compressed already. Streamed responses are compressed without delay. The ETag "v1" '
+        'becomes "v1-gzip", and the app gets "v1" again in If-Match, If-None-Match and If. Only for public endpoints.',
     ),
     CACHE_FIELD,
     Field(
@@ -354,8 +367,9 @@ HTTP_RULE_FIELDS = (
     Field(
         "respond",
         MapOf(REPLY_PATH, TEXT),
-        'Texts that the proxy answers itself, by path, for example `{/robots.txt: "User-agent: *"}`. Only for public '
-        "endpoints.",
+        'Texts that the proxy answers itself, by path, for example `{/robots.txt: "User-agent: *"}`. The type follows '
+        "from .html, .json, .xml or .txt; without such an ending, JSON is recognized. Content-Type in `headers` sets "
+        "another. Only for public endpoints.",
         default_text="none",
     ),
     Field(

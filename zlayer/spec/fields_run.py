@@ -64,16 +64,26 @@ _FIRST_PROBE_MS = HealthLimits().first_probe_s * 1000
 TARGETS = Table(
     Targets,
     "Scale targets",
-    "The load per replica that the autoscaler aims at. Without any target, the number of replicas does not change.",
+    "The load per replica that the autoscaler aims at. Without any target, the number of replicas does not change. "
+    "The load is measured every 5 s and averaged over half a minute. Scaling up starts when 10 % more replicas are "
+    "needed than run, and at most doubles their number at a time; it doubles if they use all the CPU time that they "
+    "may use. Scaling down happens after the need was 10 % lower for a whole `cooldown`, to the highest number that "
+    "was needed in that time, and not while a replica has no measurement.",
     (
         Field("cpu", percent(), "Percent of the replica's CPU limit, which `resources.cpu` sets.", "cpu_percent"),
         Field(
             "memory",
             percent(),
-            "Percent of the replica's memory limit, or of the node's memory if there is no limit.",
+            "Percent of the replica's memory limit, or of the node's memory if there is no limit. It adds one replica "
+            "at a time. If that does not lower the memory of each replica, the new one is removed, and memory is "
+            "ignored until it has grown by another 10 %.",
             "memory_percent",
         ),
-        Field("rps", Integer(1, 10_000_000), "Requests per second and replica."),
+        Field(
+            "rps",
+            Integer(1, 10_000_000),
+            "Requests per second and replica. For tcp and udp endpoints, connections and sessions count.",
+        ),
     ),
 )
 
@@ -98,7 +108,9 @@ SCALE = Variant(
         "adaptive": Table(
             AdaptiveScale,
             "Adaptive scale",
-            "The autoscaler keeps the number of replicas between min and max, by the targets.",
+            "The autoscaler keeps the number of replicas between min and max, by the targets. `zlayer scale` to 0 and "
+            "`zlayer stop` apply until `zlayer start`, another number or the next deploy; requests do not start such "
+            "a service. A deploy keeps any other number between min and max.",
             (
                 Field(
                     "min",
@@ -116,8 +128,11 @@ SCALE = Variant(
                 Field(
                     "idle",
                     duration(),
-                    "With min 0: how long there must be no requests before the service sleeps. Its processes are "
-                    "then paused until the next request.",
+                    "With min 0: how long there must be no requests before the service sleeps. Its processes are then "
+                    "paused until the next request. A TCP connection, `zlayer exec`, `port-forward` and `thaw` wake "
+                    "it, too; an open connection keeps it awake until `timeouts.idle`. A udp endpoint needs min 1, "
+                    "because datagrams cannot wait. A deploy starts one replica and checks it. No service falls "
+                    "asleep while `zlayer node ls` shows a proxy as `behind`, because that proxy could not wake it.",
                     "idle_s",
                     default_text="5m when min is 0",
                 ),
@@ -231,8 +246,26 @@ HEALTH = Table(
         Field(
             "first_request",
             Flag(),
-            "Before a replica is healthy for the first time, it must also answer a GET request for the path of its "
-            "HTTP endpoint. The status may be any below 500, and a 5xx if no other replica does better.",
+            "Before a replica is healthy, after each start of its container, it must also answer a GET request for "
+            "the path and host of the first public HTTP endpoint, or else at the checked port. Servers such as "
+            "gunicorn open their port before they load the app, and a command such as `curl localhost` passes "
+            "although no visitor reaches the server. The request is repeated until its answer counts. A status below "
+            "500 counts; `deploy` warns of a 403 or 404 if the revision before answered below 400. After redirects "
+            "within the endpoint, the last answer counts, and a circle is a 5xx; a redirect to another place is an "
+            "answer. So is the handshake of a WebSocket server, and that of HTTP/2 or TLS with `upstream: h2c` or "
+            "`tls: passthrough`. The replica gets no requests if it closes the connection, sends nothing of an "
+            "announced body, or does not answer within 60 s (or a longer `timeouts.request`); nor if it answers 400 "
+            "while a serving replica answers below 400, or 5xx while one answers below 500. If no replica does "
+            "better, a 502, 503 or 504 gets 30 s (`start_grace` + `interval` * `retries`). After that, and with "
+            "another 5xx at once, the replica is ready, because other pages may work, and `deploy` warns; it exits "
+            "with 1 and rolls nothing back if the earlier revision did better but had stopped first, for its volume "
+            "or in its sleep. In the first revision, a 5xx of a public endpoint gets three times as long, at most "
+            "half of `update.healthy_deadline`, since its database may still be created. Then the replica serves, but "
+            "`deploy` exits with 1, as it does for later revisions with a 5xx; a 501, or a 503 with Retry-After, only "
+            "gives a warning. While the last answer is an error other than 501, the node asks again at each "
+            "`interval`, also after its own restart. If that answer has failed a deploy, `deploy` of the same file, "
+            "`ship` and `rollout status` exit with 1 until the app recovers. The second request is described at "
+            "`update.min_healthy_time`.",
             default_text="`true` without `check`, or with a command and a public endpoint; else `false`",
         ),
         Field(
@@ -264,14 +297,15 @@ DEPENDENCY = Table(
         Field(
             "timeout",
             duration(),
-            "How long to wait, counted from the moment when the other service may start.",
+            "How long to wait, counted from the moment when the other service may start. `update.healthy_deadline` "
+            "starts after the wait.",
             "timeout_s",
         ),
         Field(
             "on_timeout",
             _ON_FAILURE,
-            "What happens after the timeout, or immediately if the other service was stopped manually. fail: roll "
-            "the revision back; warn, continue: start this service anyway.",
+            "What happens after the timeout, or immediately if the other service was stopped manually. fail: roll the "
+            "revision back; warn, continue: start this service anyway. A frozen service counts as stopped.",
         ),
     ),
     convert_value=translate.dependency,
@@ -301,7 +335,8 @@ ACTIONS = {
             Field(
                 "url",
                 URL,
-                "The URL to request, from the service's own network.",
+                "The URL to request, from the service's own network. With https, services of the cluster may show any "
+                "certificate; others need one that the machine trusts.",
                 required=True,
                 example="http://api:8080/",
             ),
@@ -434,7 +469,9 @@ ERRORS = Table(
             Table(
                 OnPanic,
                 "On panic",
-                "What happens if the process exits.",
+                "What happens if the process exits. A replica that `shutdown` left stopped still starts after a "
+                "reboot. An isolated container has no volumes and no network, and is removed with the next crash, "
+                "restart, update or reboot.",
                 (
                     Field(
                         "action",
@@ -455,7 +492,9 @@ ERRORS = Table(
 JOB = Table(
     Job,
     "Job",
-    "How the runs of a job or cron behave.",
+    "How the runs of a job or cron behave. `timeout` limits a run with all its retries. With `parallelism`, each "
+    "container has its own retries, and the run succeeds if all do. If the image cannot be pulled, the node keeps "
+    "trying for about five minutes, which does not use up a retry.",
     (
         Field("retries", Integer(0, 1000), "How many times a failed run is repeated."),
         Field("timeout", duration(), "How long one run may take.", "timeout_s", default_text="none"),
@@ -472,9 +511,11 @@ JOB = Table(
 CANARY = Table(
     Canary,
     "Canary",
-    "The new revision gets a part of the requests first. As many new replicas as max_parallel allows start "
-    "beside the old ones. The canary fails if one of them exits, if the proxy stops using it, or if a "
-    "limit below is exceeded.",
+    "The new revision gets a part of the requests first. As many new replicas as max_parallel allows start beside the "
+    "old ones. The canary fails if one of them exits, if the proxy stops using it, or if a limit below is exceeded. "
+    "There is no canary on a first deploy, a roll-back or a restart without changes. If each replica has its own data "
+    "(`per_replica` volumes or a VOLUME of the image), the canary takes over the data of the replica that it "
+    "replaces; a single replica is then replaced without a canary.",
     (
         Field("weight", percent(1, 99), "The share of requests that the new revision gets.", "weight_percent"),
         Field(
@@ -486,13 +527,16 @@ CANARY = Table(
         Field(
             "max_error_ratio",
             Ratio(0, 1),
-            "The maximum share of requests that may get a status of 5xx, for example `0.01`.",
+            "The maximum share of requests that may get a status of 5xx, for example `0.01`. It is judged after 50 "
+            "requests, or after `min_requests` if that is set.",
             default_text="not checked",
         ),
         Field(
             "max_p99_ratio",
             Ratio(1, 1_000_000, above=True),
-            "The maximum p99 latency relative to the old revision, for example `1.5`.",
+            "The maximum p99 latency relative to the old revision, for example `1.5`. The time to the first byte is "
+            "compared at the end of `hold`. With fewer than 100 requests on either side, the canary waits as for "
+            "`min_requests`.",
             default_text="not checked",
         ),
         Field(
@@ -508,10 +552,10 @@ CANARY = Table(
 UPDATE = Table(
     Update,
     "Update",
-    "How a new revision replaces the old one: start new replicas, wait until they are healthy, send "
-    "requests to them, drain the old ones. This happens if the container, the health check or a container "
-    "port changes, so that a mistake there can be rolled back. Other changes (scale, resources, stop, "
-    "routing, labels) are applied to the running replicas.",
+    "How a new revision replaces the old one: start new replicas, wait until they are healthy, send requests to them, "
+    "drain the old ones. This happens if the container, the health check or a container port changes, so that a "
+    "mistake there can be rolled back. Other changes (scale, resources, stop, routing, labels) are applied to the "
+    "running replicas. Each replica is reached by the port, protocol and TLS of its own revision.",
     (
         Field(
             "strategy",
@@ -524,14 +568,27 @@ UPDATE = Table(
         Field(
             "min_healthy_time",
             duration(or_zero=True),
-            "How long a new replica must be healthy before the next old one is replaced. Without a health check, "
-            "or with `health.first_request`, the deploy waits this long as well.",
+            "How long a new replica must be healthy before the next old one is replaced. Without a health check, or "
+            "with `health.first_request`, the deploy waits this long as well. That field's request is then sent "
+            "again, and the old replica stops only after the answer. If the request fails, or takes longer than "
+            "`health.timeout`, the new replica gets no more requests until it answers again. Without an old replica, "
+            "as in a first deploy or with a named volume, the replica serves from its first answer on. `deploy` then "
+            "exits with 1 if the replica has exited by the second request, or if a public endpoint answers it with a "
+            "5xx, closes the connection, or does not answer within 60 s (or `timeouts.request`). If `--timeout` ends "
+            "the wait, `deploy` exits with 124 when that request has been open for `health.timeout`, and else with 0.",
             "min_healthy_time_s",
         ),
         Field(
             "healthy_deadline", duration(), "How long a new replica may take to become healthy.", "healthy_deadline_s"
         ),
-        Field("auto_rollback", Flag(), "Roll back a revision that does not become healthy."),
+        Field(
+            "auto_rollback",
+            Flag(),
+            "Roll back a revision that does not become healthy. That happens at once if waiting cannot help: for an "
+            "image that does not exist, a limit, sysctl, device or capability that the node cannot provide, or more "
+            "CPU or memory than any node has. It happens after three crashes in a row of a new replica if all other "
+            "services are ready, and never while a program with a writable volume runs.",
+        ),
         Field(
             "canary",
             CANARY,
@@ -593,14 +650,22 @@ BACKUP = Table(
             Choice("auto", "postgres", "mysql", "mongodb", "redis", "files"),
             "auto: found by the service's files and image. postgres, mysql, mongodb: a dump by the server's own tool. "
             "files: a copy of the volumes; for the last changes, the replicas are paused and requests wait. redis: "
-            "the same, after the server has written its data.",
+            "the same, after the server has written its data. The tools log in by the variables of the official "
+            "images, also in their _FILE form; for Redis also by --requirepass. auto uses files if the dump cannot be "
+            "made, as with a random root password, or has failed the proof; also for MongoDB with --replSet, MariaDB "
+            "with system-versioned tables, and PostgreSQL with TimescaleDB or Citus. It tries a dump again after the "
+            "service has changed, or after `zlayer restart`.",
         ),
         Field(
             "proof",
             Table(
                 ProofPolicy,
                 "Backup proof",
-                "The newest backup is restored, and the service is started on this copy, without a network.",
+                "The newest backup is restored, and the service is started on this copy, without a network. A change "
+                "of the image, command, variables, secrets, volumes or health check counts as a change of the "
+                "service. PostgreSQL's indexes and tables must be sound. The backup's description, index and folders "
+                "are read from the target with an empty cache, as on a new machine. If the test fails and the backup "
+                "is older than the service's last change, a new one is made and tested.",
                 (
                     Field(
                         "every",
@@ -626,7 +691,16 @@ STANDBY = Table(
     StandbyPolicy,
     "Standby",
     "A second copy of the service's data on another node. `{}` is for PostgreSQL: a second server streams all changes "
-    "and takes over when the node of the first one is lost. A change of these fields restarts nothing.",
+    "and takes over when the node of the first one is lost. A change of these fields restarts nothing. `{}` needs "
+    "PostgreSQL 13 or newer, one named volume, and a tcp endpoint for the database's port. The service becomes a "
+    "singleton. zlayer creates the role `zlayer_standby`, which can only replicate, and adds a line for it to "
+    "pg_hba.conf. The standby does not take over if it received nothing in the last minute before the node was lost. "
+    "After a takeover, `zlayer events` shows the time of the last transaction, and the former database never starts "
+    "again. The standby is built again after the volume got other data, when its node or folder is gone, and when it "
+    "has not connected for 3 minutes although both servers run. If the database's folder is missing, the standby's "
+    "data becomes a former copy. A standby ends only while the database's node confirms that it has data: `zlayer "
+    "down`, or a deploy without `standby`, keeps the standby of a lost node. If the service comes up with another "
+    "database, the standby keeps the earlier one.",
     (
         Field(
             "every",

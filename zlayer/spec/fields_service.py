@@ -159,7 +159,8 @@ FILE = Table(
         Field(
             "secret",
             SECRET_NAME,
-            "The name of the secret whose value is the content, see `zlayer secret set`.",
+            "The name of the secret whose value is the content, see `zlayer secret set`. The file is in memory and "
+            "belongs to the container's user. Binary values work only here.",
             default_text="none",
         ),
         Field(
@@ -232,13 +233,18 @@ NETWORK = Table(
             Flag(),
             "Use the node's own network: the container listens on the node's addresses and reaches whatever the node "
             "reaches. At most one replica per node, and only public endpoints. The node must allow it: setting "
-            "`allow_host_network`.",
+            "`allow_host_network`. An update stops the replica before the next one starts. Its ports must differ from "
+            "the public ports of other services. Other containers reach it by `host_ports`.",
         ),
         Field(
             "share",
             SERVICE_NAME,
             "Use the network of another service, for example of a VPN client: replica N runs beside replica N of that "
-            "service, and has its addresses and its way to the internet. `scale` comes from there, too.",
+            "service, and has its addresses and its way to the internet. `scale` comes from there, too. Each service "
+            "declares the endpoints on which it listens. When the other service is updated or restarted, new requests "
+            "wait, and open ones are cut. Public tcp and udp clients appear as 192.0.0.8, because answers to their "
+            "own addresses would go into the tunnel. Containers see that address and `address_range` as local "
+            "networks, which VPN clients keep outside of their tunnel.",
             default_text="none",
         ),
         Field(
@@ -296,7 +302,12 @@ VOLUME = Table(
         Field("target", TARGET_PATH, "The path in the container.", required=True, example="/data"),
         Field("read_only", Flag(), "Mount it read-only."),
         Field(
-            "size", MEMORY, "The maximum size, for example `10Gi`. Not for host.", "size_bytes", default_text="no limit"
+            "size",
+            MEMORY,
+            "The maximum size, for example `10Gi`. Not for host. A named volume is then an ext4 file system in a "
+            "sparse file. It can grow while no container uses it, but not shrink.",
+            "size_bytes",
+            default_text="no limit",
         ),
         Field(
             "per_replica",
@@ -452,14 +463,14 @@ SERVICE = ServiceTable(
             "env",
             MapOf(ENV_NAME, ENV_VALUE),
             "Environment variables. `$E:NAME` is replaced at each start by a variable of the node: a line "
-            "`NAME=value` in /etc/zlayer/workload.env, or a variable that the setting `pass_env` names. The file "
-            "is read like an `EnvironmentFile` of systemd, except that `export NAME=value` works too and a "
-            "backslash outside quotes stays. `$S:name` is replaced by a secret, see `zlayer secret set`. Inside a "
-            "longer text, write `${E:NAME}` and `${S:name}`. With `expand`, `$R:name` and `${R:name}` are a secret "
-            "that zlayer generates, `${URL:service}` is a service's URL, and `${HOST:service}` its public host. "
-            "A second `$` before any of them keeps the text as it is. "
-            "Values keep the text that is written: `1.10` stays `1.10`. "
-            "Names contain neither spaces nor =.",
+            "`NAME=value` in /etc/zlayer/workload.env, or a variable that the setting `pass_env` names. The file is "
+            "read like an `EnvironmentFile` of systemd, except that `export NAME=value` works too and a backslash "
+            "outside quotes stays. `$S:name` is replaced by a secret, see `zlayer secret set`. Inside a longer text, "
+            "write `${E:NAME}` and `${S:name}`. With `expand`, `$R:name` and `${R:name}` are a secret that zlayer "
+            "generates, `${URL:service}` is a service's URL, and `${HOST:service}` its public host. A second `$` "
+            "before any of them keeps the text as it is. Values keep the text that is written: `1.10` stays `1.10`. "
+            "Names contain neither spaces nor =. In the user or password of a URL, special characters of a secret are "
+            "percent-encoded.",
         ),
         Field(
             "files",
@@ -497,7 +508,13 @@ SERVICE = ServiceTable(
             "field in front means seconds. Also `@hourly`, `@daily`, `@weekly`, `@monthly` and `@yearly`.",
             default_text="none; required for cron, not allowed for others",
         ),
-        Field("timezone", TIMEZONE, "The schedule's time zone, for example `Europe/Berlin`. Only for cron."),
+        Field(
+            "timezone",
+            TIMEZONE,
+            "The schedule's time zone, for example `Europe/Berlin`. A `*` in the hour or minute field matches every "
+            "hour or minute that passes. Time zones come from the server's system, otherwise from the Python package "
+            "tzdata; an unknown one stops only that schedule. Only for cron.",
+        ),
         Field(
             "concurrency",
             Choice("forbid", "allow", "replace"),
@@ -507,8 +524,9 @@ SERVICE = ServiceTable(
         Field(
             "catch_up",
             Choice("none", "once"),
-            "What happens if runs were missed, for example because all servers were down. none: nothing; once: "
-            "start one run. Only for cron.",
+            "What happens if runs were missed, for example because all servers were down. none: nothing; once: start "
+            "one run. A run that is more than a minute late was missed. If the clock is set back by up to three "
+            "hours, no run is repeated. Only for cron.",
         ),
         Field("update", UPDATE, "How a new revision replaces the old one."),
         Field("stop", STOP, "How a replica stops."),
@@ -541,7 +559,10 @@ SERVICE = ServiceTable(
             ListOf(EXTRA_HOST),
             'Additional lines of /etc/hosts: "name:ip", or "name:service" to give a service of this file another '
             'name. "name:service.deployment" is a service of another deployment, which needs an endpoint with '
-            "`expose: cluster`. These lines take precedence over names of services.",
+            "`expose: cluster`. These lines take precedence over names of services. In a replica of web, the name web "
+            'and the host name lead to that replica itself; `["web:web"]` leads the name web to the load-balanced '
+            "address instead, as do an internal https endpoint and `proxy_protocol: out`. Lines that programs add to "
+            "the file stay until the container is replaced.",
         ),
         Field(
             "ulimits",

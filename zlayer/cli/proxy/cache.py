@@ -41,6 +41,8 @@ def purge(service: Target, tags: tuple[str, ...], paths: tuple[str, ...]) -> Non
     Examples:
       zlayer cache purge my-app/web
       zlayer cache purge my-app/web --tag product-7 --path '/blog/*'
+
+    The case of tags does not matter, and `--tag a,b` purges both. The command needs the role operator.
     """
     path = service_path(service.deployment, service.service, "/cache/purge")
     view = connect().send("POST", path, PurgeRequest(tags=tags, paths=paths), PurgeView)
@@ -67,6 +69,20 @@ def status(target: Target, as_json: bool) -> None:
     \b
     Example:
       zlayer cache status my-app
+
+    \b
+    Results of requests:
+    hit          a stored response answered
+    stale        an expired one answered while it was refreshed
+    outage       an expired one answered because the app did not
+    stored       the app's response was stored
+    revalidated  the app confirmed an expired one with status 304
+    too-large    not stored: the body is too long, or memory is short
+    revision     not stored: a canary or a draining replica answered
+    failed       no complete response arrived
+
+    The other results name the rule in docs/cache.md by which a response was not stored: no-lifetime, set-cookie,
+    private, credentials, vary, status, method and bypass.
     """
     views = _read_views(target)
     if as_json:
