@@ -1,0 +1,21 @@
+"""An operator can read each release of the changelog before an upgrade."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+CHANGELOG = Path(__file__).parents[3] / "CHANGELOG.md"
+RELEASES = {text.split()[0]: text for text in CHANGELOG.read_text().split("\n## ")[1:]}
+PARTS = ["What to do when upgrading", "New", "Corrected results"]
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_a_release_has_its_parts_in_order(version: str) -> None:
+    parts = re.findall(r"^### (.*)", RELEASES[version], re.MULTILINE)
+    assert parts == [part for part in PARTS if part in parts]
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_a_release_has_at_most_2000_words(version: str) -> None:
+    assert len(RELEASES[version].split()) <= 2000
