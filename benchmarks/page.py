@@ -7,6 +7,7 @@ import sys
 
 import msgspec
 
+from benchmarks.glance import glance_of
 from benchmarks.plan import RESULTS, ROOT
 from benchmarks.results import Result
 from benchmarks.table import markdown_of
@@ -18,13 +19,20 @@ HEAD = """\
 Generated from `benchmarks/results/*.json` by each complete run of `make bench-NAME`, and by `make docs`; do not edit.
 [README.md](README.md) explains the columns and the method.
 """
+GLANCE = """\
+## At a glance
+
+Medians; less is better. In the `stack` cases, Compose has Traefik in front, and both sides have
+[shorter waits than by default](README.md#beside-compose-and-swarm). The verdict is the median of the rounds' ratios, so
+it can differ from the ratio of the two figures. zlayer wins or loses only if both quartiles of the ratios agree.
+"""
 
 
 def page() -> str:
-    """Return the page, with one section for each benchmark."""
-    parts = [HEAD]
-    for path in sorted(RESULTS.glob("*.json")):
-        result = msgspec.json.decode(path.read_bytes(), type=Result)
+    """Return the page, with the main figures first, and then one section for each benchmark."""
+    results = [msgspec.json.decode(path.read_bytes(), type=Result) for path in sorted(RESULTS.glob("*.json"))]
+    parts = [HEAD, GLANCE, glance_of(results)]
+    for result in results:
         parts += [f"\n## {result.benchmark}\n", _measured_on(result), f"\n![]({_link(result)})\n", markdown_of(result)]
         parts += [f"\n{name}: {_flat(value)}.\n" for name, value in result.beside.items()]
     return "\n".join(parts)
@@ -32,10 +40,10 @@ def page() -> str:
 
 def _measured_on(result: Result) -> str:
     machine = result.machine
-    versions = ", ".join(f"{name} {version}" for name, version in machine.versions.items())
+    versions = ", ".join(f"{name} {version.removeprefix(f'{name} ')}" for name, version in machine.versions.items())
     return (
         f"{result.at[:10]}, commit {result.commit[:12]}; {machine.cpus} CPUs ({machine.cpu}), Linux {machine.kernel}, "
-        f"load before the run {machine.load_before:.1f}; {versions}."
+        f"load before the run {machine.load_before:.1f}{'; ' if versions else ''}{versions}."
     )
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from benchmarks.chart import chart_of
 from benchmarks.curve import curve_of
+from benchmarks.glance import Row, glance_of
 from benchmarks.goals import GOALS, LIMITS, NOT_SERVED
 from benchmarks.machine import Machine
 from benchmarks.page import PAGE, page
@@ -140,3 +141,31 @@ def test_a_curve_shows_an_earlier_build() -> None:
 
 def test_the_page_has_the_committed_figures() -> None:
     assert page() == PAGE.read_text(), "run make docs"
+
+
+@pytest.mark.parametrize(
+    ("nginx", "cells"),
+    [
+        ([8.0, 8.0, 9.0], "2.0 µs | nginx: 8.0 µs | wins: needs 75 % less"),
+        ([1.6, 1.6, 1.8], "2.0 µs | nginx: 1.6 µs | **loses**: needs 25 % more"),
+        ([1.0, 2.2, 2.4], "2.0 µs | nginx: 2.2 µs | no clear difference"),
+        ([1.6, 1.8, 3.0], "2.0 µs | nginx: 1.8 µs | no clear difference"),
+    ],
+)
+def test_the_verdict_at_a_glance_follows_the_quartiles(nginx: list[float], cells: str) -> None:
+    result = run_of(case_result("proxy", "hit-1m", "cpu_us/request", rounds([2.0, 2.0, 2.0], nginx=nginx)))
+    table = glance_of([result], [Row("A hit", "proxy", "hit-1m", "nginx", "µs")])
+    assert table.splitlines()[2:] == [f"| A hit | {cells} | [hit-1m](#proxy) |"]
+
+
+@pytest.mark.parametrize(("case", "peer"), [("hit-1m", "nginx"), ("h1-128-c64", "varnish")])
+def test_a_row_without_a_result_has_no_figure(case: str, peer: str) -> None:
+    table = glance_of([run_of(SMALL)], [Row("A hit", "proxy", case, peer, "µs")])
+    assert f"| A hit |  | {peer} | not measured |" in table
+
+
+def test_the_page_begins_with_ten_measured_rows() -> None:
+    title, *lines = page().split("\n## ")[1].splitlines()
+    rows = [line for line in lines if line.startswith("|")][2:]
+    assert (title, len(rows)) == ("At a glance", 10)
+    assert [row for row in rows if "not measured" in row] == []
