@@ -69,7 +69,7 @@ setup-unit:
 # Below another make with -j, its limit applies.
 JOBS = $(if $(findstring jobserver,$(MAKEFLAGS)),,-j2)
 .PHONY: test-c test-c-variants
-test-c: setup-unit ## C unit tests, and the corpora of the fuzz targets
+test-c: setup-test ## C unit tests, and the corpora of the fuzz targets
 	$(MAKE) -s -C csrc $(JOBS) -k test
 
 test-c-variants: setup-debian13 # with ASan and UBSan, threaded ones with TSan, those of TLS with OpenSSL 3.5
