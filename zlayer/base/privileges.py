@@ -23,6 +23,7 @@ class MissingPrivileges(NamedTuple):
 
     user_id: int
     names: tuple[str, ...]
+    is_root_enough: bool  # root would get the capabilities: the bounding set has them
     is_in_container: bool
 
     def __str__(self) -> str:
@@ -31,20 +32,19 @@ class MissingPrivileges(NamedTuple):
 
     def advise(self, command: str) -> str:
         """Return how to run `command` with the privileges."""
+        if self.user_id != 0 and self.is_root_enough:
+            return f"run {command} as root"
         if self.is_in_container:
             return f"run {command} as root, in a container started by: docker run --privileged --cgroupns=host"
-        if self.user_id != 0:
-            return f"run {command} as root"
         return (
-            f"run {command} on the machine itself, or in a container started with --privileged --cgroupns=host; in a "
+            f"run {command} as root on the machine itself, or in a container with --privileged --cgroupns=host; in a "
             "systemd unit, remove CapabilityBoundingSet= and ProtectControlGroups="
         )
 
 
 def find_missing_privileges() -> "MissingPrivileges | None":  # quoted for Debian 11's Python
     """Return what this process lacks to create namespaces, links and control groups. None: nothing."""
-    effective = read_capability_mask("CapEff")
-    names = [name for name, bit in CAPABILITIES.items() if not effective >> bit & 1]
+    names = _list_missing_capabilities("CapEff")
     # With cgroup v1, the root folder only holds the mount points, and systemd makes it read-only.
     is_v2 = (CGROUP_ROOT / "cgroup.controllers").exists()
     groups = CGROUP_ROOT if is_v2 else CGROUP_ROOT / "pids"
@@ -52,7 +52,12 @@ def find_missing_privileges() -> "MissingPrivileges | None":  # quoted for Debia
         names.append(f"write access to {CGROUP_ROOT}")
     if not names:
         return None
-    return MissingPrivileges(os.geteuid(), tuple(names), any(mark.exists() for mark in CONTAINER_MARKS))
+    return MissingPrivileges(
+        user_id=os.geteuid(),
+        names=tuple(names),
+        is_root_enough=not _list_missing_capabilities("CapBnd"),
+        is_in_container=any(mark.exists() for mark in CONTAINER_MARKS),
+    )
 
 
 def check_privileges(command: str) -> None:
@@ -70,6 +75,11 @@ def read_capability_mask(field: str) -> int:
     """Return one of this process's sets of capabilities, such as `CapEff` (proc_pid_status(5)); 0 without /proc."""
     lines = STATUS.read_text(errors="replace").splitlines() if STATUS.exists() else []
     return next((int(line.split()[1], 16) for line in lines if line.startswith(f"{field}:")), 0)
+
+
+def _list_missing_capabilities(field: str) -> list[str]:
+    mask = read_capability_mask(field)
+    return [name for name, bit in CAPABILITIES.items() if not mask >> bit & 1]
 
 
 if __name__ == "__main__":

@@ -13,6 +13,8 @@ from rig.remote_machine import HERE, THERE, Laptop
 from rig.security.issuer import CLIENT, Issuer
 from rig.specs import web
 
+pytestmark = pytest.mark.root
+
 ELSEWHERE = "198.51.100.3"  # another address of the node, on which its API does not listen
 
 

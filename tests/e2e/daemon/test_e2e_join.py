@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from rig.instance import PYTHON, ROOT, Instance
 
+pytestmark = pytest.mark.root
+
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[Instance]:

@@ -2,7 +2,10 @@
 
 import signal
 
+import pytest
 from rig.instance import Instance
+
+pytestmark = pytest.mark.root
 
 DATABASE = """\
 version: v1

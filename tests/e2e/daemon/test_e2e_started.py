@@ -8,6 +8,8 @@ from collections.abc import Iterator
 import pytest
 from rig.instance import Instance
 
+pytestmark = pytest.mark.root
+
 SPEC = """\
 version: v1
 deployment: shop

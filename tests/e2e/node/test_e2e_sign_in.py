@@ -10,6 +10,8 @@ from rig.instance import Instance
 from rig.security.issuer import CLIENT, Issuer
 from rig.specs import deployment, service
 
+pytestmark = pytest.mark.root
+
 URL = "https://wiki.test:8443/pages?id=7"
 
 

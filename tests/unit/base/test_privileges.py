@@ -29,11 +29,16 @@ def test_the_effective_capabilities_decide(tmp_path, monkeypatch, mask, names):
 
 
 @pytest.mark.parametrize(
-    ("user_id", "is_in_container", "advice"),
-    [(1000, False, "run make run as root"), (0, True, "docker run --privileged"), (0, False, "CapabilityBoundingSet=")],
+    ("user_id", "is_root_enough", "is_in_container", "advice"),
+    [
+        (1000, True, True, "run x as root"),
+        (1000, False, True, "docker run --privileged --cgroupns=host"),
+        (0, True, True, "docker run --privileged --cgroupns=host"),
+        (0, False, False, "ProtectControlGroups="),
+    ],
 )
-def test_the_advice_fits_the_situation(user_id, is_in_container, advice):
-    assert advice in MissingPrivileges(user_id, ("CAP_NET_ADMIN",), is_in_container).advise("make run")
+def test_the_advice_fits_the_situation(user_id, is_root_enough, is_in_container, advice):
+    assert MissingPrivileges(user_id, ("CAP_NET_ADMIN",), is_root_enough, is_in_container).advise("x").endswith(advice)
 
 
 def run(*argv):

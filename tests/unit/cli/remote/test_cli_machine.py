@@ -211,11 +211,11 @@ def test_doctor_and_setup_work_without_root() -> None:
     may_read = ("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search")  # a checkout below /root
     prefix = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", *may_read)
     found = {entry["name"]: entry for entry in json.loads(run("doctor", "-o", "json", prefix=prefix).stdout)}
-    assert found["root"].pop("fix").startswith("run zlayer serve as root")
     assert found["root"] == {
         "name": "root",
         "is_good": False,
         "found": "uid 65534 lacks CAP_SYS_ADMIN, CAP_NET_ADMIN and write access to /sys/fs/cgroup",
+        "fix": "run zlayer serve as root",
     }
     assert run("setup", "--print", prefix=prefix).returncode == 0
 
@@ -290,6 +290,7 @@ def setup(folder: Path, *argv: str, code: int = 0, stdout=subprocess.PIPE) -> su
     )
 
 
+@pytest.mark.root
 def test_setup_waits_for_another_apt_get(lacking: Path) -> None:
     """A new server installs its updates at the first boot; `apt-get update` would fail at once."""
     output, waiting = lacking / "output", f"waiting for another apt-get, which holds {lacking / 'lock'}"

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from rig.namespaces import need
 
 from zlayer.node.runtime.bundle import apparmor
 from zlayer.node.runtime.bundle.accounts import Account
@@ -20,7 +21,7 @@ SPEC = ContainerSpec(id="zl-0", layers=(Path("/l"),), argv=("/a",), log_path=Pat
 
 
 def test_apparmor_parser_accepts_the_profile() -> None:
-    argv = ["apparmor_parser", "--skip-kernel-load", "--skip-cache", "--names"]
+    argv = [need("apparmor_parser", "apparmor"), "--skip-kernel-load", "--skip-cache", "--names"]
     done = subprocess.run(argv, input=profile_of("zt-default"), capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stdout.strip()) == (0, "zt-default"), done.stderr
 
