@@ -44,7 +44,7 @@ run: need-privileges setup ## build the example images, start zlayer, deploy exa
 # The C runner and pytest list here, with the reason, each test that needs privileges which this process lacks.
 LEFT_OUT := build/left-out.txt
 test: export ZL_LEFT_OUT = $(CURDIR)/$(LEFT_OUT)
-test: setup-test ## linters, C tests, unit tests, and each main function on real containers; AREA=data: also the other tests of that package
+test: setup-test $(if $(AREA),setup-debian13) ## linters, C tests, unit tests, and each main function on real containers; AREA=data: also the other tests of that package
 	@rm -f $(LEFT_OUT)
 	@$(MAKE) --no-print-directory -k -j2 --output-sync=line lint test-c collected TIER=first
 	$(PYTEST) $(XDIST) --again-alone --tier first --area '$(AREA)' tests

@@ -16,6 +16,8 @@ from zlayer.control.secrets.secrets import Secrets
 from zlayer.model.edge.dns_zones import SECRET_PREFIX, DnsZone
 from zlayer.model.security.secrets import SecretRequest
 
+pytestmark = pytest.mark.root
+
 
 def zone_at(server: NameServer, key: bytes = b"") -> DnsZone:
     return DnsZone(provider="rfc2136", server=server.address, key_name="zlayer", key=key or server.key)

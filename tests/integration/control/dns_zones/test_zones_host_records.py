@@ -23,6 +23,8 @@ from zlayer.model.edge.dns_zones import SECRET_PREFIX, DnsHostRecord, DnsZone, H
 from zlayer.model.security.secrets import SecretRequest
 from zlayer.store import CLUSTER
 
+pytestmark = pytest.mark.root
+
 HOST = f"app.{ZONE}"
 SERVERS = [NameServer, *(pytest.param(kind, marks=pytest.mark.long) for kind in (Knot, PowerDns))]
 

@@ -431,6 +431,7 @@ def held_in_memory(pid: int, *secrets: bytes) -> list[bytes]:
 
 
 @pytest.mark.skipif(is_sanitized(), reason="a sanitizer maps terabytes, and they would all be read")
+@pytest.mark.root  # reads the memory of another user's process
 async def test_removed_private_keys_are_wiped_from_memory() -> None:
     async with tls_plane() as (plane, origin, ca):
         one = route(backend(origin.port), hosts=("www.test",))
@@ -456,6 +457,7 @@ async def test_removed_private_keys_are_wiped_from_memory() -> None:
 
 @pytest.mark.skipif(is_sanitized(), reason="a sanitizer maps terabytes, and they would all be read")
 @pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.root  # reads the memory of another user's process
 async def test_a_connections_secrets_are_wiped_when_it_closes(tmp_path: Path, version: ssl.TLSVersion) -> None:
     async with tls_plane() as (plane, _, ca):
         worker = plane.hello().worker_pid
