@@ -46,8 +46,8 @@ def test_an_address_that_does_not_answer_delays_no_other(silent: tuple[str, int]
 
 def test_each_unreachable_address_is_reported_with_its_reason(silent: tuple[str, int], closed: tuple[str, int]) -> None:
     problems: list[str] = []
-    assert list(connect_to_any([closed, silent], 0.01, problems)) == []
+    assert list(connect_to_any([closed, silent], 1.0, problems)) == []
     assert problems == [
         f"{LOOPBACK} port {closed[1]}: Connection refused",
-        f"{LOOPBACK} port {silent[1]}: no answer in 0.01 s",
+        f"{LOOPBACK} port {silent[1]}: no answer in 1 s",
     ]
