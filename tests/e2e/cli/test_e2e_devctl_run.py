@@ -108,7 +108,7 @@ def test_it_serves_a_page_and_leaves_the_machine_as_it_was(end: str) -> None:
             assert page(run.space) == 200
             if end == "deleted from elsewhere":
                 argv = [sys.executable, "-m", "zlayer", "--socket", str(run.run / "zlayer.sock")]
-                subprocess.run([*argv, "down", "my-simple-app"], cwd=ROOT, capture_output=True, check=True, timeout=60)
+                subprocess.run([*argv, "down", "my-simple-app"], cwd=ROOT, check=True, timeout=60)
                 rest = next(line for line in lines if line.startswith("my-simple-app was deleted"))
             else:
                 child.send_signal(signal.SIGINT if end == "interrupted" else signal.SIGTERM)

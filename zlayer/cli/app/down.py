@@ -14,6 +14,7 @@ from zlayer.cli.families import see_also
 from zlayer.cli.output import printable
 from zlayer.cli.parameters import DEPLOYMENT, DURATION
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
+from zlayer.errors import UnreachableError
 from zlayer.model.api import DeploymentDetails, DeploymentSummary, KnownNames
 from zlayer.model.previews import PREVIEW, preview_deployment
 
@@ -73,7 +74,8 @@ def down(deployment: str, if_revision: int | None, preview: str | None, wait: bo
 
 def _name_environments(client: ApiClient, app: str) -> None:
     """Name the environments and previews that keep running, perhaps with copies of the app's data."""
-    with contextlib.suppress(ApiError):  # a limited key may have lost its access
+    # A limited key may have lost its access, and the node of `make run` stops with its deployment.
+    with contextlib.suppress(ApiError, UnreachableError):
         following = client.get("/api/v1/deployments", list[DeploymentSummary], after=app.lower())
         if names := [one.name for one in following if one.base.lower() == app.lower()]:
             click.echo(f"These stay until you delete them, too: {', '.join(names)}", err=True)
