@@ -57,6 +57,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if (missing := find_missing_privileges()) is not None:
         for item in items:
             if item.get_closest_marker("root"):
+                # The test cannot create namespaces or control groups. `make test` counts these skips, and CI has
+                # none, because `make test-more` refuses without the privileges.
                 item.add_marker(pytest.mark.skip(reason=f"{LEFT_OUT}: {missing}"))
 
 

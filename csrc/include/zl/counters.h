@@ -97,7 +97,7 @@ enum zl_reason {
 };
 #define ZL_REASONS 32u
 
-/* What the cache did with a request. */
+/* The result of a cache lookup: how an entry answered, or why the response was not stored. */
 enum zl_cache_result {
     ZL_CACHE_NONE = 0, /* the endpoint has no cache, or a rule answered first */
     /* an entry answered */

@@ -27,9 +27,9 @@ struct zl_cache_circumstances {
 struct zl_cache_terms {
     uint64_t first_age_ms; /* age on arrival (RFC 9111 §4.2.3) */
     uint32_t lifetime_s;
-    uint32_t refresh_s;    /* while it is refreshed in the background */
-    uint32_t error_s;      /* in place of the app's 5xx */
-    uint32_t outage_s;     /* in place of the proxy's own 502, 503 or 504 */
+    uint32_t refresh_s;    /* a stale entry answers this long during a background refresh */
+    uint32_t error_s;      /* a stale entry replaces the app's 5xx this long */
+    uint32_t outage_s;     /* a stale entry replaces the proxy's own 502, 503 or 504 this long */
     bool is_public;        /* also answers requests with credentials */
     bool is_immutable;     /* outlives its revision */
     bool has_own_lifetime; /* clients do not see the lifetime, so the response's age would mislead them */

@@ -188,6 +188,7 @@ def test_a_killed_node_leaves_neither_unmasked_data_nor_half_a_preview(tmp_path)
         wait_until(lambda: not list_seeds(node))
         assert [folder.name for folder in (node.data / "volumes").iterdir()] == ["shop"]
         kill_after("_copy")
-        assert "waiting for a seed" not in run("ship", str(file), "--preview", "a")  # at once, and with the same seed
+        # The seed survives a kill during its copy, so the next ship reuses that seed.
+        assert "waiting for a seed" not in run("ship", str(file), "--preview", "a")
         assert len(list_seeds(node)) == 1
         assert [sql(name, "select email from people") for name in ("shop-preview-a", "shop")] == ["masked", EMAIL]
