@@ -1,0 +1,30 @@
+"""The list of problems, which the server makes and all clients show. Times are Unix seconds."""
+
+from typing import Literal, TypeAlias
+
+import msgspec
+
+# error: visitors get no answer, a job does not run, or a volume cannot be written. notice: no problem, only news
+Severity: TypeAlias = Literal["error", "warning", "notice"]
+
+
+class ProblemView(msgspec.Struct, frozen=True, kw_only=True):
+    """A problem that exists now, or that was solved in the last week."""
+
+    kind: str  # such as service, job, certificate, node, disk; later releases may add others
+    subject: str  # shop/web, a host, the name of a node
+    severity: Severity
+    summary: str  # one sentence without a full stop
+    cause: str = ""
+    command: str = ""  # shows more, or solves the problem
+    deployment: str = ""  # empty: the problem concerns a node or the cluster
+    services: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE of the services that it affects
+    since: float = 0.0
+    solved_at: float | None = None  # null: it exists now
+
+
+class ProblemList(msgspec.Struct, frozen=True, kw_only=True):
+    """The answer of `GET /api/v1/problems`, errors first."""
+
+    problems: tuple[ProblemView, ...] = ()
+    solved: tuple[ProblemView, ...] = ()  # only with `?since=TIME`: those that were solved after that time
