@@ -81,8 +81,9 @@ class Client:
         upgrades_data: bool = False,
         environment: str = "",
     ) -> "DeploymentProgress":
-        """Deploy a file, given by its path or as its content in bytes, and wait until every replica is ready.
+        """Deploy a file, given by its path or as its content in bytes, and wait until the revision works.
 
+        It fails whenever `zlayer deploy` does, also if the replicas run, but answer with an error.
         Without `timeout_s`, waits until the node has decided that the deployment failed. Raises DeployFailedError,
         TimedOutError; ApiError with one line per mistake of the file in `details`; OSError.
 

@@ -17,7 +17,9 @@ from zlayer.model.api import (
     DeployRequest,
     ReplicaView,
     ServiceDetails,
+    Verdict,
 )
+from zlayer.model.verdict_core import judge_revision, judge_service
 
 ROLL_BACK_S = 30.0  # how long a failed deploy waits until the earlier revision serves
 FREE_PORT_S = 15.0  # how long a deploy with a timeout waits for a port that is in use
@@ -63,6 +65,56 @@ def submit(
 
 
 def wait_until_ready(
+    client: ApiClient,
+    name: str,
+    revision: int,
+    *,
+    timeout_s: float | None = None,
+    on_change: Callable[[DeploymentProgress], None] = lambda _: None,
+) -> DeploymentProgress:
+    """Return the deployment's state when all replicas of the revision are ready, and the verdict on it is good.
+
+    Raises DeployFailedError, TimedOutError.
+    """
+    started_at = time.monotonic()
+    ready = wait_for_replicas(client, name, revision, timeout_s=timeout_s, on_change=on_change)
+    left_s = None if timeout_s is None else started_at + timeout_s - time.monotonic()
+    return wait_for_verdict(client, ready, timeout_s=left_s)
+
+
+def wait_for_verdict(
+    client: ApiClient, ready: DeploymentProgress, *, timeout_s: float | None = None, service: str = ""
+) -> DeploymentProgress:
+    """Return the last state of a revision whose replicas are `ready`, once the verdict on it or its `service` is good.
+
+    Raises DeployFailedError if it has failed; TimedOutError if, after a `timeout_s` other than 0, an answer is overdue
+    or a replica is missing.
+    """
+    name, state = ready.deployment.name, ready
+    wait_s = ready.deployment.healthy_deadline_s + ReadinessDeadline.margin_s if timeout_s is None else timeout_s
+    if verdict_of(state, service).state == "waiting":
+        with contextlib.suppress(TimedOutError):
+            for newer in watch_deployment(client, name, timeout_s=wait_s, timeout_message=f"{name} is not confirmed"):
+                if newer.deployment.revision != ready.deployment.revision:
+                    return state
+                state = newer
+                if verdict_of(state, service).state != "waiting":
+                    break
+    verdict = verdict_of(state, service)
+    if verdict.state == "failed":
+        raise DeployFailedError(verdict.summary, why=verdict.cause, fix=verdict.fix)
+    if verdict.state == "waiting" and timeout_s != 0 and (verdict.is_overdue or state.deployment.status == "degraded"):
+        raise TimedOutError(verdict.summary, why=verdict.cause, fix=verdict.fix)
+    return state
+
+
+def verdict_of(state: DeploymentProgress, service: str = "") -> Verdict:
+    """Return the server's verdict on the revision, or on one of its services. Derives it for an earlier release."""
+    verdicts = [one.verdict or judge_service(one) for one in state.services if service in ("", one.name)]
+    return (None if service else state.deployment.verdict) or judge_revision(state.deployment, verdicts)
+
+
+def wait_for_replicas(
     client: ApiClient,
     name: str,
     revision: int,
@@ -188,7 +240,7 @@ def _states(
     state: DeploymentProgress | None = None
     left_s = ReadinessDeadline.initial_s if timeout_s is None else timeout_s
     while left_s > 0:
-        with contextlib.suppress(TimedOutError):  # wait_until_ready raises an error that says more
+        with contextlib.suppress(TimedOutError):  # wait_for_replicas raises an error that says more
             for state in watch_deployment(client, name, timeout_s=left_s, timeout_message=f"{name} is not ready"):
                 yield state
             return

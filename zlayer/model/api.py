@@ -216,6 +216,7 @@ class ReplicaView(msgspec.Struct, frozen=True, kw_only=True):
     is_unconfirmed: bool = False  # its first request is yet to be repeated, after `min_healthy_time`
     is_answer_overdue: bool = False  # that repetition is open for longer than `health.timeout`
     answer_error: str = ""  # it serves, but its last answer to that request fails a deploy
+    server_error: str = ""  # its last answer to that request, if that is a 5xx, whether or not it fails a deploy
 
 
 class LogUse(msgspec.Struct, frozen=True, kw_only=True):
@@ -302,6 +303,17 @@ class ScaleView(msgspec.Struct, frozen=True, kw_only=True):
     held_until: float | None = None  # an operator set the count; until this time, the autoscaler does not change it
 
 
+class Verdict(msgspec.Struct, frozen=True, kw_only=True):
+    """Whether the current revision works. `zlayer deploy` exits with 0 when it is good, and with 1 when it has failed.
+    It follows the service: after a repair, a failed verdict becomes good."""
+
+    state: Literal["waiting", "good", "failed"]
+    summary: str = ""  # one sentence without a full stop; empty if the revision is good
+    cause: str = ""
+    fix: str = ""
+    is_overdue: bool = False  # it waits for an answer that takes longer than `health.timeout`
+
+
 class ServiceDetails(msgspec.Struct, frozen=True, kw_only=True):
     """A service with its endpoints and replicas."""
 
@@ -326,6 +338,7 @@ class ServiceDetails(msgspec.Struct, frozen=True, kw_only=True):
     in_maintenance: bool = False  # the proxy answers public requests with a maintenance page
     dns_problems: tuple[str, ...] = ()  # one sentence for each host with `dns: auto` that does not follow the nodes
     dns_pending: tuple[str, ...] = ()  # hosts with `dns: auto` whose first records are about to be written
+    verdict: Verdict | None = None  # null: the server is of an earlier release
 
     @property
     def shown_state(self) -> str:
@@ -360,6 +373,7 @@ class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):
     is_asleep: bool = False  # it is ready, and nothing runs until the next request
     taken: str = ""  # with `images_from`: the services whose images the request has taken, and from which revision
     copied: tuple[str, ...] = ()  # of a new preview: reports about the data that the request has copied
+    verdict: Verdict | None = None  # the worst of its services; null: the server is of an earlier release
 
 
 class DeploymentProgress(msgspec.Struct, frozen=True, kw_only=True):

@@ -100,7 +100,7 @@ def test_the_replica_that_failed_is_named_after_the_roll_back_has_removed_it(mon
         on_change(DeploymentProgress(deployment=deployment, services=restored.services))
         raise DeployFailedError("rolled back")
 
-    monkeypatch.setattr(command, "wait_until_ready", roll_back)
+    monkeypatch.setattr(command, "wait_for_replicas", roll_back)
     with pytest.raises(DeployFailedError):
         command.wait_for_revision(None, "shop", 2, timeout_s=None)
     assert "shop/web/1: connection refused" in capsys.readouterr().err

@@ -12,5 +12,5 @@ def test_those_of_a_deleted_deployment_with_the_same_name_are_left_out(capsys):
         for at, message in ((5.0, "of the deleted one"), (15.0, "of this one"))
     ]
     client = SimpleNamespace(get=lambda *_, **__: events)
-    print_late_warnings(client, SimpleNamespace(name="shop", revision=1, created_at=10.0))
+    print_late_warnings(client, SimpleNamespace(name="shop", revision=1, created_at=10.0, verdict=None))
     assert capsys.readouterr().err == "warning: services.web: of this one\n"

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import click
 
-from zlayer.cli.app.answers import check_answers
 from zlayer.cli.app.certificate_warnings import warn_of_certificates
 from zlayer.cli.app.deploy_request import print_mistakes, read_request
 from zlayer.cli.app.dns_warnings import warn_of_dns_records
@@ -24,7 +23,7 @@ from zlayer.cli.output import format_table, is_terminal, printable, slashed_name
 from zlayer.cli.parameters import DURATION, environment_option
 from zlayer.cli.public_address import public_address, public_addresses
 from zlayer.client.api_client import ApiClient, service_path
-from zlayer.client.deploy import replica_to_check, service_of, wait_until_ready
+from zlayer.client.deploy import replica_to_check, service_of, wait_for_replicas, wait_for_verdict
 from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, DeployRequest, ReplicaView, ServiceDetails
 from zlayer.model.decision import Decision
@@ -115,7 +114,7 @@ def follow_deploy(client: ApiClient, accepted: DeploymentDetails, *, timeout_s: 
         if accepted.is_changed:
             print_late_warnings(client, accepted)
         deadline = None if timeout_s is None else started_at + timeout_s
-        check_answers(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
+        wait_for_verdict(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
         warn_of_dns_records(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
     if state.deployment.status == "stopped":
         click.echo(f"{accepted.name} revision {accepted.revision} is deployed, with no replicas: see zlayer scale")
@@ -144,8 +143,9 @@ def _service_line(service: ServiceDetails) -> tuple[str, str, str]:
 def print_late_warnings(client: ApiClient, accepted: DeploymentDetails, *, is_first_judged: bool = True) -> None:
     """Print the warnings that the node could only give after it had pulled the image or asked the app.
 
-    Raises DeployFailedError if the app answers with a server error, and its earlier revision did not; with
-    `is_first_judged`, also if its first revision answered visitors with one."""
+    A server of an earlier release gives no verdict. With such a server, raises DeployFailedError if the app answers
+    with a server error, and its earlier revision did not; with `is_first_judged`, also if its first revision answered
+    visitors with one."""
     events = client.get("/api/v1/events", list[Decision], deployment=accepted.name, limit=MAX_EVENTS)
     # A deleted deployment with the same name may have left some
     events = [event for event in events if event.at > accepted.created_at]
@@ -156,6 +156,8 @@ def print_late_warnings(client: ApiClient, accepted: DeploymentDetails, *, is_fi
     }
     for service, message in warnings:
         click.echo(f"warning: services.{service}: {printable(message)}", err=True)
+    if accepted.verdict is not None:
+        return
     broken = {event.service for event in events if (event.kind, event.revision) == ("site-error", 1)}
     for event in (event for event in events if event.revision == accepted.revision):
         if event.kind == "new-server-error":
@@ -180,7 +182,7 @@ def wait_for_revision(
     is_erased: bool = False,
     announce: Callable[[DeploymentProgress], Iterable[str]] = lambda _: (),
 ) -> DeploymentProgress:
-    """Wait until the revision is ready, and show its progress and the logs of replicas that crash. `is_erased`: remove
+    """Wait until the replicas are ready, and show its progress and the logs of replicas that crash. `is_erased`: remove
     the table of the progress at the end. `announce`: returns further lines to print for a state.
 
     Raises DeployFailedError, TimedOutError, after printing the log of the replica that explains the failure.
@@ -202,7 +204,7 @@ def wait_for_revision(
 
     try:
         with progress:
-            return wait_until_ready(client, name, revision, timeout_s=timeout_s, on_change=show)
+            return wait_for_replicas(client, name, revision, timeout_s=timeout_s, on_change=show)
     except (DeployFailedError, TimedOutError):
         replica = None if state is None else replica_to_check(state)
         if replica is not None:

@@ -1,5 +1,7 @@
 """`zlayer restart DEPLOYMENT[/SERVICE]`: replaces the containers of deployed services."""
 
+import time
+
 import click
 
 from zlayer.cli.app.deploy import wait_for_revision
@@ -7,6 +9,7 @@ from zlayer.cli.app.plan import short_digests
 from zlayer.cli.connection import connect
 from zlayer.cli.parameters import DEPLOYMENT_OR_SERVICE, DURATION
 from zlayer.client.api_client import ApiClient, deployment_path, service_path
+from zlayer.client.deploy import wait_for_verdict
 from zlayer.client.target import Target
 from zlayer.model.api import DeploymentDetails, ServiceDetails
 from zlayer.model.plan import RevisionView
@@ -65,5 +68,8 @@ def restart(service: Target, same_image: bool, if_revision: int | None, wait: bo
         deployment, revision, name = accepted.name, accepted.revision, accepted.name
     print_changed_images(client, deployment, revision)
     if wait:
-        wait_for_revision(client, deployment, revision, timeout_s=timeout)
+        started_at = time.monotonic()
+        ready = wait_for_revision(client, deployment, revision, timeout_s=timeout)
+        left_s = None if timeout is None else started_at + timeout - time.monotonic()
+        wait_for_verdict(client, ready, timeout_s=left_s, service=service.service)
     click.echo(f"{name} {'has restarted' if wait else 'restarts'}")

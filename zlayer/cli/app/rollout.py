@@ -5,7 +5,6 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import click
 
-from zlayer.cli.app.answers import check_answers, raise_answer_error
 from zlayer.cli.app.deploy import follow_deploy
 from zlayer.cli.app.plan import short_digests, sign_of
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
@@ -17,7 +16,7 @@ from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, output_option, print_for_programs, print_response, printable
 from zlayer.cli.parameters import DEPLOYMENT, DURATION, KUBECTL_KINDS, SERVICE
 from zlayer.client.api_client import deployment_path, service_path
-from zlayer.client.deploy import describe_restored
+from zlayer.client.deploy import describe_restored, wait_for_verdict
 from zlayer.client.watch import NO_TIMEOUT_S, watch_deployment
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ServiceDetails
 from zlayer.model.plan import FieldChange, RevisionView, RolloutRequest
@@ -82,10 +81,9 @@ def status(deployment: str, wait: bool, timeout: float | None, output: str) -> i
     if not print_for_programs(raw, output, lambda: [final.deployment.name]):
         click.echo("\n".join(map(printable, _status_lines(final))))
     status_word = final.deployment.status
-    if status_word in SUCCEEDED and wait:
-        check_answers(client, final, timeout_s=None if timeout is None else started_at + timeout - time.monotonic())
-    elif status_word in SUCCEEDED:
-        raise_answer_error(final)
+    if status_word in SUCCEEDED:
+        left_s = None if timeout is None else started_at + timeout - time.monotonic()
+        wait_for_verdict(client, final, timeout_s=left_s if wait else 0)
     return 0 if status_word in SUCCEEDED or (status_word in IN_PROGRESS and not wait) else 1
 
 

@@ -10,7 +10,7 @@ from zlayer.cli.docker.projects_core import Project
 from zlayer.client.api_client import ApiClient
 from zlayer.convert import service_name
 from zlayer.errors import DeployFailedError
-from zlayer.model.api import DeploymentDetails
+from zlayer.model.api import DeploymentProgress
 from zlayer.model.decision import Decision
 from zlayer.model.deployment import Deployment, Endpoint
 
@@ -30,13 +30,24 @@ def find_working(project: Project, deployment: Deployment) -> set[str]:
     return working
 
 
-def check_answers(client: ApiClient, accepted: DeploymentDetails, working: Collection[str]) -> None:
+def check_answers(client: ApiClient, ready: DeploymentProgress, working: Collection[str]) -> None:
     """Raise DeployFailedError if the node's first request got a server error from one of the `working` services."""
-    for event in client.get("/api/v1/events", list[Decision], deployment=accepted.name, limit=MAX_EVENTS):
-        # An earlier attempt has left its events
-        if event.kind in SERVER_ERRORS and event.at > accepted.created_at and event.service in working:
-            why = event.message.partition(". Try:")[0]
-            raise DeployFailedError(f"{event.service} answers with an error, unlike its container in Docker", why=why)
+    for service, why in _find_server_errors(client, ready):
+        if service in working:
+            raise DeployFailedError(f"{service} answers with an error, unlike its container in Docker", why=why)
+
+
+def _find_server_errors(client: ApiClient, ready: DeploymentProgress) -> list[tuple[str, str]]:
+    """Return each service that answers with a server error, and the answer."""
+    deployment = ready.deployment
+    if deployment.verdict is not None:
+        return [
+            (s.name, replica.server_error) for s in ready.services for replica in s.instances if replica.server_error
+        ]
+    # A server of an earlier release reports them only as events. An earlier attempt has left its own.
+    events = client.get("/api/v1/events", list[Decision], deployment=deployment.name, limit=MAX_EVENTS)
+    errors = (event for event in events if event.kind in SERVER_ERRORS and event.at > deployment.created_at)
+    return [(event.service, event.message.partition(". Try:")[0]) for event in errors]
 
 
 def _answers_well(address: str, endpoint: Endpoint) -> bool:

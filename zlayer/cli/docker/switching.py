@@ -153,8 +153,8 @@ def switch(
                 with print_mistakes(move.request):
                     accepted.append(submit(client, move.request))
             for one in accepted:
-                wait_for_revision(client, one.name, one.revision, timeout_s=wait_s, is_erased=True)
-                check_answers(client, one, working[one.name])
+                ready = wait_for_revision(client, one.name, one.revision, timeout_s=wait_s, is_erased=True)
+                check_answers(client, ready, working[one.name])
         except BaseException as exc:
             guard.arm()
             _return(client, engine, moves, deployed, targets)

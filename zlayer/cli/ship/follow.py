@@ -6,7 +6,6 @@ from collections.abc import Collection, Iterator
 import click
 
 from zlayer.base.units import format_rounded_duration
-from zlayer.cli.app.answers import check_answers
 from zlayer.cli.app.certificate_warnings import certified_endpoints, wait_for_certificates, warn_of_certificates
 from zlayer.cli.app.deploy import print_late_warnings, wait_for_revision
 from zlayer.cli.app.dns_warnings import warn_of_dns_records
@@ -16,6 +15,7 @@ from zlayer.cli.public_address import public_addresses
 from zlayer.cli.ship.address_site import working_addresses
 from zlayer.cli.ship.site_check import site_warnings
 from zlayer.client.api_client import ApiClient
+from zlayer.client.deploy import wait_for_verdict
 from zlayer.model.api import DeploymentDetails, DeploymentProgress
 
 
@@ -49,7 +49,7 @@ def follow(
             click.echo(f"warning: {printable(warning)}", err=True)
     with continues_after_interrupt(name, f"zlayer status {name}"):
         warn_of_dns_records(client, state)
-        check_answers(client, state)
+        wait_for_verdict(client, state)
 
 
 def _describe_end(accepted: DeploymentDetails) -> str:

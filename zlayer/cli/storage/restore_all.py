@@ -20,6 +20,7 @@ from zlayer.model.deployment import Service
 from zlayer.model.storage.data import WITHOUT_DATA, DataRestored, DataRestoreRequest
 from zlayer.model.storage.host_folders import data_volume_names
 from zlayer.model.storage.volumes import NODE_REMOVED, VolumeView
+from zlayer.model.verdict_core import judge_service
 from zlayer.spec import parse
 
 
@@ -122,4 +123,5 @@ def _why_not_ready(service: ServiceDetails) -> str:
     """Return why the service does not serve with all its replicas; empty if it does."""
     if service.status != "ready" and not 0 < service.desired_replicas <= service.replicas:
         return service.message or f"{service.replicas} of {service.desired_replicas} replicas are ready"
-    return next((one.answer_error for one in service.instances if one.answer_error and one.desired == "running"), "")
+    verdict = service.verdict or judge_service(service)
+    return verdict.cause if verdict.state == "failed" else ""

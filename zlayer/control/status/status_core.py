@@ -53,6 +53,7 @@ from zlayer.model.records import (
     VirtualAddress,
 )
 from zlayer.model.security.certificates import service_host
+from zlayer.model.verdict_core import judge_revision, judge_service
 from zlayer.model.workload import fingerprint
 from zlayer.spec import differences
 
@@ -116,7 +117,7 @@ def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDe
     message = next((service.message for service in services if service.status == state and service.message), "")
     if state == "rolled-back":  # the failed service may not exist any more
         message = message or record.rolled_back_because
-    return DeploymentDetails(
+    details = DeploymentDetails(
         name=record.spec.name,
         base=record.spec.base,
         environment=record.spec.environment,
@@ -145,6 +146,8 @@ def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDe
             default=0.0,
         ),
     )
+    verdicts = [service.verdict for service in services if service.verdict is not None]
+    return msgspec.structs.replace(details, verdict=judge_revision(details, verdicts))
 
 
 def is_settled(record: DeploymentRecord, services: Sequence[ServiceDetails]) -> bool:
@@ -179,7 +182,7 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
     maintenance = pause.maintenance if pause is not None else None
     held_reason, awaits_decision = why_held(observed.rollouts.get(name), record.spec.name, record.revision)
     dns_hosts = [] if record.deleting else _find_dns_hosts(service, observed.dns_hosts)
-    return ServiceDetails(
+    details = ServiceDetails(
         name=name,
         deployment=record.spec.name,
         status=state,
@@ -217,6 +220,7 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
         dns_problems=tuple(entry.problem for entry in dns_hosts if entry.problem),
         dns_pending=tuple(entry.host for entry in dns_hosts if not entry.problem and not entry.present),
     )
+    return msgspec.structs.replace(details, verdict=judge_service(details))
 
 
 def _sum_caches(stats: Sequence[NodeStats], endpoint: tuple[str, str, str]) -> CacheView:
@@ -274,6 +278,7 @@ def describe_replica(view: AllocationView, stats: Sequence[NodeStats], usage: Al
         is_unconfirmed=is_unconfirmed,
         is_answer_overdue=is_overdue,
         answer_error=error.text if error is not None and error.is_failure and not is_overdue else "",
+        server_error=error.text if error is not None and error.status else "",
     )
 
 

@@ -11,17 +11,15 @@ from zlayer.base.aio import cancel_and_wait
 from zlayer.model.allocation import Answer
 from zlayer.model.deployment import Endpoint
 from zlayer.model.records import decided
+from zlayer.node.agent.health.answer_core import AnswerFacts, RequestResult, judge_answer, needs_comparison
 from zlayer.node.agent.health.first_request_core import (
     MAX_REDIRECTS,
-    MISSING_STATUSES,
     Request,
     follow_redirect,
     in_dialect,
     is_broken_site,
     is_server_error,
     make_request,
-    may_await_database,
-    may_be_starting,
     missing_answer,
 )
 from zlayer.node.agent.health.health_tls import any_certificate
@@ -32,19 +30,11 @@ from zlayer.node.probes import Response, request_response
 ANSWER_S = 60.0  # an app may load for long after it has opened its port; then the request is sent again
 
 
-class Verdict(msgspec.Struct, frozen=True):
-    """The result of one request."""
-
-    ok: bool  # the answer counts
-    message: str
-    answer: Answer | None = None  # the answer to report for a serving replica; None: the last report stays
-
-
 class FirstRequestProbe:
     """The first request to one attempt. The request stays open across probes, so that a slow app gets only one."""
 
     def __init__(self) -> None:
-        self.task: asyncio.Task[Verdict] | None = None  # None: no request is open
+        self.task: asyncio.Task[RequestResult] | None = None  # None: no request is open
         self.text = ""  # the open request, for users
         self.sent_at = 0.0
         self.is_repeat = False  # the replica has answered before, and gets requests since
@@ -55,7 +45,7 @@ class FirstRequestProbe:
         """Start the request; `task` gets its outcome."""
         request = make_request(state.assignment.service.name, endpoint, address)
         self.text, self.sent_at, self.is_repeat = request.text, services.clock.now(), is_repeat
-        judged = (_judge_again if is_repeat else _judge)(state, services, endpoint, request)
+        judged = _ask_and_judge(state, services, endpoint, request, is_repeat=is_repeat)
         self.task = asyncio.create_task(judged, name=f"first request {address}")
 
     async def close(self) -> None:
@@ -84,85 +74,38 @@ def _remember(state: ReplicaState, services: NodeServices, answer: Answer) -> No
         services.answered_revisions.pop(_key_of(state), None)
 
 
-async def _judge_again(state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request) -> Verdict:
-    """Send the request to a replica that has answered before, and return whether its answer counts."""
-    before = state.answer or Answer(status=HTTPStatus.OK, text="")
-    response, text = await _browse(request, endpoint, state.assignment.service.health.timeout_s)
+async def _ask_and_judge(
+    state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request, *, is_repeat: bool
+) -> RequestResult:
+    """Send the request, also to another replica if the rule needs its answer, and record what `judge_answer` finds."""
+    allocation, service = state.assignment.allocation, state.assignment.service
+    response, text = await _browse(request, endpoint, service.health.timeout_s)
     if response is None:
-        return Verdict(False, text, missing_answer(before, endpoint, text))
-    has_worked = not before.is_failure and not is_server_error(before.status)
-    status = response.status
-    is_failure = (before.is_failure and is_server_error(status)) or (
-        has_worked and is_broken_site(endpoint, status, response.headers)
-    )
-    answer = Answer(status=status, text=text, is_failure=is_failure)
-    is_settled = state.health == "healthy" and not state.is_unconfirmed
-    if not is_settled and await _is_worse(state, services, endpoint, request, status):
-        return Verdict(False, f"{text}, unlike the replicas that serve", answer)
-    revision = state.assignment.allocation.revision
-    if services.answered_revisions.get(_key_of(state), (revision, status))[0] == revision:
-        _remember(state, services, answer)
-    return Verdict(True, text, answer)
-
-
-async def _is_worse(
-    state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request, status: int
-) -> bool:
-    """Return whether the status is an error that the replicas that serve do not have."""
-    # Apps answer 400 to a host that is missing in their settings
-    is_error = is_server_error(status) or status == HTTPStatus.BAD_REQUEST
-    return is_error and await _has_better_replica(state, services, endpoint, request, status)
-
-
-async def _judge(state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request) -> Verdict:
-    """Send the request, and return whether its answer counts."""
-    allocation, health = state.assignment.allocation, state.assignment.service.health
-    response, text = await _browse(request, endpoint, health.timeout_s)
-    if response is None:
-        return Verdict(False, text)
-    status = response.status
-    if await _is_worse(state, services, endpoint, request, status):
-        return Verdict(False, f"{text}, unlike the replicas that serve")
+        before = state.answer or Answer(status=HTTPStatus.OK, text="")
+        return RequestResult(False, text, missing_answer(before, endpoint, text) if is_repeat else None)
     now = services.clock.now()
-    advice = f"Try: zlayer logs {allocation.deployment}/{allocation.service}"
-    if not is_server_error(status):
-        if status in MISSING_STATUSES and await _has_lost_page(state, services, endpoint, request, status):
-            message = f"{text}, unlike the revision before. {advice}"
-            services.events.note(decided(allocation, "page-missing", message, at=now, level="warning"))
-        answer = Answer(status=status, text=text)
-        _remember(state, services, answer)
-        return Verdict(True, text, answer)
-    is_broken = is_broken_site(endpoint, status, response.headers)
-    running_s = now - (state.started_at or now)
-    if may_be_starting(status, running_s, health) or (
-        is_broken and allocation.revision == 1 and may_await_database(running_s, state.assignment.service)
-    ):
-        return Verdict(False, text)
-    # The earlier revision had stopped first, for its volume or in its sleep. Other pages may work, so this one serves.
-    revision, earlier_status = services.answered_revisions.get(_key_of(state), (allocation.revision, 0))
-    has_failed = is_server_error(earlier_status)
+    facts = AnswerFacts(
+        status=response.status,
+        text=text,
+        is_broken_site=is_broken_site(endpoint, response.status, response.headers),
+        revision=allocation.revision,
+        running_s=now - (state.started_at or now),
+        is_repeat=is_repeat,
+        is_confirmed=state.health == "healthy" and not state.is_unconfirmed,
+        before=state.answer,
+        earlier=services.answered_revisions.get(_key_of(state)),
+    )
+    has_better = needs_comparison(facts) and await _has_better_replica(state, services, endpoint, request, facts.status)
     is_alone = services.routing.find_other_backend(allocation, endpoint.name) is None
-    if revision < allocation.revision and not has_failed and is_alone:
-        kind, message, is_failure = "new-server-error", f"{text}, unlike revision {revision}", True
-    else:
-        is_failure = is_broken and (allocation.revision == 1 or has_failed)
-        kind, message = "site-error" if is_broken else "server-error", f"{text}. {advice}"
-    services.events.note(decided(allocation, kind, message, at=now, level="warning"))
-    answer = Answer(status=status, text=text, is_failure=is_failure)
-    _remember(state, services, answer)
-    return Verdict(True, text, answer)
-
-
-async def _has_lost_page(
-    state: ReplicaState, services: NodeServices, endpoint: Endpoint, request: Request, status: int
-) -> bool:
-    """Return whether an earlier revision answered the request below 400. That revision may have stopped already."""
-    allocation = state.assignment.allocation
-    earlier = services.answered_revisions.get(_key_of(state))
-    if earlier is None:
-        return allocation.revision > 1 and await _has_better_replica(state, services, endpoint, request, status)
-    revision, earlier_status = earlier
-    return revision < allocation.revision and earlier_status < HTTPStatus.BAD_REQUEST
+    facts = msgspec.structs.replace(facts, has_better_replica=has_better, is_alone=is_alone)
+    result = judge_answer(facts, service, f"{allocation.deployment}/{allocation.service}")
+    if result.warning is not None:
+        services.events.note(decided(allocation, *result.warning, at=services.clock.now(), level="warning"))
+    # A repeated answer of an old replica must not replace that of the new revision
+    is_outdated = is_repeat and services.answered_revisions.get(_key_of(state), (facts.revision,))[0] != facts.revision
+    if result.ok and result.answer is not None and not is_outdated:
+        _remember(state, services, result.answer)
+    return result
 
 
 async def _has_better_replica(

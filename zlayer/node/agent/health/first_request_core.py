@@ -1,4 +1,4 @@
-"""Decides which request a new replica must answer before it is healthy, and whether an answer counts. Pure.
+"""Decides which request a new replica must answer before it is healthy. Pure.
 
 An open port proves little: gunicorn, uWSGI and others listen before they have loaded the app. The request is the one
 that the proxy would send for the endpoint's path. Nearly any status counts, because that path may need a login or not
@@ -12,13 +12,9 @@ from urllib.parse import quote, urljoin
 import msgspec
 
 from zlayer.model.allocation import Answer
-from zlayer.model.deployment import Endpoint, Health, Service, TcpCheck
+from zlayer.model.deployment import Endpoint, Service, TcpCheck
 from zlayer.model.edge.routing import BackendProtocol
 
-# A program in front of the app, such as nginx, or the app itself answers with these while the app starts
-STARTING_STATUSES = (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
-# Web servers answer with these when the folder of a site is empty
-MISSING_STATUSES = (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
 MAX_REDIRECTS = 8
 _REDIRECTS = (301, 302, 303, 307, 308)
 # By version: a PROXY header without addresses, as for health checks (haproxy's proxy-protocol.txt, 2.1 and 2.2)
@@ -138,21 +134,6 @@ def missing_answer(before: Answer | None, endpoint: Endpoint, text: str) -> Answ
     private server may serve one connection at a time, which its client may hold."""
     is_failure = endpoint.is_public and (before is None or before.is_missing or not before.is_error)
     return Answer(status=0, text=text, is_failure=True) if is_failure else None
-
-
-def may_be_starting(status: int, running_s: float, health: Health) -> bool:
-    """Return whether the status probably means that the app still starts: as long as failed probes are tolerated."""
-    return status in STARTING_STATUSES and running_s < _tolerated_s(health)
-
-
-def may_await_database(running_s: float, service: Service) -> bool:
-    """Return whether a broken site of a first deploy gets more time. WordPress answers 500 until its database has
-    been created, and its usual compose file declares no dependency."""
-    return running_s < min(3 * _tolerated_s(service.health), service.update.healthy_deadline_s / 2)
-
-
-def _tolerated_s(health: Health) -> float:
-    return health.start_grace_s + health.interval_s * health.retries
 
 
 def _target(endpoint: Endpoint, *, is_stripped: bool) -> str:

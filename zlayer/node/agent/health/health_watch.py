@@ -13,7 +13,8 @@ from zlayer.model.ids import ContainerId
 from zlayer.model.records import decided
 from zlayer.node.agent.container.secret_values import OutputFilter
 from zlayer.node.agent.health import health_core
-from zlayer.node.agent.health.first_request import FirstRequestProbe, Verdict
+from zlayer.node.agent.health.answer_core import RequestResult
+from zlayer.node.agent.health.first_request import FirstRequestProbe
 from zlayer.node.agent.health.first_request_core import choose_endpoint, missing_answer
 from zlayer.node.agent.health.health_core import HealthProgress
 from zlayer.node.agent.health.health_tls import connect_tls
@@ -114,7 +115,7 @@ class HealthWatch:
         answer = self.progress.answer
         return choose_endpoint(self._state.assignment.service) if answer is not None and answer.is_error else None
 
-    async def _await_answer(self, task: "asyncio.Task[Verdict]", note: NoteHealth, changed: Wakeup) -> None:
+    async def _await_answer(self, task: "asyncio.Task[RequestResult]", note: NoteHealth, changed: Wakeup) -> None:
         """Call `note` with the outcome of the first request, or with the fact that the request is slow."""
         clock = self._services.clock
         await wait_for_wake_or_task(changed, task, timeout_s=SLOW_ANSWER_S)
@@ -123,7 +124,7 @@ class HealthWatch:
             outcome = task.result()
             await self._first_request.close()
         elif not self.progress.message.startswith(self._first_request.text):
-            outcome = Verdict(False, f"{self._first_request.text}: the port is open, but there is no answer yet")
+            outcome = RequestResult(False, f"{self._first_request.text}: the port is open, but there is no answer yet")
         else:
             return
         if outcome.ok:
@@ -135,7 +136,7 @@ class HealthWatch:
         await note(self)
 
     async def _await_repeat(
-        self, task: "asyncio.Task[Verdict]", endpoint: Endpoint, note: NoteHealth, changed: Wakeup
+        self, task: "asyncio.Task[RequestResult]", endpoint: Endpoint, note: NoteHealth, changed: Wakeup
     ) -> None:
         """Confirm the replica, or take it out of the routing if the repeated request fails or is slow and another
         replica serves. A slow request stays open, and its answer confirms the replica."""
@@ -154,7 +155,7 @@ class HealthWatch:
             await note(self)
             return
         else:
-            outcome = Verdict(False, f"{request.text}: no answer in {timeout_s:g} s")
+            outcome = RequestResult(False, f"{request.text}: no answer in {timeout_s:g} s")
             missing = missing_answer(self.progress.answer, endpoint, outcome.message)
             if missing is not None and not self._may_replace_another(endpoint):
                 self.progress = msgspec.structs.replace(self.progress, answer=missing)

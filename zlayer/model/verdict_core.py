@@ -1,0 +1,75 @@
+"""Decides whether a revision works. Pure.
+
+The server adds the verdict to each state that it sends. For a server of an earlier release, the client calls the same
+functions.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from zlayer.model.api import DeploymentDetails, ReplicaView, ServiceDetails, Verdict
+from zlayer.model.storage.data import WITHOUT_DATA
+
+_GOOD = Verdict(state="good")
+
+
+def judge_revision(deployment: DeploymentDetails, verdicts: Sequence[Verdict]) -> Verdict:
+    """Return the verdict on a deployment's current revision: the worst of its services' `verdicts`."""
+    name = deployment.name
+    if deployment.status == "deleting":
+        return Verdict(state="failed", summary=f"{name} is being deleted")
+    if deployment.status == "rolled-back":
+        summary = f"{name} revision {deployment.rolled_back_from or deployment.revision} failed, and was rolled back"
+        return Verdict(state="failed", summary=summary, cause=deployment.message, fix=f"zlayer why {name}")
+    return min(verdicts, key=_rank, default=_GOOD)
+
+
+def judge_service(service: ServiceDetails) -> Verdict:
+    """Return whether the service works in its deployment's current revision."""
+    return min(_find_objections(service), key=_rank, default=_GOOD)
+
+
+def _rank(verdict: Verdict) -> tuple[int, bool]:
+    return ("failed", "waiting", "good").index(verdict.state), not verdict.is_overdue
+
+
+def _find_objections(service: ServiceDetails) -> Iterator[Verdict]:
+    place, revision = f"{service.deployment}/{service.name}", f"{service.deployment} revision {service.revision}"
+    if service.scale is not None and service.scale.reason == WITHOUT_DATA:
+        yield Verdict(
+            state="failed",
+            summary=f"{revision} is deployed, but {service.name} stays stopped",
+            cause=f"it was {WITHOUT_DATA}",
+            fix=f"zlayer restore --all; to start it without a restore: zlayer start {place}",
+        )
+    if service.status == "failed":
+        yield Verdict(state="failed", summary=f"{revision} failed", cause=service.message, fix=f"zlayer why {place}")
+    for replica in service.instances:
+        if replica.desired == "running" and not replica.is_draining:
+            yield from _judge_replica(service, replica)
+    if service.status not in ("ready", "stopped", "rolled-back"):
+        summary = f"{place} is {service.status}"
+        yield Verdict(state="waiting", summary=summary, cause=service.message, fix=f"zlayer why {place}")
+
+
+def _judge_replica(service: ServiceDetails, replica: ReplicaView) -> Iterator[Verdict]:
+    name = service.deployment
+    revision, logs = f"{name} revision {service.revision}", f"zlayer logs {name}/{service.name}"
+    has_exited = replica.phase == "stopped" or (replica.restarts > 0 and not replica.is_ready)
+    if replica.answer_error:
+        undo = f"to go back: zlayer rollout undo {name}; " if service.revision > 1 else ""
+        yield Verdict(
+            state="failed",
+            summary=f"{revision} runs, but {service.name} answers with an error",
+            cause=replica.answer_error,
+            fix=f"{logs}; {undo}if that answer is intended, write `health: {{first_request: false}}` in the service",
+        )
+    elif service.status == "degraded" and replica.revision == service.revision and has_exited:
+        summary = f"{revision} ran, but {service.name} exited after its first answer"
+        yield Verdict(state="failed", summary=summary, cause=replica.exit_reason, fix=logs)
+    elif replica.is_unconfirmed and replica.health == "healthy" and not replica.is_asleep:
+        yield Verdict(
+            state="waiting",
+            summary=f"{revision} runs, but {service.name} has not answered its second request yet",
+            fix=f"{logs}; to wait longer: zlayer rollout status {name}",
+            is_overdue=replica.is_answer_overdue,
+        )
