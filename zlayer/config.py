@@ -128,6 +128,8 @@ class RestartLimits(msgspec.Struct, frozen=True):
     first_s: float = 1.0
     cap_s: float = 60.0
     reset_after_s: float = 300.0
+    unhealthy_s: float = 300.0  # without `on_unhealthy`, a replica that was healthy is restarted after this time
+    unhealthy_cap_s: float = 3600.0  # that time doubles up to this, until an attempt has been healthy for as long
 
 
 class JobLimits(msgspec.Struct, frozen=True):

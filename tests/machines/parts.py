@@ -43,6 +43,15 @@ def use_and_uninstall(servers: ServerPair) -> None:
         assert "zlayer-default (" in labels, labels
         denied = server.run("journalctl -k --no-pager | grep -F 'apparmor=\"DENIED\"' || true")
         assert not denied, denied
+    with step("the table of connections is large enough for the proxy"):
+        assert int(server.run("cat /proc/sys/net/netfilter/nf_conntrack_max")) >= 262144
+    with step("systemd restarts a control process that stands still, and the site answers meanwhile"):
+        main = "systemctl show -p MainPID --value zlayer"
+        stopped = server.run(main).strip()
+        server.run(f"kill -STOP {stopped}")
+        server.get()
+        server.run(f'while [ "$({main})" = {stopped} ]; do sleep 5; done\n{WAIT}')
+        server.get()
     with step("uninstall leaves nothing"):
         words = (
             "systemctl disable --now zlayer; zlayer uninstall --yes && rm /etc/systemd/system/zlayer.service shop.yaml"

@@ -1,9 +1,10 @@
 """Turns what a user names, a URL or a context, into a transport."""
 
 import os
+from functools import partial
 from pathlib import Path
 
-from zlayer.client.contexts import LOCAL, Contexts
+from zlayer.client.contexts import LOCAL, Contexts, store_authority
 from zlayer.client.transport import TlsTransport, Transport, UnixTransport, parse_api_url
 from zlayer.errors import ConfigError
 
@@ -44,8 +45,12 @@ def transport_to_context(contexts: Contexts, name: str = "") -> Transport | None
     if context.is_signed_in and not token:
         from zlayer.client.signed_in import SignedInTransport  # imports records, which few commands need
 
-        return SignedInTransport(name, context)
-    return transport_to(context.hosts, context.ca, token or context.token)
+        transport: Transport = SignedInTransport(name, context)
+    else:
+        transport = transport_to(context.hosts, context.ca, token or context.token)
+    if isinstance(transport, TlsTransport):
+        transport.on_new_authority = partial(store_authority, name, context.ca)
+    return transport
 
 
 def transport_to(hosts: tuple[str, ...], authority_pem: str, token: str) -> Transport:

@@ -161,6 +161,14 @@ def edit_contexts() -> Iterator[Contexts]:
         os.close(folder)
 
 
+def store_authority(name: str, before_pem: str, authority_pem: str) -> None:
+    """Store the CA that has replaced a context's CA, unless the context has changed meanwhile. Raises nothing: the
+    former CA still works, so a file that cannot be written must not fail the command."""
+    with contextlib.suppress(ConfigError, NotFoundError), edit_contexts() as contexts:
+        if (context := contexts.get(name)).ca == before_pem:
+            contexts.put(name, msgspec.structs.replace(context, ca=authority_pem))
+
+
 def check_name(name: str) -> None:
     """Raise InvalidError if a context cannot have this name."""
     if name == LOCAL:

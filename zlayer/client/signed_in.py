@@ -44,7 +44,10 @@ class SignedInTransport(TlsTransport):
             client.close()
         with edit_contexts() as contexts:
             if self._name in contexts.names:  # it may have been removed meanwhile
-                contexts.put(self._name, signed_in(self._signed_in, token))
+                stored = contexts.get(self._name)  # it may have a newer CA
+                contexts.put(
+                    self._name, signed_in(stored if stored.hosts == self._signed_in.hosts else self._signed_in, token)
+                )
         return signed_in(self._signed_in, token)
 
 

@@ -2,7 +2,7 @@
 
 import os
 import socket
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -98,6 +98,7 @@ class TlsTransport:
         self._token = token
         self._context: ssl.SSLContext | None = None
         self._last_host: tuple[str, int] | None = None
+        self.on_new_authority: Callable[[str], None] | None = None  # gets the CA that has replaced `authority_pem`
 
     def open(self, timeout_s: float | None) -> socket.socket:
         """Connect to the first address where a server of the cluster answers. Later calls prefer the same server: only
@@ -109,6 +110,8 @@ class TlsTransport:
                 return open_tls([self._last_host], self._context, timeout_s)
         channel = open_tls(self._hosts, self._context, timeout_s)
         self._last_host = channel.getpeername()[:2]
+        if self.on_new_authority is not None and (successor_pem := _find_successor(channel)):
+            self.on_new_authority(successor_pem)
         return channel
 
     def headers(self) -> dict[str, str]:
@@ -189,6 +192,16 @@ def _certificate_error(peer: str, exc: "ssl.SSLCertVerificationError") -> Zlayer
         why=f"the cluster's CA did not issue its certificate: {exc.verify_message}",
         fix="check the address; if the node was installed again: zlayer ctx invite there, and type here what it prints",
     )
+
+
+def _find_successor(channel: socket.socket) -> str:
+    """Return the cluster's CA in PEM if it has replaced the trusted one, else an empty string.
+
+    The verified chain then has a bridge certificate between the server's and the trusted CA's, and the chain that the
+    server sent ends with the new CA (zlayer/security/keys/ca.py).
+    """
+    tls = getattr(channel, "_sslobj")  # noqa: B009  # SSLSocket has these two methods only from Python 3.13 on
+    return str(tls.get_unverified_chain()[-1].public_bytes()) if len(tls.get_verified_chain()) > 2 else ""
 
 
 def _trust_only(authority_pem: str) -> "ssl.SSLContext":

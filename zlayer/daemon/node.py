@@ -18,7 +18,7 @@ from zlayer.daemon.heap import tidy_memory
 from zlayer.daemon.log_export import LogExport
 from zlayer.daemon.public_host import PublicHost
 from zlayer.daemon.settings_reload import Effects, SettingsReloader
-from zlayer.daemon.shutdown import Shutdown
+from zlayer.daemon.shutdown import Shutdown, feed_watchdog
 from zlayer.errors import ConfigError, ZlayerError
 from zlayer.model.edge.cache import AskedPurge
 from zlayer.model.ids import AllocationId
@@ -29,7 +29,7 @@ from zlayer.model.security.registry_secrets import SealedCredential
 from zlayer.model.security.secrets import SealedSecret
 from zlayer.node.agent import Agent, NodeData, NodeEvents
 from zlayer.node.builds import NodeBuilds
-from zlayer.node.dataplane import DataPlane, DataPlaneCollector, Event, record_history
+from zlayer.node.dataplane import DataPlane, DataPlaneCollector, Event, WorkerChecks, record_history
 from zlayer.node.images import Credential, ImageLookup, Images
 from zlayer.node.network import Mesh, NodeNetwork
 from zlayer.node.runtime import Runtime, WorkloadEnvFile, create_runtime
@@ -228,9 +228,11 @@ def run_node(node: Node, group: asyncio.TaskGroup, shutdown: Shutdown) -> None:
     group.create_task(node.agent.run(), name="agent")
     group.create_task(tidy_memory(node.clock), name="settle")
     group.create_task(shutdown.run(node.agent.shut_down), name="end")
+    group.create_task(feed_watchdog(), name="watchdog")
     group.create_task(_retry_serving_peers(node), name="peer listener")
     loops = {
         "keeper": node.dataplane.watch,
+        "proxy worker": WorkerChecks(node.dataplane, node.clock).turn,
         "listeners": node.dataplane.retry_bind,
         "ring": node.dataplane.watcher.turn,
         **node.log_export.loops(),

@@ -1,6 +1,7 @@
 """Stops the node on a signal, and reports to systemd. Containers keep running, unless the whole machine shuts down."""
 
 import asyncio
+import contextlib
 import logging
 import os
 import signal
@@ -16,6 +17,7 @@ log = logging.getLogger(__name__)
 IGNORED = (signal.SIGUSR1, signal.SIGUSR2)  # other daemons reopen their logs on these signals
 SYSTEMD = Path("/run/systemd/system")  # sd_booted(3)
 QUERY_TIMEOUT_S = 5.0
+WATCHDOG_S = 120.0
 EXTENSION_S = 30.0  # extra time that is requested from systemd repeatedly, since a container's grace period may be long
 
 
@@ -88,6 +90,17 @@ async def _with_more_time(work: Awaitable[None]) -> None:
         extending = group.create_task(extend(), name="more time to stop")
         await work
         extending.cancel()
+
+
+async def feed_watchdog() -> None:
+    """Let systemd restart this process if its event loop stands still (sd_notify(3), WATCHDOG_USEC).
+
+    The process turns the watchdog on, not the unit: an earlier release, which does not feed it, may run in that unit.
+    """
+    while os.environ.get("NOTIFY_SOCKET"):
+        with contextlib.suppress(OSError):  # systemd is being replaced by an update
+            notify_systemd(f"WATCHDOG_USEC={WATCHDOG_S * 1e6:.0f}\nWATCHDOG=1")
+        await asyncio.sleep(WATCHDOG_S / 4)
 
 
 def notify_systemd(state: str) -> None:

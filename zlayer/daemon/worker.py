@@ -185,7 +185,7 @@ def worker_view(worker: Worker) -> NodeView:
     problems = "; ".join(f"{name}: {why}" for name, why in sorted(worker.unsealer.problems.items()))
     view = view_of(worker.node, first={}, certificates=problems)
     fix = "; to follow that state, and stop the replicas that it lacks: zlayer node confirm"
-    server = worker.upstream.problem + (fix if worker.upstream.can_confirm else "")
+    server = worker.membership.problem or worker.upstream.problem + (fix if worker.upstream.can_confirm else "")
     return msgspec.structs.replace(
         view,
         store="none",

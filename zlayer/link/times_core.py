@@ -68,6 +68,7 @@ def _with_times(status: AllocationStatus, convert: Callable[[float], float]) -> 
         at=convert(status.at),
         started_at=convert_time(status.started_at),
         healthy_since=convert_time(status.healthy_since),
+        unhealthy_since=convert_time(status.unhealthy_since),
         initialized_at=convert_time(status.initialized_at),
         exit=convert_exit(status.exit),
         last_exit=convert_exit(status.last_exit),

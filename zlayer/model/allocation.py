@@ -93,6 +93,7 @@ class Allocation(msgspec.Struct, frozen=True, kw_only=True):
     attempt: int = 1
     start_at: float = 0.0  # Unix seconds: the earliest start of the attempt
     failures: int = 0  # consecutive ones, for the back-off
+    late_restarts: int = 0  # consecutive restarts of attempts that stayed unhealthy, for their back-off
     interruptions: int = 0  # attempts that the machine ended; they do not count as restarts of the workload
     released_at: float = 0.0  # when a prepared allocation may start, because the replica that it replaces has stopped
     # the replica will stop as soon as it has no open requests, and serves until then
@@ -163,6 +164,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     prepared: bool = False  # the image is available, and all checks before the start have passed
     started_at: float | None = None
     healthy_since: float | None = None  # start of the current healthy period
+    unhealthy_since: float | None = None  # None: it is not unhealthy, or the attempt was never healthy
     exit: ExitRecord | None = None  # how the current attempt ended
     last_exit: ExitRecord | None = None  # how the previous attempt ended
     message: str = ""  # what the replica is doing, or why it failed, for users

@@ -15,7 +15,8 @@ JOIN_PORT = 3669
 IMAGES_PORT = 3671  # reachable only within the mesh
 # ports of a server's etcd: for the servers' control processes, and for other members
 STORE_PORT, PEER_PORT = 3672, 3673
-JOIN_PATH, CA_PATH = "/api/v1/join", "/api/v1/ca"  # all paths that the join listener serves
+# All paths that the join listener serves
+JOIN_PATH, RETURN_PATH, CA_PATH = "/api/v1/join", "/api/v1/join/return", "/api/v1/ca"
 # name in the servers' certificates; service names have two labels before the zone, so none is equal to this one
 LINK_NAME = "node-link.zlayer.internal"
 API_NAME = "api.zlayer.internal"  # name that clients require in the API's certificate, whatever address they use
@@ -149,6 +150,15 @@ class NodeKeyRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     key: Sealed
     made_at: float
+    # fingerprints of the keys of the worker's last two certificates; empty: an earlier release issued them
+    certified_keys: tuple[str, ...] = ()
+
+
+class ReturnRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """Asks for a new certificate in place of an expired one, with which a worker cannot connect."""
+
+    former_pem: str
+    certificate_request_pem: str  # for the same key
 
 
 class ServerKeyRecord(msgspec.Struct, frozen=True, kw_only=True):

@@ -435,6 +435,9 @@ class Health(msgspec.Struct, frozen=True, kw_only=True):
     # True: a replica must answer a request before it is healthy for the first time. None, which earlier releases
     # stored, counts as False.
     first_request: bool | None = None
+    # True: the file has no `on_unhealthy`, so a replica that stays unhealthy is restarted after a while. None, which
+    # earlier releases stored, counts as False.
+    restarts_late: bool | None = None
 
 
 class WaitTcp(msgspec.Struct, frozen=True, kw_only=True, tag_field="uses", tag="init.wait_tcp"):

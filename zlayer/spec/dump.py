@@ -26,6 +26,8 @@ def add_null_keys(service: dict[str, Any]) -> None:
 
     The YAML form lacks them: the API sends it to command lines of earlier releases, which refuse `idle: null`.
     """
+    if "health" in service:
+        service["health"].setdefault("on_unhealthy", None)
     for endpoint in service.get("endpoints", ()):
         endpoint.setdefault("timeouts", {}).setdefault("idle", None)
 

@@ -52,7 +52,7 @@ from zlayer.spec.scalar_shapes import (
     duration,
     percent,
 )
-from zlayer.spec.shapes import INVALID, Choice, Flag, Integer, ListOf, Ratio, Schema, Shape
+from zlayer.spec.shapes import INVALID, Choice, Flag, Integer, ListOf, OrNull, Ratio, Schema, Shape
 from zlayer.spec.tables import Draft, Field, Table, Variant
 
 _MAX_REPLICAS = 10_000
@@ -221,7 +221,21 @@ CHECK = Variant(
     "How the health of a replica is checked.",
 )
 
-HEALTH = Table(
+
+class _HealthTable(Table):
+    """Distinguishes a written `on_unhealthy: eject` from the default, which restarts a replica after a while."""
+
+    def make(self, values: dict[str, object]) -> msgspec.Struct:
+        written = {name: value for name, value in values.items() if value is not None}
+        is_default = "on_unhealthy" not in written
+        return super().make({**written, "restarts_late": is_default} if "check" in written else written)
+
+
+def _omit_from_health(record: msgspec.Struct, field: Field) -> bool:
+    return field.name == "on_unhealthy" and isinstance(record, Health) and bool(record.restarts_late)
+
+
+HEALTH = _HealthTable(
     Health,
     "Health",
     f"When a replica is healthy. Until the first success, the time between probes is {_FIRST_PROBE_MS:g} ms at first "
@@ -270,10 +284,16 @@ HEALTH = Table(
         ),
         Field(
             "on_unhealthy",
-            Choice("eject", "restart"),
-            "eject: send the replica no requests until it is healthy again; restart: restart it, too.",
+            OrNull(Choice("eject", "restart")),
+            "eject: send the replica no requests until it is healthy again, and never restart it; restart: restart it "
+            "at once. By default or with null, the replica is ejected, and restarted if it was healthy and stays "
+            "unhealthy for 5 minutes. That time doubles, up to an hour, while it keeps happening within an hour of the "
+            "start. A service with a writable volume and no HTTP endpoint is not restarted by default: a database may "
+            "be recovering.",
+            default_text="eject, and restart after 5 minutes",
         ),
     ),
+    omit=_omit_from_health,
     hints=hints.HEALTH,
     convert_value=translate.health,
 )

@@ -315,6 +315,7 @@ def _check_health(service: Draft, report: Report) -> None:
     if check is None:
         if not health.is_written("check") and tcp_port is not None:
             service.fill_child("health", "check", TcpCheck(port=tcp_port))
+            service.fill_child("health", "restarts_late", value=True)
             if any(endpoint.get("protocol") in HTTP_PROTOCOLS for endpoint in service.drafts("endpoints")):
                 service.fill_child("health", "first_request", value=True)
     elif check.table.record is CommandCheck:  # it passes also if the server listens only on the loopback address

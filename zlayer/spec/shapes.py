@@ -215,6 +215,8 @@ class OrNull(Shape):
 
     def schema(self) -> Schema:
         schema = self._shape.schema()
+        if isinstance(words := schema.get("enum"), list):
+            return {**schema, "enum": [*words, None]}
         return {**schema, "type": [schema["type"], "null"]}
 
     def write(self, value: object) -> object:

@@ -295,9 +295,13 @@ void zl_thread_turn(struct zl_thread *t, uint64_t until_ns) {
 
 static uint64_t min_ns(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
+/* An idle thread turns this often, so that the control process can detect a hanging one by `loop_turns`. */
+#define MAX_SLEEP_MS 8000u
+
 void zl_thread_run(struct zl_thread *t) {
     while (!atomic_load_explicit(&t->shared->is_ending, memory_order_relaxed)) {
         uint64_t until_ns = min_ns(t->listeners->paused_until_ns, zl_udp_sweep_ns(t->udp));
+        until_ns = min_ns(until_ns, t->loop.now_ns + MAX_SLEEP_MS * ZL_NS_PER_MS);
         until_ns = min_ns(until_ns, zl_pipes_sweep_ns(t->pipes));
         if (t->cache != NULL)
             until_ns = min_ns(until_ns, zl_cache_turn_due_ns(t));

@@ -7,7 +7,7 @@ from rig.instance import Instance
 from rig.node.dataplane.tls import Authority
 from rig.specs import deployment, endpoint, service
 
-from zlayer.client import Client
+from zlayer.client import connect
 from zlayer.errors import DeployFailedError
 
 pytestmark = pytest.mark.root
@@ -188,7 +188,10 @@ def test_a_server_error_fails_each_deploy_until_the_app_recovers(shared: Instanc
         assert (failed.returncode, "web answers with an error" in failed.stderr) == (1, True), failed
     assert shared.zlayer("rollout", "status", "shop", check=False).returncode == 1
     assert shared.zlayer("restart", "shop/web", check=False).returncode == 1
-    with Client(str(shared.socket)) as client, pytest.raises(DeployFailedError, match="web answers with an error"):
+    with (
+        connect(socket=str(shared.socket)) as client,
+        pytest.raises(DeployFailedError, match="web answers with an error"),
+    ):
         client.deploy(spec.encode())
     assert "but answers with an error" in shared.zlayer("why", "shop", check=False).stdout
     shared.zlayer("exec", "shop/web", "--", "python3", "-c", "open('/tmp/well', 'w')")

@@ -55,6 +55,33 @@ def test_on_unhealthy_restart_restarts_the_replica(shared: Instance) -> None:
     assert "unhealthy: GET /health on port 8080 answered 503" in shared.zlayer("events", "lab").stdout
 
 
+SHORT_WAIT = """
+from zlayer.control.replicas import restart
+from zlayer.config import Config, RestartLimits
+import msgspec
+original = restart.RestartController.__init__
+def init(self, store, tables, cache, clock, config):
+    original(self, store, tables, cache, clock, msgspec.structs.replace(config, restart=RestartLimits(unhealthy_s=2.0)))
+restart.RestartController.__init__ = init
+"""
+
+
+def test_a_replica_that_stays_unhealthy_is_restarted_unless_the_file_forbids_it(node: Instance) -> None:
+    node.stop_server()
+    node.preparation = SHORT_WAIT
+    node.start()
+    kept = service(health=HEALTH | {"on_unhealthy": "eject"}, endpoints=[])
+    node.deploy(deployment("lab", echo=service(health=HEALTH), kept=kept))
+    for name in ("lab/kept", "lab/echo"):
+        make_sick(node, node.replicas(name)[0]["address4"], 503)
+        node.wait(lambda name=name: not node.replicas(name)[0]["is_ready"], "the failed check")
+    node.wait(
+        lambda: [(one["restarts"], one["is_ready"]) for one in node.replicas("lab/echo")] == [(1, True)], "a restart"
+    )
+    assert [(one["restarts"], one["health"]) for one in node.replicas("lab/kept")] == [(0, "unhealthy")]
+    assert "unhealthy for " in node.zlayer("events", "lab").stdout
+
+
 def test_a_crash_loop_backs_off_and_disturbs_no_other_service(shared: Instance) -> None:
     shared.deploy(deployment("shop", web=service("web:v1")))
     before = shared.replicas("shop/web")

@@ -7,7 +7,9 @@ import secrets
 import socket
 import ssl
 from collections.abc import AsyncIterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -16,10 +18,15 @@ from rig.node.dataplane.proxy import free_port
 
 from zlayer.api.listeners import join_app
 from zlayer.base.aio import supervise
+from zlayer.base.ca_bundles import split_certificates
+from zlayer.base.clock import WallClock
 from zlayer.base.paths import Paths
+from zlayer.client.address import transport_to_context
+from zlayer.client.contexts import Context, edit_contexts, read_contexts
 from zlayer.config import Config
 from zlayer.daemon.cluster.enrolment import EnrolmentService
 from zlayer.daemon.cluster.join import join_cluster
+from zlayer.daemon.cluster.membership import Membership
 from zlayer.daemon.cluster.shared_settings import write_cluster_records
 from zlayer.errors import (
     ConflictError,
@@ -142,6 +149,70 @@ async def test_the_certificate_of_a_new_node_authenticates_it(cluster: JoinableC
     server.load_cert_chain(cluster.folder / "server.pem", cluster.folder / "server.key")
     names = await asyncio.to_thread(_names_of_client, server, client)
     assert find_named_node(names, enrolment.cluster) == enrolment.node
+
+
+class LaterClock(WallClock):
+    """The clock of a worker after an absence. It does not sleep."""
+
+    def __init__(self, days: float) -> None:
+        self._offset_s = days * 86400.0
+
+    def now(self) -> float:
+        return super().now() + self._offset_s
+
+    async def sleep(self, seconds_s: float) -> None:
+        del seconds_s
+
+
+async def renew_after(cluster: JoinableCluster, enrolment: Enrolment, days: float) -> tuple[Enrolment, str]:
+    """Run one turn of a worker whose link refuses an expired certificate. Return its enrolment and its problem."""
+    paths, limits = Paths.of(cluster.config("web-2")), cluster.plane.config.certificates
+    write_enrolment(paths.enrolment, enrolment)
+    membership = Membership(enrolment, paths, LaterClock(days), limits, cluster.enrolling.join_port)
+    link = SimpleNamespace(certify=partial(cluster.enrolling.enrolments.renew, enrolment.node))
+    await membership.turn(link if days < 30 else None)
+    return read_enrolment(paths.enrolment), membership.problem
+
+
+async def test_a_certificate_is_renewed_daily(cluster: JoinableCluster) -> None:
+    enrolment = await cluster.join(await cluster.token())
+    assert await renew_after(cluster, enrolment, 0.5) == (enrolment, "")
+    assert (await renew_after(cluster, enrolment, 1))[0].key_pem != enrolment.key_pem
+
+
+async def test_a_worker_returns_with_an_expired_certificate_unless_it_was_removed(cluster: JoinableCluster) -> None:
+    enrolment = await cluster.join(await cluster.token())
+    returned, problem = await renew_after(cluster, enrolment, 400)
+    assert (returned.certificate_pem != enrolment.certificate_pem, problem) == (True, "")
+    await cluster.plane.tables.nodes.delete(enrolment.node)
+    await cluster.plane.cache.reached(await cluster.plane.store.revision())
+    refused, problem = await renew_after(cluster, returned, 400)
+    assert (refused, "it was removed" in problem, "zlayer join" in problem) == (returned, True, True)
+
+
+async def test_an_old_copy_of_a_workers_key_does_not_return(cluster: JoinableCluster) -> None:
+    first = newest = await cluster.join(await cluster.token())
+    for _ in range(2):
+        newest, _ = await renew_after(cluster, newest, 1)
+    await cluster.plane.cache.reached(await cluster.plane.store.revision())
+    refused, problem = await renew_after(cluster, first, 400)
+    assert (refused, "newer certificates" in problem) == (first, True)
+    assert (await renew_after(cluster, newest, 400))[1] == ""
+
+
+async def test_a_context_stores_the_next_ca(cluster: JoinableCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(cluster.folder))
+    certificates = cluster.plane.certificates
+    with edit_contexts() as contexts:
+        url = f"https://127.0.0.1:{cluster.enrolling.join_port}"
+        contexts.put("prod", Context(hosts=(url,), ca=(await certificates.authority()).certificate_pem, token="t"))
+    for _ in range(2):
+        successor_pem = split_certificates(await certificates.replace_authority())[0]
+    await cluster.token()
+    for _ in range(2):
+        transport = transport_to_context(read_contexts(), "prod")
+        (await asyncio.to_thread(transport.open, 60.0)).close()
+        assert read_contexts().get("prod") == Context(hosts=(url,), ca=successor_pem, token="t")
 
 
 def _request(key: Path) -> str:

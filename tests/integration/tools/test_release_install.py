@@ -7,6 +7,7 @@ import hashlib
 import http.server
 import json
 import os
+import shutil
 import subprocess
 import sys
 import threading
@@ -26,7 +27,7 @@ pytestmark = pytest.mark.root
 
 WITH_SYSTEMD = """mount -t tmpfs run /run
 mkdir -p /run/systemd/system /run/bin
-printf '#!/bin/sh\\n' >/run/bin/systemctl
+printf '#!/bin/sh\\n[ "$1" != is-active ] || echo active\\n' >/run/bin/systemctl
 chmod +x /run/bin/systemctl
 PATH=/run/bin:$PATH exec "$0" "$@"
 """
@@ -43,7 +44,7 @@ class Release:
         self.archive = write_release(self.folder, version, **content)
 
     def install(
-        self, *words: str, script: str = "", has_systemd: bool = False, **variables: str
+        self, *words: str, script: str = "", has_systemd: bool = False, starts: bool = False, **variables: str
     ) -> subprocess.CompletedProcess[str]:
         """Run install.sh without starting a service; `script` is piped into sh instead, as `curl | sh` does."""
         places = {"PREFIX": self.prefix, "LINK": self.link, "UNIT": self.unit}
@@ -51,7 +52,7 @@ class Release:
         argv = ["sh", "-s", "--"] if script else ["sh", str(self.folder / "install.sh")]
         within = ["unshare", "--mount", "sh", "-ec", WITH_SYSTEMD] if has_systemd else []
         return subprocess.run(
-            [*within, *argv, "--no-start", *words],
+            [*within, *argv, *(() if starts else ("--no-start",)), *words],
             input=script,
             env=environment,
             cwd=self.prefix.parent,
@@ -84,6 +85,31 @@ def test_a_release_from_a_disk_image_gets_its_unit_when_systemd_runs(tmp_path: P
     assert (release.install().returncode, release.unit.exists()) == (0, False)
     done = release.install(has_systemd=True)
     assert (done.returncode, done.stderr, release.unit.exists()) == (0, "", True)
+
+
+def upgrade(folder: Path, version: str, unit: str = "[Service]") -> Release:
+    release = Release(folder, version, program=f"case $* in *--unit) echo '{unit}';; esac")
+    done = release.install(has_systemd=True, starts=True)
+    assert (done.returncode, done.stderr) == (0, "")
+    return release
+
+
+def test_an_upgrade_renews_the_unit_unless_an_operator_has_edited_it(tmp_path: Path) -> None:
+    upgrade(tmp_path, "1.0.0", "[Service]\nRestartSec=1")
+    unit = upgrade(tmp_path, "1.1.0", "[Service]\nRestartSec=2").unit
+    assert unit.read_text() == "[Service]\nRestartSec=2\n"
+    unit.write_text("[Service]\nRestartSec=9\n")
+    upgrade(tmp_path, "1.2.0", "[Service]\nRestartSec=3")
+    assert unit.read_text() == "[Service]\nRestartSec=9\n"
+
+
+def test_an_upgrade_removes_old_releases_that_no_process_uses(tmp_path: Path) -> None:
+    prefix = upgrade(tmp_path, "1.0.0").prefix
+    (prefix / "notes").mkdir()
+    with subprocess.Popen([shutil.copy("/bin/cat", prefix / "1.0.0" / "bin")], stdin=subprocess.PIPE):
+        for version in ("1.1.0", "1.2.0", "1.3.0"):
+            upgrade(tmp_path, version)
+    assert sorted(path.name for path in prefix.iterdir()) == ["1.0.0", "1.2.0", "1.3.0", "notes", "previous"]
 
 
 def test_the_same_version_installed_by_pip_stays_as_it_is(tmp_path: Path) -> None:

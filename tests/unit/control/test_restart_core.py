@@ -3,11 +3,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zlayer.config import RestartLimits
+from zlayer.config import RestartLimits, SpecLimits
 from zlayer.control.replicas.restart_core import Restart, next_attempt
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView, ExitRecord
 from zlayer.model.deployment import ErrorPolicy, Health, ImageSpec, OnInitFailure, OnPanic, Service
 from zlayer.model.ids import AllocationId, NodeId
+from zlayer.spec import dump, parse
 
 LIMITS = RestartLimits()
 SERVICE = Service(name="web", image=ImageSpec(name="web:1"))
@@ -181,3 +182,51 @@ def test_a_reboot_right_after_the_start_is_no_crash() -> None:
     due = after(allocation, rebooted)
     assert due is not None
     assert (due.delay_s, due.allocation.failures, due.allocation.start_at) == (0.0, 2, 0.0)
+
+
+HANGS = msgspec.structs.replace(EXITED, phase="running", health="unhealthy", exit=None, unhealthy_since=100.0)
+HTTP = "endpoints: [{name: web, protocol: http, port: 80}]"
+TCP = "endpoints: [{name: db, protocol: tcp, port: 5432}]"
+VOLUME = "volumes: [{name: data, target: /data}]"
+
+
+def read(*fields: str) -> Service:
+    text = f"version: v1\ndeployment: shop\nservices:\n  web: {{image: {{name: 'web:1'}}, {', '.join(fields)}}}\n"
+    deployment = parse(text, source="shop.yaml", limits=SpecLimits()).require()
+    for form in ("yaml", "json"):
+        assert parse(dump(deployment, form), source="dump", limits=SpecLimits()).require() == deployment
+    return deployment.services["web"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_restarted"),
+    [
+        ((HTTP,), True),
+        ((HTTP, "health: {interval: 1s}"), True),
+        ((HTTP, "health: {check: {type: http, url: 'http://localhost/'}}"), True),
+        ((HTTP, "health: {on_unhealthy: null}"), True),
+        ((HTTP, VOLUME), True),
+        ((TCP,), True),
+        ((TCP, VOLUME), False),
+        ((HTTP, "health: {on_unhealthy: eject}"), False),
+    ],
+)
+def test_a_replica_that_stays_unhealthy_is_restarted_after_five_minutes(fields, is_restarted) -> None:
+    spec = read(*fields)
+    assert after(status=HANGS, now=399.0, spec=spec) is None
+    assert (after(status=HANGS, now=400.0, spec=spec) is not None) == is_restarted
+
+
+def test_a_replica_that_was_never_healthy_or_of_an_earlier_release_is_not_restarted() -> None:
+    spec = read(HTTP)
+    assert after(status=msgspec.structs.replace(HANGS, unhealthy_since=None), now=1e6, spec=spec) is None
+    earlier = msgspec.structs.replace(spec, health=msgspec.structs.replace(spec.health, restarts_late=None))
+    assert after(status=HANGS, now=1e6, spec=earlier) is None
+
+
+@pytest.mark.parametrize(("count", "worked_s", "wait_s"), [(1, 10.0, 600.0), (99, 10.0, 3600.0), (99, 3600.0, 300.0)])
+def test_the_wait_doubles_until_an_attempt_has_worked_for_an_hour(count, worked_s, wait_s) -> None:
+    allocation = msgspec.structs.replace(ALLOCATION, late_restarts=count)
+    status = msgspec.structs.replace(HANGS, started_at=10_000.0 - worked_s, unhealthy_since=10_000.0)
+    assert after(allocation, status, 10_000.0 + wait_s - 1, read(HTTP)) is None
+    assert after(allocation, status, 10_000.0 + wait_s, read(HTTP)) is not None

@@ -258,6 +258,7 @@ def services(draw: st.DrawFn, name: str) -> m.Service:
             on_unhealthy=st.sampled_from(["eject", "restart"]),
         )
     )
+    health = msgspec.structs.replace(health, restarts_late=health.on_unhealthy == "eject" and draw(st.booleans()))
     fields: dict[str, Any] = {}
     if rtype == "service":
         fields = {"scale": scale, "update": update, "health": health}

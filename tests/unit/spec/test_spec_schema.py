@@ -73,6 +73,8 @@ def test_declarations_and_records_have_the_same_fields(path: str, table: Table) 
         recorded -= {"for_cluster", "listen_address"}  # set by the file's `expose` and `listen`
     if table.record.__name__ == "Timeouts":
         recorded -= {"is_idle_written"}  # set by the file's `idle`
+    if table.record.__name__ == "Health":
+        recorded -= {"restarts_late"}  # set by the file's `on_unhealthy`
     if table.record.__name__ == "BasicAuth":
         recorded -= {"version", "digests"}  # set in the routing
     if table.record.__name__ == "ForwardAuth":

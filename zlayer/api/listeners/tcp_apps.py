@@ -15,7 +15,7 @@ from zlayer.base.clock import Clock
 from zlayer.base.metrics import encode_metrics
 from zlayer.errors import NotFoundError, ZlayerError
 from zlayer.model.api import NodeView
-from zlayer.model.cluster import CA_PATH, JOIN_PATH
+from zlayer.model.cluster import CA_PATH, JOIN_PATH, RETURN_PATH
 
 Scope: TypeAlias = dict[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[Any]]
@@ -42,7 +42,7 @@ class TcpApi:
         return self._api.respond_without_route(scope) if self._is_for_api(scope) else None  # type: ignore[arg-type]
 
     def _is_for_api(self, scope: Scope) -> bool:
-        if scope["path"] in (CA_PATH, JOIN_PATH):
+        if scope["path"] in (CA_PATH, JOIN_PATH, RETURN_PATH):
             return False
         hosts = self._hosts()
         return "" in hosts or _without_ipv6_prefix((scope.get("server") or ("",))[0]) in hosts

@@ -90,6 +90,12 @@ def add(name: str, source: tuple[str, ...], ca: str | None, is_used: bool, provi
     if _must_sign_in(context):
         context = _sign_in(context, provider)
     _save(name, context, is_used=is_used)
+    _print_end(None if context.is_signed_in else context.expires_at)
+
+
+def _print_end(expires_at: float | None) -> None:
+    if expires_at:
+        click.echo(f"The key ends at {format_local_time(expires_at)}; `zlayer ctx invite --ttl` sets that.", err=True)
 
 
 @ctx.command("sign-in", epilog=see_also("ctx sign-in"))
@@ -165,6 +171,7 @@ def invite(
         expires_at=view.expires_at or None,
     )
     click.echo(f"Type this on the laptop, which must reach {' or '.join(places)}. Its key: {view.id}", err=True)
+    _print_end(view.expires_at)
     click.echo(f"zlayer ctx add {context_name} {write_invitation(invitation)}")
 
 

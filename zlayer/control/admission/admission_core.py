@@ -153,11 +153,14 @@ def carry_over(spec: Deployment, before: Deployment | None) -> Deployment:
 
 
 def _without_new_default(service: Service, current: Service) -> Service:
-    """Return the service without `health.first_request` if nothing else has changed. Earlier releases stored no such
-    field, and a file that they deployed must not count as a change."""
-    if not service.health.first_request or current.health.first_request is not None:
-        return service
-    earlier = msgspec.structs.replace(service, health=msgspec.structs.replace(service.health, first_request=None))
+    """Return the service without the defaults of `health` that the release which stored `current` did not have, if
+    nothing else has changed: a file that it deployed must not count as a change."""
+    health = service.health
+    if health.first_request and current.health.first_request is None:
+        health = msgspec.structs.replace(health, first_request=None)
+    if current.health.restarts_late is None:
+        health = msgspec.structs.replace(health, restarts_late=None)
+    earlier = msgspec.structs.replace(service, health=health)
     return earlier if msgspec.structs.replace(earlier, secrets=current.secrets) == current else service
 
 

@@ -112,7 +112,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Monitors": "agents paths",
         "FixedScale": "replicas",
         "Dependency": "service condition timeout_s on_timeout",
-        "Health": "start_grace_s interval_s timeout_s retries check on_unhealthy first_request",
+        "Health": "start_grace_s interval_s timeout_s retries check on_unhealthy first_request restarts_late",
         "TcpCheck": "port",
         "HttpCheck": "url expect_status",
         "CommandCheck": "argv",

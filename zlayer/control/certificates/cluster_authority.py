@@ -38,7 +38,7 @@ from zlayer.store import AUTHORITY, TICKETS, Election, Tables
 log = logging.getLogger(__name__)
 
 CA_NAME = "zlayer cluster CA"
-REPLACED_CA_TRUST_S = 90 * 86400.0  # a replaced CA stays trusted so long; nodes renew their certificates within 20 days
+REPLACED_CA_TRUST_S = 90 * 86400.0  # a CA that an operator has replaced stays trusted so long
 REPLACE_CA_AFTER_S = CA_LIFE_S - 365 * 86400.0  # the CA is replaced a year before it expires
 SELF_SIGNED: Final = "self-signed"
 
@@ -86,10 +86,10 @@ class ClusterAuthority:
         """Replace the CA a year before it expires, so that its clients have a year to learn of the new one."""
         stored = await self._tables.authority.get(AUTHORITY)
         if stored.value is not None and self._clock.now() - stored.value.made_at >= REPLACE_CA_AFTER_S:
-            await self.replace()
+            await self.replace(trust_s=CA_LIFE_S)
 
-    async def replace(self) -> Authority:
-        """Replace the CA that signs new certificates. The old CA stays trusted for REPLACED_CA_TRUST_S, and a
+    async def replace(self, trust_s: float = REPLACED_CA_TRUST_S) -> Authority:
+        """Replace the CA that signs new certificates. The old CA stays trusted for `trust_s` or until it expires, and a
         cross-signed certificate (`bridge_pem`) makes the new CA valid for clients that trust only the old one.
         Raises SealError."""
         while True:
@@ -98,16 +98,19 @@ class ClusterAuthority:
                 continue
             now = self._clock.now()
             certificate_pem, key = create_authority(CA_NAME, now)
-            replaced = EarlierAuthority(
-                certificate_pem=old.certificate_pem,
-                bridge_pem=old.sign_successor(certificate_pem, now=now),
-                until=now + REPLACED_CA_TRUST_S,
-            )
+            earlier = tuple(authority for authority in stored.value.earlier if authority.until > now)
+            until = min(now + trust_s, inspect_chain(old.certificate_pem).not_after)
+            if until > now:  # an expired CA cannot sign its successor
+                bridge_pem = old.sign_successor(certificate_pem, now=now)
+                earlier = (
+                    EarlierAuthority(certificate_pem=old.certificate_pem, bridge_pem=bridge_pem, until=until),
+                    *earlier,
+                )
             record = AuthorityRecord(
                 certificate_pem=certificate_pem,
                 key=self._sealer.seal(key, place_of(self._tables.authority.store_key(AUTHORITY), "key")),
                 made_at=now,
-                earlier=(replaced, *(authority for authority in stored.value.earlier if authority.until > now)),
+                earlier=earlier,
             )
             if await self._tables.authority.put(AUTHORITY, record, if_revision=stored.mod_revision):
                 log.warning("cluster CA replaced", extra={"fingerprint": inspect_chain(certificate_pem).fingerprint})

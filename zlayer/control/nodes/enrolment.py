@@ -2,6 +2,7 @@
 addresses, and its sealing key is stored."""
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 
@@ -20,8 +21,16 @@ from zlayer.control.nodes.enrolment_core import (
     rejoined_node,
 )
 from zlayer.control.nodes.join_tokens import JoinTokens
-from zlayer.errors import InvalidError, JoinRefusedError
-from zlayer.model.cluster import ClusterSettings, Enrolment, JoinRequest, JoinsRecord, MemberInvitation, NodeKeyRecord
+from zlayer.errors import InvalidError, JoinRefusedError, StoreError
+from zlayer.model.cluster import (
+    ClusterSettings,
+    Enrolment,
+    JoinRequest,
+    JoinsRecord,
+    MemberInvitation,
+    NodeKeyRecord,
+    ReturnRequest,
+)
 from zlayer.model.editions import FIRST_EDITION
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeRecord
@@ -115,6 +124,38 @@ class Enrolments:
             member=member,
         )
 
+    async def renew(self, node: NodeId, request_pem: str) -> str:
+        """Return a new certificate for a worker, and note its key for `readmit`. Raises InvalidError, SealError."""
+        chain_pem, key = await self.certify(node, request_pem), requested_fingerprint(request_pem)
+        with contextlib.suppress(StoreError):  # a full disk must not let the certificate expire
+            stored = await self._tables.node_keys.get(node)
+            if stored.value is not None:
+                keys = tuple(dict.fromkeys((key, *stored.value.certified_keys)))[:2]  # the answer may be lost
+                record = msgspec.structs.replace(stored.value, certified_keys=keys)
+                await self._tables.node_keys.put(node, record, if_revision=stored.mod_revision)
+        return chain_pem
+
+    async def readmit(self, request: ReturnRequest) -> str:
+        """Return a new certificate for a worker that was not removed, and that still has the key of its last one.
+
+        Raises JoinRefusedError, InvalidError, SealError.
+        """
+        stored, request_pem = self._changes.read(), request.certificate_request_pem
+        cluster = stored.find(self._tables.identity, CLUSTER).value
+        assert cluster is not None  # noqa: S101  # written at each start
+        former_id = find_former_node((await self._authority()).trusted_pem, request.former_pem, request_pem, cluster.id)
+        node = stored.find(self._tables.nodes, former_id).value if former_id is not None else None
+        keys = stored.find(self._tables.node_keys, node.id).value if node is not None else None
+        if node is None or node.role != "worker" or keys is None:
+            why = "it was removed, or the cluster's CA was replaced meanwhile"
+        elif keys.certified_keys and requested_fingerprint(request_pem) not in keys.certified_keys:
+            why = "the node has got newer certificates since"
+        else:
+            log.info("node returns with an expired certificate", extra={"node": node.name, "id": node.id})
+            return await self.renew(node.id, request_pem)
+        fix = "`zlayer token create` on a server, then `zlayer join TOKEN` on this machine"
+        raise JoinRefusedError(f"the node's expired certificate is not renewed: {why}", fix=fix)
+
     async def certify(self, node: NodeId, request_pem: str, *, is_server: bool = False) -> str:
         """Return a new certificate for a node, followed by that of the CA. Raises InvalidError, SealError."""
         cluster = self._changes.read().find(self._tables.identity, CLUSTER).value
@@ -171,7 +212,9 @@ class Enrolments:
         node = msgspec.structs.replace(node, mesh_key=request.mesh_key, mesh_endpoints=request.mesh_endpoints)
         used = msgspec.structs.replace(token.value, used_at=stored.now, used_by=node.id, used_key=machine_key)
         place = place_of(tables.node_keys.store_key(node.id), "key")
-        key = NodeKeyRecord(key=self._sealer.seal(request.sealing_key, place), made_at=stored.now)
+        key = NodeKeyRecord(
+            key=self._sealer.seal(request.sealing_key, place), made_at=stored.now, certified_keys=(machine_key,)
+        )
         why = f"{node.name}: joined by a token of {used.by or 'an operator'}"
         return Change(
             answer=node,

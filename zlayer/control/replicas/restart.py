@@ -1,6 +1,7 @@
 """Writes the next attempt of allocations whose attempt has ended, as restart_core decides, guarded by their records."""
 
 import logging
+import math
 from collections.abc import Sequence
 
 import msgspec
@@ -9,7 +10,7 @@ from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.control.replicas.dependencies import DependencyGates
-from zlayer.control.replicas.restart_core import Restart, next_attempt
+from zlayer.control.replicas.restart_core import Restart, late_restart_at, next_attempt
 from zlayer.model.allocation import Allocation, AllocationView
 from zlayer.model.deployment import Service
 from zlayer.model.records import Level, decided
@@ -22,7 +23,7 @@ _RUNNING_STATES = {("running", "healthy"), ("running", "starting"), ("running", 
 
 
 class RestartController:
-    """The loop that restarts replicas. It has no timer, since nodes start each attempt at its `start_at`."""
+    """The loop that restarts replicas. Nodes start each attempt at its `start_at`."""
 
     def __init__(self, store: Store, tables: Tables, cache: WatchCache, clock: Clock, config: Config) -> None:
         """`store` must be the store of `tables`."""
@@ -32,12 +33,14 @@ class RestartController:
         self._config = config
         self._gates = DependencyGates(tables, cache, clock)
         self._checked: dict[tuple[str, str], object] = {}  # by service: the records for which no restart was due
+        self._due_at: dict[tuple[str, str], float] = {}  # by service: when an unhealthy replica is restarted
         self._changed: Wakeup = cache.changed(tables.status, tables.allocations, tables.deployments, tables.rollouts)
 
     async def turn(self) -> None:
-        """Restart the replicas that are due, then wait for a changed record."""
+        """Restart the replicas that are due, then wait for a changed record or the next restart."""
         await self.run_once()
-        await self._changed.wait()
+        due_in_s = min(self._due_at.values(), default=math.inf) - self._clock.now()
+        await self._changed.wait(None if due_in_s == math.inf else max(due_in_s, self._config.restart.first_s))
 
     async def run_once(self) -> None:
         """Write the next attempt of every allocation whose attempt has ended. Containers of runs are restarted by
@@ -45,14 +48,20 @@ class RestartController:
         if self._cache.is_stale:
             return
         tables, checked, self._checked = self._tables, self._checked, {}
+        due_at, self._due_at, now = self._due_at, {}, self._clock.now()
         deployments, rollouts = self._cache.snapshot(tables.deployments), self._cache.snapshot(tables.rollouts)
         for key, views in replica_views(self._cache, tables).items():
             records = views, deployments.get(key[:1]), rollouts.get(key)
-            if checked.get(key) != records:
-                await self._restart_ended(views)
+            next_at = due_at.get(key, math.inf)
+            if checked.get(key) != records or next_at <= now:
+                next_at = await self._restart_ended(views)
+            if next_at < math.inf:
+                self._due_at[key] = next_at
             self._checked[key] = records  # if a restart was written, the records differ in the next turn
 
-    async def _restart_ended(self, views: Sequence[AllocationView]) -> None:
+    async def _restart_ended(self, views: Sequence[AllocationView]) -> float:
+        """Write the attempts that are due, and return when the next one is; infinity: not without a change."""
+        next_at = math.inf
         for view in views:
             allocation = view.allocation
             if view.status is not None and view.status.attempt > allocation.attempt:
@@ -66,6 +75,8 @@ class RestartController:
             now = self._clock.now()
             restart = next_attempt(view, service, now, self._config.restart, deployed_at=self._deployed_at(allocation))
             if restart is None:
+                due_at = late_restart_at(view, service, self._config.restart)
+                next_at = min(next_at, due_at) if due_at is not None and due_at > now else next_at
                 continue
             restart = self._check_dependencies(restart, service, now)
             when = f"in {restart.delay_s:g} s" if restart.delay_s else "at once"
@@ -81,6 +92,7 @@ class RestartController:
                     "allocation restarts",
                     extra={"allocation": allocation.id, "attempt": restart.allocation.attempt, "why": restart.why},
                 )
+        return next_at
 
     async def _adopt_attempt(self, view: AllocationView, attempt: int) -> None:
         """Record the attempt that the node reports. It is later than the stored one when the state was restored from a

@@ -6,6 +6,8 @@ the delay starts again at `first_s`. The first delay is skipped for a container 
 single crash is no loop. The exit code does not matter, since a service is meant to keep running. The node stops an
 attempt as soon as it sees a later one.
 
+Without `on_unhealthy`, a replica that was healthy gets `unhealthy_s` to recover before its restart.
+
 A service may declare that a process that exited stays stopped (`on_panic: shutdown`), or that a replica stays stopped
 after a failed init step (`on_init_failure: fail`), until a user deploys or restarts the service.
 
@@ -16,9 +18,11 @@ that removes every container at once does not keep the machine busy; after a reb
 
 import msgspec
 
+from zlayer.base.units import format_rounded_duration
 from zlayer.config import RestartLimits
 from zlayer.model.allocation import BY_THE_MACHINE, Allocation, AllocationStatus, AllocationView
 from zlayer.model.deployment import Service
+from zlayer.model.storage.host_folders import data_volume_names
 
 _MAX_DOUBLINGS = 16  # stays below any cap; higher powers of two would overflow the float
 
@@ -66,6 +70,13 @@ def next_attempt(
     elif _must_restart(status, service):
         by_machine, ended_at = False, now
         why = f"unhealthy: {status.message}" if status.message else "unhealthy"
+    elif (due_at := late_restart_at(view, service, limits)) is not None and due_at <= now:
+        late_restarts = _count_late_restarts(allocation, status, limits) + 1
+        updated = msgspec.structs.replace(
+            allocation, attempt=allocation.attempt + 1, start_at=0.0, late_restarts=late_restarts
+        )
+        for_s = format_rounded_duration(now - (status.unhealthy_since or now))
+        return Restart(updated, f"unhealthy for {for_s}: {status.message}", 0.0)
     else:
         return None
     ran_s = ended_at - status.started_at if status.started_at is not None else 0.0
@@ -84,6 +95,26 @@ def next_attempt(
         allocation, attempt=allocation.attempt + 1, start_at=start_at, failures=failures + 1
     )
     return Restart(updated, why, delay_s)
+
+
+def late_restart_at(view: AllocationView, service: Service, limits: RestartLimits) -> float | None:
+    """Return when an unhealthy replica without `on_unhealthy` is restarted; None: never."""
+    status = view.status
+    if status is None or status.unhealthy_since is None or not service.health.restarts_late:
+        return None
+    if view.silent_since is not None:  # the replica may have recovered since its node's last report
+        return None
+    has_data = status.keeps_data or service.writes_to_host or bool(data_volume_names(service))
+    if has_data and not any(endpoint.is_http for endpoint in service.endpoints):  # a database may be recovering
+        return None
+    doublings = min(_count_late_restarts(view.allocation, status, limits), _MAX_DOUBLINGS)
+    return status.unhealthy_since + min(limits.unhealthy_s * 2.0**doublings, limits.unhealthy_cap_s)
+
+
+def _count_late_restarts(allocation: Allocation, status: AllocationStatus, limits: RestartLimits) -> int:
+    """Return the earlier restarts that count for the back-off: none if this attempt had worked for long."""
+    worked_s = (status.unhealthy_since or 0.0) - (status.started_at or 0.0)
+    return 0 if worked_s >= limits.unhealthy_cap_s else allocation.late_restarts
 
 
 def _must_restart(status: AllocationStatus, service: Service) -> bool:

@@ -80,7 +80,7 @@ class EnrolmentService:
         async def authority_pem() -> str:
             return (await authority()).trusted_pem
 
-        self.join_app = JoinApp(self.enrolments.join, authority_pem)
+        self.join_app = JoinApp(self.enrolments.join, authority_pem, self.enrolments.readmit)
         self.listener = TcpListener(
             "join",
             self.join_app,

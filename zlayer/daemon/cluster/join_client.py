@@ -1,17 +1,18 @@
-"""The HTTPS call by which a machine joins a cluster. The only proof of the server's identity is the CA fingerprint in
-the join token."""
+"""The HTTPS calls by which a machine joins a cluster, or returns to it. When it joins, the only proof of the server's
+identity is the CA fingerprint in the join token."""
 
 import contextlib
 import http.client
 import socket
 import ssl
+from collections.abc import Sequence
 
 import msgspec
 
 from zlayer.base.ca_bundles import split_certificates
 from zlayer.errors import JoinRefusedError, UnreachableError, ZlayerError
 from zlayer.model.api import Problem
-from zlayer.model.cluster import CA_PATH, JOIN_PATH, LINK_NAME, Enrolment, JoinRequest
+from zlayer.model.cluster import CA_PATH, JOIN_PATH, LINK_NAME, RETURN_PATH, Enrolment, JoinRequest, ReturnRequest
 from zlayer.security.keys import JoinToken, fingerprint_of
 
 CONNECT_S = 5.0
@@ -41,6 +42,21 @@ def ask_to_join(token: JoinToken, request: JoinRequest) -> Enrolment:
         why="; ".join(reasons) or "the token names none",
         fix="open its port 3669/tcp for this machine, or start its `zlayer serve` with --advertise ADDRESS and make "
         "another token",
+    )
+
+
+def ask_to_return(servers: Sequence[str], authority_pem: str, request: ReturnRequest) -> str:
+    """Return a new certificate from one of the servers. Blocks. Raises JoinRefusedError, UnreachableError."""
+    reasons, trusted = [], ssl.create_default_context(cadata=authority_pem)
+    for server in servers:
+        try:
+            return _call(server, trusted, "POST", RETURN_PATH, msgspec.json.encode(request)).decode()
+        except (OSError, http.client.HTTPException, ValueError, UnreachableError) as exc:
+            reasons.append(f"{server}: {getattr(exc, 'strerror', None) or str(exc) or type(exc).__name__}")
+    raise UnreachableError(
+        "no server renews the node's expired certificate",
+        why="; ".join(reasons),
+        fix="open port 3669/tcp of a server for this machine, or join again",
     )
 
 

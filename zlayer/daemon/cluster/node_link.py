@@ -78,7 +78,7 @@ class ClusterMembers:
         return rewrap
 
     async def certify(self, node: NodeId, request_pem: str) -> str:
-        return await self._enrolments.certify(node, request_pem)
+        return await self._enrolments.renew(node, request_pem)
 
     async def given_image(self, reference: str, policy: PullPolicy, secret: str) -> ServerImage | None:
         async def login() -> Credential:

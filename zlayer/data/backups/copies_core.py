@@ -124,7 +124,7 @@ def started_deployment(name: str, spec: Service, *, proven_by: str, source: str)
         env=spec.env,
         files=spec.files,
         init=Init(steps=tuple(step for step in spec.init.steps if isinstance(step.action, RunCommand))),
-        health=msgspec.structs.replace(spec.health, on_unhealthy="eject"),
+        health=msgspec.structs.replace(spec.health, on_unhealthy="eject", restarts_late=False),
         update=Update(healthy_deadline_s=2 * spec.update.healthy_deadline_s),  # the proof decides, not the rollout
         stop=msgspec.structs.replace(spec.stop, grace_s=0.0, drain_s=0.0),
         extra_hosts=own,

@@ -10,6 +10,7 @@ from zlayer.node.dataplane.ring import Event
 from zlayer.node.dataplane.supervisor import binary_path
 from zlayer.node.dataplane.views import proxy_requests, proxy_status, proxy_top, record_history
 from zlayer.node.dataplane.watcher import NamedSpan
+from zlayer.node.dataplane.worker_checks import WorkerChecks
 
 __all__ = [
     "PHASES",
@@ -18,6 +19,7 @@ __all__ = [
     "Event",
     "NamedSpan",
     "Request",
+    "WorkerChecks",
     "WorkerLimits",
     "binary_path",
     "proxy_requests",

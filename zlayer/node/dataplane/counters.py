@@ -223,6 +223,18 @@ class Counters:
         offset = 8 * layout.COUNTERS_THREAD_FIELDS.index("held_open")
         return sum(self._words(base + offset, 1)[0] for base in self._thread_bases())
 
+    def serving_turns(self) -> tuple[int, int, tuple[int, ...]]:
+        """Return the serving worker's pid and start ticks, and the turns of each of its threads; pid 0: none serves."""
+        head, offset = self._head, 8 * layout.COUNTERS_THREAD_FIELDS.index("loop_turns")
+        for index in range(head["lanes"]):
+            words = self._words(head["lanes_offset"] + index * head["lane_stride"], len(layout.COUNTERS_LANE_FIELDS))
+            lane = dict(zip(layout.COUNTERS_LANE_FIELDS, words, strict=True))
+            if lane["state"] == layout.LANE_SERVING:
+                blocks = range(lane["first_block"], lane["first_block"] + lane["blocks"])
+                bases = (head["threads_offset"] + block * head["thread_stride"] for block in blocks)
+                return lane["pid"], lane["start_ticks"], tuple(self._words(base + offset, 1)[0] for base in bases)
+        return 0, 0, ()
+
     def connect_times(self) -> Histogram:
         """Return how long connecting to backends took, over all backends."""
         return _histogram(self._sum(layout.COUNTERS_THREAD_FIELDS, 0, None), "connect")

@@ -8,7 +8,7 @@ import asyncio
 import hashlib
 import logging
 import os
-import signal
+import re
 from pathlib import Path
 
 from zlayer.config import ProxyLimits
@@ -22,6 +22,7 @@ HELLO_TIMEOUT_S = 2.0
 WORKER_START_TIMEOUT_S = 15.0  # above the 10 s that the supervisor waits for a new worker
 BUSY_RETRY_S = 0.2
 CHUNK_BYTES = 1 << 16
+_DELETED_LIBRARY = re.compile(r" (\d+) +/(?:.*/)?([^/\n]+\.so[^/\n]*) \(deleted\)$", re.MULTILINE)
 
 
 def is_other_executable(pid: int, executable: Path) -> bool:
@@ -34,6 +35,20 @@ def is_other_executable(pid: int, executable: Path) -> bool:
         return ours.st_size != theirs.st_size or _digest(executable) != _digest(running)
     except FileNotFoundError:
         return False
+
+
+def replaced_libraries(pid: int) -> frozenset[tuple[str, str]]:
+    """Return name and inode of the shared libraries that `pid` maps although their files were deleted, as an update of
+    a package does (proc_pid_maps(5)). Empty for a process that has exited."""
+    try:
+        maps = Path(f"/proc/{pid}/maps").read_text(errors="replace")
+    except (FileNotFoundError, ProcessLookupError):
+        return frozenset()
+    return frozenset((name, inode) for inode, name in _DELETED_LIBRARY.findall(maps))
+
+
+def _needs_restart(pid: int, executable: Path) -> bool:
+    return is_other_executable(pid, executable) or bool(replaced_libraries(pid))
 
 
 def _digest(path: Path) -> bytes:
@@ -75,7 +90,7 @@ async def upgrade(
     The old worker gets `grace_s` to finish its requests. Raises DataPlaneError; the old worker then keeps serving.
     """
     reply = await _hello(folder)
-    if await asyncio.to_thread(is_other_executable, reply.supervisor_pid, executable):
+    if await asyncio.to_thread(_needs_restart, reply.supervisor_pid, executable):
         await _replace_supervisor(folder, reply, executable, settings)
     deadline = asyncio.get_running_loop().time() + WORKER_START_TIMEOUT_S
     while True:
@@ -104,7 +119,7 @@ async def _replace_supervisor(folder: Path, old_reply: Reply, executable: Path, 
         )
     except DataPlaneTooOldError:
         log.warning("the keeper cannot be replaced in place, ending it", extra={"pid": old_reply.supervisor_pid})
-        _kill_supervisor(old_reply)
+        supervisor.kill(old_reply.supervisor_pid, old_reply.supervisor_start_ticks)  # its worker keeps serving
         _, descriptor = await supervisor.find_or_start(folder, settings)
         os.close(descriptor)
         return
@@ -113,14 +128,6 @@ async def _replace_supervisor(folder: Path, old_reply: Reply, executable: Path, 
         raise DataPlaneError(
             "the data plane's supervisor did not start the new executable", fix="read keeper.log beside its socket"
         )
-
-
-def _kill_supervisor(reply: Reply) -> None:
-    """Kill the supervisor. Its worker keeps serving; the next caller that needs a supervisor starts one."""
-    pidfd = supervisor.open_pidfd(reply.supervisor_pid, reply.supervisor_start_ticks)
-    if pidfd is not None:
-        signal.pidfd_send_signal(pidfd, signal.SIGKILL)
-        os.close(pidfd)
 
 
 async def _hello(folder: Path) -> Reply:

@@ -199,6 +199,15 @@ class DataPlane:
         os.close(descriptor)
         return reply
 
+    def report(self, kind: str, text: str) -> None:
+        """Record a warning as an event of the node."""
+        self._tell(kind, text, "warning")
+
+    def kill_supervisor(self) -> None:
+        """Kill a supervisor that does not answer; `watch` starts another."""
+        if self._reply is not None:
+            supervisor.kill(self._reply.supervisor_pid, self._reply.supervisor_start_ticks)
+
     def close(self) -> None:
         """Close counters, ring and flight recorder. The data plane keeps running."""
         self._drop_counters()

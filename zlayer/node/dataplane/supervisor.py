@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import logging
 import os
+import signal
 import subprocess
 from pathlib import Path
 
@@ -136,6 +137,15 @@ def open_pidfd(pid: int, start_ticks: int) -> int | None:
         os.close(pidfd)
         return None
     return pidfd
+
+
+def kill(pid: int, start_ticks: int) -> None:
+    """Kill exactly this process, unless it has exited."""
+    pidfd = open_pidfd(pid, start_ticks)
+    if pidfd is not None:
+        with contextlib.suppress(ProcessLookupError):
+            signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+        os.close(pidfd)
 
 
 def _log_end(folder: Path) -> str:

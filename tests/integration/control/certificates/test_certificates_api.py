@@ -1,10 +1,14 @@
 """Certificates through the API and the command line."""
 
+import time
 from pathlib import Path
+from types import SimpleNamespace
 
+import pytest
 from rig.control.control_plane import CONFIG, ControlPlane, serving
 
 from zlayer.base.ca_bundles import split_certificates
+from zlayer.control.certificates.cluster_authority import ClusterAuthority
 from zlayer.security.keys import Authority, create_authority
 
 SECURE = """\
@@ -92,6 +96,19 @@ async def test_a_manually_added_certificate_cannot_be_renewed_by_acme(tmp_path: 
         assert "add a newer one: zlayer certificate add" in renewed.err
         revoked = await api.zlayer("certificate", "revoke", "shop", "--yes")
         assert revoked.code == 1
+
+
+@pytest.mark.parametrize(("years", "trusted"), [(9.5, 2), (11, 1)])
+async def test_an_old_ca_is_replaced_and_trusted_until_it_expires(tmp_path: Path, years: float, trusted: int) -> None:
+    async with serving(tmp_path, CONFIG) as plane:
+        first = await plane.certificates.authority()
+        later = SimpleNamespace(now=lambda: time.time() + years * 365 * 86400)
+        authority = ClusterAuthority(plane.tables, plane.certificates.sealer, None, later, CONFIG.certificates)
+        await authority.replace_before_expiry()
+        years += 0.4
+        current = await authority.authority()
+        assert current.certificate_pem != first.certificate_pem
+        assert current.trusted_pem.count("BEGIN CERTIFICATE") == trusted
 
 
 async def test_the_ca_certificate_and_metrics_can_be_read(tmp_path: Path) -> None:

@@ -470,9 +470,13 @@ class Replica:
             self._record.note_event(progress.state, progress.message, level)
         elif (before.health, progress.state) == ("healthy", "starting"):
             self._record.note_event("unhealthy", progress.message, "warning")
+        unhealthy_since = before.unhealthy_since if before.health == "unhealthy" else None
+        if (before.health, progress.state) == ("healthy", "unhealthy"):
+            unhealthy_since = self._services.clock.now()
         try:
             await self._record.change(
                 health=progress.state,
+                unhealthy_since=unhealthy_since,
                 healthy_since=progress.healthy_since,
                 is_unconfirmed=progress.is_unconfirmed,
                 answer=answer,

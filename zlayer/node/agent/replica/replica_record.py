@@ -104,6 +104,7 @@ class ReplicaRecord:
             prepared=self.is_prepared and state.phase == "pulling",
             started_at=state.started_at,
             healthy_since=state.healthy_since if is_running else None,
+            unhealthy_since=state.unhealthy_since if is_running and state.health == "unhealthy" else None,
             exit=state.exit,
             last_exit=state.last_exit,
             message=state.message,

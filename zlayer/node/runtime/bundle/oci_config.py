@@ -57,7 +57,14 @@ ALL_CAPABILITIES = (
 )  # the capabilities of capabilities(7); those that this process lacks are left out later
 NO_LIMIT = 2**64 - 1  # RLIM_INFINITY
 # Allows port 80 without root, in the container's own network namespace only
-CONTAINER_SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0"}
+CONTAINER_SYSCTLS = {
+    "net.ipv4.ip_unprivileged_port_start": "0",
+    # A database releases the locks of a client whose machine was lost after 40 s, instead of the kernel's 131 minutes.
+    # These apply to sockets with SO_KEEPALIVE (tcp(7)), which database servers set.
+    "net.ipv4.tcp_keepalive_time": "15",
+    "net.ipv4.tcp_keepalive_intvl": "5",
+    "net.ipv4.tcp_keepalive_probes": "5",
+}
 
 
 class HostFacts(msgspec.Struct, frozen=True):
