@@ -16,6 +16,8 @@ from typing import BinaryIO
 
 import msgspec
 
+from zlayer.base import oom_scores
+from zlayer.base.files import write_small_file
 from zlayer.errors import MissingToolError, ProcessFailedError
 
 OUTPUT_CAP_BYTES = 1 << 20  # further output is discarded; a tool that prints more is broken
@@ -50,8 +52,13 @@ class Child:
         cwd: Path | None = None,
         pass_fds: Sequence[int] = (),
         start_new_session: bool = True,
+        is_vital: bool = False,
     ) -> None:
-        """Start the process. Raises OSError, for example FileNotFoundError when the program does not exist."""
+        """Start the process. Raises OSError, for example FileNotFoundError when the program does not exist.
+
+        When memory runs out, the kernel kills it before any service, unless it `is_vital`: services or alarms depend on
+        it or on its children.
+        """
         self._popen = subprocess.Popen(
             list(argv),
             stdin=stdin,
@@ -63,6 +70,9 @@ class Child:
             start_new_session=start_new_session,
         )
         self.pid = self._popen.pid
+        if not is_vital:
+            with contextlib.suppress(OSError):  # it has exited
+                write_small_file(f"/proc/{self.pid}/oom_score_adj", b"%d" % oom_scores.YIELDING)
         self._over = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._descriptor = os.pidfd_open(self.pid)  # the child is not reaped yet, so its PID cannot have been reused
@@ -99,6 +109,7 @@ async def run(
     stdin: bytes = b"",
     pass_fds: Sequence[int] = (),
     fix: str = "",
+    is_vital: bool = False,
 ) -> Finished:
     """Run a short-lived tool, and return its exit code and output (each stream is cut at 1 MiB).
 
@@ -112,7 +123,13 @@ async def run(
         try:
             input_descriptor = _create_input(stdin, stack)
             child = Child(
-                argv, stdin=input_descriptor, stdout=out.writer, stderr=err.writer, env=env, pass_fds=pass_fds
+                argv,
+                stdin=input_descriptor,
+                stdout=out.writer,
+                stderr=err.writer,
+                env=env,
+                pass_fds=pass_fds,
+                is_vital=is_vital,
             )
         except FileNotFoundError as exc:
             raise MissingToolError(f"{argv[0]} is not installed", fix="zlayer setup") from exc
