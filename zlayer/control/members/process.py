@@ -100,7 +100,7 @@ class MemberProcess:
         token = secrets.token_hex(8) if len(record.began_with) <= 1 else ""
         argv = build_command(program, self._files, record, self._limits, token=token, is_forced=is_forced)
         shell_command = ["sh", "-c", _START_IN_BACKGROUND, str(self._files.log), str(self._files.pid), *argv]
-        await run(shell_command, timeout_s=START_S, env=_environment())
+        await run(shell_command, timeout_s=START_S, env=_environment(), is_vital=True)
         log.info("etcd started", extra={"pid": self._pid(), "program": program.path})
         return True
 

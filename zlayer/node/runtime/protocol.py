@@ -90,6 +90,7 @@ class ContainerSpec(msgspec.Struct, frozen=True, kw_only=True):
     # The host's user id for the container's root; `netns` must belong to that user namespace. None: no user namespace
     first_user_id: int | None = None
     privileged: bool = False  # all privileges of zlayer's own process
+    oom_score_adj: int = 0  # see base/oom_scores.py
 
 
 class ResourceLimits(msgspec.Struct, frozen=True, kw_only=True):

@@ -83,7 +83,9 @@ async def _run_child(request: ChildRequest) -> process.Finished:
     if trusted := authorities.cafile or authorities.capath:
         env["REQUESTS_CA_BUNDLE"] = trusted  # else the library trusts the CAs that it contains, not the machine's
     argv = [sys.executable, "-I", "-m", CHILD]
-    return await process.run(argv, timeout_s=CHILD_TIMEOUT_S, env=env, check=False, stdin=msgspec.json.encode(request))
+    return await process.run(
+        argv, timeout_s=CHILD_TIMEOUT_S, env=env, check=False, stdin=msgspec.json.encode(request), is_vital=True
+    )
 
 
 async def _request(url: str, message: Message | None) -> str:

@@ -28,7 +28,7 @@ _GENERATION_TIMEOUT_S = 1.0
 async def load(text: str, *, timeout_s: float) -> None:
     """Apply the rules in one transaction. Calls must not overlap. Raises ProcessFailedError, MissingToolError."""
     if _library() is None or _next_descriptor() >= MAX_DESCRIPTOR:
-        await process.run(["nft", "-f", "-"], stdin=text.encode(), timeout_s=timeout_s, fix=FIX)
+        await process.run(["nft", "-f", "-"], stdin=text.encode(), timeout_s=timeout_s, fix=FIX, is_vital=True)
         return
     try:
         async with asyncio.timeout(timeout_s):

@@ -62,7 +62,11 @@ class OciCommand:
     async def call(self, log: Path, *words: str) -> Finished:
         """Run one command, whatever its exit code. Raises ProcessFailedError on a timeout."""
         return await run(
-            [*self.arguments(log), *words], timeout_s=self._timeout_s, env={"PATH": SEARCH_PATH}, check=False
+            [*self.arguments(log), *words],
+            timeout_s=self._timeout_s,
+            env={"PATH": SEARCH_PATH},
+            check=False,
+            is_vital=True,
         )
 
     async def checked(self, log: Path, what: str, *words: str) -> None:

@@ -13,6 +13,7 @@ import termios
 from collections.abc import Mapping
 
 from zlayer.base.files import write_atomically
+from zlayer.base.oom_scores import with_score
 from zlayer.base.process import Child, stop_process_group
 from zlayer.errors import RuntimeFailedError
 from zlayer.node.runtime.bundle.apparmor import AppArmor
@@ -25,7 +26,7 @@ from zlayer.node.runtime.linux.inotify import Inotify
 from zlayer.node.runtime.oci.command_line import OciCommand, is_crun
 from zlayer.node.runtime.oci.conmon import SEARCH_PATH, read_runtime_error
 from zlayer.node.runtime.oci.console import Console
-from zlayer.node.runtime.oci.exec_process import RefusalPipe, process_document
+from zlayer.node.runtime.oci.exec_process import RefusalPipe, process_document, read_oom_score
 
 PTY_MAJORS = range(136, 144)  # UNIX98_PTY_SLAVE_MAJOR (linux/major.h)
 
@@ -63,6 +64,7 @@ class OciExec:
                 *(["--console-socket", console.path] if console is not None else []),
                 bundle.id,
             ]
+            words = with_score(read_oom_score(document), *words)
             # Without a console socket, runc copies data between this terminal and the container's, and follows its
             # size. For that, this terminal must be runc's controlling terminal.
             is_relayed = spec.terminal is not None and console is None
@@ -73,6 +75,7 @@ class OciExec:
                 stderr=streams.stderr,
                 env={"PATH": SEARCH_PATH, "TERM": "xterm"},
                 start_new_session=not is_relayed,
+                is_vital=True,
             )
             if console is not None:
                 command.take_terminal(await console.terminal(command.child))

@@ -79,7 +79,9 @@ class Conmon:
         with bundle.monitor_log.open("ab") as log:
             try:
                 # Cwd: conmon writes its `oom` file to its working folder
-                child = Child(argv, stdout=log, stderr=log, cwd=bundle.folder, env=env, pass_fds=(writer,))
+                child = Child(
+                    argv, stdout=log, stderr=log, cwd=bundle.folder, env=env, pass_fds=(writer,), is_vital=True
+                )
             except FileNotFoundError as exc:
                 raise MissingToolError("conmon is not installed", fix="zlayer setup") from exc
         try:

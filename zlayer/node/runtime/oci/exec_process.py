@@ -60,6 +60,11 @@ async def process_document(bundle: Bundle, spec: CommandSpec, apparmor: AppArmor
     return msgspec.json.encode(process | changed)
 
 
+def read_oom_score(document: bytes) -> int:
+    """Return the `oom_score_adj` of a `process` document. `crun exec` ignores it, and passes on its own."""
+    return int(msgspec.json.decode(document).get("oomScoreAdj", 0))
+
+
 def remove_env(document: bytes) -> bytes:
     """Return a `process` document, or a config.json that contains one, without its environment variables: containerd
     stores the document on its disk. zlayer-oci passes the complete document to the OCI runtime (csrc/oci/wrap.h)."""
