@@ -35,6 +35,11 @@ class LeaseTable:
         self._deadlines[lease] = now + self._ttls_s[lease]
         return True
 
+    def postpone(self, for_s: float) -> None:
+        """Let no lease expire in this time, unless it is renewed meanwhile or has expired already."""
+        now = self._clock.now()
+        self._deadlines |= {lease: max(at, now + for_s) for lease, at in self._deadlines.items() if at > now}
+
     def remove(self, lease: int) -> None:
         self._ttls_s.pop(lease, None)
         self._deadlines.pop(lease, None)

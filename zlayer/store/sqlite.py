@@ -1,7 +1,7 @@
 """The store of a single server: an SQLite file with one writer thread and a few reader threads."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -55,7 +55,7 @@ class SqliteStore:
         except BaseException:
             lock.release()
             raise
-        self._open = _Open(self._path, lock, ledger, self._limits)
+        self._open = _Open(self._path, lock, ledger, self._limits, self._postpone_leases)
         self._open.expiry = asyncio.create_task(
             supervise("lease expiry", self._expire, self._clock, self._loop_limits), name="lease expiry"
         )
@@ -156,6 +156,10 @@ class SqliteStore:
         """Return all leases with their time to live in seconds."""
         return await self._opened.writer.submit(SqliteTransactions.leases)
 
+    def _postpone_leases(self) -> None:
+        """The holders of leases pause after a failed write. A full disk must not make their nodes count as lost."""
+        self._leases.postpone(2 * self._loop_limits.pause_cap_s)
+
     async def _expire(self) -> None:
         """One turn: revoke expired leases, then wait. If revoking fails, the next turn repeats it."""
         for lease in self._leases.expired():
@@ -177,14 +181,16 @@ class _Open:
 
     expiry: asyncio.Task[None]
 
-    def __init__(self, path: Path, lock: FileLock, ledger: SqliteTransactions, limits: StoreLimits) -> None:
+    def __init__(
+        self, path: Path, lock: FileLock, ledger: SqliteTransactions, limits: StoreLimits, note_full: Callable[[], None]
+    ) -> None:
         self._path = path
         self._lock = lock
         self._ledger = ledger
         self.cluster_epoch = ledger.cluster_epoch
         self.readers = Readers(path, limits)
         self.hub = WatchHub(ledger.revision, self.readers.history, limits)
-        self.writer = Writer(path, ledger, limits, self.hub.publish)
+        self.writer = Writer(path, ledger, limits, self.hub.publish, note_full)
 
     async def close(self) -> None:
         self.expiry.cancel()

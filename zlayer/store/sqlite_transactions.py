@@ -4,9 +4,12 @@ Several jobs share one SQLite transaction, a group. Each job has a savepoint and
 revision. The writer calls `begin`, `commit` and `roll_back`. No result is final before `commit` has returned.
 """
 
+import contextlib
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, TypeAlias
+
+import apsw
 
 from zlayer.errors import InvalidError, LeaseExpiredError
 from zlayer.store.keys import prefix_end
@@ -98,6 +101,11 @@ class SqliteTransactions:
         if self._connection.in_transaction:
             self._connection.execute("ROLLBACK")
         self._load()
+
+    def rewind_log(self) -> None:
+        """Move the log's content to the file, so that the next group overwrites the log instead of enlarging it."""
+        with contextlib.suppress(apsw.FullError, apsw.BusyError):
+            self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
 
     def reopen(self) -> None:
         """Open a new connection, after an error that `roll_back` could not undo."""

@@ -14,6 +14,7 @@ from typing import Any, Generic, TypeVar
 
 import apsw
 
+from zlayer.base.spare_space import SpareSpace
 from zlayer.config import StoreLimits
 from zlayer.errors import StoreUnavailableError, ZlayerError
 from zlayer.store.metrics import COMMITS, TRANSACTIONS
@@ -55,8 +56,12 @@ class Writer:
         ledger: SqliteTransactions,
         limits: StoreLimits,
         publish: Callable[[Sequence[WatchBatch]], None],
+        note_full: Callable[[], None] = lambda: None,
     ) -> None:
-        """`publish` is called in the event loop with each group's changes, before the callers get their results."""
+        """`publish` is called in the event loop with each group's changes, before the callers get their results;
+        `note_full` when a group has failed for a full disk."""
+        self._note_full = note_full
+        self._spare = SpareSpace(path.parent)
         self._path = path
         self._ledger = ledger
         self._limits = limits
@@ -108,10 +113,12 @@ class Writer:
                 if broken:
                     self._ledger.reopen()
                 broken = False
-                outcomes, batches = self._run_group(group)
+                outcomes, batches = self._run_with_spare(group)
             except Exception as exc:  # noqa: BLE001  # the thread must continue; each caller gets the error
                 broken = not self._recover()
                 batches = []
+                if isinstance(exc, apsw.FullError):
+                    self._loop.call_soon_threadsafe(self._note_full)
                 error = (
                     exc
                     if isinstance(exc, ZlayerError)
@@ -139,6 +146,19 @@ class Writer:
                 break
             group.append(job)
         return group
+
+    def _run_with_spare(self, group: list[_Job[Any]]) -> tuple[list[_Outcome], list[WatchBatch]]:
+        """On a full disk, repeat the group: first in the space that the log has, then with the node's spare space."""
+        failures = 0
+        while True:
+            try:
+                return self._run_group(group)
+            except apsw.FullError:
+                self._ledger.roll_back()
+                if failures and not self._spare.give_up(failures - 1):
+                    raise
+                self._ledger.rewind_log()
+                failures += 1
 
     def _run_group(self, group: list[_Job[Any]]) -> tuple[list[_Outcome], list[WatchBatch]]:
         """Run each job within its own savepoint. An apsw.Error undoes the whole group."""
