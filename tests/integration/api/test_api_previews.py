@@ -143,6 +143,14 @@ async def test_a_branch_cannot_make_a_shared_port_expect_a_proxy_header(tmp_path
         assert (await ship(api, text)).status == 201
 
 
+@pytest.mark.parametrize(("parallelism", "status"), [(5, 201), (6, 403)])
+async def test_a_preview_has_few_more_containers_than_production(tmp_path, parallelism, status):
+    job = f"  load: {{rtype: job, image: {{name: registry.test/web:v1}}, job: {{parallelism: {parallelism}}}}}\n"
+    async with production(tmp_path) as api:
+        answer = await ship(api, FILE.replace("environments:", f"{job}environments:"))
+        assert answer.status == status, answer.json
+
+
 async def test_a_preview_does_not_take_the_volumes_of_an_earlier_deployment(tmp_path):
     async with production(tmp_path) as api:
         await api.cache.write(api.tables, (), [api.tables.volumes.op_put((NAME, "db"), VolumeRecord(node=None))])

@@ -36,6 +36,7 @@ _IDLE_S = 900.0
 _MEMORY_BYTES = 512 << 20
 _CPU_WEIGHT = 20
 _MAX_SHOWN = 5
+_MORE_CONTAINERS = 5  # than production has services and parallel runs
 # The image sets its password only in an empty volume. As a part of the health check, this is repeated after a kill,
 # and is done before the server's clients start. The arguments are the check itself.
 _SET_PASSWORD = f"""\
@@ -154,6 +155,7 @@ def check_preview(
     if spec.key not in records:
         _check_new(spec, policy, records, has_leftovers=has_leftovers)
     _check_data(spec, policy, records.get(spec.key))
+    _check_sum(spec, production.spec)
     others = [record.spec for key, record in records.items() if key != spec.key]
     taken = {*api_hosts, *(host for other in others for _, endpoint in _endpoints(other) for host in endpoint.hosts)}
     refusals = dict(_refuse_names(spec, production.spec))
@@ -194,6 +196,21 @@ def _check_new(
             f"{spec.base} has {len(siblings)} previews, at most {policy.max} are allowed",
             fix=f"remove the oldest: zlayer down {oldest.spec.name}; or raise `max` and ship production",
         )
+
+
+def _check_sum(spec: Deployment, production: Deployment) -> None:
+    """Each container of a preview has a memory limit, so their number limits the sum."""
+    count, most = _count_containers(spec), _count_containers(production) + _MORE_CONTAINERS
+    if count > most:
+        raise ForbiddenError(
+            f"{spec.name} is a preview, and would run {count} containers at once",
+            why=f"it may have {most}: one for each service and parallel run of production, and {_MORE_CONTAINERS} more",
+            fix=f"remove services or lower `job.parallelism` in environments.{PREVIEW}.services; `null` removes a key",
+        )
+
+
+def _count_containers(spec: Deployment) -> int:
+    return sum(1 if service.rtype == "service" else service.job.parallelism for service in spec.services.values())
 
 
 def _check_data(spec: Deployment, policy: PreviewPolicy, deployed: DeploymentRecord | None) -> None:

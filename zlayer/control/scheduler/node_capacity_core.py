@@ -2,6 +2,8 @@
 
 A replica takes cpu, memory and one address of its node. A prepared replica starts when the replica that it replaces has
 stopped, so a service counts as the larger of two sums: that of its running or that of its prepared replicas.
+
+Previews and temporary copies yield: they get only what is free, and other replicas are placed as if they were absent.
 """
 
 from typing import TypeAlias
@@ -23,6 +25,7 @@ class ResourceRequest(msgspec.Struct, frozen=True, kw_only=True):
     gpus: int = 0
     reserves_cpu: bool = False  # the amount is reserved: it includes the factor of overcommitment
     reserves_memory: bool = False
+    is_yielding: bool = False
 
 
 class ReplicaIdentity(msgspec.Struct, frozen=True, kw_only=True):
@@ -61,6 +64,7 @@ class NodeCapacity:
         "blocked_reason",
         "cpu_millicores",
         "exclusive_services",
+        "full_disk",
         "is_alive",
         "load",
         "memory_bytes",
@@ -70,6 +74,9 @@ class NodeCapacity:
         "used_cpu_millicores",
         "used_gpus",
         "used_memory_bytes",
+        "yielding_addresses",
+        "yielding_cpu_millicores",
+        "yielding_memory_bytes",
     )
 
     def __init__(
@@ -79,6 +86,8 @@ class NodeCapacity:
         self.used_memory_bytes = 0
         self.used_gpus = 0
         self.used_addresses = 0
+        self.yielding_cpu_millicores = self.yielding_memory_bytes = self.yielding_addresses = 0  # parts of the above
+        self.full_disk = ""  # why the node gets only replicas that it has a predecessor or the data of
         self.services: dict[ServiceKey, _ServiceUsage] = {}
         self.exclusive_services: list[ServiceKey] = []  # one entry per exclusive replica
         self.update(record, limits, is_alive=is_alive, blocked_reason=blocked_reason)
@@ -98,11 +107,18 @@ class NodeCapacity:
         usage = self.services.get(service)
         if usage is None:
             usage = self.services[service] = _ServiceUsage()
-        self.used_cpu_millicores += _add_usage(usage.cpu_millicores, is_prepared, count * resources.cpu_millicores)
-        self.used_memory_bytes += _add_usage(usage.memory_bytes, is_prepared, count * resources.memory_bytes)
+        cpu_millicores = _add_usage(usage.cpu_millicores, is_prepared, count * resources.cpu_millicores)
+        memory_bytes = _add_usage(usage.memory_bytes, is_prepared, count * resources.memory_bytes)
+        addresses = _add_usage(usage.addresses, is_prepared, count)
+        self.used_cpu_millicores += cpu_millicores
+        self.used_memory_bytes += memory_bytes
+        self.used_addresses += addresses
         if resources.gpus:
             self.used_gpus += _add_usage(usage.gpus, is_prepared, count * resources.gpus)
-        self.used_addresses += _add_usage(usage.addresses, is_prepared, count)
+        if resources.is_yielding:
+            self.yielding_cpu_millicores += cpu_millicores
+            self.yielding_memory_bytes += memory_bytes
+            self.yielding_addresses += addresses
         if count < 0 and usage.is_empty:
             del self.services[service]
         self._update_load()
@@ -166,12 +182,17 @@ class NodeCapacity:
             memory_bytes = _usage_increase(usage.memory_bytes, is_prepared, memory_bytes)
             addresses = _usage_increase(usage.addresses, is_prepared, addresses)
         free_cpu_millicores = self.cpu_millicores - self.used_cpu_millicores
+        free_bytes = self.memory_bytes - self.used_memory_bytes
+        if not resources.is_yielding:
+            free_cpu_millicores += self.yielding_cpu_millicores
+            free_bytes += self.yielding_memory_bytes
+        elif self.yielding_addresses + addresses > self.addresses // 2:  # an address cannot be used twice
+            return "has no address for another preview: these get at most half of them"
         if cpu_millicores > free_cpu_millicores:
             factor = self.record.cpu_millicores / self.cpu_millicores if resources.reserves_cpu else 1
             sizes = (cpu_millicores, max(0, free_cpu_millicores), self.cpu_millicores)
             needed, left, total = (int(value * factor) for value in sizes)
             return f"has too little cpu: {needed}m needed, {left}m of {total}m free"
-        free_bytes = self.memory_bytes - self.used_memory_bytes
         if memory_bytes > free_bytes:
             factor = self.record.memory_bytes / self.memory_bytes if resources.reserves_memory else 1
             sizes = (memory_bytes, max(0, free_bytes), self.memory_bytes)

@@ -78,6 +78,7 @@ class NodeIndex:
     def __init__(self, limits: SchedulerLimits) -> None:
         self.limits = limits
         self.nodes: dict[NodeId, NodeCapacity] = {}
+        self._full_disks: list[NodeId] = []
         self._sorted: dict[_SelectorKey, _SortedNodes] = {}
         self._changed: list[NodeCapacity] = []  # log of nodes whose usage changed, oldest first
         self._start_batch()
@@ -96,13 +97,15 @@ class NodeIndex:
 
     # -- nodes and replicas --------------------------------------------------------------------------------------------
 
-    def put_node(self, record: NodeRecord, *, is_alive: bool, blocked_reason: str = "") -> None:
+    def put_node(self, record: NodeRecord, *, is_alive: bool, blocked_reason: str = "", full_disk: str = "") -> None:
         """Add a node, or update it and keep its usage. `blocked_reason`: why it accepts no replicas."""
         node = self.nodes.get(record.id)
         if node is None:
             self.nodes[record.id] = NodeCapacity(record, self.limits, is_alive=is_alive, blocked_reason=blocked_reason)
         else:
             node.update(record, self.limits, is_alive=is_alive, blocked_reason=blocked_reason)
+        self.nodes[record.id].full_disk = full_disk
+        self._full_disks = sorted({*self._full_disks, record.id} - (set() if full_disk else {record.id}))
         self._forget_sorted()
 
     def has_architecture(self, architectures: Collection[str]) -> bool:
@@ -116,6 +119,7 @@ class NodeIndex:
     def remove_node(self, node_id: NodeId) -> None:
         """Remove a node with its usage."""
         self.nodes.pop(node_id, None)
+        self._full_disks = [id_ for id_ in self._full_disks if id_ != node_id]
         self._forget_sorted()
 
     def add(self, node_id: NodeId, reservation: Reservation) -> None:
@@ -178,6 +182,20 @@ class NodeIndex:
             self._last_packed[key] = node, len(self._changed)
         return node
 
+    def find_full_node(self, request: PlacementRequest) -> NodeCapacity | None:
+        """Return a node with a full disk that has the replica's predecessor: replacing that may free the disk."""
+        own = request.reservation.replica
+        nodes = (self.nodes[id_] for id_ in self._full_disks)
+        return next(
+            (
+                node
+                for node in nodes
+                if node.has_service((own.deployment, own.service), own.replica)
+                if not self.why_rejected(node, request, is_only_choice=True)
+            ),
+            None,
+        )
+
     def _find_predecessor(self, request: PlacementRequest) -> NodeCapacity | None:
         """Return the node of the replica that this one replaces, if it fits there. On another node, it could take the
         place that the next replica needs."""
@@ -234,9 +252,9 @@ class NodeIndex:
             self._too_large[resources] = all(node.is_too_small_for(resources) for node in self.nodes.values())
         return self._too_large[resources]
 
-    def why_rejected(self, node: NodeCapacity, request: PlacementRequest) -> str:
-        """Return why the node cannot run the replica; empty: it can."""
-        return _why_excluded(node, request.placement) or request.why_rejected(node)
+    def why_rejected(self, node: NodeCapacity, request: PlacementRequest, *, is_only_choice: bool = False) -> str:
+        """Return why the node cannot run the replica; empty: it can. `is_only_choice`: a full disk is no reason."""
+        return _why_excluded(node, request.placement, is_only_choice=is_only_choice) or request.why_rejected(node)
 
     def sorted_nodes(self, placement: Placement) -> "_SortedNodes":
         """Return the nodes whose state and labels allow the placement, whatever their free capacity, best first."""
@@ -325,7 +343,7 @@ class _SortedNodes:
         insort(self.entries, (*key, node))
 
 
-def _why_excluded(node: NodeCapacity, placement: Placement) -> str:
+def _why_excluded(node: NodeCapacity, placement: Placement, *, is_only_choice: bool = False) -> str:
     """Return why the node's state or labels rule it out, whatever its free capacity; empty: they do not."""
     if node.record.is_drained:
         return f"is drained; to undo: zlayer node undrain {node.record.name}"
@@ -335,6 +353,8 @@ def _why_excluded(node: NodeCapacity, placement: Placement) -> str:
         return "does not report: its lease has expired"
     if node.blocked_reason:
         return f"accepts no replicas: {node.blocked_reason}"
+    if node.full_disk and not is_only_choice:
+        return f"accepts no replicas: {node.full_disk}"
     return describe_mismatch(node.record, placement)
 
 

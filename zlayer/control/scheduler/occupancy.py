@@ -58,9 +58,14 @@ class Occupancy:
             self._remove_allocation(key)
         return self._index
 
+    def is_preview(self, allocation: Allocation) -> bool:
+        """Return whether the allocation belongs to a preview."""
+        record = self._cache.snapshot(self._tables.deployments).get((allocation.deployment.lower(),))
+        return record is not None and bool(record.value.spec.branch)
+
     def _put_node(self, record: NodeRecord, is_alive: bool, full_disk: str) -> None:
-        blocked_reason = find_edition_conflict(record.editions, self._edition) or full_disk
-        self._index.put_node(record, is_alive=is_alive, blocked_reason=blocked_reason)
+        blocked_reason = find_edition_conflict(record.editions, self._edition)
+        self._index.put_node(record, is_alive=is_alive, blocked_reason=blocked_reason, full_disk=full_disk)
 
     def _update_nodes(self) -> None:
         nodes = self._cache.snapshot(self._tables.nodes)
@@ -130,9 +135,8 @@ class Occupancy:
             workload=allocation.workload,
             is_exclusive=service.placement.mode == "exclusive",
         )
-        reservation = Reservation(
-            replica, requested_resources(service, self._index.limits), takes_place(allocation, service)
-        )
+        resources = requested_resources(service, self._index.limits, is_preview=self.is_preview(allocation))
+        reservation = Reservation(replica, resources, takes_place(allocation, service))
         self._reservations[key] = allocation.node, reservation
         self._index.add(allocation.node, reservation)
 

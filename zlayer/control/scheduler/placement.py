@@ -96,6 +96,7 @@ class Scheduler:
                 replica=allocation.replica,
                 workload=allocation.workload,
                 inherits_data=allocation.inherits_data,
+                is_preview=self._occupancy.is_preview(allocation),
             )
             for allocation in (record.value for record in waiting.values())
             if (service := allocation_spec(self._cache, self._tables, allocation)) is not None

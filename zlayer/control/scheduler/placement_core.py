@@ -23,9 +23,10 @@ from zlayer.config import SchedulerLimits
 from zlayer.control.scheduler.node_capacity_core import ReplicaIdentity, ResourceRequest
 from zlayer.control.scheduler.node_index_core import NodeIndex, PlacementRequest, Reservation
 from zlayer.model.allocation import WAITS_FOR_VOLUME, Allocation
-from zlayer.model.deployment import Service
+from zlayer.model.deployment import Resources, Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
+from zlayer.model.storage.data import PROOF_LABEL, SEED_LABEL
 from zlayer.model.storage.host_folders import folder_keys
 from zlayer.model.storage.volumes import VolumeKey, image_volume_key, is_image_volume, volume_keys
 
@@ -51,6 +52,7 @@ class PendingReplica(msgspec.Struct, frozen=True, kw_only=True):
     replica: int = 0
     workload: str = ""
     inherits_data: bool = False  # see `Allocation.inherits_data`
+    is_preview: bool = False
 
     @property
     def identity(self) -> ReplicaIdentity:
@@ -85,10 +87,13 @@ class PlacementResult(msgspec.Struct, frozen=True, kw_only=True):
     is_too_large: bool = False  # the replica would not fit even on an empty node
 
 
-def requested_resources(service: Service, limits: SchedulerLimits) -> ResourceRequest:
+def requested_resources(service: Service, limits: SchedulerLimits, *, is_preview: bool = False) -> ResourceRequest:
     """Return what a replica counts for: its limits, or the defaults where it has none. Reserved amounts count as many
     times as the node's capacity does, so that reservations never add up to more than the node has."""
     resources = service.resources
+    is_proof = bool(service.copy_of) and PROOF_LABEL in service.labels
+    if is_proof:  # its limits are generous on every machine; its node checks the memory that is really free
+        resources = Resources()
     cpu, memory = resources.reserve.cpu_millicores, resources.reserve.memory_bytes
     return ResourceRequest(
         cpu_millicores=math.ceil(cpu * limits.cpu_overcommit)
@@ -100,6 +105,7 @@ def requested_resources(service: Service, limits: SchedulerLimits) -> ResourceRe
         gpus=resources.gpus,
         reserves_cpu=bool(cpu),
         reserves_memory=bool(memory),
+        is_yielding=is_preview or is_proof or (bool(service.copy_of) and SEED_LABEL in service.labels),
     )
 
 
@@ -163,7 +169,8 @@ def _place_one(pending: PendingReplica, index: NodeIndex, homes: Mapping[VolumeK
     if not index.nodes:
         return PlacementResult(id=pending.id, node=None, why="no node has registered yet")
     placement = pending.service.placement
-    reservation = Reservation(pending.identity, requested_resources(pending.service, index.limits), pending.is_prepared)
+    resources = requested_resources(pending.service, index.limits, is_preview=pending.is_preview)
+    reservation = Reservation(pending.identity, resources, pending.is_prepared)
     # An image for no processor of the cluster is placed nevertheless: its pull fails at once, and says why.
     architectures = pending.service.image.architectures
     if architectures and not index.has_architecture(architectures):
@@ -172,6 +179,10 @@ def _place_one(pending: PendingReplica, index: NodeIndex, homes: Mapping[VolumeK
     if homes:
         return _place_at_data(pending, index, request, homes)
     best = index.find_node(request)
+    if best is None and not resources.is_yielding and (full := index.find_full_node(request)):
+        index.reserve(full, request)
+        why = "it replaces a replica there, although the disk is full"
+        return PlacementResult(id=pending.id, node=full.record.id, why=why, name=full.record.name)
     if best is None:
         why = index.describe_rejections(request)
         return PlacementResult(id=pending.id, node=None, why=why, is_too_large=index.is_too_large(request))
@@ -194,7 +205,7 @@ def _place_at_data(
         why = ", but no node has them all; to give one up: zlayer volume release" if len(names) > 1 else ""
         return PlacementResult(id=pending.id, node=None, why=f"waits for {volumes}{why}")
     (home,) = known.values()
-    if why := index.why_rejected(home, request):
+    if why := index.why_rejected(home, request, is_only_choice=not request.reservation.resources.is_yielding):
         return PlacementResult(id=pending.id, node=None, why=f"waits for {volumes}, which {why}")
     index.reserve(home, request)
     return PlacementResult(id=pending.id, node=home.record.id, why=f"its data is in {volumes}", name=home.record.name)

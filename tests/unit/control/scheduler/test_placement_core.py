@@ -10,10 +10,12 @@ from rig.growth import assert_linear
 
 from zlayer.config import NetworkConfig, SchedulerLimits
 from zlayer.control.scheduler.node_capacity_core import ReplicaIdentity, ResourceRequest
+from zlayer.control.scheduler.node_index_core import NodeIndex, Reservation
 from zlayer.control.scheduler.placement_core import (
     Candidate,
     PendingReplica,
     PlacementResult,
+    place_on,
     place_replicas,
     requested_resources,
 )
@@ -64,6 +66,31 @@ def test_spread_prefers_the_node_with_the_fewest_replicas_of_the_service() -> No
         node("b"), taken=(("shop", "web", ResourceRequest(cpu_millicores=100, memory_bytes=0)),)
     )
     assert where(1, full, mine) == ["a"]
+
+
+def test_previews_get_what_is_free_and_keep_no_other_replica_from_a_node() -> None:
+    large = msgspec.structs.replace(SERVICE, resources=Resources(cpu_millicores=1500, memory_bytes=3 * GIB))
+    first, second = (
+        PendingReplica(id=AllocationId(name), deployment=name, service=large, is_preview=True) for name in "xy"
+    )
+    placed = place_replicas([first, second, *pending(2, large)], [node("a")], LIMITS)
+    assert [one.node for one in placed] == ["a", None, "a", None]
+
+
+def test_previews_leave_half_of_the_addresses() -> None:
+    previews = [msgspec.structs.replace(one, deployment="x", is_preview=True) for one in pending(253)]
+    placed = place_replicas([*previews, *pending(127)], [node("a", cpu=10**6, memory=1000 * GIB)], LIMITS)
+    assert all(one.node for one in placed[253:])
+
+
+def test_a_node_with_a_full_disk_only_replaces_replicas_that_no_other_node_takes() -> None:
+    index, replicas = NodeIndex(LIMITS), pending(1)
+    index.put_node(node("a").node, is_alive=True, full_disk="its disk is full")
+    assert place_on(index, replicas, {}, {})[0].why == "a accepts no replicas: its disk is full"
+    index.add(NodeId("a"), Reservation(replicas[0].identity, requested_resources(SERVICE, LIMITS)))
+    assert place_on(index, replicas, {}, {})[0].node == "a"
+    index.put_node(node("b").node, is_alive=True)
+    assert place_on(index, replicas, {}, {})[0].node == "b"
 
 
 def test_pack_fills_a_node_before_the_next() -> None:
