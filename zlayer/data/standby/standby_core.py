@@ -41,6 +41,25 @@ export PGCONNECT_TIMEOUT=10
 ask() {{ psql --no-psqlrc -qAt -v ON_ERROR_STOP=1 -d postgres "$@"; }}
 set -e
 """
+# A slot keeps the log that its client lacks. PostgreSQL applies its limit only at checkpoints, and other files may grow
+# after it was set. The role's comment has the limit that zlayer has set; any other one is the user's, and stays.
+_LIMIT_SLOT = """\
+limit_slot() {
+    free=$(df -Pk "$(ask -c 'show data_directory')" | awk 'END { print $4 }')
+    ask -v free="$free" <<'end'
+select :free::bigint * 1024 free, coalesce(max(pg_current_wal_lsn() - restart_lsn), 0) held
+from pg_replication_slots where slot_name = 'zlayer_standby' \\gset
+select format('select pg_drop_replication_slot(%L)', slot_name), 'checkpoint' from pg_replication_slots
+where slot_name = 'zlayer_standby' and not active and :held > greatest(:free / 2, 16 * 1048576) \\gexec
+select format('alter system set max_slot_wal_keep_size = %s', quarter),
+    format('comment on role zlayer_standby is %L', quarter), 'select pg_reload_conf()'
+from pg_settings, pg_roles, (select greatest(floor((:free::numeric + :held) / 4194304), 1) quarter) wanted
+where name = 'max_slot_wal_keep_size' and rolname = 'zlayer_standby'
+    and setting in ('-1', shobj_description(pg_roles.oid, 'pg_authid'))
+    and abs(setting::numeric - quarter) > quarter / 4 \\gexec
+end
+}
+"""
 _PREPARE = """\
 ask <<'end'
 \\set hash `printf %s "$STANDBY_HASH"`
@@ -52,10 +71,7 @@ alter role zlayer_standby with login replication nosuperuser nocreatedb nocreate
 end
 rules=$(ask -c 'show hba_file')
 grep -q zlayer_standby "$rules" || printf '\\nhost replication zlayer_standby all scram-sha-256\\n' >>"$rules"
-if [ "$(ask -c 'show max_slot_wal_keep_size')" = -1 ]; then  # otherwise a lost standby would fill the disk
-    free=$(df -Pk "$(ask -c 'show data_directory')" | awk 'END { print int($4 / 4096) }')
-    ask -c "alter system set max_slot_wal_keep_size = '$((free > 256 ? free : 256))MB'"
-fi
+limit_slot >/dev/null
 ask -c 'select pg_reload_conf()' >/dev/null
 ask -F ' ' -c "select current_setting('server_version_num'), current_setting('port'), current_setting('wal_level'),
     (select count(*) from pg_tablespace) - 2, current_setting('data_directory')"
@@ -82,6 +98,7 @@ printf %s "$build" >"$folder/zlayer-standby"
 sync
 """
 _WATCH = """\
+limit_slot >/dev/null || true
 ask -F ' ' <<'end'
 select coalesce(max(state), '-'), coalesce(extract(epoch from max(replay_lag)), 0),
     coalesce((select wal_status from pg_replication_slots where slot_name = 'zlayer_standby'), 'lost'),
@@ -142,7 +159,7 @@ def hash_password(password: str, salt: bytes) -> str:
 def prepare_command() -> tuple[str, ...]:
     """Return the command that lets a standby log in to the primary. It needs the variable STANDBY_HASH; its output is
     for `read_settings`."""
-    return ("sh", "-c", _ADMIN + _PREPARE)
+    return ("sh", "-c", _ADMIN + _LIMIT_SLOT + _PREPARE)
 
 
 def read_settings(output: str) -> PrimarySettings:
@@ -159,8 +176,9 @@ def read_settings(output: str) -> PrimarySettings:
 
 
 def watch_command() -> tuple[str, ...]:
-    """Return the command that asks the primary about the standby, for `read_replication`."""
-    return ("sh", "-c", _ADMIN + _WATCH)
+    """Return the command that asks the primary about the standby, for `read_replication`. It also keeps the
+    standby's slot from filling the primary's disk."""
+    return ("sh", "-c", _ADMIN + _LIMIT_SLOT + _WATCH)
 
 
 def read_replication(output: str) -> Replication:

@@ -12,6 +12,7 @@ the next leader can repeat:
 So at most one database accepts clients. The former data is put aside by `zlayer.data.volumes.former_copies`.
 """
 
+import contextlib
 import secrets
 from datetime import UTC, datetime
 
@@ -33,7 +34,7 @@ from zlayer.data.standby.standby_core import (
 from zlayer.data.standby.standby_parts import remove_copy
 from zlayer.data.standby.standby_records import StandbyRecords
 from zlayer.data.volumes.former_copies import read_original
-from zlayer.errors import ConflictError, NotFoundError
+from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.link.work import (
     FinishCopy,
 )
@@ -65,6 +66,13 @@ class StandbyStep(StandbyRecords):
             await self.note_problem("the database was not started yet", "")
             return
         node = home.value.node
+        if (
+            self._record.folder
+            and self._record.state in ("waiting", "building")
+            and (primary := self._find_ready(node))
+        ):
+            with contextlib.suppress(ZlayerError, TimeoutError):  # limits the slot of an earlier or a failed copy
+                await run_command(self._nodes, primary, watch_command(), {}, WATCH_S)
         if self._record.state in TAKING_OVER and home.value.busy != TAKEN_OVER:
             await self._lock_again(home, node)
         elif self._record.state == "promoting":
