@@ -8,6 +8,7 @@ from typing import TypeVar
 import msgspec
 
 from zlayer.base.clock import Clock
+from zlayer.base.disk_guard import DiskGuard
 from zlayer.base.paths import Paths
 from zlayer.config import ImageLimits
 from zlayer.errors import (
@@ -70,6 +71,7 @@ class Images:
         platform: Platform | None = None,
         find_on_server: ImageLookup | None = None,
         find_on_other_servers: ImageLookup | None = None,
+        guard: DiskGuard | None = None,
     ) -> None:
         """`find_on_server`: finds images that users uploaded to the server of this node's cluster; None: this node
         is a server. `find_on_other_servers`: if there are several servers, finds images on the others that only a
@@ -88,7 +90,14 @@ class Images:
         self._reader = ImageReader(self._content, self._layers, limits)
         node_platform = platform or this_platform()
         self._puller = Puller(
-            self._content, self._layers, self._references, limits, clock, node_platform, self._transport.blob_downloads
+            self._content,
+            self._layers,
+            self._references,
+            limits,
+            clock,
+            node_platform,
+            self._transport.blob_downloads,
+            guard,
         )
         self._garbage_collector = GarbageCollector(self._content, self._layers, self._references, limits)
         # Key: the purpose of the pull, the reference, and everything else that distinguishes two pulls.
@@ -365,7 +374,8 @@ class Images:
         ManifestInvalidError, OSError."""
         await self.open()
         await self.uploads.keep(digest)
-        await self._puller.receive(digest, size_bytes, pieces, reads_all=bool(deployments))
+        async with self._puller.guarding("the push", size_bytes):
+            await self._puller.receive(digest, size_bytes, pieces, reads_all=bool(deployments))
         if deployments:
             self._limited_uploads.note_sent(deployments, digest)
 

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from zlayer.base.clock import Clock
+from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.config import ImageLimits
 from zlayer.errors import DigestMismatchError, ImageError
 from zlayer.model.image import LayerProgress, LayerState, PullProgress
@@ -64,7 +65,9 @@ class Puller:
         clock: Clock,
         platform: Platform,
         blob_downloads: BlobDownloads,
+        guard: DiskGuard | None = None,
     ) -> None:
+        self._guard = guard
         self.blob_downloads = blob_downloads
         self.content = content
         self.layers = layers
@@ -124,6 +127,11 @@ class Puller:
             abandoned = [item for item in pull.held if item in self.waiting_layers and item not in held_by_others]
             for layer in [self.waiting_layers.pop(item) for item in dict.fromkeys(abandoned)]:
                 await in_thread(layer.partial_layer.close)
+
+    def guarding(self, work: str, size_bytes: int) -> contextlib.AbstractAsyncContextManager[None]:
+        """Return a context that stops the work at the reserve of the disk, with an ImageError."""
+        demand = Demand(work, size_bytes, error=ImageError)
+        return self._guard.guarding(demand) if self._guard is not None else contextlib.nullcontext()
 
     async def fetch(self, source: Source, blob: Descriptor) -> None:
         """Download a single blob if it is not stored. The caller must hold it. Raises ImageError, OSError."""
@@ -318,7 +326,11 @@ class _Pull:
             return {layer_id for layer_id in pairs if find(layer_id) is not None}, blobs
 
         stored, self._stored_blobs = await in_thread(look_up)
-        await run_all([self._layer(layer_id, layer, layer_id in stored) for layer_id, layer in pairs.items()])
+        missing = [layer for layer_id, layer in pairs.items() if layer_id not in stored]
+        size_bytes = sum(layer.size for layer in missing if layer.digest not in self._stored_blobs)
+        # An image that is stored already needs no room: its service can restart on a full disk
+        async with self._shared.guarding("storing the image", size_bytes) if missing else contextlib.nullcontext():
+            await run_all([self._layer(layer_id, layer, layer_id in stored) for layer_id, layer in pairs.items()])
 
     async def _commit_waiting(self, ids: tuple[LayerId, ...]) -> list[LayerId]:
         """Commit the layers that waited for the layers below them. Return the layers that are still missing."""
