@@ -20,6 +20,7 @@ from zlayer.base.metrics import REGISTRY
 from zlayer.base.mounts import check_fstab_disk, read_mounts
 from zlayer.base.paths import Paths
 from zlayer.base.settings import SETTINGS, Settings
+from zlayer.base.spare_space import SpareSpace
 from zlayer.control.certificates import CertificatesCollector
 from zlayer.control.dns_zones import AddressChecks
 from zlayer.control.members import finish_store_change, leave_replaced_store, update_address
@@ -80,6 +81,7 @@ async def serve(settings: Settings, read: Callable[[], Settings]) -> None:
     lock = InstanceLock(paths, config.instance)
     try:
         check_fstab_disk(paths.data, read_mounts())
+        SpareSpace(paths.data).prepare_start()
         await finish_restore(paths, partial(leave_replaced_store, paths, config.store))
         open_folders(paths)
         write_installation(config, paths)
@@ -135,6 +137,7 @@ async def run_server(server: Server, shutdown: Shutdown) -> None:
     node = server.node
     listener = bind_unix(node.paths.socket)  # bound first, so that early requests wait in the socket's queue
     try:
+        SpareSpace(node.paths.data).prepare_start()
         await server.store.open()
         await _check_not_lost(server)
         await check_edition(server.store, server.tables, node.record)

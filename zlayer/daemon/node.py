@@ -4,14 +4,18 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable
+from pathlib import Path
 
 import msgspec
 
 from zlayer.base.aio import supervise
 from zlayer.base.clock import Clock
+from zlayer.base.disk_guard import DiskGuard
+from zlayer.base.disk_space import limit_log_bytes
 from zlayer.base.metrics import REGISTRY
 from zlayer.base.paths import Paths
 from zlayer.base.settings import Settings
+from zlayer.base.spare_space import SpareSpace
 from zlayer.config import Config
 from zlayer.daemon.cluster.mesh import NodeMesh
 from zlayer.daemon.heap import tidy_memory
@@ -40,6 +44,8 @@ log = logging.getLogger(__name__)
 LAST_RESPONSES_S = 2.0  # time for clients to finish reading a response when the machine shuts down
 CLOSE_S = 10.0
 RETRY_LISTEN_S = 5.0
+SPARE_EVERY_S = 60.0
+ACCESS_LOG_SHARE = 1 / 200  # of the disk, for each of six files
 
 
 class Unsealing(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,6 +70,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     mesh: NodeMesh
     dataplane: DataPlane
     agent: Agent
+    guard: DiskGuard
     builds: NodeBuilds
     data: NodeData
     traces: SpanExporter | None
@@ -84,11 +91,12 @@ def build_node(
     find_on_other_servers: ImageLookup | None = None,
     reloading: SettingsReloader | None = None,
 ) -> Node:
-    """Create all parts; does no I/O. `note_missing` is called when a client requests a host without a certificate,
+    """Create all parts; starts nothing. `note_missing` is called when a client requests a host without a certificate,
     `wake_replica` when a request waits for a replica that sleeps on another node. For the lookups, see Images."""
     paths = Paths.of(config)
     runtime = create_runtime(config, paths, clock)
     plain = config.loopback_registries_plain
+    guard = DiskGuard(paths.data, lambda need_bytes: agent.make_room(need_bytes))  # noqa: PLW0108 - defined below
     images = Images(
         paths,
         config.images,
@@ -96,6 +104,7 @@ def build_node(
         loopback_plain=plain,
         find_on_server=find_on_server,
         find_on_other_servers=find_on_other_servers,
+        guard=guard,
     )
     network = NodeNetwork(config.network, config.instance, paths, clock)
     mesh = NodeMesh(Mesh(config.network, paths), images, config.network, paths, is_server=record.role == "server")
@@ -103,6 +112,8 @@ def build_node(
     proxy = config.proxy
     if not proxy.access_log:
         proxy = msgspec.structs.replace(proxy, access_log=str(paths.logs / "access.log"))
+    log_bytes = limit_log_bytes(Path(proxy.access_log), proxy.access_log_bytes, ACCESS_LOG_SHARE)
+    proxy = msgspec.structs.replace(proxy, access_log_bytes=log_bytes)
     dataplane = DataPlane(paths.dataplane, proxy, clock, events.note_node, config.network.container_prefix4)
     reloading = reloading or SettingsReloader(Settings(config=config))
 
@@ -149,10 +160,16 @@ def build_node(
         mesh=mesh,
         dataplane=dataplane,
         agent=agent,
+        guard=guard,
         builds=NodeBuilds(
-            paths.builds, config.instance, record.cpu_millicores, record.memory_bytes, lambda: agent.containers > 0
+            paths.builds,
+            config.instance,
+            record.cpu_millicores,
+            record.memory_bytes,
+            lambda: agent.containers > 0,
+            guard,
         ),
-        data=NodeData(paths, runtime, agent.held, lambda: config.policy),
+        data=NodeData(paths, runtime, agent.held, lambda: config.policy, guard),
         traces=traces,
         log_export=log_export,
         reloading=reloading,
@@ -194,6 +211,7 @@ async def start_node(node: Node) -> None:
         node.traces.open()
     await node.log_export.open()
     await node.network.prepare()
+    SpareSpace(node.paths.data).prepare_start()
     await node.images.open()
     if node.config.images.peer_listen:
         await _serve_peers(node)
@@ -223,6 +241,11 @@ async def _retry_serving_peers(node: Node) -> None:
         await _serve_peers(node)
 
 
+async def _take_spare_space(node: Node) -> None:
+    await asyncio.to_thread(SpareSpace(node.paths.data).take)
+    await node.clock.sleep(SPARE_EVERY_S)
+
+
 def run_node(node: Node, group: asyncio.TaskGroup, shutdown: Shutdown) -> None:
     """Start the node's tasks in the caller's group; they return only by cancellation."""
     group.create_task(node.agent.run(), name="agent")
@@ -236,6 +259,7 @@ def run_node(node: Node, group: asyncio.TaskGroup, shutdown: Shutdown) -> None:
         **node.log_export.loops(),
         "traffic history": lambda: record_history(node.dataplane, node.clock),
         "neighbours": node.mesh.follow,
+        "spare space": lambda: _take_spare_space(node),
         "mesh": node.mesh.repair,
         "mesh sizes": node.mesh.measure,
     }

@@ -15,7 +15,7 @@ from zlayer.link.work_runner import WorkRunner
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.image import ServerImage
 from zlayer.model.why import Listening
-from zlayer.node.agent import NodeUpgrades, NodeVolumes, StateFolder, VolumeCopies
+from zlayer.node.agent import NodeRoom, NodeUpgrades, NodeVolumes, StateFolder, VolumeCopies
 from zlayer.node.runtime import LogLine, read_listening_ports
 
 ANSWER_S = 2.0  # timeout for the answer of another node; `zlayer why` then omits it
@@ -33,13 +33,14 @@ def workplace_of(node: Node, api: ASGIApp | None = None, upstream: LinkUpstream 
         wake_and_wait=node.agent.wake_replica_and_wait,
         count_offline=node.network.count_offline_packets,
         log_path=_states(node).log_path,
-        volumes=NodeVolumes(node.paths, node.agent.held, node.agent.find_image_volume),
-        copies=VolumeCopies(node.paths, node.agent.find_image_volume),
+        volumes=NodeVolumes(node.paths, node.agent.held, node.agent.find_image_volume, node.guard),
+        copies=VolumeCopies(node.paths, node.agent.find_image_volume, node.guard),
         images=node.images,
         image_use=node.agent.image_use,
         builds=node.builds,
         data=node.data,
-        upgrades=NodeUpgrades(node.paths, node.runtime),
+        upgrades=NodeUpgrades(node.paths, node.runtime, node.guard),
+        room=NodeRoom(node.paths, node.config.instance, node.runtime, node.guard),
         api=api,
         is_following=has_applied_restore if upstream is None else upstream.is_following,
     )

@@ -364,6 +364,22 @@ class CountOffline(Call[int], frozen=True, kw_only=True):
     """Count the refused packets of offline containers. Answered by their number."""
 
 
+class CheckRoom(Call[int], frozen=True, kw_only=True):
+    """Check that the services leave so much disk and memory. Answered by the kernel's count of kills for lack of
+    memory."""
+
+    work: str  # for messages
+    disk_bytes: int = 0
+    memory_bytes: int = 0
+
+
+class WatchRoom(Call[None], frozen=True, kw_only=True):
+    """Kill the containers of temporary deployments when the disk reaches its reserve. Answered only by that error."""
+
+    work: str
+    deployments: tuple[str, ...]  # in lower case
+
+
 class FindDataFolders(Call[DataFolders], frozen=True, kw_only=True):
     """Find PostgreSQL's data folders in volumes."""
 

@@ -14,7 +14,7 @@ from zlayer.link import work as w
 from zlayer.link.in_process import call_app
 from zlayer.link.session_frames import find_session, stream_log, stream_session
 from zlayer.model.ids import AllocationId, ContainerId, NodeId
-from zlayer.node.agent import ImageUse, NodeData, NodeUpgrades, NodeVolumes, VolumeCopies
+from zlayer.node.agent import ImageUse, NodeData, NodeRoom, NodeUpgrades, NodeVolumes, VolumeCopies
 from zlayer.node.builds import NodeBuilds
 from zlayer.node.images import Images
 from zlayer.node.runtime import CommandSpec, Runtime, Size, is_log_cut, log_disk_size, read_listening_ports
@@ -45,6 +45,7 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     image_use: Callable[[], ImageUse] | None = None  # None: the layers of removed images stay
     data: NodeData | None = None  # None: not supported
     upgrades: NodeUpgrades | None = None  # None: not supported
+    room: NodeRoom | None = None  # None: not supported
     builds: NodeBuilds | None = None  # None: not supported
     api: ASGIApp | None = None  # this node's API, for requests that a server forwards; None: not supported
     count_offline: Callable[[], Awaitable[int]] | None = None  # see `CountOffline`; None: not supported
@@ -162,6 +163,10 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 if self.count_offline is None:
                     raise NotServedError("this process has no network")
                 yield msgspec.json.encode(await self.count_offline())
+            case w.CheckRoom() if self.room is not None:
+                yield msgspec.json.encode(await self.room.admit(work.work, work.disk_bytes, work.memory_bytes))
+            case w.WatchRoom() if self.room is not None:
+                await self.room.watch(work.work, work.deployments)
             case w.FindDatabases(volumes=volumes):
                 yield msgspec.json.encode(await self._data.find_databases(volumes))
             case w.FindSecret(volume=volume, values=values):

@@ -13,6 +13,7 @@ import msgspec
 from zlayer.api.auth.callers import PEER, WRITTEN, Peer
 from zlayer.api.problems import REQUEST_ID
 from zlayer.base.aio import Wakeup, in_thread
+from zlayer.base.disk_space import limit_log_bytes
 from zlayer.base.files import append_to_log
 from zlayer.model.security.access import WriteEntry
 from zlayer.security.access import PRINCIPAL, Principal
@@ -21,6 +22,7 @@ log = logging.getLogger(__name__)
 
 CUT = 0  # status of a request that was cut before its response
 FILE_BYTES = 8 << 20  # size at which the file is rotated; one old file is kept
+DISK_SHARE = 1 / 1000  # the same on a small disk
 MAX_QUEUED = 10_000  # queued entries while the disk is slow; further entries are only in the node's log
 
 _READS = ("GET", "HEAD", "OPTIONS")
@@ -65,7 +67,8 @@ class WriteLog:
             return (*await in_thread(self._read_newest, limit), *queued)[-limit:]
 
     def _append(self, entries: Sequence[WriteEntry]) -> None:
-        append_to_log(self._path, b"".join(msgspec.json.encode(entry) + b"\n" for entry in entries), FILE_BYTES)
+        max_bytes = limit_log_bytes(self._path, FILE_BYTES, DISK_SHARE)
+        append_to_log(self._path, b"".join(msgspec.json.encode(entry) + b"\n" for entry in entries), max_bytes)
 
     def _read_newest(self, limit: int) -> list[WriteEntry]:
         entries = _read_newest(self._path, limit)

@@ -8,6 +8,7 @@ from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.image_collector import ImageUse
 from zlayer.node.agent.machine_meter import read_memory
+from zlayer.node.agent.node_room import NodeRoom
 from zlayer.node.agent.replica.state import KEPT_LOGS, StateFolder
 from zlayer.node.agent.volumes.node_volumes import NodeVolumes
 from zlayer.node.agent.volumes.volume_copies import VolumeCopies
@@ -19,6 +20,7 @@ __all__ = [
     "ImageUse",
     "NodeData",
     "NodeEvents",
+    "NodeRoom",
     "NodeUpgrades",
     "NodeVolumes",
     "Proxy",

@@ -15,6 +15,7 @@ import msgspec
 from zlayer.base.aio import Wakeup, supervise
 from zlayer.base.clock import Clock, round_to_second
 from zlayer.base.paths import Paths
+from zlayer.base.spare_space import SpareSpace
 from zlayer.config import Config
 from zlayer.errors import HostError, SealError, ZlayerError
 from zlayer.model.allocation import Allocation, AllocationStatus, Assignment, Phase
@@ -33,6 +34,7 @@ from zlayer.model.storage.volumes import IMAGE_VOLUMES, VolumeKey
 from zlayer.node.agent.container.secret_values import secret_values
 from zlayer.node.agent.container.service_secrets import ServiceSecrets
 from zlayer.node.agent.data_plane import Proxy
+from zlayer.node.agent.disk_survey import DiskSurvey
 from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.fence import Fence
 from zlayer.node.agent.health.first_request import recall_answers
@@ -151,7 +153,7 @@ class Agent:
             runtime=runtime,
             images=images,
             network=network,
-            states=StateFolder(paths.agent / "allocations", paths.logs),
+            states=StateFolder(paths.agent / "allocations", paths.logs, SpareSpace(paths.data)),
             events=events,
             workload_env=workload_env,
             secrets=ServiceSecrets(upstream, unseal_secret, unseal_credential, paths.run),
@@ -171,6 +173,10 @@ class Agent:
         self._services_changed = Wakeup()
         self._statuses = StatusReporter(upstream, clock, config.loop)
         self._images = ImageCollector(images, paths.data, self.image_use, events, clock, config.images)
+        self.make_room = self._images.make_room
+        self._survey = DiskSurvey(
+            paths, self._services.states, lambda: [one.state for one in self._replicas.values()], self.machine, clock
+        )
 
     async def run(self) -> None:
         """Adopt the containers that run, then follow the orders."""
@@ -221,6 +227,7 @@ class Agent:
             ("events", self._services.events.turn),
             ("sleepers", self._wake_missed_replicas),
             ("images", self._images.turn),
+            ("disk", self._survey.turn),
             ("fence", self._maintain_fence),
             ("names", self._routing.follow_names),
             ("connections", self._routing.connections.turn),

@@ -19,6 +19,7 @@ from zlayer.base import files
 from zlayer.base.aio import in_thread
 from zlayer.base.files import make_folder, remove_quietly, write_atomically
 from zlayer.base.formats import FileFormat
+from zlayer.base.spare_space import SpareSpace
 from zlayer.errors import NodeStateError
 from zlayer.model.allocation import STATE_UNWRITTEN, Allocation, Answer, Assignment, ExitRecord, HealthState, Phase
 from zlayer.model.ids import AllocationId
@@ -27,6 +28,7 @@ from zlayer.node.agent.replica.init_core import InitProgress
 log = logging.getLogger(__name__)
 
 KEPT_LOGS = 3  # log files kept per allocation: a crash loop must not fill the disk
+SPARE_FAILURES = 3  # a crash loop must not use up the spare space, which the operator needs for the repair
 
 
 class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,7 +64,8 @@ class StateFolder:
     """Loads and saves `ReplicaState` files in one folder; also knows the folders of logs and of volumes that only
     images declare."""
 
-    def __init__(self, folder: Path, logs: Path) -> None:
+    def __init__(self, folder: Path, logs: Path, spare: SpareSpace | None = None) -> None:
+        self._spare = spare or SpareSpace(folder)
         self._folder = folder
         self._logs = logs
         self._encoder = msgspec.json.Encoder()
@@ -92,9 +95,18 @@ class StateFolder:
         NodeStateError."""
         path = self._path(state.assignment.allocation.id)
         is_durable = state.phase == "stopped" or (state.phase == "creating" and state.begun == state.attempt)
+        write = partial(write_atomically, path, self._encoder.encode(state), is_durable=is_durable)
+
+        def write_with_spare() -> None:
+            self._spare.retrying(write)
+            if state.phase in ("pulling", "creating"):
+                self._spare.prepare_start()
+
+        allocation = state.assignment.allocation
+        may_use_spare = allocation.failures < SPARE_FAILURES or allocation.desired == "stopped"
         try:
             # `in_thread` finishes the write even when cancelled: otherwise an old state could overwrite a newer one.
-            await in_thread(partial(write_atomically, path, self._encoder.encode(state), is_durable=is_durable))
+            await in_thread(write_with_spare if may_use_spare else write)
         except OSError as exc:
             raise NodeStateError(
                 STATE_UNWRITTEN,
