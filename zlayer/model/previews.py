@@ -13,7 +13,6 @@ PREVIEW = "preview"  # as an environment's name
 ANY_BRANCH = "branch"  # with it, files are checked and printed for their previews
 NONE = "none"  # as `data` or `prepare`
 SEED_MARK = "zlayer-seed"  # a file in PostgreSQL's data folder: the server does not have the preview's password yet
-MIN_FREE_SHARE = 0.1  # of a node's disk, after a seed was made or copied
 MAX_NAME_CHARS = 30
 NAME_PATTERN = rf"[a-z0-9](?:[a-z0-9-]{{0,{MAX_NAME_CHARS - 2}}}[a-z0-9])?"
 _HASH_CHARS = 4

@@ -22,6 +22,7 @@ from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.target import parse_target
 from zlayer.errors import DataBackupError, NotFoundError, ZlayerError
 from zlayer.model.storage.data import (
+    NOT_TESTED,
     BackupRequest,
     DataBackup,
     DataRestored,
@@ -68,6 +69,9 @@ def verify_data_backup(name: str) -> None:
     raw = connect().raw("POST", _path(name, "backups/verify"), body=ProofRequest(), timeout_s=None)
     backup = read_response(raw, DataBackup)
     proof = backup.proof or Proof(at=0.0, problem="the node reported no result")
+    if proof.is_put_off:
+        why = proof.problem.removeprefix(f"{NOT_TESTED}: ")
+        raise DataBackupError(f"backup {backup.id} of {name} was not tested", why=why)
     if proof.problem:
         raise DataBackupError(f"backup {backup.id} of {name} is not proven", why=proof.problem)
     click.echo(f"backup {backup.id} of {name}, {format_age(backup.made_at)} old, was restored as a test: {proof.found}")

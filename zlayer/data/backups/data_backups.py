@@ -20,6 +20,7 @@ from zlayer.data.backups.data_core import (
     why_files,
 )
 from zlayer.data.backups.data_places import DataPlaces, Place
+from zlayer.data.backups.proof_core import describe_put_off
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.databases.passwords import ReadValues, restore_passwords
 from zlayer.errors import ConflictError, DataBackupError, NotFoundError, ZlayerError
@@ -301,8 +302,12 @@ class DataBackups:
         """Store the result of a restore as a test, and return the backup with it."""
         key = service_key(backup.deployment, backup.service)
         proven = msgspec.structs.replace(backup, proof=proof)
-        await self._cache.write(self._tables, (), (self._tables.data_backups.op_put((*key, backup.id), proven),))
-        if not proof.problem or proof.definition == backup.definition:  # otherwise the schedule makes a new backup
+        write = self._tables.data_backups.op_put((*key, backup.id), proven)
+        if proof.is_put_off:  # the backup keeps its last result
+            write = self._tables.op_put_decision(describe_put_off(backup, proof))
+        await self._cache.write(self._tables, (), (write,))
+        # Otherwise the schedule makes a new backup
+        if not proof.problem or proof.is_put_off or proof.definition == backup.definition:
             await self._change_plan(key, lambda plan: note_proof(plan, proof))
         return proven
 

@@ -8,7 +8,8 @@ import asyncio
 import contextlib
 import logging
 import secrets
-from collections.abc import AsyncGenerator, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
 
 import msgspec
@@ -16,6 +17,7 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.control import Admission
 from zlayer.data.backups.copies_core import restored_deployment, started_deployment
+from zlayer.data.backups.copy_room import yielding
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_core import (
     BACKUP_CONTENT,
@@ -39,6 +41,7 @@ from zlayer.errors import (
     BackupTargetError,
     ConflictError,
     DataBackupError,
+    HostError,
     InvalidError,
     NotFoundError,
     NotServedError,
@@ -172,7 +175,7 @@ class DataRestores:
             raise
         except ZlayerError as exc:
             log.error("backup not proven", extra={"service": f"{deployment}/{service}", "why": str(exc)})
-            is_of_node = isinstance(exc, ConflictError | UnreachableError | StoreError)
+            is_of_node = isinstance(exc, ConflictError | HostError | UnreachableError | StoreError)
             proof = Proof(at=now, problem=f"{NOT_TESTED}: {exc.summary}" if is_of_node else exc.summary)
         finally:
             await asyncio.shield(self._copies.remove(name))
@@ -188,17 +191,32 @@ class DataRestores:
         started = started_deployment(name, spec, proven_by=self._server, source=backup.deployment)
         if backup.method not in FILE_METHODS:
             copy = self._define_copy(backup, spec, name, proven_by=self._server)
-            found = await self._restore_database(backup, copy, query, is_proof=True)
-            await self._add_files(backup, backup.files, copy)
-            return found, await self._start.run(started, spec, is_dump=True)
+            sizes = dict.fromkeys(await self._copies.place(copy, spec.name), backup.loaded_bytes)
+            async with self._yielding(backup, name, sizes):
+                found = await self._restore_database(backup, copy, query, is_proof=True)
+                await self._add_files(backup, backup.files, copy)
+                return found, await self._start.run(started, spec, is_dump=True)
         copies = [
             ExchangedVolume(volume=part.volume, kept=(name.lower(), *part.volume), node=self._server)
             for part in backup.parts
         ]
-        async with self._exchanges.loading(backup.deployment, backup.service, copies, backup.id, is_temporary=True):
+        sizes = {}
+        for part in backup.parts:
+            node = self._find_node((backup.deployment.lower(), *part.volume), backup)
+            sizes[node] = sizes.get(node, 0) + part.read_bytes
+        async with (
+            self._exchanges.loading(backup.deployment, backup.service, copies, backup.id, is_temporary=True),
+            self._yielding(backup, name, sizes),
+        ):
             volumes = await self._restore_volumes(backup, spec, name)
             verdict = await self._start.run(started, spec, is_dump=False)
         return f"all files of {', '.join(volume.partition('/')[2] for volume in volumes)}", verdict
+
+    def _yielding(
+        self, backup: DataBackup, name: str, sizes: Mapping[NodeId, int]
+    ) -> AbstractAsyncContextManager[None]:
+        memory_bytes = self._copies.estimate_memory(backup.deployment, backup.service)
+        return yielding(self._nodes, "the restore", (name,), sizes, memory_bytes)
 
     async def _check_snapshots(self, repository: Repository, backup: DataBackup) -> None:
         """Read from the target what a restore takes from restic's cache: a new machine has no such cache."""

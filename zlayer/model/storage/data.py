@@ -19,6 +19,7 @@ from zlayer.model.storage.volumes import VolumeKey
 CLUSTER_REPOSITORY = "@cluster"  # no deployment can have this name
 STATE = "state"  # the cluster's state has a plan with the key (CLUSTER_REPOSITORY, STATE)
 FILE_METHODS = ("files", "redis")  # their backups have the files of volumes
+DATABASE_FACTOR = 1.5  # a database with its indexes and log is larger than its dump
 PROOF_LABEL = "zlayer.proof"  # of the services of deployments that test a backup
 GLOBALS = "globals.sql"  # the part of a dump of PostgreSQL that has the roles; each other part is a database
 SEED_LABEL = "zlayer.seed"  # of the services of deployments that prepare the data of previews
@@ -124,6 +125,11 @@ class Proof(msgspec.Struct, frozen=True, kw_only=True):
     is_healthy: bool = False  # the service has started on the restored data, and was healthy
     definition: str = ""  # `DataBackup.definition` of the service with which the backup was tested
 
+    @property
+    def is_put_off(self) -> bool:
+        """Whether the test could not run, which reveals nothing about the backup."""
+        return self.problem.startswith(NOT_TESTED)
+
 
 class DataBackup(msgspec.Struct, frozen=True, kw_only=True):
     """`data/backups/D/S/ID`: a complete backup of a service's data.
@@ -154,6 +160,11 @@ class DataBackup(msgspec.Struct, frozen=True, kw_only=True):
         return sum(part.read_bytes for part in (*self.parts, *self.files))
 
     @property
+    def loaded_bytes(self) -> int:
+        """Estimated size of a database into which the dump was loaded."""
+        return round(DATABASE_FACTOR * self.read_bytes)
+
+    @property
     def stored_bytes(self) -> int | None:
         """New data at the target; None: unknown."""
         sizes = [part.stored_bytes for part in (*self.parts, *self.files)]
@@ -174,6 +185,7 @@ class DataPlan(msgspec.Struct, frozen=True, kw_only=True):
     proven_at: float = 0.0  # last restore as a test that succeeded
     tested_at: float = 0.0
     proof_problem: str = ""  # why the last test failed
+    put_off: str = ""  # why the test after it could not run; it is tried again after the next backup
     tested_definition: str = ""  # `Proof.definition` of the last test
     is_healthy: bool = False  # `Proof.is_healthy` of the last test
     note: str = ""  # why the files of a database are backed up instead of a dump
