@@ -4,12 +4,12 @@ import logging
 import math
 import os
 import re
-import shutil
 from pathlib import Path
 
 import msgspec
 
 from zlayer.base.clock import Clock
+from zlayer.base.disk_space import read_disk_space
 from zlayer.base.files import read_small_file
 from zlayer.base.metrics import gauge
 from zlayer.model.machine import MachineHistory, MachineUsage
@@ -55,6 +55,8 @@ class MachineMeter:
         self._folder = folder
         self._clock = clock
         self._stat, self._meminfo = proc / "stat", proc / "meminfo"
+        self.disk_users: tuple[tuple[str, int], ...] = ()  # these two are set by DiskSurvey, and have no history
+        self.full_volumes: tuple[tuple[str, str, str], ...] = ()
         self._last: _CpuTime | None = None
         self._last_of_minute: _CpuTime | None = None
         self._usage: MachineUsage | None = None
@@ -85,12 +87,13 @@ class MachineMeter:
         cores = os.sched_getaffinity(0)
         cpu = _CpuTime(now, read_cpu_s(read_small_file(self._stat).decode(), cores))
         memory_bytes, memory_total_bytes = read_memory(read_small_file(self._meminfo).decode())
-        disk = shutil.disk_usage(self._folder)
+        disk = read_disk_space(self._folder)
         usage = MachineUsage(
             cpu_millicores=cpu.millicores_since(self._last),
             memory_bytes=memory_bytes,
-            disk_bytes=disk.used,
-            disk_total_bytes=disk.used + disk.free,  # without the blocks that the file system reserves for root
+            disk_bytes=disk.used_bytes,
+            disk_total_bytes=disk.total_bytes,
+            inode_percent=disk.inode_percent,
         )
         self._last = cpu
         if (minute := int(now // 60)) != (int(self._last_of_minute.at // 60) if self._last_of_minute else None):
@@ -103,7 +106,7 @@ class MachineMeter:
         _MEMORY_CAPACITY.set(memory_total_bytes)
         _DISK.set(usage.disk_bytes)
         _DISK_CAPACITY.set(usage.disk_total_bytes)
-        return usage
+        return msgspec.structs.replace(usage, disk_users=self.disk_users, full_volumes=self.full_volumes)
 
 
 def read_cpu_s(stat: str, cores: set[int]) -> float:

@@ -43,11 +43,6 @@ def cores_for(siblings: Mapping[int, int]) -> tuple[int, ...]:
     return tuple(sorted(ordered[(len(ordered) + 1) // 2 :]))
 
 
-def reserved_disk_bytes(total_bytes: int) -> int:
-    """Return the free disk space that a build must leave to the services."""
-    return min(5 * GIB, total_bytes // 10)
-
-
 def cache_bytes(total_bytes: int) -> int:
     """Return how large the layers of earlier builds may become."""
     return min(10 * GIB, total_bytes // 10)

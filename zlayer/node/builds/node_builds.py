@@ -13,9 +13,12 @@ from pathlib import Path
 
 import msgspec
 
-from zlayer.base.aio import in_thread, read_pipe
+from zlayer.base.aio import cancel_and_wait, in_thread, read_pipe
 from zlayer.base.archive import FOLDER, Unpacker
+from zlayer.base.disk_guard import Demand, DiskGuard
+from zlayer.base.disk_space import read_disk_space
 from zlayer.base.files import make_folder, remove_tree
+from zlayer.base.oom_scores import YIELDING, with_score
 from zlayer.base.process import Child
 from zlayer.errors import BuildFailedError, ConflictError, InvalidError, MissingToolError, ZlayerError
 from zlayer.model.builds import (
@@ -36,7 +39,6 @@ from zlayer.node.builds.limits_core import (
     BuildLimits,
     cache_bytes,
     limits_for,
-    reserved_disk_bytes,
 )
 from zlayer.node.builds.starvation import Starvation, sample_cpu
 
@@ -45,12 +47,13 @@ log = logging.getLogger(__name__)
 IMAGE_FOLDER = "image"
 ID_FILE = "id"
 READ_BYTES = 128 * 1024
-CHECK_EVERY_S = 1.0  # how often the time, the free disk space and the presence of services are checked
+CHECK_EVERY_S = 1.0  # how often the time and the presence of services are checked
 PASSED_VARIABLES = ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy")
 # Joins the control groups before the program starts, so that no process of a build is ever outside of them.
 JOIN = 'while [ "$1" != -- ]; do echo $$ >"$1" || exit 1; shift; done; shift; exec "$@"'
 # A build sees no process of the node, and its mounts vanish with it.
 ISOLATION = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--ipc")
+_DEMAND = Demand("the build", error=BuildFailedError)
 
 
 class NodeBuilds:
@@ -63,11 +66,13 @@ class NodeBuilds:
         cpu_millicores: int,
         memory_bytes: int,
         has_services: Callable[[], bool],
+        guard: DiskGuard | None = None,
     ) -> None:
         """`folder`: for the files of builds; the other arguments describe the node. While `has_services` returns True,
         the writes of a build are limited."""
         self._has_services = has_services
         self._folder = folder
+        self._guard = guard or DiskGuard(folder)
         self._instance = instance
         self._cpu_millicores = cpu_millicores
         self._memory_bytes = memory_bytes
@@ -133,7 +138,7 @@ class NodeBuilds:
                 if kind == FrameKind.CONTEXT_END:
                     unpacker.finish()
                     return
-                self._check_disk()
+                await self._guard.at(self._folder).admit(_DEMAND)
                 await in_thread(unpacker.feed, body)
         raise InvalidError("the context was cut short", fix="type the same again")
 
@@ -143,12 +148,14 @@ class NodeBuilds:
         group = BuildGroup(self._instance)
         await group.remove()
         join = ("/bin/sh", "-c", JOIN, "sh", *map(str, group.create(limits)), "--", *ISOLATION)
-        run = partial(self._run, _Place(folder, group, join, limits, time.monotonic() + TIMEOUT_S, Starvation()))
+        place = _Place(folder, group, join, limits, time.monotonic() + TIMEOUT_S, Starvation(), [])
+        watch = asyncio.create_task(self._kill_at_reserve(place), name="disk of a build")
+        run = partial(self._run, place)
         buildah = ("buildah", "--root", str(self._storage), "--runroot", str(folder / "run"))
         try:
             if self._storage.exists():
                 measured = await _read_all(run("du", "-sk", str(self._storage)))
-                if int(measured.split()[0]) << 10 > cache_bytes(shutil.disk_usage(self._folder).total):
+                if int(measured.split()[0]) << 10 > cache_bytes(read_disk_space(self._folder).total_bytes):
                     await _read_all(run("rm", "-rf", str(self._storage)))
             for argv in (("buildah", "--version"), (*buildah, *words)):  # the client's advice names the version
                 async with contextlib.aclosing(run(*argv)) as outputs:
@@ -160,7 +167,16 @@ class NodeBuilds:
                 async for output in outputs:
                     yield output
         finally:
+            await cancel_and_wait(watch)
             await group.remove()
+            if place.refusals:  # the layers of the build would keep the disk at its reserve
+                with contextlib.suppress(OSError):
+                    await in_thread(remove_tree, self._storage)
+
+    async def _kill_at_reserve(self, place: "_Place") -> None:
+        """A task of its own: the build also writes while its client reads no output."""
+        place.refusals.append(await self._guard.at(self._folder).watch(_DEMAND))
+        await place.group.remove()
 
     async def _run(self, place: "_Place", *argv: str) -> AsyncGenerator[bytes, None]:
         """Run a program and yield its output. The caller kills its control group. Raises BuildFailedError."""
@@ -169,7 +185,7 @@ class NodeBuilds:
         try:
             try:
                 child = Child(
-                    (*place.join, *argv),
+                    with_score(YIELDING, *place.join, *argv),
                     stdout=writer,
                     stderr=writer,
                     cwd=place.folder,
@@ -189,7 +205,6 @@ class NodeBuilds:
         """Return the next output, or the report that the build is starved; nothing at the output's end. Raises
         BuildFailedError when the build exceeds a limit."""
         while True:
-            self._check_disk()
             place.check()
             await place.group.limit_writes(is_limited=self._has_services())
             with contextlib.suppress(TimeoutError):
@@ -197,16 +212,6 @@ class NodeBuilds:
                     return await read_pipe(reader, READ_BYTES)
             if report := await place.check_starvation():
                 return report.encode()
-
-    def _check_disk(self) -> None:
-        disk = shutil.disk_usage(self._folder)
-        reserved_bytes = reserved_disk_bytes(disk.total)
-        if disk.free < reserved_bytes:
-            raise BuildFailedError(
-                "the disk of the builder node is nearly full",
-                why=f"{disk.free >> 20} MiB are free, and a build leaves {reserved_bytes >> 20} MiB to the services",
-                fix="on that node: zlayer images prune",
-            )
 
 
 async def _read_all(outputs: AsyncGenerator[bytes, None]) -> bytes:
@@ -223,6 +228,7 @@ class _Place(msgspec.Struct, frozen=True):
     limits: BuildLimits
     deadline: float  # monotonic
     starvation: Starvation
+    refusals: list[ZlayerError]  # of the disk's guard
 
     async def check_starvation(self) -> str:
         """Sample the build's CPU time. Return a line for the client when the build has become starved."""
@@ -236,10 +242,12 @@ class _Place(msgspec.Struct, frozen=True):
         return f"{STARVED}{share:.0%} of a core, because other programs have priority\n"
 
     def check(self) -> None:
-        """Raise BuildFailedError when the time or the memory is used up.
+        """Raise BuildFailedError when the time, the memory or the disk is used up.
 
         With cgroup v1, the kernel kills only one process, and others may wait for it forever.
         """
+        if self.refusals:
+            raise self.refusals[0]
         if time.monotonic() > self.deadline:
             raise BuildFailedError(f"the build was stopped after {TIMEOUT_S / 60:.0f} minutes")
         if self.group.has_exceeded_memory():

@@ -15,7 +15,6 @@ from zlayer.node.builds.limits_core import (
     cache_bytes,
     cores_for,
     limits_for,
-    reserved_disk_bytes,
 )
 
 
@@ -50,9 +49,8 @@ def test_a_node_without_buildah_names_what_to_install(tmp_path: Path, monkeypatc
     assert "apt-get install -y buildah" in raised.value.fix
 
 
-def test_disk_limits_are_shares_of_small_disks() -> None:
-    assert (reserved_disk_bytes(20 * GIB), cache_bytes(20 * GIB)) == (2 * GIB, 2 * GIB)
-    assert (reserved_disk_bytes(1000 * GIB), cache_bytes(1000 * GIB)) == (5 * GIB, 10 * GIB)
+def test_the_cache_is_a_share_of_a_small_disk() -> None:
+    assert (cache_bytes(20 * GIB), cache_bytes(1000 * GIB)) == (2 * GIB, 10 * GIB)
 
 
 def test_only_a_label_allows_builds() -> None:

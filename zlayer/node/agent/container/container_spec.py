@@ -6,12 +6,15 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.base import oom_scores
 from zlayer.base.files import make_folder, read_small_file, write_small_file
 from zlayer.base.mounts import check_file_server, read_mounts
 from zlayer.model.allocation import Assignment
 from zlayer.model.deployment import Service
 from zlayer.model.ids import ContainerId, replica_name
 from zlayer.model.network import Attachment
+from zlayer.model.previews import PREVIEW
+from zlayer.model.storage.host_folders import data_volume_names
 from zlayer.node.agent.container.file_server import as_file_server, serves_files, without_program
 from zlayer.node.agent.container.host_access import build_devices, build_mounts, check_policy, first_user_id
 from zlayer.node.agent.services import NodeServices
@@ -112,6 +115,7 @@ def build_container_spec(
         devices=build_devices(service),
         cdi_devices=tuple(device.path for device in service.devices if is_cdi_name(device.path)),
         privileged=service.privileged,
+        oom_score_adj=choose_oom_score(assignment, has_image_volumes=bool(image_mounts)),
         first_user_id=first_user_id(service, services.config),
         stop_signal=process.stop_signal,
         log_path=log_path,
@@ -129,6 +133,14 @@ def build_container_spec(
     if allocation.command is not None and allocation.command.is_streamed:
         return relay(spec)
     return supervise(spec) if service.init_process else spec
+
+
+def choose_oom_score(assignment: Assignment, *, has_image_volumes: bool) -> int:
+    """Return the container's `oom_score_adj`. It is no part of the workload, so a change restarts no replica."""
+    if assignment.service.copy_of or assignment.environment == PREVIEW:
+        return oom_scores.YIELDING
+    has_data = has_image_volumes or data_volume_names(assignment.service)
+    return oom_scores.DATA if has_data and not assignment.allocation.run else oom_scores.APP
 
 
 def _inline_files(

@@ -19,9 +19,10 @@ from pathlib import Path
 import msgspec
 
 from zlayer.base.aio import cancel_and_wait
+from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.files import make_folder, remove_tree
 from zlayer.errors import BackupTargetError, ConflictError, DataBackupError
-from zlayer.node.agent.data.local_copy import CLOCK_NS, LocalCopy, Survey, free_bytes, survey_volume
+from zlayer.node.agent.data.local_copy import CLOCK_NS, COPY, LocalCopy, Survey, survey_volume
 from zlayer.node.agent.data.restic import Restic, Stored
 from zlayer.node.agent.data.snapshots_core import LIVE_TAG
 from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
@@ -37,7 +38,6 @@ QUICK_PASS_S = 5.0  # after so short a pass, little has changed
 # restic reads a local copy whole, and of a volume only the changed files
 COPY_BYTES = 10 << 30
 COPY_ENTRIES = 200_000
-FREE_FACTOR = 2  # the services need free space, too
 _WALK_ERRORS = (OSError, RecursionError)
 
 
@@ -61,6 +61,7 @@ class FolderSave:
         tags: tuple[str, ...],
         staging: Path,
         paused: Callable[[], AbstractAsyncContextManager[None]],
+        guard: DiskGuard | None = None,
     ) -> None:
         """`staging`: a folder for the local copies, which is removed afterwards. `paused` pauses the replicas."""
         self._restic = restic
@@ -68,6 +69,7 @@ class FolderSave:
         self._tags = tags
         self._staging = staging
         self._paused = paused
+        self._guard = guard or DiskGuard(staging)
 
     async def run(self, *, is_stopped: bool) -> Passes:
         """Store the folders. Raises DataBackupError, BackupTargetError, and ConflictError if they change although the
@@ -122,15 +124,15 @@ class FolderSave:
 
     async def _copy(self, surveys: Sequence[Survey]) -> Sequence[Path] | None:
         """Copy the folders to the node's disk, and return the copies. None: there is no space or time for them."""
-        used_bytes = sum(survey.used_bytes for survey in surveys)
-        if used_bytes > COPY_BYTES or sum(survey.entries for survey in surveys) > COPY_ENTRIES:
+        used_bytes, entries = sum(one.used_bytes for one in surveys), sum(one.entries for one in surveys)
+        if used_bytes > COPY_BYTES or entries > COPY_ENTRIES:
             return None
         try:
-            if FREE_FACTOR * used_bytes > free_bytes(make_folder(self._staging)):
-                return None
+            guard = self._guard.at(self._staging)
+            guard.check(Demand(COPY, used_bytes, entries))  # no image is deleted for it: the backup has another way
             copies = [
-                LocalCopy(source.path, make_folder(self._staging / str(number) / source.path.name), source.leave_out)
-                for number, source in enumerate(self._sources)
+                LocalCopy(one.path, make_folder(self._staging / str(number) / one.path.name), one.leave_out, guard)
+                for number, one in enumerate(self._sources)
             ]
             since_ns = time.time_ns()
             await self._sync()
@@ -140,7 +142,7 @@ class FolderSave:
                 deadline = time.monotonic() + PAUSE_S
                 for copy in copies:
                     await run_in_volume_thread(partial(copy.update, since_ns=0, deadline=deadline))
-        except _WALK_ERRORS as exc:
+        except (*_WALK_ERRORS, ConflictError) as exc:
             log.warning("no local copy for the backup", extra={"folder": str(self._staging), "why": repr(exc)})
             return None
         return [copy.folder for copy in copies]

@@ -11,9 +11,8 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.volume_paths import open_entry, open_folder
-from zlayer.errors import ConflictError, NotFoundError
-from zlayer.model.previews import MIN_FREE_SHARE
 from zlayer.node.agent.data.dumps_core import MARKERS
 from zlayer.node.agent.data.volume_files import (
     Entry,
@@ -26,6 +25,7 @@ from zlayer.node.agent.data.volume_files import (
 from zlayer.node.agent.volumes.volume_content import VolumeReplacement, open_volume
 
 CLOCK_NS = 2 * 10**9  # time stamps of files may be that much older than the change
+COPY = "the copy"  # as work for the disk's guard
 _READ_BYTES = 1 << 20
 _Place = tuple[str, ...]
 
@@ -54,7 +54,8 @@ def survey_volume(volume: Path, leave_out: Sequence[str]) -> Survey:
 class LocalCopy:
     """The copy of one volume. Its folder must exist, and be out of the containers' reach."""
 
-    def __init__(self, volume: Path, folder: Path, leave_out: Sequence[str]) -> None:
+    def __init__(self, volume: Path, folder: Path, leave_out: Sequence[str], guard: DiskGuard | None = None) -> None:
+        self._guard = guard or DiskGuard(folder)
         self._volume = volume
         self.folder = folder
         self._leave_out = leave_out
@@ -63,7 +64,7 @@ class LocalCopy:
     def update(self, *, since_ns: int, deadline: float = float("inf")) -> None:
         """Make the copy equal to the volume. A file that changed after `since_ns` is copied in the next pass again.
 
-        Raises TimeoutError after the `deadline` (monotonic), OSError.
+        Raises TimeoutError after the `deadline` (monotonic), ConflictError at the reserve of the disk, OSError.
         """
         before, self._copied = self._copied, {}
         linked: dict[tuple[int, int], _Place] = {}
@@ -80,7 +81,7 @@ class LocalCopy:
                     first = linked.setdefault((status.st_dev, status.st_ino), entry.place)
                 if first != entry.place:
                     link_entry(root, first, entry.place)
-                elif known != stamp and not copy_entry(entry, root, deadline):
+                elif known != stamp and not self._copy(entry, root, deadline):
                     linked.pop((status.st_dev, status.st_ino), None)
                     before[entry.place] = None
                     continue
@@ -91,25 +92,17 @@ class LocalCopy:
             for entry in folders:  # at the end, because each new entry changes its folder's time
                 copy_attributes_of(entry, self._volume, root)
 
+    def _copy(self, entry: Entry, root: int, deadline: float) -> bool:
+        self._guard.check(Demand(COPY, entry.status.st_blocks * 512, 1))
+        return copy_entry(entry, root, deadline)
 
-def copy_to_new_volume(source: Path, volume: Path, size_bytes: int | None) -> None:
-    """Copy a volume that nothing uses. After an error or a kill, the new one has no data. Raises NotFoundError,
+
+def copy_to_new_volume(source: Path, volume: Path, size_bytes: int | None, guard: DiskGuard) -> None:
+    """Copy a mounted volume that nothing uses. After an error or a kill, the new one has no data. Raises
     ConflictError, HostError, OSError."""
-    if not open_volume(source):
-        raise NotFoundError("the volume to copy has no data", where=str(source))
-    disk = os.statvfs(source.parent)
-    if (
-        free_bytes(source.parent) - survey_volume(source, ()).used_bytes
-        < MIN_FREE_SHARE * disk.f_blocks * disk.f_frsize
-    ):
-        raise ConflictError(
-            f"the copy would leave less than {MIN_FREE_SHARE:.0%} of the disk free",
-            where=str(source.parent),
-            fix="remove previews or other data: zlayer volume ls",
-        )
     replacement = VolumeReplacement(volume, size_bytes, is_replaced=False)
     try:
-        LocalCopy(source, replacement.folder, ()).update(since_ns=0)
+        LocalCopy(source, replacement.folder, (), guard).update(since_ns=0)
     except BaseException:
         replacement.drop()
         raise
@@ -139,9 +132,3 @@ def _search_file(entry: Entry, values: Sequence[tuple[str, bytes]]) -> str:
             if name := next((name for name, value in values if value in text), ""):
                 return name
     return ""
-
-
-def free_bytes(folder: Path) -> int:
-    """Return the free space of the folder's disk."""
-    status = os.statvfs(folder)
-    return status.f_bavail * status.f_frsize

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from zlayer.base.aio import in_thread
+from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.files import exchange_paths, make_folder, remove_tree, sync_folder
 from zlayer.base.paths import Paths
 from zlayer.config import NodePolicy
@@ -33,7 +34,7 @@ from zlayer.model.storage.volumes import VolumeKey
 from zlayer.node.agent.data.data_folders import DataFolders
 from zlayer.node.agent.data.dump_load import DumpLoad
 from zlayer.node.agent.data.dumps_core import has_database
-from zlayer.node.agent.data.local_copy import copy_to_new_volume, find_secret
+from zlayer.node.agent.data.local_copy import COPY, copy_to_new_volume, find_secret, survey_volume
 from zlayer.node.agent.data.replica_save import NOT_SAVED, ReplicaSave
 from zlayer.node.agent.data.restic import NO_REPOSITORY, Restic
 from zlayer.node.agent.data.snapshots_core import CONTENT_TAG, Snapshot, backup_tags, incomplete_snapshots
@@ -55,7 +56,6 @@ from zlayer.node.agent.volumes.volume_passes import sync_content
 from zlayer.node.runtime import Runtime
 
 CONTENT_FILE = "backup.json"
-DATABASE_FACTOR = 1.5  # a database with its indexes and log is larger than its dump
 ABANDONED_S = 86400.0  # a backup without its last part for so long was interrupted
 STATE_FILE = "state.zlbackup"
 STATE_KEPT = ("--keep-daily", "7", "--keep-weekly", "4", "--keep-monthly", "6")
@@ -66,12 +66,18 @@ class NodeData:
     """Runs dumps in containers, and restic beside them."""
 
     def __init__(
-        self, paths: Paths, runtime: Runtime, held: PauseReplicas, policy: Callable[[], NodePolicy] = NodePolicy
+        self,
+        paths: Paths,
+        runtime: Runtime,
+        held: PauseReplicas,
+        policy: Callable[[], NodePolicy] = NodePolicy,
+        guard: DiskGuard | None = None,
     ) -> None:
         """`held` pauses replicas. `policy` returns which host folders the node allows."""
         self._paths = paths
         self._folders = DataFolders(paths, policy)
         self._held = held
+        self._guard = guard or DiskGuard(paths.data)
         self._runtime = runtime
         self._busy: set[tuple[str, str]] = set()
         self._creating = asyncio.Lock()
@@ -94,7 +100,7 @@ class NodeData:
                 await restic.prepare()
                 self._opened.add(_access(request.repository))
             saved = await ReplicaSave(
-                self._paths, self._folders, self._runtime, self._held, restic, container, request
+                self._paths, self._folders, self._runtime, self._held, restic, container, request, self._guard
             ).run()
             complete = msgspec.structs.replace(
                 saved, parts=(*request.earlier, *saved.parts), took_s=time.monotonic() - started_at
@@ -129,22 +135,14 @@ class NodeData:
 
         Raises DataBackupError, also when tables are missing, MissingToolError, ConflictError without space.
         """
-        await in_thread(self._check_space, round(DATABASE_FACTOR * request.backup.read_bytes))
-        restic = self._restic(request.repository)
-        await restic.prepare()
-        return await DumpLoad(self._runtime, restic, container).restore(request)
+        async with self._restoring(request.backup.loaded_bytes):
+            restic = self._restic(request.repository)
+            await restic.prepare()
+            return await DumpLoad(self._runtime, restic, container).restore(request)
 
-    def _check_space(self, needed: int) -> None:
-        """Raise ConflictError when the disk lacks space for so many bytes of restored data."""
-        status = os.statvfs(self._paths.volumes if self._paths.volumes.exists() else self._paths.data)
-        free = status.f_bavail * status.f_frsize
-        if free < needed:
-            raise ConflictError(
-                "the disk is too full for a restore",
-                where=str(self._paths.volumes),
-                why=f"it has {free >> 20} MiB, and the restored data needs about {needed >> 20} MiB",
-                fix="free space there",
-            )
+    def _restoring(self, size_bytes: int) -> contextlib.AbstractAsyncContextManager[None]:
+        """Guard a step of a restore. It may use the reserve: for a proof or a seed, `NodeRoom` stops it earlier."""
+        return self._guard.at(self._paths.volumes).guarding(Demand("the restore", size_bytes, is_urgent=True))
 
     async def restore_table(self, container: str, repository: Repository, part: DataPart, table: str) -> int:
         """Load one table of a dump into the database `NAME_restored` of the running server; return its rows.
@@ -153,7 +151,8 @@ class NodeData:
         """
         restic = self._restic(repository)
         await restic.prepare()
-        return await DumpLoad(self._runtime, restic, container).restore_table(part, table)
+        async with self._restoring(0):
+            return await DumpLoad(self._runtime, restic, container).restore_table(part, table)
 
     async def read_file(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes, None]:
         """Yield a file of a backup, or a folder as a tar archive. Raises NotFoundError, InvalidError, DataBackupError,
@@ -181,12 +180,12 @@ class NodeData:
 
         Raises ConflictError when the volume has data, DataBackupError, MissingToolError, HostError.
         """
-        await in_thread(self._check_space, part.read_bytes)
         restic, folder = self._restic(repository), self._paths.volumes.joinpath(*volume)
         await restic.prepare()
         replacement = await run_in_volume_thread(partial(VolumeReplacement, folder, size_bytes, is_replaced=False))
         try:
-            await restic.restore(part.snapshot, replacement.folder)
+            async with self._restoring(part.read_bytes):
+                await restic.restore(part.snapshot, replacement.folder)
             await run_in_volume_thread(lift_content, replacement.folder, part.file)
         except BaseException:
             await asyncio.shield(run_in_volume_thread(replacement.drop))
@@ -197,8 +196,13 @@ class NodeData:
     async def copy_volume(self, source: VolumeKey, volume: VolumeKey, size_bytes: int | None) -> None:
         """Copy a volume that nothing uses to a new volume. Raises NotFoundError, ConflictError, HostError."""
         folder = volume_folder(self._paths, volume)
+        original, guard = volume_folder(self._paths, source), self._guard.at(self._paths.volumes)
         with disk_errors(volume):
-            await run_in_volume_thread(copy_to_new_volume, volume_folder(self._paths, source), folder, size_bytes)
+            if not await run_in_volume_thread(open_volume, original):
+                raise NotFoundError("the volume to copy has no data", where=str(original))
+            survey = await run_in_volume_thread(survey_volume, original, ())
+            await guard.admit(Demand(COPY, survey.used_bytes, survey.entries))
+            await run_in_volume_thread(copy_to_new_volume, original, folder, size_bytes, guard)
             await run_in_volume_thread(remember_volume, folder, self._paths)
 
     async def find_secret(self, volume: VolumeKey, values: Sequence[tuple[str, bytes]]) -> str:
@@ -213,9 +217,8 @@ class NodeData:
 
         Raises DataBackupError, MissingToolError, ConflictError without space, HostError.
         """
-        await in_thread(self._check_space, part.read_bytes)
         restic = self._restic(repository)
-        async with self._merging(volume, part.file, method) as (staging, _):
+        async with self._merging(volume, part.file, method) as (staging, _), self._restoring(part.read_bytes):
             await restic.restore(part.snapshot, staging)
 
     async def copy_files(self, source: VolumeKey, volume: VolumeKey, method: BackupMethod) -> None:
@@ -228,7 +231,8 @@ class NodeData:
             paths = {storage.path for storage in layout.storage}
             found = await run_in_volume_thread(read_layout, folder, method)
             replaced = select_storage(found.storage, lambda storage: storage.path in paths)
-            async with contextlib.aclosing(pack(folder, leave_out=(*NOT_SAVED, *path_patterns(replaced)))) as pieces:
+            leave_out = (*NOT_SAVED, *path_patterns(replaced))
+            async with self._restoring(0), contextlib.aclosing(pack(folder, leave_out=leave_out)) as pieces:
                 await unpack(staging, pieces)
 
     @contextlib.asynccontextmanager

@@ -2,13 +2,14 @@
 
 import asyncio
 import contextlib
-import os
 from collections.abc import Sequence
 from typing import TypeVar
 
 import msgspec
 
 from zlayer.base.aio import cancel_and_wait
+from zlayer.base.disk_guard import Demand, DiskGuard
+from zlayer.base.disk_space import read_disk_space
 from zlayer.base.paths import Paths
 from zlayer.errors import ConflictError, DataBackupError
 from zlayer.model.storage.major_upgrades import DataFolder, DataFolders, Transferred
@@ -32,7 +33,8 @@ Answer = TypeVar("Answer")
 class NodeUpgrades:
     """Works in the containers and volumes of this node."""
 
-    def __init__(self, paths: Paths, runtime: Runtime) -> None:
+    def __init__(self, paths: Paths, runtime: Runtime, guard: DiskGuard | None = None) -> None:
+        self._guard = guard or DiskGuard(paths.data)
         self._paths = paths
         self._runtime = runtime
 
@@ -48,8 +50,7 @@ class NodeUpgrades:
                 found += [DataFolder(key, path, major) for path, major in versions.items()]
             if not found:
                 return DataFolders()
-            status = os.statvfs(self._paths.volumes)
-            return DataFolders(tuple(found), status.f_bavail * status.f_frsize)
+            return DataFolders(tuple(found), max(0, read_disk_space(self._paths.volumes).usable_bytes))
 
         return await run_in_volume_thread(find)
 
@@ -66,11 +67,12 @@ class NodeUpgrades:
         await self._run_script(target, commands.EMPTY_SERVER.encode(), "the new server was not emptied")
         await self._run_script(target, commands.adapt_roles(roles, old), "the roles were not loaded")
         rows: list[int] = []
-        for database in old.databases:
-            if is_trial:
-                await self._copy_database(source, target, database, is_trial=True)
-            else:
-                rows += await self._copy_and_compare(source, target, database)
+        async with self._guard.at(self._paths.volumes).guarding(Demand("the copy of the databases")):
+            for database in old.databases:
+                if is_trial:
+                    await self._copy_database(source, target, database, is_trial=True)
+                else:
+                    rows += await self._copy_and_compare(source, target, database)
         return Transferred(tables=len(rows), rows=sum(rows))
 
     async def _copy_and_compare(self, source: str, target: str, database: str) -> Sequence[int]:
@@ -145,7 +147,10 @@ class NodeUpgrades:
             layout = await run_in_volume_thread(read_layout, new, "postgres")
             staging = await run_in_volume_thread(create_staging_folder, new)
             await run_in_volume_thread((staging / MOVED).mkdir)
-            async with contextlib.aclosing(pack(old, leave_out=(*NOT_SAVED, *path_patterns(replaced)))) as pieces:
+            async with (
+                self._guard.at(self._paths.volumes).guarding(Demand("the copy of the files")),
+                contextlib.aclosing(pack(old, leave_out=(*NOT_SAVED, *path_patterns(replaced)))) as pieces,
+            ):
                 await unpack(staging / MOVED, pieces)
             await run_in_volume_thread(move_data_folder, staging, before, after)
             await run_in_volume_thread(merge_staged, new, MOVED, layout.storage)

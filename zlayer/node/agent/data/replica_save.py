@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.base.disk_guard import DiskGuard
 from zlayer.base.paths import Paths
 from zlayer.errors import InvalidError, NotFoundError
 from zlayer.model.deployment import BackupMethod
@@ -72,7 +73,9 @@ class ReplicaSave:
         restic: Restic,
         container: str,
         request: SaveRequest,
+        guard: DiskGuard,
     ) -> None:
+        self._guard = guard
         self._paths = paths
         self._folders = folders
         self._runtime = runtime
@@ -204,7 +207,7 @@ class ReplicaSave:
         if changing := [folder for folder in folders if not folder.is_settings]:
             staging = self._paths.backup_staging / f"{request.backup.service}-{secrets.token_hex(4)}"
             sources = [Source(folder.path, folder.leave_out) for folder in changing]
-            saving = FolderSave(self._restic, sources, tags, staging, partial(self._held, request.held))
+            saving = FolderSave(self._restic, sources, tags, staging, partial(self._held, request.held), self._guard)
             passes |= zip(changing, await saving.run(is_stopped=not request.held), strict=True)
         for folder in set(folders) - set(changing):
             passes[folder] = [

@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
 
+from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.paths import Paths
 from zlayer.errors import HostError, InvalidError, NotFoundError
 from zlayer.model.ids import AllocationId
@@ -33,7 +34,14 @@ PauseReplicas = Callable[[Sequence[AllocationId]], AbstractAsyncContextManager[N
 class NodeVolumes:
     """The volumes of one node. `held` pauses replicas; `find_image_volume`: see `find_folder`."""
 
-    def __init__(self, paths: Paths, held: PauseReplicas, find_image_volume: FindFolder | None = None) -> None:
+    def __init__(
+        self,
+        paths: Paths,
+        held: PauseReplicas,
+        find_image_volume: FindFolder | None = None,
+        guard: DiskGuard | None = None,
+    ) -> None:
+        self._guard = guard or DiskGuard(paths.data)
         self._paths = paths
         self._find_image_volume = find_image_volume
         self.held = held
@@ -73,7 +81,8 @@ class NodeVolumes:
                 partial(VolumeReplacement, volume_folder(self._paths, volume), size_bytes, is_replaced=is_replaced)
             )
             try:
-                await unpack(replacement.folder, pieces)
+                async with self._guard.at(self._paths.volumes).guarding(Demand("the restore", is_urgent=True)):
+                    await unpack(replacement.folder, pieces)
             except BaseException:
                 await asyncio.shield(run_in_volume_thread(replacement.drop))
                 raise

@@ -12,6 +12,8 @@ from functools import partial
 from pathlib import Path
 
 from zlayer.base.changed_blocks import DigestCache
+from zlayer.base.disk_guard import Demand, DiskGuard
+from zlayer.base.disk_space import read_disk_space
 from zlayer.base.files import make_folder, remove_quietly, remove_tree, sync_folder
 from zlayer.base.paths import Paths
 from zlayer.base.volume_paths import find_folders_with, list_volume, remove_entry, used_bytes
@@ -46,11 +48,6 @@ from zlayer.node.agent.volumes.volume_passes import (
     write_changes,
 )
 
-# Free space that a copy leaves to the services of its node: a share of the disk, but at most so many bytes
-RESERVE = 0.05
-MAX_RESERVE_BYTES = 1 << 30
-
-
 STANDBY_MARKER = "zlayer-standby"  # the last file that a standby writes when it copies the database
 EARLIER = "earlier"  # purpose of the folder with the last standby but one
 
@@ -58,9 +55,12 @@ EARLIER = "earlier"  # purpose of the folder with the last standby but one
 class VolumeCopies:
     """The copies of volumes on one node. All methods raise HostError for errors of the disk."""
 
-    def __init__(self, paths: Paths, find_image_volume: FindFolder | None = None) -> None:
+    def __init__(
+        self, paths: Paths, find_image_volume: FindFolder | None = None, guard: DiskGuard | None = None
+    ) -> None:
         """`find_image_volume`: see `find_folder`."""
         self._paths = paths
+        self._guard = guard or DiskGuard(paths.data)
         self._find_image_volume = find_image_volume
         self._digests: dict[VolumeKey, DigestCache] = {}  # of copies that are being made
         self._standby_digests: dict[VolumeKey, DigestCache] = {}
@@ -71,6 +71,8 @@ class VolumeCopies:
         Raises ConflictError without enough space.
         """
         with disk_errors(volume):
+            with contextlib.suppress(ConflictError):  # frees the cache; the next check counts an earlier copy, too
+                await self._guard.at(self._paths.volumes).admit(Demand("the copy", needed_bytes))
             await run_in_volume_thread(self._prepare, volume_folder(self._paths, volume), needed_bytes, size_bytes)
 
     async def list_files(self, volume: VolumeKey, *, has_blocks: bool = True) -> bytes:
@@ -267,9 +269,7 @@ class VolumeCopies:
         if size_bytes is not None and copy.exists() and not disk_image_path(copy).exists():
             _drop(copy)  # the volume got a size since
         make_folder(copy, mode=0o755)
-        status = os.statvfs(copy)
-        free = status.f_bavail * status.f_frsize - _reserved_bytes(status)
-        free += used_bytes(copy)
+        free = read_disk_space(copy).usable_bytes + used_bytes(copy)
         if free < needed_bytes:
             self._remove(copy, folder)
             raise ConflictError(
@@ -322,23 +322,20 @@ async def _copy_errors(volume: VolumeKey, copy: Path) -> AsyncIterator[None]:
 
 def _check_space(volume: VolumeKey, copy: Path) -> None:
     """Raise ConflictError when the copy's disk is nearly full."""
-    status = os.statvfs(copy.parent)
-    free = status.f_bavail * status.f_frsize
+    space = read_disk_space(copy.parent)
+    free = space.free_bytes
     disk = disk_image_path(copy)
     if disk.exists() and copy.is_mount():
         inner = os.statvfs(copy)  # its files may be in memory still, and not in the disk image
         free -= max(0, (inner.f_blocks - inner.f_bfree) * inner.f_frsize - disk.stat().st_blocks * 512)
-    if free < _reserved_bytes(status) // 2:  # half of it: a copy that just fits may need a little more than its volume
+    # Half of the reserve: a copy that just fits may need a little more than its volume
+    if free < space.reserve_bytes // 2 or space.free_inodes < space.reserve_inodes // 2:
         raise ConflictError(
             f"the disk is too full for the copy of volume {volume_name(volume)}",
             where=str(copy.parent),
-            why=f"only {max(0, free) >> 20} MiB are free there",
+            why=f"only {max(0, free) >> 20} MiB and {space.free_inodes} inodes are free there",
             fix="free space there, or choose another node",
         )
-
-
-def _reserved_bytes(status: os.statvfs_result) -> int:
-    return min(int(RESERVE * status.f_blocks * status.f_frsize), MAX_RESERVE_BYTES)
 
 
 def _end_standby(volume: Path) -> bool:

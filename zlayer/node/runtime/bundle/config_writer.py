@@ -62,7 +62,7 @@ class ConfigWriter:
             limits_swap=cgroups.limits_swap,
             is_v1=cgroups.is_v1,
             nofile=min(limits.nofile, resource.getrlimit(resource.RLIMIT_NOFILE)[1]),
-            oom_score_adj=max(0, int(read_small_file("/proc/self/oom_score_adj"))),
+            oom_score_adj=max(spec.oom_score_adj, int(read_small_file("/proc/self/oom_score_adj"))),
             shm_bytes=limits.shm_bytes,
             seccomp=profile,
             seccomp_program=program,

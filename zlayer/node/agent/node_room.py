@@ -1,0 +1,77 @@
+"""Checks and watches the room for temporary copies of services, such as proofs and seeds, on this node."""
+
+import asyncio
+import contextlib
+import re
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+from zlayer.base.disk_guard import Demand, DiskGuard
+from zlayer.base.files import read_small_file
+from zlayer.base.paths import Paths
+from zlayer.errors import ConflictError, ZlayerError
+from zlayer.node.agent.machine_meter import read_memory
+from zlayer.node.runtime import Runtime
+from zlayer.node.runtime.cgroups.cgroups import parse_hierarchies
+
+_OOM_KILLS = re.compile(rb"^oom_kill (\d+)$", re.MULTILINE)
+# Limit, usage, and the prefix of the lines in memory.stat that include subgroups: cgroup v2, then v1
+_MEMORY_FILES = (("memory.max", "memory.current", ""), ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_"))
+
+
+class NodeRoom:
+    """The disk and the memory that the services of this node leave."""
+
+    def __init__(self, paths: Paths, instance: str, runtime: Runtime, guard: DiskGuard) -> None:
+        self._paths = paths
+        self._instance = instance
+        self._runtime = runtime
+        self._guard = guard
+
+    async def admit(self, work: str, disk_bytes: int, memory_bytes: int) -> int:
+        """Raise ConflictError unless so much is free. Return how many processes the kernel has killed for lack of
+        memory since the boot."""
+        free_bytes = await asyncio.to_thread(self._read_free_memory)
+        if free_bytes < memory_bytes:
+            raise ConflictError(
+                f"{work} was not done: it needs about {memory_bytes >> 20} MiB of memory",
+                why=f"the services leave {free_bytes >> 20} MiB",
+                fix="stop a service or a preview for that time, or add memory",
+            )
+        await self._guard.at(self._paths.volumes).admit(Demand(work, disk_bytes))
+        kills = _OOM_KILLS.search(read_small_file("/proc/vmstat"))
+        return int(kills[1]) if kills else 0
+
+    async def watch(self, work: str, deployments: Collection[str]) -> None:
+        """Wait until the disk is at its reserve. Then kill the containers of the deployments, and raise ConflictError.
+
+        A database keeps writing after its client has gone, and writes its buffers when it is stopped.
+        """
+        refusal = await self._guard.at(self._paths.volumes).watch(Demand(work))
+        await asyncio.shield(self._kill(deployments))  # the first failure ends the call
+        raise refusal
+
+    async def _kill(self, deployments: Collection[str]) -> None:
+        for container in await self._runtime.list():
+            if container.labels.get("zlayer.deployment", "").lower() in deployments:
+                with contextlib.suppress(ZlayerError):  # it has exited
+                    await self._runtime.stop(container.id, "SIGKILL", 0.0)
+
+    def _read_free_memory(self) -> int:
+        used_bytes, total_bytes = read_memory(read_small_file("/proc/meminfo").decode())
+        hierarchies = parse_hierarchies(Path("/proc/self/mountinfo").read_text())
+        root = hierarchies.controllers.get("memory") or hierarchies.unified
+        return find_free_memory(total_bytes - used_bytes, (root, root / self._instance) if root else ())
+
+
+def find_free_memory(machine_bytes: int, groups: Iterable[Path]) -> int:
+    """Return the least that the machine and these control groups have free. The file cache counts as free."""
+    free = [machine_bytes]
+    for group in groups:
+        for limit, usage, prefix in _MEMORY_FILES:
+            with contextlib.suppress(OSError, ValueError):  # the other version, or the limit is `max`
+                unused_bytes = int(read_small_file(group / limit)) - int(read_small_file(group / usage))
+                stat = read_small_file(group / "memory.stat").decode()
+                cached = re.findall(rf"^{prefix}(?:in)?active_file (\d+)$", stat, re.MULTILINE)
+                free.append(max(0, unused_bytes + sum(map(int, cached))))
+    return min(free)
