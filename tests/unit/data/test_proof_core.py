@@ -5,11 +5,12 @@ import pytest
 
 from zlayer.config import SpecLimits
 from zlayer.data.backups.copies_core import started_deployment
-from zlayer.data.backups.data_core import why_files
+from zlayer.data.backups.data_core import find_data_problems, is_proof_due, note_proof, why_files
 from zlayer.data.backups.proof_core import find_start_obstacle, judge_start
 from zlayer.model.allocation import AllocationStatus
+from zlayer.model.deployment import BackupPolicy
 from zlayer.model.exits import ExitRecord
-from zlayer.model.storage.data import NOT_TESTED, DataBackup, Proof
+from zlayer.model.storage.data import NOT_TESTED, DataBackup, DataPlan, Proof
 from zlayer.model.storage.host_folders import data_folders, folder_key, folder_path
 from zlayer.observability.notifications.problems_core import ClusterStatus, find_problems
 from zlayer.spec import parse
@@ -39,6 +40,19 @@ def test_a_started_copy_has_the_secrets_and_the_check_and_reaches_nothing() -> N
     assert (copy.is_offline, WEB.is_offline) == (True, False)
     assert [volume.name or volume.host for volume in copy.volumes] == ["host-data", "/srv/settings"]
     assert find_start_obstacle(msgspec.structs.replace(WEB, privileged=True))
+
+
+def test_a_proof_that_could_not_run_keeps_the_last_result_and_is_a_problem_after_two_weeks() -> None:
+    now, day_s = 1.8e9, 86400.0
+    fresh = DataPlan(line="0 1 * * *", since=now, interval_s=100 * day_s, good_at=now)
+    put_off = Proof(at=now + 1, problem=f"{NOT_TESTED}: it needs 9 MiB")
+    proven = note_proof(fresh, Proof(at=now, is_healthy=True))
+    plan = note_proof(proven, put_off)
+    assert plan == msgspec.structs.replace(proven, put_off=put_off.problem)
+    assert is_proof_due(plan, BackupPolicy(), now + 2)
+    assert not find_data_problems({("shop", "db"): plan}, now + 13 * day_s)
+    assert find_data_problems({("shop", "db"): plan}, now + 15 * day_s)[0].message == put_off.problem
+    assert find_data_problems({("shop", "db"): note_proof(fresh, put_off)}, now + 2)[0].kind == "unproven"
 
 
 def test_the_key_of_a_host_folder_contains_its_path() -> None:

@@ -6,10 +6,15 @@ import msgspec
 import pytest
 
 from zlayer.config import SpecLimits
-from zlayer.data.databases.seeds_core import check_space, choose_node, find_recipes, plan_copies, warn_of_earlier_data
+from zlayer.data.databases.seeds_core import (
+    choose_node,
+    estimate_bytes,
+    find_recipes,
+    plan_copies,
+    warn_of_earlier_data,
+)
 from zlayer.errors import ConflictError
-from zlayer.model.machine import MachineUsage
-from zlayer.model.node import NodeRecord, NodeStats
+from zlayer.model.node import NodeRecord
 from zlayer.model.storage.data import DataBackup, DataPart
 from zlayer.spec import parse
 
@@ -143,11 +148,6 @@ def test_a_seed_is_made_on_a_node_that_its_service_may_use() -> None:
         choose_node(service, nodes[:2], ("b", "a"))
 
 
-def test_a_seed_may_not_fill_the_disk() -> None:
-    def node(used):
-        return NodeStats(node="a", at=0.0, machine=MachineUsage(memory_bytes=0, disk_bytes=used, disk_total_bytes=1000))
-
+def test_a_seed_of_a_dump_takes_the_space_of_two_servers() -> None:
     recipe, backup = find_recipes("shop", {"shop": shop()})[0], backup_of("db", "postgres")
-    check_space(recipe, backup, node(499))
-    with pytest.raises(ConflictError, match="10%"):
-        check_space(recipe, backup, node(501))
+    assert estimate_bytes(recipe, backup) == 4 * backup.read_bytes

@@ -261,19 +261,26 @@ def is_proof_due(plan: DataPlan, policy: BackupPolicy, now: float, definition: s
             return True
         case "weekly":
             is_changed = definition != plan.tested_definition
-            return now >= min(plan.tested_at, now) + PROOF_EVERY_S or bool(plan.proof_problem) or is_changed
+            return (
+                now >= min(plan.tested_at, now) + PROOF_EVERY_S
+                or bool(plan.proof_problem or plan.put_off)
+                or is_changed
+            )
         case "never":
             return False
 
 
 def note_proof(plan: DataPlan, proof: Proof) -> DataPlan:
-    """Return the plan after a proof."""
+    """Return the plan after a proof. The last result stays if the proof could not run."""
+    if proof.is_put_off:
+        return msgspec.structs.replace(plan, put_off=proof.problem)
     proven_at = plan.proven_at if proof.problem else proof.at
     return msgspec.structs.replace(
         plan,
         tested_at=proof.at,
         proven_at=proven_at,
         proof_problem=proof.problem,
+        put_off="",
         tested_definition=proof.definition,
         is_healthy=proof.is_healthy,
     )
@@ -296,9 +303,9 @@ def _find_problem(deployment: str, service: str, plan: DataPlan, now: float) -> 
         since, message = plan.failed_since, plan.problem
     elif now > late_at:
         kind, since, message = "late", late_at, plan.problem or "the last backup is older than its schedule allows"
-    elif plan.proof_problem or (plan.proven_at and now > plan.proven_at + UNPROVEN_S):
-        kind, since, fix = "unproven", plan.tested_at, f"zlayer backup verify {deployment}/{service}"
-        message = plan.proof_problem or "no backup was restored as a test for two weeks"
+    elif plan.proof_problem or ((plan.proven_at or plan.put_off) and now > plan.proven_at + UNPROVEN_S):
+        kind, since, fix = "unproven", plan.tested_at or plan.since, f"zlayer backup verify {deployment}/{service}"
+        message = plan.proof_problem or plan.put_off or "no backup was restored as a test for two weeks"
     else:
         return None
     return DataProblem(

@@ -78,6 +78,8 @@ class DataSchedule:
 
     def _is_untested(self, key: ServiceKey, plan: DataPlan, policy: BackupPolicy) -> bool:
         """Return whether the service has a backup, and none was tested with the service as it is defined now."""
+        if plan.put_off:  # each attempt may take the disk to its reserve
+            return False
         return policy.proof.every != "never" and plan.good_at > 0 and plan.tested_definition != self._definition(key)
 
     def _definition(self, key: ServiceKey) -> str:
@@ -155,7 +157,7 @@ class DataSchedule:
         deployment, service = key
         for _ in range(3):  # the earlier backup, a new dump, the files
             backup = await self._restores.prove(deployment, service, "", policy.proof.query)
-            if backup.proof is None or not backup.proof.problem:
+            if backup.proof is None or not backup.proof.problem or backup.proof.is_put_off:
                 return
             is_outdated = backup.definition != backup.proof.definition
             is_bad_dump = backup.method not in FILE_METHODS and self._backups.find_failed_dump(backup) is not None

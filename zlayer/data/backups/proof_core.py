@@ -7,12 +7,16 @@ fault of the backup. A copy that fails without having tried the network is a fau
 import msgspec
 
 from zlayer.model.allocation import AllocationStatus
+from zlayer.model.decision import Decision
 from zlayer.model.deployment import Service
+from zlayer.model.storage.data import DataBackup, Proof
 from zlayer.model.storage.host_folders import with_named_folders
 
 STEADY_S = 3.0  # how long a copy without a health check must run, at least
 NEEDING_S = 60.0  # how long to wait for a copy that has tried to reach others
 MAX_ATTEMPTS = 3
+TOOLS_BYTES = 64 << 20  # memory of restic and of the database's client
+MAX_COPY_BYTES = 1 << 30  # what a larger original uses is mostly its cache
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
@@ -21,6 +25,23 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     text: str
     is_healthy: bool = False
     is_faulty: bool = False
+
+
+def estimate_memory(used_bytes: int) -> int:
+    """Return the memory that a temporary copy needs. `used_bytes`: what the original uses now."""
+    return min(used_bytes, MAX_COPY_BYTES) + TOOLS_BYTES
+
+
+def describe_put_off(backup: DataBackup, proof: Proof) -> Decision:
+    """Return the event for a proof that could not run."""
+    return Decision(
+        at=proof.at,
+        kind="not-tested",
+        deployment=backup.deployment,
+        service=backup.service,
+        message=f"backup {backup.id}: {proof.problem}",
+        level="warning",
+    )
 
 
 def find_start_obstacle(spec: Service) -> str:

@@ -3,11 +3,12 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from zlayer.base.clock import Clock
 from zlayer.control import Admission
 from zlayer.data.backups.data_backups import DataBackups
+from zlayer.data.backups.proof_core import estimate_memory
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import ConflictError, NotFoundError, TimedOutError, ZlayerError
 from zlayer.link import Nodes
@@ -16,6 +17,7 @@ from zlayer.link.work import (
 )
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.deployment import Deployment
+from zlayer.model.ids import NodeId
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 from zlayer.store import Tables, WatchCache, replica_views, service_key
 
@@ -52,8 +54,8 @@ class RestoredCopies:
         await self.place(copy, service)
         return await self.wait_for_replica(copy.name, service)
 
-    async def place(self, copy: Deployment, service: str) -> None:
-        """Deploy a copy, and wait until its replica has a node. Raises as `start`."""
+    async def place(self, copy: Deployment, service: str) -> Collection[NodeId]:
+        """Deploy a copy, and return the node of its replica once it has one. Raises as `start`."""
         await self._services.admit(copy)
         key = service_key(copy.name, service)
 
@@ -71,6 +73,18 @@ class RestoredCopies:
                 await self.wait(lambda: not find_obstacle(), "/".join(key))
         except TimeoutError:
             raise ConflictError("no node can run the restored copy", why=find_obstacle()) from None
+        return {
+            view.allocation.node
+            for view in replica_views(self._cache, self._tables).get(key, ())
+            if view.allocation.node
+        }
+
+    def estimate_memory(self, deployment: str, service: str) -> int:
+        """Return the memory that a temporary copy of the service needs, by what its largest replica uses."""
+        views = replica_views(self._cache, self._tables).get(service_key(deployment, service), ())
+        ids, reports = {view.allocation.id for view in views}, self._cache.snapshot(self._tables.stats).values()
+        used = (one.memory_bytes for report in reports for one in report.value.usage if one.id in ids)
+        return estimate_memory(max(used, default=0))
 
     async def stop(self, name: str) -> None:
         """Delete a deployment, and wait until its replicas have stopped. Its volumes stay. Raises TimedOutError."""

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from zlayer.base.redact import hide_values, without_controls
+from zlayer.data.backups.copy_room import yielding
 from zlayer.data.databases.seed_volumes import SeedParts, SeedVolumes
 from zlayer.data.databases.seeds_core import (
     BEGIN,
@@ -16,9 +17,9 @@ from zlayer.data.databases.seeds_core import (
     START_S,
     STRIP,
     Recipe,
-    check_space,
     choose_node,
     define_server,
+    estimate_bytes,
     list_secrets,
     with_job,
 )
@@ -63,10 +64,15 @@ class SeedMaking:
     async def run(self) -> None:
         """Make the seed, or leave nothing of it. Raises ConflictError, and as a restore does."""
         names, node = (self._name, f"{self._name}-raw"), self._choose_node()
+        recipe, sizes = self._recipe, {node: estimate_bytes(self._recipe, self._backup)}
+        memory_bytes = (
+            self._copies.estimate_memory(recipe.source, recipe.service.name) if is_postgres(recipe.service) else 0
+        )
         try:
             async with self._volumes.claim("becomes a seed", *names):
                 load = self._load_dump if is_postgres(self._recipe.service) else self._load_files
-                withheld = await self._unless_lost(node, load(node))
+                async with yielding(self._parts.nodes, f"the seed of {recipe.name}", names, sizes, memory_bytes):
+                    withheld = await self._unless_lost(node, load(node))
                 done = msgspec.structs.replace(self._mark, state="seed")
                 marks = {key: msgspec.structs.replace(done, withheld=why) for key, why in withheld.items()}
                 await self._volumes.set_marks(marks)
@@ -91,9 +97,7 @@ class SeedMaking:
         recipe, stats = self._recipe, self._cache.snapshot(self._tables.stats)
         nodes = [record.value for key, record in self._cache.snapshot(self._tables.nodes).items() if key in stats]
         home = self._cache.find(self._tables.volumes, *volume_keys(recipe.service, recipe.source, 1)[0]).value
-        node = choose_node(recipe.service, nodes, (home.node if home else None, self._parts.nodes.own))
-        check_space(recipe, self._backup, stats[node,].value)
-        return node
+        return choose_node(recipe.service, nodes, (home.node if home else None, self._parts.nodes.own))
 
     async def _load_files(self, node: NodeId) -> Mapping[VolumeKey, str]:
         """Return the seed's volumes, each with the reason to withhold it from previews; empty: there is none."""

@@ -25,8 +25,8 @@ from zlayer.model.deployment import (
     environment_deployment,
 )
 from zlayer.model.ids import NodeId
-from zlayer.model.node import NodeRecord, NodeStats
-from zlayer.model.previews import MIN_FREE_SHARE, NONE, PREVIEW, SEED_MARK, is_postgres
+from zlayer.model.node import NodeRecord
+from zlayer.model.previews import NONE, PREVIEW, SEED_MARK, is_postgres
 from zlayer.model.security.certificates import service_host
 from zlayer.model.storage.data import FILE_METHODS, GLOBALS, SEED_LABEL, DataBackup
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN
@@ -290,16 +290,9 @@ def choose_node(service: Service, nodes: Collection[NodeRecord], preferred: Sequ
     return next((node for node in preferred if node is not None and node in allowed), min(allowed))
 
 
-def check_space(recipe: Recipe, backup: DataBackup, node: NodeStats) -> None:
-    """Raise ConflictError if making the seed would fill a disk that production may use."""
-    needed, disk = backup.read_bytes * (_DUMP_GROWTH if is_postgres(recipe.service) else 1), node.machine
-    if disk is not None and disk.disk_bytes + needed > (1 - MIN_FREE_SHARE) * disk.disk_total_bytes:
-        raise ConflictError(
-            f"a seed of {recipe.name} would leave less than {MIN_FREE_SHARE:.0%} of the disk free",
-            where=node.shown,
-            why=f"making it takes about {needed >> 20} MiB",
-            fix="remove previews or other data: zlayer volume ls",
-        )
+def estimate_bytes(recipe: Recipe, backup: DataBackup) -> int:
+    """Return how much of the disk making the seed takes."""
+    return backup.read_bytes * (_DUMP_GROWTH if is_postgres(recipe.service) else 1)
 
 
 def list_secrets(source: Deployment, volume: str) -> Collection[str]:

@@ -1,0 +1,164 @@
+"""On a small ext4 disk and with little memory, zlayer's own work yields, and a full disk can be repaired."""
+
+import time
+from pathlib import Path
+
+import pytest
+from rig.data.postgres import write_postgres_image
+from rig.instance import Instance
+from rig.specs import deployment, service
+
+from zlayer.data.standby.standby_core import prepare_command, read_replication, watch_command
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
+
+FILES = [{"name": "files", "target": "/files"}]
+# As root, these also take the blocks that ext4 keeps for root. The second dd takes what the first one has left.
+FILL = {
+    "bytes": "dd if=/dev/zero of={0}/big bs=1M; sync; dd if=/dev/zero of={0}/rest bs=1k; sync; true",
+    "inodes": "mkdir {0}/many; n=0; while echo -n >{0}/many/$n; do n=$((n + 1)); done; true",
+}
+
+
+def start_on_small_disk(node: Instance, size_mib: int = 256) -> None:
+    """Start the node on a file system with a server's proportions."""
+    node.data.mkdir()
+    node.uninstall_words = ["--keep-data"]  # the mount disappears with the namespace
+    image = node.base / "disk"
+    make = f"truncate -s {size_mib}M {image}; mkfs.ext4 -q -F -T default -b 4096 -J size=4 {image}"
+    node.inside("sh", "-ec", f"{make}; mount -o loop {image} {node.data}; rmdir {node.data}/lost+found")
+    node.start()
+
+
+def free_mib(node: Instance) -> int:
+    return int(node.inside("df", "-m", "--output=avail", str(node.data)).split()[-1])
+
+
+def spare_bytes(node: Instance) -> int:
+    return int(node.inside("sh", "-c", f"stat -c %s {node.data}/spare/bytes 2>/dev/null || echo 0"))
+
+
+def machine(node: Instance) -> dict:
+    return node.json("node", "describe", "node-1")["node"]["usage"]
+
+
+@pytest.mark.parametrize("lacking", ["bytes", pytest.param("inodes", marks=pytest.mark.long)])
+def test_a_restart_frees_a_disk_that_a_container_has_filled(instance: Instance, lacking: str) -> None:
+    start_on_small_disk(instance)
+    instance.deploy(deployment("shop", web=service("web:v1")))
+    instance.zlayer("exec", "shop/web", "--", "sh", "-c", FILL[lacking].format("/tmp"))
+    instance.wait(lambda: "is full" in instance.zlayer("node", "ls").stdout, "the node's report")
+    instance.zlayer("restart", "shop/web")
+    instance.wait(lambda: "is full" not in instance.zlayer("node", "ls").stdout, "free space")
+    assert instance.get("/")[0] == 200
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("lacking", FILL)
+def test_sites_start_after_a_boot_with_a_full_disk_and_can_be_removed(instance: Instance, lacking: str) -> None:
+    start_on_small_disk(instance)
+    instance.deploy(deployment("shop", web=service("web:v1", volumes=FILES)))
+    instance.zlayer("exec", "shop/web", "--", "sh", "-c", FILL[lacking].format("/files"))
+    instance.wait(lambda: machine(instance)["disk_users"], "the largest users", 60)
+    assert machine(instance)["disk_users"][0][0] == "shop/web"
+    held_bytes = spare_bytes(instance)
+    instance.stop_server()
+    # The rig's reboot would unmount the disk, which a real one mounts again
+    instance.inside("sh", "-ec", f"mkdir -p /run/zt-kept; mount --bind {instance.data} /run/zt-kept")
+    instance.simulate_reboot()
+    instance.inside("sh", "-ec", f"mount --move /run/zt-kept {instance.data}; rmdir /run/zt-kept")
+    instance.inside("sh", "-c", f"exec 2>/dev/null; {FILL[lacking].format(instance.data / 'volumes/shop/files/..')}")
+    instance.start()
+    instance.wait(lambda: instance.try_get("/") == 200, "the site", 60)
+    instance.zlayer("restart", "shop/web")
+    assert "volume release" not in instance.zlayer("why", "shop/web", check=False).stdout
+    instance.zlayer("down", "shop")
+    instance.zlayer("volume", "rm", "shop/files", "--yes")
+    instance.wait(lambda: spare_bytes(instance) >= held_bytes, "the spare space to be taken back", 90)
+
+
+@pytest.mark.long
+def test_a_node_whose_store_cannot_write_does_not_count_as_lost(instance: Instance) -> None:
+    start_on_small_disk(instance)
+    instance.deploy(deployment("shop", web=service("web:v1", volumes=FILES)))
+    instance.inside("sh", "-c", f"rm -r {instance.data}/spare; exec 2>/dev/null; {FILL['bytes'].format(instance.data)}")
+    first_at = time.monotonic()
+
+    def has_outlasted_its_lease() -> bool:
+        node = instance.json("node", "describe", "node-1")["node"]
+        assert node["state"] == "ready"
+        return time.monotonic() > first_at + 40
+
+    instance.wait(has_outlasted_its_lease, "four leases", 60)
+
+
+@pytest.mark.long
+def test_a_volume_with_a_size_is_reported_when_it_is_full(instance: Instance) -> None:
+    instance.start()
+    instance.deploy(deployment("shop", web=service("web:v1", volumes=[FILES[0] | {"size": "16Mi"}])))
+    instance.zlayer("exec", "shop/web", "--", "sh", "-c", FILL["bytes"].format("/files"))
+    found = instance.wait(lambda: machine(instance)["full_volumes"], "the report", 60)
+    assert found == [["shop", "web", "the volume files is full: 0 MiB are free"]]
+    instance.zlayer("exec", "shop/web", "--", "rm", "/files/big")
+    instance.wait(lambda: not machine(instance)["full_volumes"], "the end of the report", 60)
+
+
+@pytest.mark.long
+def test_a_proof_without_room_is_put_off_and_a_restore_uses_the_reserve(instance: Instance) -> None:
+    start_on_small_disk(instance)
+    instance.zlayer("backup", "target", "add", "nas", str(instance.base / "nas"))
+    instance.deploy(deployment("shop", web=service("web:v1", volumes=FILES, backup={"schedule": "never"})))
+    instance.zlayer("exec", "shop/web", "--", "dd", "if=/dev/urandom", "of=/files/one", "bs=1M", "count=30")
+    instance.zlayer("backup", "create", "shop/web")
+    instance.zlayer("backup", "verify", "shop/web")
+    good = instance.json("backup", "ls", "shop/web")[0]["proof"]
+
+    limit = next(Path("/sys/fs/cgroup").glob(f"**/{instance.tag}/memory.[lm][ia][mx]*")).parent
+    limit /= "memory.max" if (limit / "memory.max").exists() else "memory.limit_in_bytes"
+    before = limit.read_text()
+    limit.write_text(str(50 << 20))
+    assert "MiB of memory" in instance.zlayer("backup", "verify", "shop/web", check=False).stderr
+    limit.write_text(before)
+
+    instance.inside("fallocate", "-l", f"{free_mib(instance) - 37}M", f"{instance.data}/other")
+    refused = instance.zlayer("backup", "verify", "shop/web", check=False).stderr
+    assert "was not tested" in refused and "it needs about 3" in refused
+    assert instance.json("backup", "ls", "shop/web")[0]["proof"] == good
+    assert "the test could not run" in instance.zlayer("events", "shop").stdout
+    instance.zlayer("restore", "shop/web", "--beside")
+
+
+@pytest.mark.long
+def test_a_slot_without_a_client_never_fills_the_disk(instance: Instance) -> None:
+    start_on_small_disk(instance, 600)
+    image, volumes = write_postgres_image(instance.base / "image"), [{"name": "data", "target": "/data"}]
+    instance.deploy(deployment("shop", db={"image": {"name": image}, "volumes": volumes}))
+
+    def run(*argv: str, check: bool = True) -> str:
+        return instance.zlayer("exec", "shop/db", "--", *argv, check=check).stdout.strip()
+
+    def limit_mib() -> int:
+        return int(run("psql", "-qtAc", "select setting from pg_settings where name = 'max_slot_wal_keep_size'"))
+
+    instance.wait(lambda: run("psql", "-qtAc", "select 1", check=False), "the database", 60)
+    run(*prepare_command())
+    assert 0 < limit_mib() <= free_mib(instance) // 4 + 1
+    run("psql", "-qtAc", "select pg_create_physical_replication_slot('zlayer_standby', true)")
+    for _ in range(3):
+        run("psql", "-qtAc", "select pg_logical_emit_message(true, 'a', 'b'), pg_switch_wal()")
+    assert not read_replication(run(*watch_command())).is_lost
+    instance.inside("fallocate", "-l", f"{free_mib(instance) - 50}M", f"{instance.data}/other")
+    assert read_replication(run(*watch_command())).is_lost
+    assert limit_mib() < 40
+    run("psql", "-qtAc", "alter system set max_slot_wal_keep_size = 999", "-c", "select pg_reload_conf()")
+    run(*watch_command())
+    assert limit_mib() == 999
+
+
+def test_the_kernel_kills_apps_before_services_with_data(instance: Instance) -> None:
+    instance.start()
+    instance.deploy(deployment("shop", web=service("web:v1"), db=service("web:v1", endpoints=[], volumes=FILES)))
+    scores = [Path(f"/proc/{instance.replicas(f'shop/{name}')[0]['pid']}/oom_score_adj") for name in ("web", "db")]
+    own = max(0, int(Path("/proc/self/oom_score_adj").read_text()))
+    assert [int(score.read_text()) for score in scores] == [max(own, 200), own]
+    assert int(instance.zlayer("exec", "shop/web", "--", "cat", "/proc/self/oom_score_adj").stdout) == max(own, 200)
