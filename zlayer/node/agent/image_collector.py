@@ -20,6 +20,8 @@ from zlayer.node.images import Images
 
 log = logging.getLogger(__name__)
 
+_RESERVE_SHARE = 0.05
+
 
 class ImageUse(msgspec.Struct, frozen=True):
     """Which images the replicas of this node need. While `is_known` is False the replicas are not known yet, and no
@@ -61,6 +63,19 @@ class ImageCollector:
         if share >= self._limits.collect_above and self._use().is_known:
             await self.collect(share)
 
+    async def make_room(self, need_bytes: int) -> None:
+        """Remove images that no service needs, until the disk has `need_bytes` free above its reserve, or none is left.
+        The caller checks the disk afterwards."""
+        try:
+            while await asyncio.to_thread(_is_short, self._folder, need_bytes) and (use := self._use()).is_known:
+                pruned = await self._images.maintenance.prune(
+                    use.digests, needed=use.needed, max_references=1, keeps_uploads=True
+                )
+                if not pruned.references:
+                    return
+        except (ImageError, OSError) as exc:
+            log.warning("images not collected", extra={"why": str(exc)})
+
     async def collect(self, share: float) -> None:
         """Remove blobs that no image needs, then unused images one by one until the disk is below `collect_until`.
         Removes nothing when it cannot be determined which images are in use."""
@@ -88,3 +103,8 @@ def used_share(folder: Path) -> float:
     """Return how full the folder's file system is for users other than root, as df(1) computes it."""
     usage = shutil.disk_usage(folder)
     return usage.used / max(1, usage.used + usage.free)
+
+
+def _is_short(folder: Path, need_bytes: int) -> bool:
+    usage = shutil.disk_usage(folder)
+    return usage.free < need_bytes + _RESERVE_SHARE * (usage.used + usage.free)
