@@ -12,7 +12,18 @@ import msgspec
 import pytest
 from rig.control.control_plane import serving, shop
 from rig.namespaces import need
-from rig.node.image_rig import Answer, Asked, build, fake_registry, file, image, layer, open_folder, real_registry
+from rig.node.image_rig import (
+    Answer,
+    Asked,
+    build,
+    fake_registry,
+    file,
+    image,
+    layer,
+    open_folder,
+    real_registry,
+    using,
+)
 
 from zlayer.errors import InvalidError, PullSecretError, StoreUnavailableError
 from zlayer.model.allocation import AllocationStatus
@@ -180,6 +191,8 @@ async def test_images_are_pruned_and_removed(tmp_path: Path) -> None:
     async with serving(tmp_path) as api:
         for name in ("a.test/x:v1", "b.test/x:v1"):
             await api.zlayer("push", str(place), name)
+        assert "nothing to remove" in (await api.zlayer("images", "prune", "--yes")).err  # they wait for their deploy
+        await api.images.maintenance.prune(using(*(record.digest for record in await api.images.list())))
         planned = await api.zlayer("images", "prune", "--dry-run")
         assert planned.out.splitlines()[:2] == ["a.test/x:v1", "b.test/x:v1"]
         assert len(await api.images.list()) == 2

@@ -21,7 +21,7 @@ from rig.images import ROOT, start_registry
 from zlayer.base.clock import SteadyClock
 from zlayer.base.paths import Paths
 from zlayer.config import ImageLimits
-from zlayer.node.images import Images
+from zlayer.node.images import Images, ImageUse
 
 QUICK = ImageLimits(connect_timeout_s=3.0, stall_timeout_s=2.0, attempts=3, retry_first_s=0.01, retry_cap_s=0.2)
 
@@ -306,3 +306,8 @@ async def fake_registry(
         for task in list(connections):
             task.cancel()
         await asyncio.gather(*connections, return_exceptions=True)
+
+
+def using(*digests: str) -> ImageUse:
+    """Return the use of a node whose containers run these images, in a cluster without revisions."""
+    return ImageUse({digest: ["shop.web.1"] for digest in digests}, is_known=True, restorable=frozenset())

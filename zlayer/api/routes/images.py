@@ -4,8 +4,7 @@ Image references are query parameters, because they contain slashes and colons.
 """
 
 import asyncio
-import contextlib
-from collections.abc import AsyncGenerator, Collection, Mapping
+from collections.abc import AsyncGenerator
 from typing import Annotated, Any
 
 import msgspec
@@ -20,7 +19,8 @@ from zlayer.api.problems import problems
 from zlayer.api.streams.compressed_body import inflate
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.base.aio import cancel_and_wait
-from zlayer.errors import ConflictError, InvalidError, NotFoundError, StoreUnavailableError, ZlayerError
+from zlayer.data import complete_image_use
+from zlayer.errors import ConflictError, InvalidError, NotFoundError, ZlayerError
 from zlayer.model.image_api import (
     ImageDetails,
     ImageFault,
@@ -40,7 +40,7 @@ from zlayer.model.image_api import (
 )
 from zlayer.model.node import ARCHITECTURE_LABEL
 from zlayer.model.platform import parse_platform
-from zlayer.node.images import Credential, PullProgress, ReferenceRecord
+from zlayer.node.images import Credential, ImageUse, PullProgress, ReferenceRecord
 
 PROGRESS_EVERY_S = 0.5  # pause between two progress lines of a pull
 MAX_LISTED_USERS = 5  # users of an image that an error lists
@@ -100,26 +100,22 @@ class ImageRoutes(Controller):
         service or a rollback would need it. With `force`, running containers continue, and later ones pull the image
         again.
         """
-        in_use = _images_in_use(own_node)
+        use = _image_use(own_node, deps, needs_orders=not force)
         record = await own_node.images.find(reference)
-        users: set[str] = set()
-        if record is not None and not force:
-            users.update(own_node.image_use().replicas.get(record.digest, ()))
-            if record.is_uploaded_here:
-                users.update(own_node.image_users().get(record.digest, ()))
-            if not users and (service := own_node.images.maintenance.service_needing(record, _needed(own_node, deps))):
-                users.add(service)
+        users = own_node.images.maintenance.find_users(record, use) if record is not None and not force else ()
+        if record is not None and record.is_uploaded_here and not force and deps is not None and use.restorable is None:
+            users = users or ("replicas that this server does not know now",)
         if users:
             rest = f" and {len(users) - MAX_LISTED_USERS} more" if len(users) > MAX_LISTED_USERS else ""
             raise ConflictError(
                 f"{reference} is in use",
-                why=f"{', '.join(sorted(users)[:MAX_LISTED_USERS])}{rest} could not start again without it",
+                why=f"{', '.join(users[:MAX_LISTED_USERS])}{rest} could not start again without it",
                 fix="stop them first, or use --force (API: force=true) if a registry has the image",
             )
         if not await own_node.images.remove(reference):
             raise NotFoundError(f"{reference} is not stored on this node", fix="zlayer images ls")
         log_write(request, "remove-image", "", reference=reference)
-        collected = await own_node.images.collect_garbage(in_use)
+        collected = await own_node.images.collect_garbage(use.digests)
         return PruneResponse(
             references=[reference],
             blobs=collected.blobs,
@@ -135,19 +131,10 @@ class ImageRoutes(Controller):
         """Remove unused images and their data. `dry_run` only lists them.
 
         Every node keeps the images of each current revision and of the last good one before it. A server also keeps
-        images that were sent to it while another node uses them, a revision names them, or that is unknown.
+        uploaded images that wait for their deploy, and those of older revisions unless space is short.
         """
-        used: Collection[str] | None = None
-        with contextlib.suppress(StoreUnavailableError):  # the disk may be full: remove what is certainly unused
-            used = own_node.image_users().keys() | (deps.admission.images().kept if deps is not None else ())
-        pruned = await own_node.images.maintenance.prune(
-            _images_in_use(own_node),
-            needed=_needed(own_node, deps),
-            unused_for_s=data.unused_for_s,
-            dry_run=data.dry_run,
-            keeps_uploads=used is None,
-            used_elsewhere=used or (),
-        )
+        use = _image_use(own_node, deps)
+        pruned = await own_node.images.maintenance.prune(use, unused_for_s=data.unused_for_s, dry_run=data.dry_run)
         if not data.dry_run:
             log_write(request, "prune-images", "", references=len(pruned.references))
         return PruneResponse(
@@ -218,9 +205,7 @@ class ImageRoutes(Controller):
         responses=problems(400, 404, 422),
         opt={"role": "deployer", "scope": "own", "previews": True},
     )
-    async def import_image(
-        self, own_node: OwnNode, data: JSONBody[ImportRequest], request: Caller, deps: OptionalDeps = None
-    ) -> ImageView:
+    async def import_image(self, own_node: OwnNode, data: JSONBody[ImportRequest], request: Caller) -> ImageView:
         """Name an uploaded manifest. Its blobs must have been sent to `/api/v1/content` before.
 
         The image that had this name before is kept by its digest while a replica or a revision needs it. A caller that
@@ -228,8 +213,6 @@ class ImageRoutes(Controller):
         """
         check_image_name(request, data.reference)
         await own_node.images.name(data.reference, data.digest, limits_of(request))
-        if deps is not None:
-            await remove_replaced_images(data.reference, deps)
         record, _, _ = await own_node.images.inspect(data.reference)
         log_write(request, "import-image", "", reference=record.reference)
         return _image_view(record, in_use=False)
@@ -391,40 +374,22 @@ def _encode_line(line: PullLine) -> bytes:
     return msgspec.json.encode(line) + b"\n"
 
 
-async def remove_replaced_images(reference: str, deps: ServerDeps) -> None:
-    """Remove the images that lost this name, unless a replica or a revision has them, or that is unknown."""
-    if (use := deps.node.image_use()).is_known:
-        with contextlib.suppress(StoreUnavailableError):
-            referenced = deps.admission.images()
-            kept = use.digests | deps.node.image_users().keys() | referenced.kept
-            await deps.node.images.maintenance.remove_replaced(reference, kept, referenced.next)
-
-
-def _needed(own_node: NodeDeps, deps: ServerDeps | None) -> Mapping[str, str]:
-    """Return the needed images with their services. Raises ConflictError while they are unknown.
-
-    A server prefers its store to its orders, which follow a deploy with a delay, and need a write after each start.
-    """
-    if deps is not None:
-        with contextlib.suppress(StoreUnavailableError):
-            return deps.admission.images().next
-    if (needed := own_node.image_use().needed) is None:
-        raise ConflictError(
-            "images cannot be removed yet",
-            why="since its start, this node has not learned from a server which images the services need",
-            fix="try again, or remove an image that a registry has: zlayer images rm NAME --force",
-        )
-    return needed
-
-
-def _images_in_use(own_node: NodeDeps) -> frozenset[str]:
-    """Return the digests of images that must be kept. Raises ConflictError while they are unknown."""
+def _image_use(own_node: NodeDeps, deps: ServerDeps | None, *, needs_orders: bool = True) -> ImageUse:
+    """Return which images replicas and revisions need. Raises ConflictError while that is unknown."""
     use = own_node.image_use()
     if not use.is_known:
         raise ConflictError(
             "images cannot be removed yet", why="the node is still checking which containers run on it", fix="try again"
         )
-    return use.digests
+    if deps is not None:
+        use = complete_image_use(deps.admission, own_node.image_users, use)
+    if use.needed is None and needs_orders:
+        raise ConflictError(
+            "images cannot be removed yet",
+            why="since its start, this node has not learned from a server which images the services need",
+            fix="try again, or remove an image that a registry has: zlayer images rm NAME --force",
+        )
+    return use
 
 
 def _image_view(record: ReferenceRecord, in_use: bool) -> ImageView:

@@ -195,6 +195,8 @@ def remove(reference: str, force: bool) -> None:
 def prune(older_than: float | None, dry_run: bool, yes: bool) -> None:
     """Remove images that no replica of this node uses and no service needs.
 
+    Pushed images stay until their deploy, and those of older revisions unless the disk is nearly full.
+
     \b
     Examples:
       zlayer images prune --dry-run

@@ -1,110 +1,73 @@
-"""Removes unused images when the disk is nearly full.
+"""Removes images after each rollout, when the disk is nearly full, and when other work needs space.
 
-Above `collect_above`, images that no replica of this node uses and no service needs are removed, the longest unused
-first. Images that were sent to this node stay while they have their name: no registry could provide them again.
+zlayer/node/images/maintenance/retention_core.py decides which images.
 """
 
-import asyncio
 import logging
-import shutil
-from collections.abc import Callable, Mapping
-from pathlib import Path
+from collections.abc import Callable
 
-import msgspec
-
+from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
 from zlayer.config import ImageLimits
 from zlayer.errors import ImageError
 from zlayer.node.agent.events import NodeEvents
-from zlayer.node.images import Images
+from zlayer.node.images import Images, ImageUse
 
 log = logging.getLogger(__name__)
 
-_RESERVE_SHARE = 0.05
-
-
-class ImageUse(msgspec.Struct, frozen=True):
-    """Which images the replicas of this node need. While `is_known` is False the replicas are not known yet, and no
-    image may be removed."""
-
-    replicas: dict[str, list[str]]  # names of replicas, by the digest of their image
-    is_known: bool
-    # The needed images of the last orders, as from `services_by_image`. None: no orders yet, so any image may be needed
-    needed: Mapping[str, str] | None = {}
-
-    @property
-    def digests(self) -> frozenset[str]:
-        return frozenset(self.replicas)
+TRIM_EVERY_S = 3600.0  # images also leave the needed set without a rollout, as when their last container is removed
+SETTLE_S = 1.0  # many deploys at once cause one collection
 
 
 class ImageCollector:
-    """Checks the disk in a loop. While there is enough space, a turn costs one statvfs(3)."""
+    """Checks the disk in a loop. While there is enough space and nothing is deployed, a turn costs one statvfs(3)."""
 
     def __init__(
-        self,
-        images: Images,
-        folder: Path,
-        use: Callable[[], ImageUse],
-        events: NodeEvents,
-        clock: Clock,
-        limits: ImageLimits,
+        self, images: Images, use: Callable[[], ImageUse], events: NodeEvents, clock: Clock, limits: ImageLimits
     ) -> None:
         self._images = images
-        self._folder = folder
         self._use = use
         self._events = events
         self._clock = clock
         self._limits = limits
+        self._rolled_out = Wakeup()
+        self._trimmed_at = clock.now()
+        # Adds what only a server's store knows, such as the images of older revisions
+        self.complete_use: Callable[[ImageUse], ImageUse] = lambda use: use
+
+    def note_rollout(self) -> None:
+        """Trim the cache soon, because the needed images have changed."""
+        self._rolled_out.notify()
 
     async def turn(self) -> None:
-        """Wait `collect_check_s`, then remove images if the disk is fuller than `collect_above`."""
-        await self._clock.sleep(self._limits.collect_check_s)
-        share = await asyncio.to_thread(used_share, self._folder)
-        if share >= self._limits.collect_above and self._use().is_known:
-            await self.collect(share)
+        """Wait for a rollout, at most `collect_check_s`, then remove images if that is due."""
+        if is_rolled_out := await self._rolled_out.wait(self._limits.collect_check_s):
+            await self._clock.sleep(SETTLE_S)
+        if is_rolled_out or self._clock.now() >= self._trimmed_at + TRIM_EVERY_S:
+            self._trimmed_at = self._clock.now()
+            await self._collect(0)
+        await self.make_room(0)
 
     async def make_room(self, need_bytes: int) -> None:
         """Remove images that no service needs, until the disk has `need_bytes` free above its reserve, or none is left.
         The caller checks the disk afterwards."""
+        while await self._images.maintenance.is_space_short(need_bytes) and await self._collect(need_bytes):
+            pass  # the sizes of images are estimates, so one collection may free too little
+
+    async def _collect(self, need_bytes: int) -> bool:
+        """Trim the cache, and free space if it is short. Return whether an image was removed."""
+        if not (use := self._use()).is_known:
+            return False
         try:
-            while await asyncio.to_thread(_is_short, self._folder, need_bytes) and (use := self._use()).is_known:
-                pruned = await self._images.maintenance.prune(
-                    use.digests, needed=use.needed, max_references=1, keeps_uploads=True
-                )
-                if not pruned.references:
-                    return
+            pruned = await self._images.maintenance.prune(
+                self.complete_use(use), keeps_cache=True, need_bytes=need_bytes
+            )
         except (ImageError, OSError) as exc:
             log.warning("images not collected", extra={"why": str(exc)})
-
-    async def collect(self, share: float) -> None:
-        """Remove blobs that no image needs, then unused images one by one until the disk is below `collect_until`.
-        Removes nothing when it cannot be determined which images are in use."""
-        used, removed, freed_bytes, limit = share, 0, 0, 0
-        try:
-            while used >= self._limits.collect_until:
-                use = self._use()
-                pruned = await self._images.maintenance.prune(
-                    use.digests, needed=use.needed, max_references=limit, keeps_uploads=True
-                )
-                removed += len(pruned.references)
-                freed_bytes += pruned.collected.freed_bytes
-                if limit > 0 and not pruned.references:
-                    break
-                limit = 1
-                used = await asyncio.to_thread(used_share, self._folder)
-        except ImageError as exc:
-            log.warning("images not collected", extra={"why": str(exc)})
-        if freed_bytes > 0:
-            text = f"disk {share:.0%} full: {removed} unused images removed, {freed_bytes / (1 << 20):.0f} MiB freed"
-            self._events.note_node("images-collected", text)
-
-
-def used_share(folder: Path) -> float:
-    """Return how full the folder's file system is for users other than root, as df(1) computes it."""
-    usage = shutil.disk_usage(folder)
-    return usage.used / max(1, usage.used + usage.free)
-
-
-def _is_short(folder: Path, need_bytes: int) -> bool:
-    usage = shutil.disk_usage(folder)
-    return usage.free < need_bytes + _RESERVE_SHARE * (usage.used + usage.free)
+            return False
+        removed = f"{len(pruned.references)} unused images removed, {pruned.collected.freed_bytes >> 20} MiB freed"
+        if pruned.references and pruned.was_space_short:
+            self._events.note_node("images-collected", f"space on the disk was short: {removed}")
+        elif pruned.references:
+            log.info("image cache trimmed", extra={"result": removed})
+        return bool(pruned.references)

@@ -8,6 +8,7 @@ Other packages call `images.Images`. `pull` and `push` run one transfer each. `r
 from zlayer.model.image import ImageConfig, PullProgress, StoredImage
 from zlayer.node.images.images import Images
 from zlayer.node.images.maintenance.garbage_collection import Collected
+from zlayer.node.images.maintenance.retention_core import ImageUse
 from zlayer.node.images.pull_secrets import PullSecrets, check_secret, open_credential
 from zlayer.node.images.registry.credentials import NO_LOGIN, Credential
 from zlayer.node.images.source_selection import ImageLookup
@@ -22,6 +23,7 @@ __all__ = [
     "ImageConfig",
     "ImageEntry",
     "ImageLookup",
+    "ImageUse",
     "Images",
     "PullProgress",
     "PullSecrets",

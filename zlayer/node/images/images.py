@@ -22,7 +22,7 @@ from zlayer.node.images.architectures import read_architectures, read_config
 from zlayer.node.images.documents import Descriptor
 from zlayer.node.images.layouts import StoredSource
 from zlayer.node.images.limited_uploads import LimitedUploads
-from zlayer.node.images.maintenance.garbage_collection import Collected, GarbageCollector
+from zlayer.node.images.maintenance.garbage_collection import NOTHING, Collected, GarbageCollector
 from zlayer.node.images.maintenance.maintenance import Maintenance
 from zlayer.node.images.peers.peers import Peers
 from zlayer.node.images.provider import ImageProvider
@@ -94,6 +94,7 @@ class Images:
         # Key: the purpose of the pull, the reference, and everything else that distinguishes two pulls.
         self._pulls: SharedTasks[tuple[object, ...], ReferenceRecord] = SharedTasks()
         self._process_lock = ProcessLock(paths.content)
+        self.on_change: Callable[[], None] = lambda: None  # called when an image was uploaded or removed
         self._opening = asyncio.Lock()
         self._peers = Peers(self._content, self._references, self._transport, limits)
         self._sources = SourceSelector(
@@ -396,6 +397,7 @@ class Images:
             check_layer=check_layer,
             is_sent=True,
             sent_at=self._clock.now(),
+            awaits_deploy=True,
         )
         stored, _ = await self._pulls.run(("sent", key, digest, deployments), pull)
         documents = await in_thread(partial(self._reader.documents, stored))
@@ -406,6 +408,7 @@ class Images:
             )
         manifest = documents[2]
         self.uploads.end(digest, stored.digest, manifest.config.digest, *(layer.digest for layer in manifest.layers))
+        self.on_change()
         return image
 
     async def list(self) -> list[ReferenceRecord]:
@@ -423,13 +426,15 @@ class Images:
         """Remove the reference. Return False if it was not stored. Its layers stay until `collect_garbage`."""
         _, key = parse_key(reference)
         await self.open()
-        return await in_thread(partial(self._references.remove, key))
+        was_stored = await in_thread(partial(self._references.remove, key))
+        self.on_change()
+        return was_stored
 
     async def remove_built(self, deployment: str) -> None:
         """Remove the references of all images that were built for a deployment, whose name is in lower case."""
         for record in await self.list():
             if parse_key(record.reference)[0].deployment == deployment:
-                await in_thread(partial(self._references.remove, record.reference))
+                await self.remove(record.reference)
 
     async def collect_garbage(self, in_use: Collection[str]) -> Collected:
         """Remove all content that no stored reference, no running pull and no container needs.
@@ -441,7 +446,7 @@ class Images:
         self.uploads.expire()
         async with self._puller.holds.lock:
             if self._puller.holds.imports:
-                return Collected(blobs=0, layers=0, freed_bytes=0)
+                return NOTHING
             # read before the references, so that a pull that ends now is in at least one of the two
             held = self._puller.holds.snapshot()
             collected, trash = await in_thread(partial(self._garbage_collector.collect, frozenset(in_use), held))

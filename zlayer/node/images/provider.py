@@ -255,5 +255,5 @@ def _not_stored_error(key: str) -> ImageNotStoredError:
 
 def _origin_fields(record: ReferenceRecord | None) -> dict[str, Any]:
     """Return the fields of a record that stay the same when its image is unpacked or pulled again."""
-    names = ("is_sent", "sent_at", "is_copy", "is_pinned")
+    names = ("is_sent", "sent_at", "is_copy", "is_pinned", "awaits_deploy")
     return {name: getattr(record, name) for name in names} if record is not None else {}

@@ -95,15 +95,17 @@ class Puller:
         sent_at: float = 0.0,
         is_copy: bool = False,
         is_pinned: bool = False,
+        awaits_deploy: bool = False,
     ) -> ReferenceRecord:
         """Pull the image, and store its record. `allow`: called with the digests that the reference names, may refuse
         the image.
 
         `check_layer`: called in a thread with diff id and blob of each layer that was stored already. `with_blobs`:
         also download blobs of layers that are unpacked already. `is_sent`, `sent_at`, `is_copy`,
-        `is_pinned`: fields of the record. Raises ImageError, OSError; nothing incomplete remains.
+        `is_pinned`, `awaits_deploy`: fields of the record. Raises ImageError, OSError; nothing incomplete remains.
         """
         origin_fields = {"is_sent": is_sent, "sent_at": sent_at, "is_copy": is_copy, "is_pinned": is_pinned}
+        origin_fields["awaits_deploy"] = awaits_deploy
         create = partial(_Pull, self, key, source, on_progress, allow, with_blobs, origin_fields, check_layer)
         try:
             return await self._pull(create())

@@ -10,15 +10,15 @@ from pathlib import Path
 
 import pytest
 from rig.node.agent_rig import FakeUpstream
-from rig.node.image_rig import FakeRegistry, build, fake_registry, file, image, image_store, layer, some_files
+from rig.node.image_rig import FakeRegistry, build, fake_registry, file, image, image_store, layer, some_files, using
 
 from zlayer.base.clock import ManualClock
 from zlayer.base.paths import Paths
 from zlayer.config import ImageLimits
 from zlayer.model.ids import NodeId
 from zlayer.node.agent.events import NodeEvents
-from zlayer.node.agent.image_collector import ImageCollector, ImageUse
-from zlayer.node.images import Images, StoredImage
+from zlayer.node.agent.image_collector import ImageCollector
+from zlayer.node.images import Images, ImageUse, StoredImage
 from zlayer.node.network.linux import namespace
 from zlayer.node.runtime.bundle.overlay import MountThread, map_layer_owners, mount_root, prepare_layers, unmount_root
 from zlayer.node.runtime.bundle.user_namespace import UserNamespace
@@ -74,10 +74,10 @@ async def test_verify_repairs_a_layer_without_changing_a_running_container(paths
             assert seen == {"bin/app": "app", "lib/x": "x", "two": "2"}
             assert (stored.layers[0] / "lib/x").stat().st_mtime != 1
             assert await images.maintenance.verify() == []
-            await images.maintenance.prune([])
+            await images.maintenance.prune(using())
             assert (root / "lib/x").read_text() == "x"
             assert count_layers(paths) == 3
-        await images.maintenance.prune([])
+        await images.maintenance.prune(using())
         assert count_layers(paths) == 0
 
 
@@ -89,7 +89,7 @@ async def test_a_lost_layer_record_leaves_running_containers_intact(paths: Paths
             assert await images.ensure(registry.reference(), "never") == stored  # unpacked again
             assert {(root / name).read_text() for name in ("bin/app", "lib/x")} == {"app", "x"}
             assert count_layers(paths) == 3
-        await images.maintenance.prune([])
+        await images.maintenance.prune(using())
         assert count_layers(paths) == 0
 
 
@@ -99,22 +99,22 @@ async def test_layers_of_a_running_container_survive_a_restart_of_the_puller(pat
             stored = await images.ensure(registry.reference(), holder="one")
         async with image_store(paths) as images:
             async with container(paths, stored) as root:
-                assert (await images.maintenance.prune([])).collected.layers == 0
+                assert (await images.maintenance.prune(using())).collected.layers == 0
                 assert (root / "two").read_text() == "2"
-            assert (await images.maintenance.prune([])).collected.layers == 2
+            assert (await images.maintenance.prune(using())).collected.layers == 2
 
 
 async def test_an_image_is_protected_from_the_moment_its_holder_gets_it(paths: Paths) -> None:
     async with fake_registry(ONE) as registry, image_store(paths) as images:
         await images.ensure(registry.reference())
         for _ in range(20):
-            pruning = asyncio.create_task(images.maintenance.prune([]))  # starts before the image has a holder
+            pruning = asyncio.create_task(images.maintenance.prune(using()))  # starts before the image has a holder
             stored = await images.ensure(registry.reference(), holder="one")
             await pruning
             assert all(path.is_dir() for path in stored.layers)
-            assert (await images.maintenance.prune([])).references == ()
+            assert (await images.maintenance.prune(using())).references == ()
             images.release("one")
-        assert len((await images.maintenance.prune([])).references) == 1
+        assert len((await images.maintenance.prune(using())).references) == 1
 
 
 @contextmanager
@@ -142,18 +142,19 @@ async def test_an_uploaded_image_is_deleted_with_its_last_name(paths: Paths) -> 
     async with fake_registry() as registry, image_store(paths) as images:
         digest = registry.add(ONE)["v1"]
         await send(images, registry, digest, "local.test/app:v1")
-        assert (await images.maintenance.prune([digest])).collected.blobs == 0
+        assert (await images.maintenance.prune(using(digest))).collected.blobs == 0
         assert await images.remove("local.test/app:v1")
         assert (await images.collect_garbage([])).blobs == 4  # manifest, config, two layers
         assert list((paths.content / "blobs" / "sha256").iterdir()) == []
 
 
-async def test_a_full_disk_evicts_the_least_recently_used_images_but_no_uploads(paths: Paths) -> None:
+async def test_a_full_disk_evicts_pulled_images_but_no_fresh_upload(paths: Paths) -> None:
     tags = [f"t{number}" for number in range(4)]
     made = [image(layer(*some_files(number, 4, 1 << 20)), tag=tag) for number, tag in enumerate(tags)]
     sent = image(layer(build.Entry("sent", os.urandom(1 << 20))), tag="sent")
+    limits = ImageLimits(collect_above=0.75, collect_until=0.5, collect_check_s=0.0)
     with small_disk(paths.data, 44):
-        async with fake_registry(*made) as registry, image_store(paths) as images:
+        async with fake_registry(*made) as registry, image_store(paths, limits) as images:
             async with fake_registry() as source:
                 await send(images, source, source.add(sent)["sent"], "mine:v1")
             for tag in tags:  # about 8 MiB each: the blob and the unpacked layer
@@ -161,11 +162,10 @@ async def test_a_full_disk_evicts_the_least_recently_used_images_but_no_uploads(
             upstream = FakeUpstream()
             clock = ManualClock()
             events = NodeEvents(NodeId("n"), upstream, clock)
-            limits = ImageLimits(collect_above=0.75, collect_until=0.5, collect_check_s=0.0)
             use = ImageUse({}, is_known=True)
-            await ImageCollector(images, paths.data, lambda: use, events, clock, limits).turn()
+            await ImageCollector(images, lambda: use, events, clock, limits).turn()
             left = [record.reference.rpartition("/")[2] for record in await images.list()]
-            assert left == ["image:t2", "image:t3", "mine:v1"]
+            assert left == ["mine:v1"]  # one image is more than a tenth of this disk
 
 
 async def test_a_full_disk_evicts_no_needed_image_and_none_before_the_first_orders(paths: Paths) -> None:
@@ -181,9 +181,7 @@ async def test_a_full_disk_evicts_no_needed_image_and_none_before_the_first_orde
         async def collect(needed: dict[str, str] | None) -> set[str]:
             clock, use = ManualClock(), ImageUse({}, is_known=True, needed=needed)
             events = NodeEvents(NodeId("n"), FakeUpstream(), clock)
-            await ImageCollector(images, paths.data, lambda: use, events, clock, ImageLimits(collect_until=0)).collect(
-                1
-            )
+            await ImageCollector(images, lambda: use, events, clock, ImageLimits()).make_room(1 << 60)
             return {record.reference.rpartition("/")[2] for record in await images.list()}
 
         kept = {"bills:latest", f"bills@{replaced}", "image:pinned", "image:named"}
@@ -191,4 +189,4 @@ async def test_a_full_disk_evicts_no_needed_image_and_none_before_the_first_orde
         assert (
             await collect(dict.fromkeys((replaced, pinned.digest, registry.reference("named")), "shop/bills")) == kept
         )
-        assert await collect({}) == {"bills:latest"}
+        assert await collect({}) == {"bills:latest"}  # it waits for its deploy

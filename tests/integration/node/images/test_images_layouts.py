@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from rig.node.agent_rig import FakeUpstream
-from rig.node.image_rig import build, drafts_in, file, image, image_store, layer, read_stack
+from rig.node.image_rig import build, drafts_in, file, image, image_store, layer, read_stack, using
 
 from zlayer.base.clock import ManualClock
 from zlayer.base.paths import Paths
@@ -25,8 +25,8 @@ from zlayer.errors import (
 )
 from zlayer.model.ids import NodeId
 from zlayer.node.agent.events import NodeEvents
-from zlayer.node.agent.image_collector import ImageCollector, ImageUse
-from zlayer.node.images import layouts
+from zlayer.node.agent.image_collector import ImageCollector
+from zlayer.node.images import ImageUse, layouts
 from zlayer.node.images.sources import Source
 
 pytestmark = pytest.mark.root
@@ -144,11 +144,10 @@ async def test_no_image_is_evicted_while_an_archive_is_read(
         monkeypatch.setattr(layouts, "_store_member", slow)
         coming = asyncio.create_task(images.ensure(f"oci-archive:{archive}"))
         await asyncio.to_thread(begun.wait, 5)
-        limits = ImageLimits(collect_above=0.0, collect_until=0.0, collect_check_s=0.0)
         clock = ManualClock()
         events = NodeEvents(NodeId("n"), FakeUpstream(), clock)
         use = ImageUse({}, is_known=True)
-        await ImageCollector(images, paths.data, lambda: use, events, clock, limits).turn()
+        await ImageCollector(images, lambda: use, events, clock, ImageLimits()).make_room(1 << 60)
         assert [record.reference for record in await images.list()] == [f"oci:{layout}:one"]
         go_on.set()
         assert read_stack((await coming).layers, "name") == b"two"
@@ -166,12 +165,12 @@ async def test_blobs_of_an_archive_are_kept_until_they_are_pushed(
                 self._origin = origin
 
             async def run(self, wanted: str) -> str:
-                await images.maintenance.prune([])
+                await images.maintenance.prune(using())
                 return (await self._origin.resolve()).digest
 
         monkeypatch.setattr("zlayer.node.images.images.Push", SlowPush)
         assert await images.push(f"oci-archive:{archive}", "localhost:1/a:v1")
-        assert (await images.maintenance.prune([])).collected.blobs == len(blobs(layout))
+        assert (await images.maintenance.prune(using())).collected.blobs == len(blobs(layout))
 
 
 async def test_a_file_that_is_no_archive_is_refused(paths: Paths, layout: Path) -> None:

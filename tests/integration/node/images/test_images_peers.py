@@ -20,6 +20,7 @@ from rig.node.image_rig import (
     image_store,
     layer,
     read_stack,
+    using,
 )
 
 from zlayer.base.paths import Paths
@@ -176,8 +177,8 @@ async def test_copies_of_a_servers_images_are_evicted_from_a_full_disk(nodes: li
         async with image_store(nodes[1], find_on_server=find_on_server) as worker:
             for _ in range(2):
                 assert (await worker.ensure("registry.test/my-app:v1")).digest == digest
-                assert len((await worker.maintenance.prune([], keeps_uploads=True)).references) == 1
-        assert (await server.maintenance.prune([], keeps_uploads=True)).references == ()
+                assert len((await worker.maintenance.prune(using())).references) == 1
+        assert (await server.maintenance.prune(using())).references == ()
 
 
 async def test_a_repaired_upload_still_comes_from_the_server(nodes: list[Paths], tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from rig.node.image_rig import QUICK, build, fake_registry, file, image, image_store, layer, read_stack
+from rig.node.image_rig import QUICK, build, fake_registry, file, image, image_store, layer, read_stack, using
 
 from zlayer.base.paths import Paths
 from zlayer.errors import ImageNotFoundError, ImageNotStoredError
@@ -84,52 +84,22 @@ async def test_an_image_that_no_longer_exists_is_reported_with_a_fix(nodes: list
         assert await images.list() == []  # the tag's current image is no substitute
 
 
-async def test_uploads_that_lost_their_name_are_pruned_last(nodes: list[Paths], tmp_path: Path) -> None:
-    """`zlayer images prune` keeps an upload while a revision uses it. On a full disk it is evicted after all images
-    that registries have."""
-    async with fake_registry(OLD) as registry, image_store(nodes[0]) as images:
-        old = await upload(images, NAME, tmp_path / "old", OLD)
-        new = await upload(images, NAME, tmp_path / "new", NEW)
-        await images.ensure(registry.reference())
-        assert (await images.maintenance.prune([], used_elsewhere=[old, new])).references == (registry.reference(),)
-        await images.ensure(registry.reference())
-        assert (await images.maintenance.prune([], needed={old: "shop/web"})).references == (NAME,)
-        await upload(images, NAME, tmp_path / "new", NEW)
-        gone = [(await images.maintenance.prune([], max_references=1, keeps_uploads=True)).references for _ in range(3)]
-        assert gone == [(registry.reference(),), (f"{NAME.removesuffix(':v1')}@{old}",), ()]
-
-
-async def test_former_images_of_a_name_are_removed_unless_needed_or_recent(nodes: list[Paths], tmp_path: Path) -> None:
-    async with image_store(nodes[0]) as images:
+async def test_an_upload_is_kept_until_its_deploy_and_then_while_a_revision_names_it(
+    nodes: list[Paths], tmp_path: Path
+) -> None:
+    async with image_store(nodes[0], msgspec.structs.replace(QUICK, collect_above=1.0)) as images:
         old = await upload(images, NAME, tmp_path / "old", OLD)
         await upload(images, NAME, tmp_path / "new", NEW)
-        await images.maintenance.remove_replaced(NAME, [])
-        assert len(await images.list()) == 2
-    async with image_store(nodes[0], msgspec.structs.replace(QUICK, upload_lease_s=0.0)) as images:
-        await images.maintenance.remove_replaced(NAME, [old])
-        assert len(await images.list()) == 2
-        await images.maintenance.remove_replaced("registry.test/my-app:other", [])
-        assert [image.reference for image in await images.list()] == [NAME]
+        restorable = msgspec.structs.replace(using(), restorable=frozenset({old}))
+        for use in (using(), using(old), restorable):
+            assert (await images.maintenance.prune(use)).references == ()
+        assert (await images.maintenance.prune(using())).references == (f"{NAME.removesuffix(':v1')}@{old}",)
 
 
 async def test_a_shipped_image_is_never_asked_of_a_machine_with_that_name(nodes: list[Paths]) -> None:
     async with image_store(nodes[0]) as images:
         with pytest.raises(ImageNotFoundError, match="is on no node"):
             await images.ensure("zlayer.local/shop/web:1")
-
-
-async def test_a_shipped_image_replaces_those_of_its_service_with_other_tags(
-    nodes: list[Paths], tmp_path: Path
-) -> None:
-    built = "zlayer.local/shop/web"
-    async with image_store(nodes[0], msgspec.structs.replace(QUICK, upload_lease_s=0.0)) as images:
-        old = await upload(images, f"{built}:1", tmp_path / "old", OLD)
-        await upload(images, "zlayer.local/shop/worker:1", tmp_path / "old", OLD)
-        await upload(images, f"{built}:2", tmp_path / "new", NEW)
-        await images.maintenance.remove_replaced(f"{built}:2", [old])
-        assert len(await images.list()) == 3
-        await images.maintenance.remove_replaced(f"{built}:2", [])
-        assert [image.reference for image in await images.list()] == [f"{built}:2", "zlayer.local/shop/worker:1"]
 
 
 @pytest.mark.parametrize("policy", ["if_not_present", "never"])

@@ -18,6 +18,7 @@ from rig.node.image_rig import (
     image_store,
     layer,
     read_stack,
+    using,
 )
 from rig.seeds import choose_seed
 
@@ -38,15 +39,15 @@ async def pull_both(images: Images, registry: FakeRegistry) -> list[str]:
 async def test_a_dry_run_reports_exactly_what_prune_removes(paths: Paths) -> None:
     async with fake_registry(ONE, TWO) as registry, image_store(paths) as images:
         one, two = await pull_both(images, registry)
-        planned = await images.maintenance.prune([one], dry_run=True)
+        planned = await images.maintenance.prune(using(one), dry_run=True)
         assert planned.references == (registry.reference("v2"),)
         assert (planned.collected.blobs, planned.collected.layers) == (3, 1)
         assert len(await images.list()) == 2  # nothing is removed yet
-        done = await images.maintenance.prune([one])
+        done = await images.maintenance.prune(using(one))
         assert done == planned
         assert [record.reference for record in await images.list()] == [registry.reference("v1")]
         assert await images.maintenance.verify() == []
-        everything = await images.maintenance.prune([])
+        everything = await images.maintenance.prune(using())
         assert everything.collected.layers == 2
         assert await images.list() == []
         assert list((paths.content / "blobs" / "sha256").iterdir()) == []
@@ -61,16 +62,8 @@ async def test_prune_by_age_counts_from_the_last_use(paths: Paths) -> None:
             record.write_bytes(json.dumps({**json.loads(record.read_bytes()), "pulled_at": old}).encode())
             os.utime(record, (old, old))
         await images.ensure(registry.reference("v1"))  # used just now
-        pruned = await images.maintenance.prune([], unused_for_s=3600)
+        pruned = await images.maintenance.prune(using(), unused_for_s=3600)
         assert pruned.references == (registry.reference("v2"),)
-
-
-async def test_the_least_recently_used_image_is_removed_first(paths: Paths) -> None:
-    async with fake_registry(ONE, TWO) as registry, image_store(paths) as images:
-        await pull_both(images, registry)
-        known = {record.reference: record.used_at for record in await images.list()}
-        pruned = await images.maintenance.prune([], max_references=1)
-        assert pruned.references == (min(known, key=lambda key: known[key]),)
 
 
 async def test_a_flipped_bit_in_any_blob_is_found_and_repaired(paths: Paths) -> None:

@@ -5,7 +5,7 @@ If a manifest that must be read cannot be read, nothing is removed at all.
 All methods block on the disk: call them in a thread, with `Holds.lock` held.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from functools import partial
 from pathlib import Path
 
@@ -15,6 +15,7 @@ from zlayer.config import ImageLimits
 from zlayer.errors import ImageError
 from zlayer.node.images.documents import INDEXES, Index, Manifest, parse_config, parse_document
 from zlayer.node.images.indexes import index_path
+from zlayer.node.images.maintenance.retention_core import Footprints, Space
 from zlayer.node.images.storage.content import ContentStore
 from zlayer.node.images.storage.layers import LayerStore, layer_ids
 from zlayer.node.images.storage.references import ReferenceIndex, ReferenceRecord
@@ -27,6 +28,14 @@ class Collected(msgspec.Struct, frozen=True, kw_only=True):
     blobs: int
     layers: int
     freed_bytes: int
+
+    def __add__(self, other: "Collected") -> "Collected":
+        blobs, layers = self.blobs + other.blobs, self.layers + other.layers
+        return Collected(blobs=blobs, layers=layers, freed_bytes=self.freed_bytes + other.freed_bytes)
+
+
+NOTHING = Collected(blobs=0, layers=0, freed_bytes=0)
+ENTRY_BYTES = 2048  # on average, a file leaves half of its last block unused
 
 
 class GarbageCollector:
@@ -56,8 +65,7 @@ class GarbageCollector:
             needed |= self._needs_of(digest, is_required=True)
         for record in self._references.list():
             if record.reference not in forgotten:
-                needed |= self._needs_of(record.digest, is_required=False) | self._indexes_of(record)
-                needed |= self._other_platforms_of(record)
+                needed |= self.parts_of(record)
         blobs = [digest for digest in self._content.digests() if digest not in needed]
         layers = self._layers.unused(needed)
         records = [self._layers.record(f"sha256:{name}") for name in layers if "." not in name]
@@ -76,6 +84,25 @@ class GarbageCollector:
         trees = [self._layers.remove(name) for name in layers]
         trash = [tree for tree in trees if tree is not None]
         return Collected(blobs=len(blobs), layers=len(trash), freed_bytes=freed_bytes), trash
+
+    def parts_of(self, record: ReferenceRecord) -> set[str]:
+        """Return the digests and layer IDs of everything that a stored image keeps, whether or not it is stored."""
+        own = self._needs_of(record.digest, is_required=False)
+        return own | self._indexes_of(record) | self._other_platforms_of(record)
+
+    def measure(self, records: Iterable[ReferenceRecord], in_use: Collection[str], held: Collection[str]) -> Footprints:
+        """Return the parts of the images, and their estimated sizes. Raises ImageError as `plan` does."""
+        parts = {record.reference: self.parts_of(record) for record in records}
+        pinned = set(held).union(*(self._needs_of(digest, is_required=True) for digest in in_use))
+        sizes = {part: self._size_of(part) for part in set[str]().union(*parts.values()) - pinned}
+        return Footprints(parts, sizes, pinned)
+
+    def _size_of(self, part: str) -> Space:
+        """The digest of an uncompressed layer names both its blob and its folder."""
+        blob_bytes, layer = self._content.size_bytes(part), self._layers.record(part)
+        if layer is None:
+            return Space(blob_bytes, int(blob_bytes > 0))
+        return Space(blob_bytes + layer.file_bytes + ENTRY_BYTES * layer.entries, layer.entries + 2)
 
     def _indexes_of(self, record: ReferenceRecord) -> set[str]:
         """Return the digests of the indexes through which the image was found. Other nodes need them to pull it from

@@ -1,35 +1,46 @@
 """Maintenance of a node's images: removes unused ones, and repairs what has changed on the disk."""
 
+import asyncio
 import contextlib
 import logging
-from collections.abc import Collection, Mapping
+import os
+from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
-from types import MappingProxyType
 from typing import Protocol
 
 import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import ImageLimits
-from zlayer.errors import DigestMismatchError, ImageError, ZlayerError
+from zlayer.errors import DigestMismatchError, ImageError
 from zlayer.node.images.documents import Index, parse_config, parse_document
 from zlayer.node.images.indexes import index_path
-from zlayer.node.images.maintenance.garbage_collection import Collected, GarbageCollector
+from zlayer.node.images.maintenance.garbage_collection import NOTHING, Collected, GarbageCollector
+from zlayer.node.images.maintenance.retention_core import (
+    Disk,
+    ImageUse,
+    Retention,
+    Space,
+    cache_limit,
+    find_shortage,
+    select_removals,
+)
 from zlayer.node.images.maintenance.verification import Fault, Verifier
 from zlayer.node.images.shared_tasks import in_thread
 from zlayer.node.images.storage.content import ContentStore
 from zlayer.node.images.storage.layers import LayerStore, layer_ids
 from zlayer.node.images.storage.leases import Holds
-from zlayer.node.images.storage.references import ReferenceIndex, ReferenceRecord, parse_key, reference_key
+from zlayer.node.images.storage.references import ReferenceIndex, ReferenceRecord, parse_key
 from zlayer.spec import Reference
-from zlayer.spec.reference import BUILT_REGISTRY
 
 log = logging.getLogger(__name__)
 
 
 class ImageService(Protocol):
     """The methods of zlayer.node.images.Images that Maintenance calls."""
+
+    on_change: Callable[[], None]
 
     async def open(self) -> None: ...
 
@@ -43,6 +54,7 @@ class Pruned(msgspec.Struct, frozen=True, kw_only=True):
 
     references: tuple[str, ...]
     collected: Collected
+    was_space_short: bool = False
 
 
 class Maintenance:
@@ -67,81 +79,78 @@ class Maintenance:
         self._holds = holds
         self._clock = clock
         self._limits = limits
+        self._pruning = asyncio.Lock()
         self._verifier = Verifier(content, layers, references, limits)
 
     async def prune(
         self,
-        in_use: Collection[str],
+        use: ImageUse,
         *,
-        needed: Mapping[str, str] | None = MappingProxyType({}),
+        keeps_cache: bool = False,
+        need_bytes: int = 0,
         unused_for_s: float = 0.0,
-        max_references: int | None = None,
-        keeps_uploads: bool = False,
         dry_run: bool = False,
-        used_elsewhere: Collection[str] = (),
     ) -> Pruned:
-        """Remove references that no container uses and that were not used for `unused_for_s`. Then collect the garbage.
+        """Remove the images that `retention_core` selects, then collect the garbage.
 
-        `needed`: images to keep in any case, as for `service_needing`; None: unknown, so all references stay.
-        `max_references`: remove at most this many, those with the oldest use first. `keeps_uploads`: keep images that
-        users uploaded here, unless their name means a newer image now; these are removed last. `used_elsewhere`:
-        digests of uploaded images to keep, because other nodes use them. `dry_run`: remove nothing.
+        `keeps_cache`: only trim the cache to its limit. `need_bytes`: space that other work is about to take.
+        `unused_for_s`: keep images that were used more recently. `dry_run`: remove nothing.
 
-        Raises ImageError as `Images.collect_garbage` does.
+        Raises ImageError as `Images.collect_garbage` does, OSError.
         """
         await self._images.open()
-        used, now = frozenset(in_use), self._clock.now()
-        # a concurrent `ensure` holds its image before it checks whether the image is stored
-        async with self._holds.lock:
-            if self._holds.imports and not dry_run:  # during an import, garbage collection frees nothing
-                return Pruned(references=(), collected=Collected(blobs=0, layers=0, freed_bytes=0))
-            held = self._holds.snapshot()
-            idle = [
-                record
-                for record in await in_thread(partial(self._list_unneeded, needed))
-                if record.digest not in used | held
-                and now - record.used_at >= unused_for_s
-                and not (record.is_uploaded_here and not {record.digest, record.resolved}.isdisjoint(used_elsewhere))
-                and not (record.is_uploaded_here and keeps_uploads and not record.has_lost_name)
-            ]
-            idle.sort(key=lambda record: (record.is_uploaded_here, record.used_at))
-            keys = tuple(record.reference for record in idle[:max_references])
-            if dry_run:
-                plan = partial(self._garbage_collector.plan, used, held, frozenset(keys))
-                blobs, layers, freed_bytes = await in_thread(plan)
-                planned = Collected(blobs=len(blobs), layers=len(layers), freed_bytes=freed_bytes)
-                return Pruned(references=keys, collected=planned)
-            for key in keys:
-                await in_thread(partial(self._references.remove, key))
-        return Pruned(references=keys, collected=await self._images.collect_garbage(used))
+        async with self._pruning:  # a second caller must measure the disk after the first one's files are deleted
+            garbage = NOTHING
+            if not dry_run and await self.is_space_short(need_bytes):  # garbage may be enough to end the shortage
+                garbage = await self._images.collect_garbage(use.digests)
+            disk = await in_thread(partial(measure_disk, self._content.folder))
+            shortage, cache = find_shortage(disk, self._limits, need_bytes), cache_limit(disk) if keeps_cache else None
+            # a concurrent `ensure` holds its image before it checks whether the image is stored
+            async with self._holds.lock:
+                if self._holds.imports and not dry_run:  # during an import, garbage collection frees nothing
+                    return Pruned(references=(), collected=garbage)
+                held = self._holds.snapshot()
+                keys = await in_thread(partial(self._select, use, held, shortage, cache, unused_for_s))
+                if dry_run:
+                    plan = partial(self._garbage_collector.plan, use.digests, held, frozenset(keys))
+                    blobs, layers, freed_bytes = await in_thread(plan)
+                    planned = Collected(blobs=len(blobs), layers=len(layers), freed_bytes=freed_bytes)
+                    return Pruned(references=keys, collected=planned)
+                for key in keys:
+                    await in_thread(partial(self._references.remove, key))
+            if keys:
+                self._images.on_change()
+            collected = garbage + await self._images.collect_garbage(use.digests)
+            await in_thread(partial(self._note_deploys, use))
+        return Pruned(references=keys, collected=collected, was_space_short=any(shortage))
 
-    async def remove_replaced(
-        self, reference: str, kept: Collection[str], needed: Mapping[str, str] = MappingProxyType({})
-    ) -> None:
-        """Remove the images that lost the name `reference` to a newer one, except for digests in `kept` and for
-        `needed` images. A name that `zlayer ship` made replaces all earlier ones of its service.
-
-        Images that were used recently are kept: a deploy that has just resolved the name may be about to need them.
-        """
+    async def is_space_short(self, need_bytes: int = 0) -> bool:
+        """Return whether the disk is nearly full, or lacks `need_bytes` above its reserve. Raises OSError."""
         await self._images.open()
-        name, latest = parse_key(reference)[0], self._clock.now() - self._limits.upload_lease_s
-        for record in await in_thread(partial(self._list_unneeded, needed)):
-            former = reference_key(msgspec.structs.replace(name, digest=record.resolved))
-            is_replaced = record.reference == former or _is_earlier_build(record, name)
-            is_kept = not {record.digest, record.resolved}.isdisjoint(kept)
-            if is_replaced and not is_kept and record.used_at <= latest:
-                await in_thread(partial(self._references.remove, record.reference))
+        disk = await in_thread(partial(measure_disk, self._content.folder))
+        return any(find_shortage(disk, self._limits, need_bytes))
 
-    def service_needing(self, record: ReferenceRecord, needed: Mapping[str, str]) -> str:
-        """Return a service that needs the stored image; empty: none does. `needed`: services by the digest of their
-        image, or by its name as in a deployment file."""
-        return _find_service(record, _by_key(needed))
+    def find_users(self, record: ReferenceRecord, use: ImageUse) -> tuple[str, ...]:
+        """Return the replicas that need a stored image, else one service that does; empty: none."""
+        return Retention(use, self._clock.now(), self._limits).find_users(record)
 
-    def _list_unneeded(self, needed: Mapping[str, str] | None) -> list[ReferenceRecord]:
-        if needed is None:
-            return []
-        services = _by_key(needed)
-        return [record for record in self._references.list() if not _find_service(record, services)]
+    def _select(
+        self, use: ImageUse, held: Collection[str], shortage: Space, cache: Space | None, unused_for_s: float
+    ) -> tuple[str, ...]:
+        now, records = self._clock.now(), self._references.list()
+        retention = Retention(use, now, self._limits, held)
+        kinds = [(record, retention.classify(record)) for record in records if now - record.used_at >= unused_for_s]
+        if not any(kind == "cache" or (kind == "former" and any(shortage)) for _, kind in kinds):
+            return ()
+        return select_removals(kinds, self._garbage_collector.measure(records, use.digests, held), shortage, cache)
+
+    def _note_deploys(self, use: ImageUse) -> None:
+        """Record which uploads were deployed: they must not count as fresh again when their revisions have expired."""
+        retention = Retention(use, self._clock.now(), self._limits)
+        for record in self._references.list():
+            if record.awaits_deploy and retention.find_users(record):
+                with contextlib.suppress(OSError):  # the disk is full: the next prune tries again
+                    self._references.amend(msgspec.structs.replace(record, awaits_deploy=False))
 
     async def verify(self, *, repair: bool = True) -> list[Fault]:
         """Read everything, and find what has changed on the disk. With `repair`, delete it, and get it again where
@@ -218,23 +227,8 @@ class Maintenance:
         return any(record.reference == fault.name and self._has_all(record) for record in self._references.list())
 
 
-def _by_key(needed: Mapping[str, str]) -> dict[str, str]:
-    """Return `needed`, with each name also in the normalized form of stored references."""
-    services = dict(needed)
-    for image, service in needed.items():
-        if not image.startswith("sha256:"):
-            with contextlib.suppress(ZlayerError):  # no image is stored under an invalid name
-                services[parse_key(image)[1]] = service
-    return services
-
-
-def _find_service(record: ReferenceRecord, services: Mapping[str, str]) -> str:
-    return services.get(record.resolved) or services.get(record.digest) or services.get(record.reference, "")
-
-
-def _is_earlier_build(record: ReferenceRecord, name: Reference) -> bool:
-    """Return whether `zlayer ship` built the image for the same service as `name`, under another tag."""
-    if name.registry != BUILT_REGISTRY:
-        return False
-    other = parse_key(record.reference)[0]
-    return (other.registry, other.repository) == (name.registry, name.repository) and other.tag != name.tag
+def measure_disk(folder: Path) -> Disk:
+    """Return the size and free space of the folder's file system for users other than root, as df(1) counts them."""
+    stats = os.statvfs(folder)
+    total_bytes = (stats.f_blocks - stats.f_bfree + stats.f_bavail) * stats.f_frsize
+    return Disk(Space(total_bytes, stats.f_files), Space(stats.f_bavail * stats.f_frsize, stats.f_favail))

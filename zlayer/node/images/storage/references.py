@@ -40,6 +40,7 @@ class ReferenceRecord(msgspec.Struct, frozen=True, kw_only=True):
     sent_at: float = 0.0  # Unix time of the upload to the first server; 0: see `pulled_at`
     is_copy: bool = False  # this node pulled the uploaded image from a server, which can send it again
     is_pinned: bool = False  # pulled by the digest in a revision: the tag may have named another image by then
+    awaits_deploy: bool = False  # uploaded, and not needed by any service since
     # Unix time of the last use, accurate to a minute; stored as the file's modification time, so that a use costs no
     # write
     used_at: float = 0.0
@@ -129,11 +130,12 @@ class ReferenceIndex:
         return record
 
     def amend(self, record: ReferenceRecord) -> None:
-        """Replace the record, unless the name was removed or means another image now."""
+        """Replace the record, unless the name was removed, or was pulled or uploaded again. Does not count as a use."""
         with self._writing:
             stored = self._read(self._path(record.reference))
-            if stored is not None and stored.resolved == record.resolved:
+            if stored is not None and (stored.resolved, stored.pulled_at) == (record.resolved, record.pulled_at):
                 self._write(record)
+                os.utime(self._path(record.reference), (stored.used_at, stored.used_at))
 
     def _store_unless_uploaded(self, record: ReferenceRecord) -> None:
         """Store the record with its time of last use, unless the same image is already stored there as an uploaded

@@ -1,0 +1,1 @@
+"""What servers do about images: copies of uploaded ones, and the daily check for newer ones."""
