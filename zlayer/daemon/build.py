@@ -42,6 +42,7 @@ from zlayer.data import (
     DataParts,
     NodeImages,
     build_data,
+    complete_image_use,
 )
 from zlayer.errors import ConfigError, ConflictError
 from zlayer.link import Nodes
@@ -138,6 +139,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
     nodes = Nodes(record.id, workplace_of(node).do, partial(read_logs, node), cluster_link.relay)
     ports = partial(listening, nodes)
     admission = Admission(store, tables, cache, clock, config)
+    node.agent.image_collector.complete_use = partial(complete_image_use, admission, deployments.images)
 
     async def find_credential(secret: str, image: str) -> Credential:
         return pull_secrets.open(check_secret(secret, await pull_secrets.find(secret), image))

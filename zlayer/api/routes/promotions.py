@@ -8,7 +8,6 @@ from litestar import Request
 
 from zlayer.api.auth.authorization import check_deployment, check_environment, is_remote
 from zlayer.api.deps import ServerDeps
-from zlayer.api.routes.images import remove_replaced_images
 from zlayer.control import Promotion, plan_promotion
 from zlayer.errors import InvalidError, NotFoundError
 from zlayer.model.api import DeployRequest
@@ -49,4 +48,3 @@ async def name_images(promotion: Promotion, deps: ServerDeps) -> None:
         name, digest = promotion.request.built[service], promotion.digests[service]
         await images.ensure(original, digest=digest)  # another server may have received it
         await images.name(name, digest)
-        await remove_replaced_images(name, deps)

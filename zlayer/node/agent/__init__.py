@@ -6,12 +6,12 @@ from zlayer.node.agent.data.node_data import NodeData, fetch_state
 from zlayer.node.agent.data.node_upgrades import NodeUpgrades
 from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.events import NodeEvents
-from zlayer.node.agent.image_collector import ImageUse
 from zlayer.node.agent.machine_meter import read_memory
 from zlayer.node.agent.replica.state import KEPT_LOGS, StateFolder
 from zlayer.node.agent.volumes.node_volumes import NodeVolumes
 from zlayer.node.agent.volumes.volume_copies import VolumeCopies
 from zlayer.node.agent.volumes.volume_mounts import find_unknown_volumes
+from zlayer.node.images import ImageUse
 
 __all__ = [
     "KEPT_LOGS",

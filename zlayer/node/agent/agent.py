@@ -36,7 +36,7 @@ from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.fence import Fence
 from zlayer.node.agent.health.first_request import recall_answers
-from zlayer.node.agent.image_collector import ImageCollector, ImageUse
+from zlayer.node.agent.image_collector import ImageCollector
 from zlayer.node.agent.machine_meter import MachineMeter
 from zlayer.node.agent.network.dns import NodeDns
 from zlayer.node.agent.network.endpoint_logins import EndpointLogins
@@ -51,7 +51,7 @@ from zlayer.node.agent.replica.state import ReplicaState, StateFolder
 from zlayer.node.agent.reports import StatsReporter, StatusReporter
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.agent.volumes.node_volumes import volume_folder
-from zlayer.node.images import Credential, Images
+from zlayer.node.images import Credential, Images, ImageUse
 from zlayer.node.network import NodeNetwork
 from zlayer.node.runtime import Runtime, Usage
 
@@ -170,7 +170,7 @@ class Agent:
         self._cleaned_for: frozenset[tuple[str, str]] | None = None
         self._services_changed = Wakeup()
         self._statuses = StatusReporter(upstream, clock, config.loop)
-        self._images = ImageCollector(images, paths.data, self.image_use, events, clock, config.images)
+        self.image_collector = ImageCollector(images, self.image_use, events, clock, config.images)
 
     async def run(self) -> None:
         """Adopt the containers that run, then follow the orders."""
@@ -220,7 +220,7 @@ class Agent:
             ("runtime", self._services.runtime.watch),
             ("events", self._services.events.turn),
             ("sleepers", self._wake_missed_replicas),
-            ("images", self._images.turn),
+            ("images", self.image_collector.turn),
             ("fence", self._maintain_fence),
             ("names", self._routing.follow_names),
             ("connections", self._routing.connections.turn),
@@ -370,6 +370,8 @@ class Agent:
     def _apply_orders(self, orders: NodeOrders) -> None:
         self._note_orders(orders)
         self._routing.set_orders(orders)
+        if orders.images != self._needed_images:
+            self.image_collector.note_rollout()
         self._needed_images = orders.images
         listed = {assignment.allocation.id: assignment for assignment in orders.assignments}
         self._stats.draining = frozenset(
