@@ -10,6 +10,7 @@ class MachineUsage(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes: int
     disk_bytes: int  # used space of the disk with the node's data
     disk_total_bytes: int
+    reboot_needed_since: float = 0.0  # Unix time since which installed updates wait for a reboot; 0: none do
 
     @property
     def disk_percent(self) -> int:

@@ -18,6 +18,7 @@ log = logging.getLogger(__name__)
 
 MIN_INTERVAL_S = 2.5  # while replicas start, the node sends many reports per second
 MINUTES = 60
+REBOOT_MARK = Path("/run/reboot-required")  # packages of Debian and Ubuntu create it; a reboot removes it
 _IDLE, _IOWAIT, _GUEST = (
     3,
     4,
@@ -91,6 +92,7 @@ class MachineMeter:
             memory_bytes=memory_bytes,
             disk_bytes=disk.used,
             disk_total_bytes=disk.used + disk.free,  # without the blocks that the file system reserves for root
+            reboot_needed_since=read_reboot_need(REBOOT_MARK, self._usage.reboot_needed_since if self._usage else 0.0),
         )
         self._last = cpu
         if (minute := int(now // 60)) != (int(self._last_of_minute.at // 60) if self._last_of_minute else None):
@@ -104,6 +106,12 @@ class MachineMeter:
         _DISK.set(usage.disk_bytes)
         _DISK_CAPACITY.set(usage.disk_total_bytes)
         return usage
+
+
+def read_reboot_need(mark: Path, since: float) -> float:
+    """Return since when the machine needs a reboot; 0: it does not. `since`: the last result, which is kept, because
+    each further update writes the file again."""
+    return (since or mark.stat().st_mtime) if mark.exists() else 0.0
 
 
 def read_cpu_s(stat: str, cores: set[int]) -> float:
