@@ -15,6 +15,7 @@ from zlayer.cli.doctor.disks import find_disks
 from zlayer.cli.doctor.machine import Finding, machine_findings, read_other_routes
 from zlayer.cli.doctor.member_checks import member_findings
 from zlayer.cli.doctor.mesh_checks import mesh_findings
+from zlayer.cli.doctor.security_updates import update_findings
 from zlayer.cli.output import Rows, format_table, names_of, output_option, print_for_programs
 from zlayer.cli.settings.installed import installed_config
 from zlayer.client.api_client import ApiClient, ApiError
@@ -49,6 +50,7 @@ def doctor(http_port: int | None, data_dir: str | None, output: str) -> int:
         *mesh_findings(paths),
         *member_findings(paths),
         *clock_findings(paths),
+        *update_findings(),
     ]
     if not print_for_programs(msgspec.json.encode(findings), output, lambda: names_of(findings)):
         click.echo(format_table(*_table(findings)), nl=False)
@@ -110,5 +112,9 @@ def _oci_binary(paths: Paths) -> str:
 
 
 def _table(findings: list[Finding]) -> Rows:
-    rows = [("ok" if finding.is_good else "PROBLEM", finding.name, finding.found, finding.fix) for finding in findings]
+    rows = [(_verdict(finding), finding.name, finding.found, finding.fix) for finding in findings]
     return ("", "CHECK", "RESULT", "FIX"), rows
+
+
+def _verdict(finding: Finding) -> str:
+    return "PROBLEM" if not finding.is_good else "warning" if finding.is_warning else "ok"
