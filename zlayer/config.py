@@ -77,6 +77,7 @@ class ImageLimits(msgspec.Struct, frozen=True):
     peers: tuple[str, ...] = ()  # host:port of nodes that are asked for images before a registry
     peer_listen: str = ""  # host:port where this node serves its images to other nodes; empty: disabled
     upload_lease_s: float = 3600.0  # how long an uploaded blob is kept while no image refers to it
+    check_every_hours: int = 24  # how often the leader asks registries for newer images; 0: never
 
 
 class RuntimeLimits(msgspec.Struct, frozen=True):

@@ -288,6 +288,13 @@ SETTINGS = (
         is_repeated=True,
     ),
     Setting("--peer-listen", "images.peer_listen", "Serve images to other nodes at this address.", metavar="HOST:PORT"),
+    Setting(
+        "--image-check-every",
+        "images.check_every_hours",
+        "Hours between two checks whether registries have newer images; 0: no checks.",
+        "24",
+        "count",
+    ),
     Setting("--otlp-url", "traces.url", "Send traces of deploys and requests to this OTLP receiver.", metavar="URL"),
     Setting("--otlp-logs", "traces.has_logs", "Also send the output of containers, and events.", kind="flag"),
     Setting(

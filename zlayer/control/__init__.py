@@ -11,7 +11,8 @@ from zlayer.control.loops import run_controllers
 from zlayer.control.nodes.cluster_nodes import ClusterNodes
 from zlayer.control.nodes.enrolment import Enrolments
 from zlayer.control.nodes.join_tokens import JoinTokens
-from zlayer.control.rollout.images_core import ReferencedImages
+from zlayer.control.rollout.deployment_core import before_current
+from zlayer.control.rollout.images_core import ReferencedImages, needed_specs
 from zlayer.control.secrets.secrets import Secrets
 from zlayer.control.status.decisions import Decisions
 from zlayer.control.status.error_line_core import find_error_line
@@ -44,6 +45,7 @@ __all__ = [
     "Promotion",
     "ReferencedImages",
     "Secrets",
+    "before_current",
     "describe_deployment",
     "describe_replica",
     "describe_revisions",
@@ -51,6 +53,7 @@ __all__ = [
     "describe_undo",
     "find_error_line",
     "is_settled",
+    "needed_specs",
     "plan_promotion",
     "policy_warnings",
     "repository_of",

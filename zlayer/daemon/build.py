@@ -1,6 +1,7 @@
 """Creates all parts of a server: a node, the cluster's state, and the controllers. Does no I/O except finding out which
 store is used."""
 
+import contextlib
 import logging
 import os
 from functools import partial
@@ -43,8 +44,9 @@ from zlayer.data import (
     NodeImages,
     build_data,
     complete_image_use,
+    describe_lacking,
 )
-from zlayer.errors import ConfigError, ConflictError
+from zlayer.errors import ConfigError, ConflictError, StoreUnavailableError
 from zlayer.link import Nodes
 from zlayer.model.api import NodeView
 from zlayer.model.cluster_api import ClusterView
@@ -54,6 +56,7 @@ from zlayer.model.election import LeaderRecord
 from zlayer.model.ids import AllocationId
 from zlayer.model.image import ServerImage
 from zlayer.model.node import NodeRecord
+from zlayer.node.agent import TargetImages
 from zlayer.node.images import Credential, PullSecrets, check_secret
 from zlayer.node.network import Resolver
 from zlayer.observability.notifications import NoticeTargets
@@ -155,6 +158,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         sealer=certificates.sealer,
         secrets=secrets,
         later_backups_mark=paths.later_backups if paths.later_backups.exists() else None,
+        target_images=TargetImages(node.images, paths),
     )
     return Server(
         node=node,
@@ -267,6 +271,9 @@ async def _servers(server: Server) -> ClusterView:
     name = nodes[leader.value.holder,].value.name if leader is not None and (leader.value.holder,) in nodes else ""
     servers = tuple(msgspec.structs.replace(one, decides=bool(name) and one.name == name) for one in view.servers)
     message = "; ".join(filter(None, (view.message, server.clocks.problem)))
+    with contextlib.suppress(StoreUnavailableError):  # then no server may fail anyway
+        if server.data.uploads is not None:
+            view = msgspec.structs.replace(view, missing_images=describe_lacking(server.data.uploads.find_lacking()))
     return msgspec.structs.replace(view, servers=servers, edition=edition, message=message, **authority_fields)
 
 

@@ -187,6 +187,8 @@ async def run_server(server: Server, shutdown: Shutdown) -> None:
                 "shared settings": server.sharing.turn,
                 **server.certificates.loops(),
             }
+            if server.data.uploads is not None:
+                loops["uploaded images"] = server.data.uploads.turn
             if server.authority is not None:
                 loops["servers' authority"] = server.authority.turn
             if server.member is not None:

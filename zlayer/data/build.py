@@ -19,6 +19,8 @@ from zlayer.data.databases.passwords import Passwords
 from zlayer.data.databases.seed_volumes import SeedParts
 from zlayer.data.databases.seeds import Seeds
 from zlayer.data.databases.upgrade_switches import UpgradeParts
+from zlayer.data.images.image_updates import ImageUpdates
+from zlayer.data.images.server_uploads import ServerUploads
 from zlayer.data.node_calls import NodeImages
 from zlayer.data.previews import Previews
 from zlayer.data.standby.standby_parts import StandbyParts
@@ -30,6 +32,7 @@ from zlayer.data.volumes.volumes import Volumes
 from zlayer.link import Nodes
 from zlayer.link.work import CheckTarget
 from zlayer.model.security.sealed import Sealer
+from zlayer.node.agent import TargetImages
 from zlayer.store import Store, Tables, WatchCache
 
 
@@ -45,6 +48,7 @@ class DataParts(msgspec.Struct, frozen=True, kw_only=True):
     sealer: Sealer
     secrets: Secrets
     later_backups_mark: Path | None = None  # None: the targets have no backups that are newer than the state
+    target_images: TargetImages | None = None  # None: targets get no images
 
 
 class Data(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,6 +68,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     state_backups: Backups
     state_uploads: StateUploads
     parts: DataParts
+    uploads: ServerUploads | None = None  # None only in programs for earlier releases
 
     def loops(self, store: Store) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return one turn of each of the leader's loops, by name. `store`: the store with the leader's guarded writes.
@@ -76,6 +81,10 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
         volumes, moves, standbys = _build_volumes(tables, Admission(store, *state), parts)
         previews = Previews(tables, parts.cache, parts.clock, Admission(store, *state), volumes, parts.nodes)
         passwords = Passwords(tables, parts.cache, parts.clock, parts.nodes, Admission(store, *state), parts.secrets)
+        images = parts.images
+        updates = ImageUpdates(
+            tables, parts.cache, images.own, images.credential_of, parts.wall_clock, parts.config.images
+        )
         return {
             **({"later backups of data": self.later_backups.turn} if parts.later_backups_mark else {}),
             "passwords of databases": passwords.watch,
@@ -90,6 +99,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
             "restores of data": self.restores.watch,
             "upgrades of data": self.upgrades.watch,
             "copies of backups": self.state_uploads.turn,
+            "newer images": updates.turn,
         }
 
 
@@ -105,7 +115,9 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         state_backups.recovery_keys,
         lambda repository: nodes.ask(nodes.own, CheckTarget(repository=repository)),
     )
-    state_uploads = StateUploads(tables, cache, state_backups, targets, nodes, clock, nodes.own)
+    uploads = ServerUploads(tables, cache, parts.images.own, nodes.own)
+    images = (uploads, parts.target_images) if parts.target_images is not None else None
+    state_uploads = StateUploads(tables, cache, state_backups, targets, nodes, clock, nodes.own, images)
     backups = DataBackups(tables, cache, targets, clock, nodes, state_uploads.copy)
     restores = DataRestores(tables, cache, backups, clock, nodes, admission, volumes, nodes.own)
     upgrade_parts = UpgradeParts(
@@ -145,6 +157,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         state_backups=state_backups,
         state_uploads=state_uploads,
         parts=parts,
+        uploads=uploads,
     )
 
 

@@ -66,12 +66,12 @@ class NodeImages:
     ) -> None:
         """`images`: those of this server. `find_credential` returns the login of a pull secret for an image."""
         self._nodes = nodes
-        self._images = images
+        self.own = images
         self._find_credential = find_credential
 
     async def pull(self, node: NodeId, image: ImageSpec) -> ImageConfig | None:
         """Let the node pull an image. Return its configuration; None: the node is older."""
-        return await self._nodes.ask(node, PullImage(image=image, credential=await self._credential_of(image)))
+        return await self._nodes.ask(node, PullImage(image=image, credential=await self.credential_of(image)))
 
     async def pull_config(self, node: NodeId, image: ImageSpec) -> ImageConfig:
         """Like `pull`. Raises NotServedError if the node is older."""
@@ -84,8 +84,9 @@ class NodeImages:
         """Return an image's configuration. The node pulls the image only if this server cannot read that."""
         with contextlib.suppress(ZlayerError, OSError):  # for example, it was sent to another server
             if image.digest:
-                return await self._images.read_config(image.name, image.digest, await self._credential_of(image))
+                return await self.own.read_config(image.name, image.digest, await self.credential_of(image))
         return await self.pull_config(node, image)
 
-    async def _credential_of(self, image: ImageSpec) -> Credential | None:
+    async def credential_of(self, image: ImageSpec) -> Credential | None:
+        """Return the login of the image's pull secret, if it has one. Raises ZlayerError."""
         return await self._find_credential(image.pull_secret, image.name) if image.pull_secret else None

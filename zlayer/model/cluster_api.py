@@ -122,3 +122,5 @@ class ClusterView(msgspec.Struct, frozen=True, kw_only=True):
     authority: str = ""  # a warning about the authority by which servers authenticate each other
     # expiry of that authority in Unix seconds, long after its replacement is due; 0: none, or not known yet
     authority_until: float = 0.0
+    # which servers lack uploaded images; then the loss of a server can stop a service, whatever `may_fail` says
+    missing_images: str = ""

@@ -83,3 +83,43 @@ class NeededImage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 def services_by_image(images: Iterable[NeededImage]) -> dict[str, str]:
     """Return one service for each image, by the image's digest, else by its name."""
     return {image.digest or image.name: image.service for image in images}
+
+
+class RevisionImage(msgspec.Struct, frozen=True, order=True):
+    """An image as a revision names it."""
+
+    name: str  # as in the deployment file
+    digest: str = ""  # empty in revisions of the first releases
+
+
+class Upload(msgspec.Struct, frozen=True, kw_only=True):
+    """An image of a revision that was uploaded to a server."""
+
+    image: RevisionImage
+    resolved: str  # its digest, even if the revision has none
+    sent_at: float = 0.0  # Unix time of the upload; 0: unknown
+    has_name: bool = False  # False: the name means a newer image by now
+
+
+class UploadsRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """`images/uploads/N`: the uploaded images that kept revisions name, as far as a server knows them."""
+
+    stored: tuple[Upload, ...] = ()
+    lacking: tuple[Upload, ...] = ()  # not on this server
+
+
+class ImageUpdate(msgspec.Struct, frozen=True, kw_only=True):
+    """What the registry had at the last check of an image that a service runs."""
+
+    image: RevisionImage
+    tag_digest: str = ""  # what the image's tag named
+    is_moved: bool = False  # the tag named another image for the leader's platform
+    newer_tags: tuple[str, ...] = ()
+    since: float = 0.0  # Unix time of the first check that found an update; 0: there is none
+
+
+class UpdatesRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """`images/updates/own`: the result of the last check for newer images."""
+
+    checked_at: float = 0.0  # Unix seconds
+    images: tuple[ImageUpdate, ...] = ()

@@ -63,6 +63,7 @@ class RevisionView(msgspec.Struct, frozen=True, kw_only=True):
     failing_services: tuple[str, ...] = ()  # they ran, but answered with an error; an undo without `to` skips it
     fields: tuple[FieldChange, ...] = ()  # changes since the previous stored revision; for the first one, all fields
     restores: int | None = None  # the revision whose spec a roll-back or undo has brought back
+    lost_images: tuple[str, ...] = ()  # services whose uploaded image no server has any more; an undo is refused
 
 
 class ServiceVariables(msgspec.Struct, frozen=True, kw_only=True):

@@ -24,6 +24,7 @@ from zlayer.model.edge.cache import PurgeRecord
 from zlayer.model.edge.dns_zones import AddressReport, DnsHostRecord
 from zlayer.model.editions import EditionRecord
 from zlayer.model.election import LeaderRecord
+from zlayer.model.image import UpdatesRecord, UploadsRecord
 from zlayer.model.jobs import JobRecord, RunRecord
 from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
 from zlayer.model.notices import DeliveryRecord, NoticeTarget, OpenProblem
@@ -147,6 +148,8 @@ class Tables:
         self.volume_copies = Records(store, "data/copies", CopyRecord)
         self.volume_claims = Records(store, "data/claims", ClaimRecord)
         self.volume_formers = Records(store, "data/formers", FormerRecord)
+        self.image_uploads = Records(store, "images/uploads", UploadsRecord)
+        self.image_updates = Records(store, "images/updates", UpdatesRecord)
         self.notice_targets = Records(store, "notices/targets", NoticeTarget)
         self.notice_problems = Records(store, "notices/open", OpenProblem)
         self.notice_deliveries = Records(store, "notices/deliveries", DeliveryRecord)
@@ -180,6 +183,8 @@ class Tables:
             self.stats,
             self.outages,
             self.volumes,
+            self.image_uploads,
+            self.image_updates,
             self.certificates,
             self.hosts,
             self.challenges,

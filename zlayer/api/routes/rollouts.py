@@ -1,6 +1,7 @@
 """Routes for the revisions of a deployment and for its rollout."""
 
 import asyncio
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
 
 import msgspec
@@ -13,10 +14,12 @@ from zlayer.api.deps import Deps, ServerDeps
 from zlayer.api.problems import problems
 from zlayer.api.routes.major_upgrades import undo_upgrades
 from zlayer.api.routes.preconditions import if_match
-from zlayer.control import CallerLimits, describe_revisions, describe_undo
+from zlayer.control import CallerLimits, before_current, describe_revisions, describe_undo
 from zlayer.data import Author
+from zlayer.errors import ConflictError
 from zlayer.model.api import DeploymentDetails
 from zlayer.model.plan import PlanView, RevisionView, RolloutRequest, UndoRequest
+from zlayer.model.records import RevisionRecord
 
 Caller = Request[Any, Any, Any]
 TAGS = ("Deployments",)
@@ -31,7 +34,9 @@ TAGS = ("Deployments",)
 async def list_revisions(name: FromPath[str], deps: Deps) -> list[RevisionView]:
     """List the stored revisions, the newest first, with author, reason and changes."""
     record, revisions = deps.deployments.record(name), deps.deployments.history(name)
-    return await asyncio.to_thread(describe_revisions, record, revisions)
+    views = await asyncio.to_thread(describe_revisions, record, revisions)
+    lost = await _find_lost_images(deps, revisions)
+    return [msgspec.structs.replace(view, lost_images=lost.get(view.revision, ())) for view in views]
 
 
 @get(
@@ -45,6 +50,7 @@ async def plan_undo(
 ) -> PlanView:
     """Preview an undo: the revision that it would deploy again (`restores`), and the fields that would change."""
     planned = deps.admission.preview_undo(name, to=to, limits=CallerLimits(limits_of(request)))
+    await _require_images(deps, name, planned.record.restores or 0)
     return await asyncio.to_thread(describe_undo, deps.deployments.record(name), planned.record)
 
 
@@ -66,10 +72,12 @@ async def undo_revision(
 
     `is_changed` is false when it is already deployed. If that revision is from before an upgrade of PostgreSQL, the
     service needs its data of that time, too: without `restores_data`, the answer is 409 `upgrade-not-confirmed`.
+    409 also if no server has an uploaded image of that revision any more.
     """
     author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
     revision, undoing = if_match(request), Author(restores=None, **author)
     limits = CallerLimits(limits_of(request))
+    await _require_images(deps, name, data.to)
     to, upgrades = await undo_upgrades(
         deps, name, data.to, revision, undoing, limits=limits, is_confirmed=restores_data
     )
@@ -134,6 +142,27 @@ def _respond(request: Caller, deps: ServerDeps, action: str, name: str, services
     details = deps.deployments.get(name)
     log_write(request, action, details.name, services=services, revision=details.revision)
     return details
+
+
+async def _find_lost_images(deps: ServerDeps, revisions: Sequence[RevisionRecord]) -> Mapping[int, tuple[str, ...]]:
+    """Return by revision the services whose uploaded image no server has any more."""
+    if deps.data.uploads is None:
+        return {}
+    lost = await deps.data.uploads.find_lost_services([revision.spec for revision in revisions])
+    return {revision.revision: services for revision, services in zip(revisions, lost, strict=True)}
+
+
+async def _require_images(deps: ServerDeps, name: str, to: int) -> None:
+    """Raise ConflictError if an undo to this revision lacks an image. `to` 0: the revision that an undo chooses."""
+    history = {revision.revision: revision for revision in deps.deployments.history(name)}
+    revision = history.get(to) if to else before_current(deps.deployments.record(name), history)
+    if revision is not None and (lost := (await _find_lost_images(deps, [revision])).get(revision.revision)):
+        images = ", ".join(f"{service} ({revision.spec.services[service].image.name})" for service in lost)
+        raise ConflictError(
+            f"{name} cannot go back to revision {revision.revision}",
+            why=f"no server has the uploaded image of {images} any more",
+            fix=f"push or ship that version again, or choose another revision: zlayer rollout history {name}",
+        )
 
 
 ROLLOUT_ROUTES = (list_revisions, plan_undo, undo_revision, pause_rollout, resume_rollout, promote_canary)

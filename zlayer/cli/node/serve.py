@@ -24,6 +24,7 @@ from zlayer.cli.settings.sources import sources_of_process, with_origin
 from zlayer.config import Config
 from zlayer.errors import ConfigError
 from zlayer.model.cluster import Enrolment, MemberRecord
+from zlayer.model.image import Upload
 
 if TYPE_CHECKING:
     from zlayer.data import Restored
@@ -165,6 +166,15 @@ async def fetch_backup(address: str, credentials: dict[str, str], key: "SealingK
     from zlayer.daemon.installation.restore import fetch_backup as fetch
 
     return await fetch(address, credentials, key, folder)
+
+
+async def restore_images(
+    config: Config, address: str, credentials: dict[str, str], key: "SealingKey"
+) -> Mapping[Upload, str]:
+    """For `zlayer backup restore --from`: store the target's uploaded images. Return why each one was not stored."""
+    from zlayer.daemon.installation.restore import restore_images as restore
+
+    return await restore(config, address, credentials, key)
 
 
 async def join_node(

@@ -14,8 +14,10 @@ from zlayer.daemon.installation.instance import InstanceLock
 from zlayer.data import Restored, repository_password, restore
 from zlayer.errors import ConflictError
 from zlayer.model.ids import AllocationId
+from zlayer.model.image import Upload
 from zlayer.model.storage.data import CLUSTER_REPOSITORY, Repository, repository_address
-from zlayer.node.agent import StateFolder, fetch_state
+from zlayer.node.agent import StateFolder, TargetImages, fetch_state
+from zlayer.node.images import Images
 from zlayer.security.keys import SealingKey, read_enrolment
 
 
@@ -55,12 +57,27 @@ async def fetch_backup(address: str, credentials: dict[str, str], key: SealingKe
     Raises DataBackupError, MissingToolError.
     """
     prepare_decoders()
-    repository = Repository(
+    return await fetch_state(_state_repository(address, credentials, key), folder)
+
+
+async def restore_images(
+    config: Config, address: str, credentials: dict[str, str], key: SealingKey
+) -> dict[Upload, str]:
+    """Store the uploaded images of the newest state at a target. Returns and raises as `TargetImages.restore`."""
+    paths = Paths.of(config)
+    images = Images(paths, config.images, WallClock())
+    try:
+        return await TargetImages(images, paths).restore(_state_repository(address, credentials, key))
+    finally:
+        await images.close()
+
+
+def _state_repository(address: str, credentials: dict[str, str], key: SealingKey) -> Repository:
+    return Repository(
         address=repository_address(address, CLUSTER_REPOSITORY),
         password=repository_password(key, CLUSTER_REPOSITORY),
         credentials=credentials,
     )
-    return await fetch_state(repository, folder)
 
 
 def _known_allocations(paths: Paths) -> frozenset[AllocationId]:

@@ -52,6 +52,7 @@ class TargetRecord(msgspec.Struct, frozen=True, kw_only=True):
     added_at: float  # Unix seconds
     changed_at: float = 0.0
     has_all: bool = False  # also gets the data of services whose deployment file does not mention backups
+    has_images: bool | None = None  # gets uploaded images; None: no, but added by an earlier release and never asked
 
 
 class RepositoryRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,12 +65,13 @@ class RepositoryRecord(msgspec.Struct, frozen=True, kw_only=True):
     busy_until: float = 0.0
 
 
-class TargetRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class TargetRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Add a target, or change its address and credentials."""
 
-    address: str
+    address: str  # empty: keep the address and credentials of the existing target
     credentials: dict[str, str] = {}
     has_all: bool | None = None  # None: as before, at first False
+    has_images: bool | None = None  # None: as before, at first True
 
     def __repr__(self) -> str:
         return f"TargetRequest({self.address!r})"
@@ -83,6 +85,7 @@ class BackupTarget(msgspec.Struct, frozen=True, kw_only=True):
     added_at: float = 0.0
     took_s: float = 0.0  # time for writing, reading and removing a test file; 0: not tested by this request
     has_all: bool = False  # also gets the data of services whose deployment file does not mention backups
+    has_images: bool = False  # gets the uploaded images that services need
 
 
 class Repository(msgspec.Struct, frozen=True, kw_only=True):

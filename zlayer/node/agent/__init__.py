@@ -4,6 +4,7 @@ status."""
 from zlayer.node.agent.agent import Agent
 from zlayer.node.agent.data.node_data import NodeData, fetch_state
 from zlayer.node.agent.data.node_upgrades import NodeUpgrades
+from zlayer.node.agent.data.target_images import TargetImages
 from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.machine_meter import read_memory
@@ -23,6 +24,7 @@ __all__ = [
     "NodeVolumes",
     "Proxy",
     "StateFolder",
+    "TargetImages",
     "VolumeCopies",
     "fetch_state",
     "find_unknown_volumes",
