@@ -110,7 +110,8 @@ def _status_lines(state: DeploymentProgress) -> Iterator[str]:
 def history(deployment: str, output: str) -> None:
     """List the stored revisions, the newest first: when, by whom, why, and what each changed.
 
-    `*` marks the current revision. The table shows the first changes of each; `-o json` has all.
+    `*` marks the current revision. The table shows the first changes of each; `-o json` has all. `image gone`:
+    no server has a pushed image of that revision any more, so `undo` refuses it.
 
     \b
     Examples:
@@ -132,7 +133,8 @@ def _history_table(entries: Sequence[RevisionView]) -> Rows:
             format_age(entry.created_at),
             entry.by or "-",
             ", ".join(filter(None, (entry.why, _find_note(entry, by_number)))) or "-",
-            "with errors" if entry.failing_services else "yes" if entry.is_good else "no",
+            ("with errors" if entry.failing_services else "yes" if entry.is_good else "no")
+            + (", image gone" if entry.lost_images else ""),
             _change_summary(entry.fields),
         )
         for entry in entries

@@ -45,7 +45,10 @@ def status(output: str) -> int:
             return 0
         click.echo(format_table(*_servers_table(cluster)))
         spare = cluster.may_fail
-        click.echo(f"{spare} more may fail" if spare >= 0 else "too few servers answer: nothing can be changed")
+        if spare > 0 and cluster.missing_images:
+            click.echo(f"do not stop a server yet: {cluster.missing_images}")
+        else:
+            click.echo(f"{spare} more may fail" if spare >= 0 else "too few servers answer: nothing can be changed")
         if cluster.message:
             click.echo(cluster.message)
         if cluster.authority:

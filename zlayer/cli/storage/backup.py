@@ -6,7 +6,8 @@ import contextlib
 import re
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote
@@ -26,7 +27,7 @@ from zlayer.cli.storage.backup_target import read_credentials, target
 from zlayer.cli.storage.data_backup import create_data_backup, list_data_backups, verify_data_backup
 from zlayer.cli.storage.download import save_download
 from zlayer.config import Config
-from zlayer.errors import HostError, NotFoundError, SealError
+from zlayer.errors import HostError, NotFoundError, SealError, ZlayerError
 from zlayer.model.api import NodeView
 from zlayer.model.storage.backups import BackupKey, BackupKeyRequest, BackupView
 
@@ -221,6 +222,8 @@ def restore(
       zlayer backup restore web-1.zlbackup --key-file zlayer.key --stopped
       zlayer backup restore --from s3:https://s3.example.com/acme-backups
 
+    --from also restores the pushed and shipped images that the target has.
+
     Settings that the machine already has are kept. Until `zlayer node confirm`, the node's volumes cannot be replaced,
     moved or removed, and backups of their data cannot be tested. A recovery key that is newer than the backup stays. If
     the present store is damaged or in etcd, first restore a backup that was made with the new key, and then the earlier
@@ -238,19 +241,45 @@ def restore(
     config = installed_config(data_dir, run_dir, instance)
     if config_dir is not None:
         config = msgspec.structs.replace(config, config_dir=str(config_dir.resolve()))
+    restore_images = None
     with contextlib.ExitStack() as stack:
         if address is not None:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="zlayer-restore-")))
             credentials = read_credentials(address, is_key_piped=key_file == "-")
             keys: Sequence[SealingKey] = (_read_recovery_key(key_file),)
             path, stopped = asyncio.run(fetch_backup(address, credentials, keys[0], folder)), True
+            restore_images = partial(_restore_images, config, address, credentials, keys[0])
         else:
             path = _find_backup(file, config)
             keys = _load_keys(path, key_file, config)
-        _restore(config, path, keys, stopped=stopped, yes=yes)
+        _restore(config, path, keys, restore_images, stopped=stopped, yes=yes)
 
 
-def _restore(config: Config, path: Path, keys: "Sequence[SealingKey]", *, stopped: bool, yes: bool) -> None:
+def _restore_images(config: Config, address: str, credentials: dict[str, str], key: "SealingKey") -> None:
+    """Bring back the uploaded images. A failure is only reported: the other services must start."""
+    from zlayer.cli.node.serve import restore_images
+
+    try:
+        problems = asyncio.run(restore_images(config, address, credentials, key))
+    except ZlayerError as exc:
+        click.echo(f"uploaded images not restored: {exc.summary}. Repeat this command, or ship them again", err=True)
+        return
+    if restored := [upload for upload, problem in problems.items() if not problem]:
+        click.echo(f"uploaded images restored: {len(restored)}")
+    for upload, problem in problems.items():
+        if problem:
+            click.echo(f"{upload.image.name} not restored: {problem}. Push or ship it again", err=True)
+
+
+def _restore(
+    config: Config,
+    path: Path,
+    keys: "Sequence[SealingKey]",
+    restore_images: Callable[[], None] | None,
+    *,
+    stopped: bool,
+    yes: bool,
+) -> None:
     """Restore the backup at `path`, and print what to type next."""
     from zlayer.cli.node.serve import restore_backup
 
@@ -267,6 +296,8 @@ def _restore(config: Config, path: Path, keys: "Sequence[SealingKey]", *, stoppe
     header = restored.header
     names = ", ".join(restored.deployments) or "none"
     click.echo(f"restored: {header.node} as it was {format_local_time(header.made_at)}; deployments: {names}")
+    if restore_images is not None:
+        restore_images()
     if restored.kept is not None:
         click.echo(f"the old state is kept in {restored.kept}")
     for name in restored.settings_left:

@@ -31,30 +31,42 @@ def target() -> None:
 
 @target.command()
 @click.argument("name")
-@click.argument("address")
+@click.argument("address", required=False)
 @click.option(
     "--all/--no-all",
     "has_all",
     default=None,
     help="Back up each night every service with a volume or host folder whose file does not mention `backup`.",
 )
-def add(name: str, address: str, has_all: bool | None) -> None:
+@click.option(
+    "--images/--no-images",
+    "has_images",
+    default=None,
+    help="Keep the pushed and shipped images that services need there. [yes for a new target]",
+)
+def add(name: str, address: str | None, has_all: bool | None, has_images: bool | None) -> None:
     """Store a target after a test: a file is written, read and removed there. The same NAME changes it.
 
     ADDRESS is one of restic's: s3:https://HOST/BUCKET, b2:BUCKET, azure:CONTAINER, sftp:USER@HOST:/FOLDER,
     rest:https://HOST/, rclone:REMOTE:FOLDER, or a /FOLDER that all nodes share. You are asked for the credentials; in a
     script, write each on its own line of standard input. They are stored encrypted. SFTP and rclone use the settings of
-    root on each node.
+    root on each node. Without ADDRESS, only the options of an existing target change.
 
     \b
     Examples:
       zlayer backup target add offsite s3:https://s3.example.com/acme-backups --all
       printf '%s\\n' "$KEY_ID" "$SECRET_KEY" | zlayer backup target add offsite s3:https://s3.example.com/acme-backups
+      zlayer backup target add offsite --images
     """
-    request = TargetRequest(address=address, credentials=read_credentials(address), has_all=has_all)
+    if address is None and has_all is None and has_images is None:
+        raise click.UsageError("Missing argument 'ADDRESS'.")
+    credentials = read_credentials(address) if address is not None else {}
+    request = TargetRequest(address=address or "", credentials=credentials, has_all=has_all, has_images=has_images)
     client = connect()
     added = client.send("PUT", f"{PATH}/{quote(name, safe='')}", request, BackupTarget, timeout_s=TEST_TIMEOUT_S)
     click.echo(f"{added.name}: wrote, read and removed a test file in {added.took_s:.1f} s")
+    if has_images:
+        click.echo("Pushed and shipped images that services need are copied now, and after each deploy")
     if added.has_all:
         click.echo("All services with data in volumes are backed up each night, the first time now: zlayer status")
     else:
@@ -133,6 +145,12 @@ def read_credentials(address: str, *, is_key_piped: bool = False) -> dict[str, s
 
 
 def _table(data: list[BackupTarget]) -> Rows:
-    return ("NAME", "ADDRESS", "AGE", "ALL"), [
-        (entry.name, entry.address, format_age(entry.added_at), "yes" if entry.has_all else "-") for entry in data
+    return ("NAME", "ADDRESS", "AGE", "ALL", "IMAGES"), [
+        (
+            entry.name,
+            entry.address,
+            format_age(entry.added_at),
+            *("yes" if has else "-" for has in (entry.has_all, entry.has_images)),
+        )
+        for entry in data
     ]

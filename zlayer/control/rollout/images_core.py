@@ -26,12 +26,15 @@ class ReferencedImages(msgspec.Struct, frozen=True):
     next: Mapping[str, str] = {}  # the `needed_images` of all deployments: DEPLOYMENT/SERVICE by image
 
 
-def needed_images(record: DeploymentRecord, history: Mapping[int, RevisionRecord]) -> tuple[NeededImage, ...]:
-    """Return the images that no node may delete, whether or not a container runs: those of the current revision, and
-    of the revisions that a roll-back or an undo would restore."""
+def needed_specs(record: DeploymentRecord, history: Mapping[int, RevisionRecord]) -> tuple[Deployment, ...]:
+    """Return the current revision, then those that a roll-back or an undo would restore."""
     restored = (last_good(record, history), before_current(record, history))
-    specs = (record.spec, *(revision.spec for revision in restored if revision is not None))
-    return tuple(dict.fromkeys(image for spec in specs for image in _images_of(spec)))
+    return (record.spec, *(revision.spec for revision in restored if revision is not None))
+
+
+def needed_images(record: DeploymentRecord, history: Mapping[int, RevisionRecord]) -> tuple[NeededImage, ...]:
+    """Return the images of the `needed_specs`, which no node may delete, whether or not a container runs."""
+    return tuple(dict.fromkeys(image for spec in needed_specs(record, history) for image in _images_of(spec)))
 
 
 def referenced_images(deployments: Iterable[DeploymentRecord], revisions: Iterable[RevisionRecord]) -> ReferencedImages:

@@ -67,6 +67,7 @@ class DataTargets:
                 address=record.value.address,
                 added_at=record.value.added_at,
                 has_all=record.value.has_all,
+                has_images=bool(record.value.has_images),
             )
             for record in self._sorted()
         ]
@@ -84,7 +85,11 @@ class DataTargets:
         return max((record.value.changed_at for record in records), default=0.0)
 
     async def put(self, name: str, request: TargetRequest) -> BackupTarget:
-        """Test a target, and store it only if the test passes. Raises InvalidError, DataBackupError."""
+        """Test a target, and store it only if the test passes. Raises InvalidError, DataBackupError,
+        NotFoundError."""
+        if not request.address and not request.credentials:
+            known = self._find(name)
+            request = msgspec.structs.replace(request, address=known.value.address, credentials=self._unseal(known))
         check_target(name, request)
         took_s = await self._check(await self._repository(request.address, request.credentials, CLUSTER_REPOSITORY))
         records = self._tables.data_targets
@@ -97,12 +102,26 @@ class DataTargets:
             sealed = self._sealer.seal(msgspec.json.encode(request.credentials), place)
         had_all = stored.value is not None and stored.value.has_all
         has_all = had_all if request.has_all is None else request.has_all
+        had_images = stored.value.has_images if stored.value is not None else True
+        has_images = had_images if request.has_images is None else request.has_images
         record = TargetRecord(
-            address=request.address, credentials=sealed, added_at=added_at, changed_at=now, has_all=has_all
+            address=request.address,
+            credentials=sealed,
+            added_at=added_at,
+            changed_at=now,
+            has_all=has_all,
+            has_images=has_images,
         )
         if not await self._cache.write(self._tables, (records.compare(stored),), (records.op_put(name, record),)):
             raise ConflictError(f"the target {name} is being changed", fix="try again")
-        return BackupTarget(name=name, address=request.address, added_at=added_at, took_s=took_s, has_all=has_all)
+        return BackupTarget(
+            name=name,
+            address=request.address,
+            added_at=added_at,
+            took_s=took_s,
+            has_all=has_all,
+            has_images=bool(has_images),
+        )
 
     async def remove(self, name: str) -> None:
         """Forget a target. Its backups stay there. Raises NotFoundError."""
@@ -116,11 +135,17 @@ class DataTargets:
         Raises NotFoundError, SealError.
         """
         record = self._find(name)
-        target, credentials = record.value, {}
-        if target.credentials is not None:
-            place = place_of(self._tables.data_targets.store_key(record.key), "credentials")
-            credentials = msgspec.json.decode(self._sealer.unseal(target.credentials, place), type=dict[str, str])
-        return record.key[0], await self._repository(target.address, credentials, deployment.lower())
+        return record.key[0], await self._repository(record.value.address, self._unseal(record), deployment.lower())
+
+    def images_choice(self, name: str) -> bool | None:
+        """Return `TargetRecord.has_images`. Raises NotFoundError."""
+        return self._find(name).value.has_images
+
+    def _unseal(self, record: Record[TargetRecord]) -> dict[str, str]:
+        if record.value.credentials is None:
+            return {}
+        place = place_of(self._tables.data_targets.store_key(record.key), "credentials")
+        return msgspec.json.decode(self._sealer.unseal(record.value.credentials, place), type=dict[str, str])
 
     async def _repository(self, address: str, credentials: dict[str, str], name: str) -> Repository:
         password, *former = [repository_password(key, name) for key in await self._recovery_keys()]

@@ -1,17 +1,20 @@
 """Copies the cluster's state to every target for services' data, so that a new machine needs only one target and the
 recovery key.
 
-The leader runs `turn` in a loop, which follows the daily backups of the state. Each backup of data calls `copy`, so
-that its target has the secrets and deployments of that time.
+The leader runs `turn` in a loop, which follows the daily backups of the state, and each deploy of an uploaded image.
+Each backup of data calls `copy`, so that its target has the secrets and deployments of that time. The uploaded images
+are copied before the state that needs them.
 """
 
 import asyncio
 import contextlib
 import logging
+from collections.abc import Sequence
 
 from zlayer.base.clock import Clock
 from zlayer.data.backups.data_core import next_attempt, note_result
 from zlayer.data.backups.repositories import DataTargets
+from zlayer.data.images.server_uploads import ServerUploads
 from zlayer.data.state.backups import Backups
 from zlayer.errors import DataBackupError, ZlayerError
 from zlayer.link import Nodes
@@ -19,7 +22,9 @@ from zlayer.link.work import (
     SaveState,
 )
 from zlayer.model.ids import NodeId
+from zlayer.model.image import Upload
 from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, is_temporary
+from zlayer.node.agent import TargetImages
 from zlayer.store import Tables, WatchCache
 
 log = logging.getLogger(__name__)
@@ -27,6 +32,7 @@ log = logging.getLogger(__name__)
 KEY = (CLUSTER_REPOSITORY, STATE)
 NEVER_LATE_S = 1e9  # each backup is copied at once, so only a failure is a problem
 MAX_WAIT_S = 3600.0
+SETTLE_S = 5.0  # a deploy changes the needed images in several steps, which cause one copy
 
 
 class StateUploads:
@@ -41,8 +47,10 @@ class StateUploads:
         nodes: Nodes,
         clock: Clock,
         node: NodeId,
+        images: tuple[ServerUploads, TargetImages] | None = None,
     ) -> None:
-        """`node`: this server."""
+        """`node`: this server. `images`: None: targets get none."""
+        self._images = images
         self._tables = tables
         self._cache = cache
         self._backups = backups
@@ -50,10 +58,11 @@ class StateUploads:
         self._nodes = nodes
         self._clock = clock
         self._node = node
-        self._changed = cache.changed(tables.backups, tables.data_targets)
-        self._locks: dict[str, asyncio.Lock] = {}  # by target, like the next two
+        self._changed = cache.changed(tables.backups, tables.data_targets, tables.image_uploads, tables.deployments)
+        self._locks: dict[str, asyncio.Lock] = {}  # by target, like the next three
         self._occasions: dict[str, object] = {}  # `_occasion` at the last copy that this process made
         self._contents: dict[str, object] = {}  # `_content` then
+        self._uploads: dict[str, Sequence[Upload]] = {}  # the images then
 
     async def turn(self) -> None:
         """One turn of the leader's loop: wait until the state is to be copied, then copy it."""
@@ -62,15 +71,19 @@ class StateUploads:
         stored = await plans.get(*KEY)
         plan = stored.value or DataPlan(line="", since=now, interval_s=NEVER_LATE_S)
         targets = [view.name for view in self._targets.list()]
-        pending = [target for target in targets if self._occasions.get(target) != self._occasion()]
+        due = [target for target in targets if self._occasions.get(target) != self._occasion()]
+        pending = [one for one in targets if one in due or self._uploads.get(one) != await self._list_uploads(one)]
         due_at = next_attempt(plan, target_changed_at=self._targets.changed_at, now=now) if plan.failures else now
         if not (pending or plan.failures) or due_at > now:
             await self._changed.wait(timeout_s=min(due_at - now, MAX_WAIT_S) if plan.failures else MAX_WAIT_S)
             return
+        if pending and not due and not plan.failures:
+            await self._clock.sleep(SETTLE_S)
         problems = []
         for target in pending:
             try:
-                await self.copy(target)
+                if image_error := await self._copy(target):
+                    raise image_error
             except ZlayerError as exc:
                 problems.append(exc.summary)
                 log.error("backup of the state not copied", extra={"target": target, "why": str(exc)})
@@ -79,19 +92,46 @@ class StateUploads:
 
     async def copy(self, target: str) -> None:
         """Copy the state to a target, unless that has the present deployments, secrets and targets. Raises
-        DataBackupError."""
+        DataBackupError, but not for images: `turn` repeats their copy, and reports its failure."""
+        await self._copy(target)
+
+    async def _copy(self, target: str) -> DataBackupError | None:
+        """Like `copy`. Return why the images were not copied: the state is copied all the same."""
         async with self._locks.setdefault(target, asyncio.Lock()):
             occasion, content = self._occasion(), self._content()
-            if (self._occasions.get(target), self._contents.get(target)) == (occasion, content):
-                return
+            image_error, is_outdated = None, False
             try:
-                _, repository = await self._targets.open(target, CLUSTER_REPOSITORY)
-                async with contextlib.aclosing(self._backups.read_current()) as chunks:
-                    await self._nodes.ask(self._nodes.own, SaveState(repository=repository), chunks)
+                is_outdated = await self._copy_images(target, is_due=self._occasions.get(target) != occasion)
             except ZlayerError as exc:
-                what = f"the cluster's state was not copied to {target}"
-                raise DataBackupError(what, why=exc.summary, fix=exc.fix) from exc
-            self._occasions[target], self._contents[target] = occasion, content
+                what = f"uploaded images were not copied to {target}"
+                image_error = DataBackupError(what, why=exc.summary, fix=exc.fix)
+            if is_outdated or (self._occasions.get(target), self._contents.get(target)) != (occasion, content):
+                self._occasions.pop(target, None)
+                try:
+                    _, repository = await self._targets.open(target, CLUSTER_REPOSITORY)
+                    async with contextlib.aclosing(self._backups.read_current()) as chunks:
+                        await self._nodes.ask(self._nodes.own, SaveState(repository=repository), chunks)
+                except ZlayerError as exc:
+                    what = f"the cluster's state was not copied to {target}"
+                    raise DataBackupError(what, why=exc.summary, fix=exc.fix) from exc
+                self._occasions[target], self._contents[target] = occasion, content
+            return image_error
+
+    async def _copy_images(self, target: str, *, is_due: bool) -> bool:
+        """Copy the images if they have changed; with `is_due`, check the target in any case. Return whether they have
+        changed: a restore finds them only through a later copy of the state."""
+        uploads = await self._list_uploads(target)
+        has_changed = self._uploads.get(target) != uploads
+        if self._images is not None and self._targets.images_choice(target) is not None and (has_changed or is_due):
+            self._uploads.pop(target, None)
+            await self._images[1].save((await self._targets.open(target, CLUSTER_REPOSITORY))[1], uploads)
+        self._uploads[target] = uploads
+        return has_changed
+
+    async def _list_uploads(self, target: str) -> Sequence[Upload]:
+        if self._images is None or not self._targets.images_choice(target):
+            return ()
+        return await self._images[0].list_stored_needed()
 
     def _occasion(self) -> object:
         """Return what changes with each backup of the state, and with each change of a target."""

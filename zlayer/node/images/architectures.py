@@ -28,3 +28,8 @@ async def read_config(source: Source, name: str, platform: Platform, limits: Ima
     """Return the configuration of the image for `platform`. Raises ImageError."""
     manifest = (await find_image(await source.resolve(), name, platform, source.manifest)).manifest
     return parse_config(await read_small(source, manifest.config, limits.max_manifest_bytes), manifest, name)[0]
+
+
+async def read_platform_digest(source: Source, name: str, platform: Platform) -> str:
+    """Return the digest of the manifest for `platform`. Raises ImageError."""
+    return (await find_image(await source.resolve(), name, platform, source.manifest)).digests[-1]

@@ -18,7 +18,7 @@ from zlayer.errors import (
 from zlayer.model.deployment import PullPolicy
 from zlayer.model.image import ImageConfig, ServerImage, StoredImage, UploadedImage
 from zlayer.model.platform import Platform, this_platform
-from zlayer.node.images.architectures import read_architectures, read_config
+from zlayer.node.images.architectures import read_architectures, read_config, read_platform_digest
 from zlayer.node.images.documents import Descriptor
 from zlayer.node.images.layouts import StoredSource
 from zlayer.node.images.limited_uploads import LimitedUploads
@@ -48,6 +48,7 @@ from zlayer.node.images.storage.leases import ImageLeases, UploadLeases
 from zlayer.node.images.storage.process_lock import ProcessLock
 from zlayer.node.images.storage.reader import ImageReader
 from zlayer.node.images.storage.references import ReferenceIndex, ReferenceRecord, parse_key, reference_key
+from zlayer.node.images.uploaded_images import UploadedImages
 from zlayer.spec import Reference, parse_reference
 from zlayer.spec.reference import BUILT_REGISTRY
 
@@ -132,6 +133,7 @@ class Images:
             is_server=find_on_server is None,
             find_on_other_servers=find_on_other_servers,
         )
+        self.uploaded = UploadedImages(self._puller, self._sources, self._peers, self._garbage_collector, limits)
         self._limited_uploads = LimitedUploads(
             self._content, self._layers, self._references, self._reader, clock, limits
         )
@@ -207,6 +209,11 @@ class Images:
         read = partial(read_config, platform=this_platform(), limits=self._limits)
         return await self._inspect(reference, digest, credential, read)
 
+    async def platform_digest(self, reference: str, digest: str, credential: Credential | None = None) -> str:
+        """Return the digest of the image's manifest for this node, without pulling it. Raises ImageError, OSError."""
+        read = partial(read_platform_digest, platform=self._puller.platform)
+        return await self._inspect(reference, digest, credential, read)
+
     async def _inspect(
         self, reference: str, digest: str, credential: Credential | None, read: Callable[[Source, str], Awaitable[T]]
     ) -> T:
@@ -260,9 +267,9 @@ class Images:
         """Check a credential at its registry, and store it on this node. Raises ImageError, OSError."""
         await self._registries.login(registry, credential)
 
-    async def tags(self, repository: str) -> list[str]:
+    async def tags(self, repository: str, credential: Credential | None = None) -> list[str]:
         """Return the tags of `registry/repository`. Raises ReferenceInvalidError, ImageError."""
-        return await self._registries.tags(repository)
+        return await self._registries.tags(repository, credential)
 
     async def repositories(self, registry: str) -> list[str]:
         """Return the repositories of a registry, if it lists them. Raises ImageError."""

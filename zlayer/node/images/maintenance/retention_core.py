@@ -118,7 +118,7 @@ def select_removals(
 
     `cache`: how much the cache may take; None: nothing. Layers that a kept image shares count for nothing.
     """
-    removable = [(record, kind) for record, kind in candidates if kind in ("cache", "former")]
+    removable = [candidate for candidate in candidates if candidate[1] in ("cache", "former")]
     removable.sort(key=lambda candidate: (candidate[1] == "former", candidate[0].used_at))
     users = Counter(part for parts in (*footprints.parts.values(), footprints.pinned) for part in parts)
     steps: list[tuple[str, Kind, Space]] = []  # what each removal frees, after all earlier ones

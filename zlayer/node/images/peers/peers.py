@@ -77,6 +77,12 @@ class Peers:
             return None
         return ServerImage(digest=newest.digest, peer=peer, sent_at=newest.sent_at)
 
+    async def having(self, digest: str) -> list[str]:
+        """Return the other servers that answer and have the manifest or index with this digest."""
+        servers, path = self.servers, f"/v2/given/manifests/{digest}"
+        responses = await asyncio.gather(*(self._transport.query_node(server, path) for server in servers))
+        return [server for server, response in zip(servers, responses, strict=True) if response]
+
     async def last_upload(self, key: str) -> UploadedImage | None:
         """Return the last image that users uploaded under this name, here or to another server; None: there is none,
         or the name was pulled from a registry after that."""

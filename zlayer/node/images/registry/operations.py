@@ -42,9 +42,9 @@ class Registries:
         await in_thread(partial(make_folder, self._login_folder))
         await self._credentials.login(registry, credential)
 
-    async def tags(self, repository: str) -> list[str]:
+    async def tags(self, repository: str, credential: Credential | None = None) -> list[str]:
         """Return the tags of `registry/repository`."""
-        return await Catalogue(self._transport, parse_reference(repository)).tags()
+        return await Catalogue(self._transport, parse_reference(repository), credential).tags()
 
     async def repositories(self, registry: str) -> list[str]:
         """Return the repositories of a registry, if it lists them."""

@@ -1,0 +1,126 @@
+"""Images that no registry has: a backup target brings them back, and an undo without one is refused."""
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+from rig.data.s3_target import KEY, SECRET, S3Server
+from rig.instance import PYTHON, Instance
+from rig.node.image_rig import build, file, image, layer
+from rig.specs import deployment, service
+
+from zlayer.data import read_key, repository_password
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
+
+BUSYBOX = build.Entry("bin/busybox", build.BUSYBOX.read_bytes(), mode=0o755)
+BASE_BYTES = 4 << 20
+BASE = layer(BUSYBOX, build.Entry("lib", os.urandom(BASE_BYTES)))
+COMMAND = ["/bin/busybox", "httpd", "-f", "-p", "8080", "-h", "/www"]
+QUICK = "import zlayer.data.backups.state_uploads as uploads\nuploads.SETTLE_S = 0.3\n"
+
+
+def push(node: Instance, version: str) -> str:
+    """Push an image that serves its version, and return its name."""
+    layout, name = node.base / f"layout-{version}", f"zlayer.local/shop/web:{version}"
+    if not layout.exists():
+        build.write_layout(layout, [image(BASE, layer(file("www/index.html", version)), Cmd=COMMAND)])
+    node.zlayer("push", str(layout), name)
+    return name
+
+
+def ship(node: Instance, version: str) -> None:
+    web = service(replicas=1, update={"min_healthy_time": "0s"}, stop={"grace": "0s"})
+    node.deploy(deployment("shop", web=web | {"image": {"name": push(node, version)}}))
+
+
+class Target:
+    """Reads the repository of the cluster's state with restic."""
+
+    def __init__(self, node: Instance, address: str) -> None:
+        self.node, self.address, self.key = node, address, node.base / "key"
+        self.key.write_text(node.zlayer("backup", "key").stdout)
+        password = repository_password(read_key(self.key.read_text().split()[-1]), "@cluster")
+        self._login = {"RESTIC_PASSWORD": password, "AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
+
+    def restic(self, *words: str) -> str:
+        argv = self.node.space.enter(["restic", "--no-lock", "--no-cache", "-r", f"{self.address}/@cluster", *words])
+        return subprocess.run(argv, env=os.environ | self._login, capture_output=True, text=True, check=False).stdout
+
+    def list_kinds(self) -> list[str]:
+        """Return `state` or `images` for each snapshot, the oldest first."""
+        snapshots = sorted(json.loads(self.restic("snapshots", "--json") or "[]"), key=lambda one: one["time"])
+        return ["state" if "state" in snapshot["tags"] else "images" for snapshot in snapshots]
+
+    def wait_for(self, version: str) -> None:
+        def is_copied() -> bool:
+            has_image = f"web:{version}" in self.restic("dump", "--tag", "images", "latest", "/images/index.json")
+            return has_image and self.list_kinds()[-1:] == ["state"]
+
+        self.node.wait(is_copied, f"{version} at the target", timeout_s=90)
+
+    def replace_machine(self, login: str = "") -> str:
+        """Lose the server, and restore it from the target. Return what the restore printed."""
+        node = self.node
+        node.stop_server()
+        node.uninstall()
+        assert not node.data.exists()
+        words = ["--key-file", str(self.key), *node.folders(), "--config-dir", str(node.config), "--instance", node.tag]
+        argv = node.space.enter([PYTHON, "-m", "zlayer", "backup", "restore", "--from", self.address, *words])
+        printed = subprocess.run(argv, input=login, text=True, check=True, timeout=200, stdout=subprocess.PIPE).stdout
+        node.start()
+        return printed
+
+
+@pytest.mark.long
+def test_a_folder_brings_back_the_last_deploy_and_stores_each_layer_once(instance: Instance) -> None:
+    node, folder = instance, instance.base / "offsite"
+    node.preparation = QUICK
+    node.start()
+    node.zlayer("backup", "target", "add", "offsite", str(folder))
+    target = Target(node, str(folder))
+    for version in ("v1", "v2", "v3", "v4"):
+        ship(node, version)
+        target.wait_for(version)
+    assert target.list_kinds().count("images") < 4
+    stored = [path.read_bytes() for path in folder.rglob("*") if path.is_file()]
+    assert BASE_BYTES < sum(map(len, stored)) < 2 * BASE_BYTES
+    assert not any(b"zlayer.local" in content for content in stored)
+
+    assert "uploaded images restored: 2" in target.replace_machine()
+    node.wait(lambda: node.get()[1] == b"v4", "the app")
+    history = node.json("rollout", "history", "shop")
+    assert [entry["lost_images"] for entry in history] == [[], [], ["web"], ["web"]]
+    node.zlayer("rollout", "undo", "shop")
+    assert node.get()[1] == b"v3"
+
+
+@pytest.mark.long
+def test_s3_gets_images_after_one_command_without_its_credentials(node: Instance, tmp_path: Path) -> None:
+    login = f"{KEY}\n{SECRET}\n"
+    (tmp_path / "s3").mkdir()
+    with S3Server(tmp_path / "s3", node.space) as s3:
+        ship(node, "v1")
+        node.zlayer("backup", "target", "add", "s3", s3.address, "--no-images", piped=login, timeout_s=200)
+        target = Target(node, s3.address)
+        node.wait(target.list_kinds, "the copy of the state", timeout_s=90)
+        assert "images" not in target.list_kinds()
+        node.zlayer("backup", "target", "add", "s3", "--images", timeout_s=200)
+        target.wait_for("v1")
+        target.replace_machine(login)
+        node.wait(lambda: node.get()[1] == b"v1", "the app")
+
+
+def test_an_undo_to_a_revision_without_its_image_is_refused_until_it_is_pushed_again(node: Instance) -> None:
+    for version in ("v1", "v2", "v3"):
+        ship(node, version)
+    node.zlayer("images", "rm", "zlayer.local/shop/web:v1")
+    node.wait(lambda: "image gone" in node.zlayer("rollout", "history", "shop").stdout.splitlines()[-1], "the mark")
+    refused = node.zlayer("rollout", "undo", "shop", "--to", "1", check=False)
+    assert (refused.returncode, "no server has the uploaded image of web" in refused.stderr) == (1, True)
+    assert len(node.json("rollout", "history", "shop")) == 3
+    push(node, "v1")
+    node.zlayer("rollout", "undo", "shop", "--to", "1")
+    assert node.get()[1] == b"v1"
