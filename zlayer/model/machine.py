@@ -10,6 +10,11 @@ class MachineUsage(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes: int
     disk_bytes: int  # used space of the disk with the node's data
     disk_total_bytes: int
+    inode_percent: int = 0  # used share of that disk's inodes; 0: its file system has no fixed number
+    # The three largest users of that disk, as a name such as shop/web and bytes. Empty unless the disk is nearly full.
+    disk_users: tuple[tuple[str, int], ...] = ()
+    # The volumes that have run out of bytes or inodes of their own: deployment, service, and a sentence that says so.
+    full_volumes: tuple[tuple[str, str, str], ...] = ()
 
     @property
     def disk_percent(self) -> int:
