@@ -5,7 +5,7 @@ import logging
 import os
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from zlayer.base.clock import Clock
 from zlayer.config import LoopLimits
@@ -14,6 +14,9 @@ from zlayer.errors import ZlayerError
 T = TypeVar("T")
 
 log = logging.getLogger(__name__)
+
+SERIES_GAP_S = 120.0  # failures of a loop that are further apart are no series
+RECOVERED_S = 30.0  # a turn that has run for this long, and for twice as long as the one before, works
 
 
 async def in_thread(function: Callable[..., T], *arguments: object, executor: Executor | None = None) -> T:
@@ -115,24 +118,66 @@ def _resolve(waiter: "asyncio.Future[bool]", *, is_notified: bool = False) -> No
         waiter.set_result(is_notified)
 
 
+class _Series(NamedTuple):
+    """Consecutive failures of a supervised loop."""
+
+    name: str
+    clock: Clock
+    first_at: float
+    last_at: float
+    ends_at: float  # a turn that waits for events may never return, so the series ends if no failure follows
+    why: str
+
+
+_failing: dict[object, _Series] = {}  # by call of `supervise`
+
+
+def failing_loops(for_s: float) -> dict[str, str]:
+    """Return the supervised loops of this process whose turns have failed for this long, with the last error."""
+    lasting = (series for series in _failing.values() if series.last_at - series.first_at >= for_s)
+    return {series.name: series.why for series in lasting if series.clock.now() < series.ends_at}
+
+
+def _note_failure(key: object, name: str, clock: Clock, took_s: float, pause_s: float, exc: BaseException) -> None:
+    now, before = clock.now(), _failing.get(key)
+    first_at = before.first_at if before is not None and now - before.last_at <= SERIES_GAP_S else now
+    while isinstance(exc, BaseExceptionGroup):
+        exc = exc.exceptions[0]
+    why = exc.summary if isinstance(exc, ZlayerError) else f"{type(exc).__name__}: {exc}"
+    ends_at = now + pause_s + min(max(RECOVERED_S, 2 * took_s), SERIES_GAP_S)
+    _failing[key] = _Series(name, clock, first_at, now, ends_at, why)
+
+
 async def supervise(name: str, turn: Callable[[], Awaitable[None]], clock: Clock, limits: LoopLimits) -> None:
     """Call `turn` repeatedly until cancelled.
 
     A turn that fails or exceeds `limits.turn_s` is logged and repeated after a pause, which doubles with each failure.
-    `turn` itself waits for its next event.
+    `turn` itself waits for its next event. `failing_loops` reports a loop that keeps failing.
     """
+    key = object()
+    try:
+        await _repeat(key, name, turn, clock, limits)
+    finally:
+        _failing.pop(key, None)
+
+
+async def _repeat(
+    key: object, name: str, turn: Callable[[], Awaitable[None]], clock: Clock, limits: LoopLimits
+) -> None:
     failures = 0
     while True:
         begun_at = clock.now()
         try:
             await _run_turn(name, turn, limits.turn_s)
             failures = 0
+            _failing.pop(key, None)
             continue
         except Exception as exc:  # a failed turn must not end the loop; CancelledError is no Exception, so it passes
             if clock.now() - begun_at > limits.pause_cap_s:
                 failures = 0  # it ran for long before it failed: a turn that follows a stream never returns
             failures += 1
             pause_s = min(limits.pause_s * 2 ** min(failures - 1, 6), limits.pause_cap_s)
+            _note_failure(key, name, clock, clock.now() - begun_at, pause_s, exc)
             if isinstance(exc, ZlayerError):  # its message is complete without a traceback
                 log.warning("turn failed", extra={"loop": name, "next_s": pause_s, "why": str(exc)})
             else:

@@ -1,11 +1,18 @@
 """Collects a node's status from its parts, for `zlayer status` and the API."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
+from zlayer.base.aio import failing_loops
 from zlayer.base.disk_space import describe_full_disk
+from zlayer.base.firewall_ports import describe_closed_ports
 from zlayer.daemon.node import Node
 from zlayer.model.api import NodeView
+from zlayer.model.node import NodeCheck
 from zlayer.model.platform import this_platform
+
+UNSTORED_S = 30.0  # how long a server fails to store its own reports before that is a problem
+# Servers find these themselves, in more detail: by the reports' other fields, or once for the whole cluster
+_NOT_REPORTED = ("disk", "listeners", "backups", "notifications", "server")
 
 
 def view_of(node: Node, *, first: Mapping[str, str], certificates: str) -> NodeView:
@@ -31,6 +38,12 @@ def view_of(node: Node, *, first: Mapping[str, str], certificates: str) -> NodeV
         checks["disk"] = disk
     if firewalls := node.network.firewall_problem:
         checks["firewalls"] = firewalls
+    if closed := node.network.find_closed_ports(node.dataplane.public_ports):
+        checks["public ports"] = describe_closed_ports(closed)
+    if node.record.role == "server" and (unstored := failing_loops(UNSTORED_S).get("stats reports")):
+        checks["store writes"] = unstored
+    elif loops := failing_loops(node.config.notices.degraded_after_s):
+        checks["background tasks"] = "; ".join(f"{name} keeps failing: {why}" for name, why in sorted(loops.items()))
     if routes := node.network.route_problem:
         checks["addresses"] = routes
     if logs := node.log_export.problem:
@@ -54,3 +67,22 @@ def view_of(node: Node, *, first: Mapping[str, str], certificates: str) -> NodeV
         public_host=configured if configured not in ("", "0.0.0.0") else node.public_host.host(),  # noqa: S104
         has_acme=node.config.acme.agree_terms,
     )
+
+
+def report_checks(node: Node, view: Callable[[], NodeView]) -> None:
+    """Let the node's reports carry its failed checks, and the endpoints whose requests fail."""
+
+    def read_checks() -> tuple[NodeCheck, ...]:
+        failed = ((name, text) for name, text in view().checks.items() if text != "ok" and name not in _NOT_REPORTED)
+        return tuple(NodeCheck(name, text, _affected_services(node, name)) for name, text in failed)
+
+    node.agent.stats.read_checks = read_checks
+    node.agent.stats.read_failing = node.results.failing
+
+
+def _affected_services(node: Node, check: str) -> tuple[str, ...]:
+    if check != "public ports":
+        return ()
+    ports = node.dataplane.public_ports
+    closed = (port for chain in node.network.find_closed_ports(ports) for port in chain.ports)
+    return tuple(sorted({service for port in closed for service in ports[port]}))

@@ -8,6 +8,7 @@ from zlayer.model.allocation import Allocation
 from zlayer.model.cluster_api import NodeRole
 from zlayer.model.deployment import Placement, Service
 from zlayer.model.edge.cache import AskedPurge
+from zlayer.model.edge.results import FailingEndpoint
 from zlayer.model.edge.routing import LeftOut
 from zlayer.model.edge.traffic import Traffic
 from zlayer.model.editions import Editions
@@ -104,6 +105,14 @@ class AllocationUsage(msgspec.Struct, frozen=True, kw_only=True):
     cpu_since: float = 0.0
 
 
+class NodeCheck(msgspec.Struct, frozen=True):
+    """A check of a node that fails."""
+
+    name: str  # as in `NodeView.checks`
+    text: str  # may end with "; try: COMMAND"
+    services: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE; empty: it affects no service in particular
+
+
 class NodeStats(msgspec.Struct, frozen=True, kw_only=True):
     """`stats/N`: one leased record per node. A node without it is unknown, not empty."""
 
@@ -125,6 +134,8 @@ class NodeStats(msgspec.Struct, frozen=True, kw_only=True):
     server: NodeId = NodeId("")
     machine: MachineUsage | None = None  # None: not measured, or reported by an older version
     purges: tuple[AskedPurge, ...] = ()  # never stored: the server writes them to `purges/D/S`
+    checks: tuple[NodeCheck, ...] = ()  # only those that fail
+    failing: tuple[FailingEndpoint, ...] | None = ()  # None: the node has not watched the requests for long enough
 
     @property
     def shown(self) -> str:

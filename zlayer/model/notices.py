@@ -5,12 +5,14 @@ from typing import Annotated, Literal, TypeAlias
 
 import msgspec
 
+from zlayer.model.problems import Severity
 from zlayer.model.security.sealed import Sealed
 
 TARGET_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
 MAX_ADDRESS_CHARS = 4096
 
 Channel: TypeAlias = Literal["apprise", "json", "heartbeat"]
+# The kinds that releases up to 0.3.0 can read in a record
 ProblemKind: TypeAlias = Literal["deploy", "service", "job", "certificate", "node", "disk", "backup"]
 
 
@@ -35,6 +37,7 @@ class DeliveryRecord(msgspec.Struct, frozen=True, kw_only=True):
     tried_at: float = 0.0
     failures: int = 0  # consecutive failed attempts
     problem: str = ""  # why the last attempt failed; empty: it succeeded
+    updates_at: float = 0.0  # the last message with notices
 
 
 class Notified(msgspec.Struct, frozen=True, kw_only=True):
@@ -61,6 +64,13 @@ class OpenProblem(msgspec.Struct, frozen=True, kw_only=True):
     resolved_at: float | None = None  # when it had been absent for long enough
     is_gone: bool = False  # resolved, because the subject was removed or stopped by an operator
     notified: dict[str, Notified] = {}  # by the target's ID
+    later_kind: str = ""  # the real kind, if it is no `ProblemKind`
+    severity: Severity = "error"
+
+    @property
+    def real_kind(self) -> str:
+        """The kind that the list of problems shows."""
+        return self.later_kind or self.kind
 
 
 class NoticeTargetRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -6,6 +6,10 @@ import msgspec
 
 # error: visitors get no answer, a job does not run, or a volume cannot be written. notice: no problem, only news
 Severity: TypeAlias = Literal["error", "warning", "notice"]
+# The checks of a node (`NodeView.checks`) whose failure is an error; all others are warnings
+ERROR_CHECKS = frozenset(
+    {"store", "store writes", "api", "restored", "agent", "routing", "firewalls", "public ports", "proxy", "server"}
+)
 
 
 class ProblemView(msgspec.Struct, frozen=True, kw_only=True):
@@ -28,3 +32,13 @@ class ProblemList(msgspec.Struct, frozen=True, kw_only=True):
 
     problems: tuple[ProblemView, ...] = ()
     solved: tuple[ProblemView, ...] = ()  # only with `?since=TIME`: those that were solved after that time
+    # Deploys, deletions and pauses for a backup that are in progress, of the kind `change`. They are no problems, but
+    # have the severity `error`: `status` exits with 1 until they have ended.
+    changes: tuple[ProblemView, ...] = ()
+
+
+class ProblemRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """`problems/ID@TIME`: a problem as it was first observed, until a week after it was solved."""
+
+    problem: ProblemView
+    occurrence: str = ""  # distinguishes problems of one subject, such as two failed revisions

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+from collections.abc import Mapping
 from ipaddress import ip_network
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from zlayer.base.firewall_rules import RANGE4
 from zlayer.base.host_routes import SUGGESTED4, SUGGESTED6, choose_free_range
 from zlayer.base.paths import Paths
 from zlayer.cli.doctor.disks import find_disks
-from zlayer.cli.doctor.machine import Finding, machine_findings, read_other_routes
+from zlayer.cli.doctor.machine import PUBLIC_PORTS, Finding, machine_findings, ports_finding, read_other_routes
 from zlayer.cli.doctor.member_checks import member_findings
 from zlayer.cli.doctor.mesh_checks import mesh_findings
 from zlayer.cli.output import Rows, format_table, names_of, output_option, print_for_programs
@@ -42,6 +43,7 @@ def doctor(http_port: int | None, data_dir: str | None, output: str) -> int:
     """
     settings, config = _check_settings(Path(data_dir) if data_dir else None)
     paths = Paths.of(config)
+    checks = _read_checks(paths)
     findings = [
         *machine_findings(http_port or config.http_port, _address_ranges(paths, config), _oci_binary(paths)),
         settings,
@@ -50,21 +52,29 @@ def doctor(http_port: int | None, data_dir: str | None, output: str) -> int:
         *member_findings(paths),
         *clock_findings(paths),
     ]
+    if checks is not None and PUBLIC_PORTS in checks:
+        findings = [ports_finding(checks[PUBLIC_PORTS]) if one.name == PUBLIC_PORTS else one for one in findings]
     if not print_for_programs(msgspec.json.encode(findings), output, lambda: names_of(findings)):
         click.echo(format_table(*_table(findings)), nl=False)
     return 0 if all(finding.is_good for finding in findings) else 1
 
 
-def clock_findings(paths: Paths) -> list[Finding]:
-    """Check that the node's clock agrees with the other servers'. Returns no result when no node runs, or the caller
-    may not open its socket."""
+def _read_checks(paths: Paths) -> Mapping[str, str] | None:
+    """Return the node's own checks; None when no node runs, or the caller may not open its socket."""
     client = ApiClient(str(paths.socket))
     try:
-        checks = client.get("/api/v1/node", NodeView).checks
+        return client.get("/api/v1/node", NodeView).checks
     except (ApiError, UnreachableError, OSError):
-        return []
+        return None
     finally:
         client.close()
+
+
+def clock_findings(paths: Paths) -> list[Finding]:
+    """Check that the node's clock agrees with the other servers'. Returns no result without the node's checks."""
+    checks = _read_checks(paths)
+    if checks is None:
+        return []
     problem = checks.get("clock", "")
     text = problem or "agrees with those of the other servers"
     return [Finding("clock", not problem, text, "timedatectl set-ntp true" if problem else "")]

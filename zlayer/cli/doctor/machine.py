@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from zlayer.base.firewall_ports import InputChains, describe_closed_ports
 from zlayer.base.firewall_rules import OWN_CHAIN, RANGE4, RANGE6, find_blocking_chains, suggest_commands
 from zlayer.base.host_routes import HostRoute, find_conflicts
 from zlayer.base.paths import PROGRAMS_FOLDER
@@ -34,6 +35,7 @@ MAIN = "254"  # the main routing table, in the same form
 KERNEL_COMMAND_LINE = Path("/proc/cmdline")
 PI_COMMAND_LINE = Path("/boot/firmware/cmdline.txt")  # Raspberry Pi OS
 CONNTRACK = Path("/proc/sys/net/netfilter")
+PUBLIC_PORTS = "public ports"
 FULL_CONNTRACK = 0.8
 NFTABLES_CONF = Path("/etc/nftables.conf")
 NFTABLES_ENABLED = Path("/etc/systemd/system/sysinit.target.wants/nftables.service")
@@ -62,6 +64,7 @@ def machine_findings(http_port: int, ranges: Sequence[str] = (RANGE4, RANGE6), o
         _network_namespaces,
         _nftables,
         lambda: _firewalls(ranges),
+        lambda: _public_ports(http_port),
         lambda: _addresses(ranges),
         _forwarding,
         _connection_table,
@@ -193,19 +196,40 @@ def _nftables() -> Finding:
 def _firewalls(ranges: Sequence[str]) -> Finding:
     """Find chains of other programs that drop containers' packets by a rule. Where only the chain's policy drops them,
     `zlayer serve` adds a rule that accepts them."""
-    name = "firewalls"
-    nft = find(next(entry for entry in REQUIREMENTS if entry.name == "nft"))
-    if nft is None or find_missing_privileges() is not None:
+    name, ruleset = "firewalls", _read_ruleset()
+    if ruleset is None:
         return Finding(name, True, "not checked")  # the finding `nftables` says why
-    code, text = _run(nft, "-j", "list", "ruleset")
-    try:
-        ruleset = json.loads(text)["nftables"] if code == 0 else []
-    except (ValueError, KeyError):
-        ruleset = []
     has_own_chain = any(entry.get("chain", {}).get("name") == OWN_CHAIN for entry in ruleset)
     closed = [chain for chain in find_blocking_chains(ruleset, ranges) if chain.is_final or has_own_chain]
     text = f"{', '.join(map(str, closed))}: drop what containers send" if closed else "let containers' packets pass"
     return _finding(name, not closed, text + _flush_note(), suggest_commands(closed, ranges))
+
+
+def _public_ports(http_port: int) -> Finding:
+    """Find input chains that drop the visitors of sites. A node that runs checks all its ports itself."""
+    ruleset = _read_ruleset()
+    if ruleset is None:
+        return Finding(PUBLIC_PORTS, True, "not checked")
+    closed = InputChains(ruleset).find_closed([("tcp", http_port)])
+    return ports_finding(describe_closed_ports(closed) if closed else "")
+
+
+def ports_finding(problem: str) -> Finding:
+    """Return the finding for a text of `describe_closed_ports`; empty: no port is closed."""
+    text, _, fix = problem.partition("; try: ")
+    return Finding(PUBLIC_PORTS, not problem, text or "this machine does not drop their visitors", fix)
+
+
+def _read_ruleset() -> list[Mapping[str, Any]] | None:
+    """Return the listing of nft; None without the program or the privileges."""
+    nft = find(next(entry for entry in REQUIREMENTS if entry.name == "nft"))
+    if nft is None or find_missing_privileges() is not None:
+        return None
+    code, text = _run(nft, "-j", "list", "ruleset")
+    try:
+        return list(json.loads(text)["nftables"]) if code == 0 else []
+    except (ValueError, KeyError):
+        return []
 
 
 def _connection_table() -> Finding:

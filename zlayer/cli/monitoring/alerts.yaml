@@ -12,6 +12,24 @@ groups:
           description: Its containers and proxy may still run, but nothing is repaired, scaled or deployed there.
           action: "on that machine: zlayer doctor, journalctl -u zlayer -n 50"
 
+      - alert: ZlayerProblem
+        expr: max by (kind, subject) (zlayer_problem{severity="error"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "zlayer lists an error: {{ $labels.kind }} {{ $labels.subject }}"
+          description: Visitors get no answer, a job does not run, a volume cannot be written, or a deploy has failed.
+          action: "zlayer status"
+
+      - alert: ZlayerWarning
+        expr: max by (kind, subject) (zlayer_problem{severity="warning"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "zlayer lists a warning: {{ $labels.kind }} {{ $labels.subject }}"
+          description: It causes no outage yet.
+          action: "zlayer status"
+
       - alert: ZlayerServiceDown
         expr: max by (deployment, service) (zlayer_service_replicas) == 0 and max by (deployment, service) (zlayer_service_replicas_wanted) > 0
         for: 1m

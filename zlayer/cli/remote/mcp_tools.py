@@ -32,7 +32,7 @@ class AgentTools:
         self._folder = folder.resolve()
 
     async def status(self, deployment: str = "") -> str:
-        """Show problems, services and their URLs; with `deployment`, each of its replicas."""
+        """Show problems with their fixes, services and their URLs; with `deployment`, each of its replicas."""
         return await self._run(["status"], deployment, good=(0, 1))
 
     async def why(self, target: str) -> str:

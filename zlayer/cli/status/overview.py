@@ -1,7 +1,7 @@
 """Renders the overview of `zlayer top`: first problems, then services with their traffic, then nodes.
 
-Pure, except that ages depend on the clock. The dashboard finds problems by the same rules
-(zlayer/api/web/ui/findings.js).
+Pure, except that ages depend on the clock. The server lists the problems (zlayer/control/problems); the rules in
+`find_problems` serve only for servers up to 0.3.0, which do not.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,6 +14,7 @@ from zlayer.cli.output import format_table, printable, slashed_name
 from zlayer.cli.tables import usage_cells
 from zlayer.model.api import CertificateView, DeploymentDetails, DeploymentProgress, NodeView, ServiceDetails
 from zlayer.model.cluster_api import NodeSummary
+from zlayer.model.problems import ProblemList, ProblemView
 from zlayer.model.storage.data_summary import DataProblem, DataSummary
 
 if TYPE_CHECKING:  # slow to import, and `zlayer status` needs none of them in most clusters
@@ -41,6 +42,7 @@ class ClusterState(NamedTuple):
     jobs: "Sequence[JobDetails]"
     traffic: "ProxyTop | None"  # None: the data plane does not run
     data: DataSummary | None = None  # None: an older server, or the caller is limited to deployments
+    problems: ProblemList | None = None  # None: an older server
 
 
 class Finding(msgspec.Struct, frozen=True):
@@ -51,6 +53,7 @@ class Finding(msgspec.Struct, frozen=True):
     text: str
     is_in_progress: bool = False
     command: str = ""  # shows more about the problem
+    is_listed: bool = False  # by the server: `state` is the severity, and `text` names the subject
 
 
 def render_overview(before: ClusterState, now: ClusterState) -> str:
@@ -58,7 +61,7 @@ def render_overview(before: ClusterState, now: ClusterState) -> str:
     from zlayer.model.edge.service_traffic import measure_traffic
 
     traffic_of = measure_traffic(before.traffic, now.traffic)
-    problems = sorted(find_problems(now, traffic_of), key=lambda finding: finding.is_in_progress)
+    problems = list_findings(now, traffic_of)
     parts = [headline(problems, now)]
     if problems:
         rows = [(finding.state, finding.name, finding.text) for finding in problems[:MAX_FINDINGS]]
@@ -78,13 +81,11 @@ def render_overview(before: ClusterState, now: ClusterState) -> str:
 
 def headline(findings: Sequence[Finding], now: ClusterState) -> str:
     """Return the state of everything in one sentence."""
-    problems = sum(not finding.is_in_progress for finding in findings)
-    if problems:
-        text = _count(problems, "problem")
-    elif findings:
-        text = f"{_count(len(findings), 'change')} in progress"
-    else:
-        text = "no problems"
+    warnings = sum(finding.state == "warning" for finding in findings)
+    changes = sum(finding.is_in_progress for finding in findings)
+    problems = len(findings) - warnings - changes
+    counts = [_count(problems, "problem")] if problems else [f"{_count(changes, 'change')} in progress"] * bool(changes)
+    text = ", ".join(counts + [_count(warnings, "warning")] * bool(warnings)) or "no problems"
     ready = sum(service.replicas for deployment in now.deployments for service in deployment.services)
     size = f"{_count(len(now.deployments), 'deployment')}, {_count(ready, 'replica')} ready"
     subject = "your deployments" if now.node is None else printable(now.node.node)
@@ -95,8 +96,29 @@ def _count(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
+def list_findings(now: ClusterState, traffic_of: "Mapping[str, Traffic]") -> list[Finding]:
+    """Return what to show: errors, changes in progress, warnings."""
+    if now.problems is None:
+        return sorted(find_problems(now, traffic_of), key=lambda finding: finding.is_in_progress)
+    return findings_of(now.problems)
+
+
+def findings_of(listed: ProblemList) -> list[Finding]:
+    """Return the server's list without its notices."""
+    errors = (problem for problem in listed.problems if problem.severity == "error")
+    warnings = (problem for problem in listed.problems if problem.severity == "warning")
+    return [_finding(problem) for problem in (*errors, *listed.changes, *warnings)]
+
+
+def _finding(problem: ProblemView) -> Finding:
+    is_change = problem.kind == "change"
+    text = f"{problem.summary}: {problem.cause}" if problem.cause else problem.summary
+    state = "in progress" if is_change else problem.severity
+    return Finding(state, problem.subject, text, is_change, problem.command, is_listed=True)
+
+
 def find_problems(now: ClusterState, traffic_of: "Mapping[str, Traffic]") -> Iterator[Finding]:
-    """Yield all problems, and the changes in progress. `traffic_of`: by `DEPLOYMENT/SERVICE`."""
+    """Yield the problems and changes of an older server. `traffic_of`: by `DEPLOYMENT/SERVICE`."""
     if (own := now.node) is not None:
         for name, text in own.checks.items():
             if text != "ok":

@@ -14,9 +14,10 @@ from zlayer.cli.output import format_age, format_table, join_responses, output_o
 from zlayer.cli.parameters import DEPLOYMENT
 from zlayer.cli.public_address import public_address
 from zlayer.cli.status.environments import describe_origin, environments_table
-from zlayer.cli.status.overview import ClusterState
+from zlayer.cli.status.overview import ClusterState, findings_of
+from zlayer.cli.status.problems import has_error, read_problems
 from zlayer.cli.status.standbys import read_standbys
-from zlayer.cli.status.summary import render_summary
+from zlayer.cli.status.summary import render_findings, render_summary
 from zlayer.cli.tables import certificate_table, node_table, replica_table
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.errors import ZlayerError
@@ -30,6 +31,7 @@ from zlayer.model.api import (
     ServiceDetails,
     TargetView,
 )
+from zlayer.model.problems import ERROR_CHECKS
 from zlayer.model.storage.data_summary import DataSummary
 
 if TYPE_CHECKING:  # slow to import, and not needed in most clusters
@@ -48,10 +50,10 @@ LOGS_S = 3.0  # for the log lines of all problems together: nodes may be the pro
 def status(deployment: str | None, output: str) -> int:
     """Show problems and all services, or one DEPLOYMENT with every replica.
 
-    Exits 1 when a deployment is neither ready nor stopped, the node is not ready, a certificate has expired or is
-    missing, or a firewall blocks the containers' network. A worker node shows only itself; a key that is limited to
-    deployments shows only them. With `-o json`: `{"node": …, "deployments": [{"deployment": …, "services": […]}],
-    "certificates": […]}`.
+    Exits 1 when it lists an error, or a change that has not ended: visitors get no answer, a job does not run, a volume
+    cannot be written, or a deployment is neither ready nor stopped. Warnings do not count. A worker node shows only
+    itself; a key that is limited to deployments shows only them. With `-o json`: `{"problems": […], "changes": […],
+    "node": …, "deployments": [{"deployment": …, "services": […]}], "certificates": […]}`.
 
     \b
     Examples:
@@ -76,8 +78,11 @@ def status(deployment: str | None, output: str) -> int:
         if _is_used_by(certificate := read_response(bytes(raw), CertificateView), name)
     }
     certificates = list(raw_certificates.values())
+    listed = read_problems(client, name)
     if output != "table":
-        raw = join_responses(node=raw_node, deployments=raw_states, certificates=list(raw_certificates))
+        lists = {"problems": listed.problems, "changes": listed.changes} if listed is not None else {}
+        raw_lists = {key: msgspec.json.encode(views) for key, views in lists.items()}
+        raw = join_responses(**raw_lists, node=raw_node, deployments=raw_states, certificates=list(raw_certificates))
         print_for_programs(raw, output, lambda: [state.deployment.name for state in states])
     else:
         nodes = client.nodes()
@@ -86,9 +91,13 @@ def status(deployment: str | None, output: str) -> int:
             _print_environments(client, states[0].deployment)
             if certificates:
                 click.echo("\n" + format_table(*certificate_table(certificates)), nl=False)
+            if listed is not None and (findings := findings_of(listed)):
+                click.echo("\n" + render_findings(findings, lambda _: ""), nl=False)
         else:
-            now = ClusterState(node, nodes, states, certificates, _jobs(client), None, _data_summary(client))
+            now = ClusterState(node, nodes, states, certificates, _jobs(client), None, _data_summary(client), listed)
             _print_overview(client, now)
+    if listed is not None:
+        return int(has_error(listed))
     is_node_good = node is None or (node.is_ready and "firewalls" not in node.checks)
     is_good = is_node_good and all(state.deployment.status in GOOD_STATES for state in states)
     return 0 if is_good and all(entry.state not in UNUSABLE_CERTIFICATES for entry in certificates) else 1
@@ -102,8 +111,9 @@ def _print_worker(raw_node: bytes, node: NodeView, output: str) -> int:
         click.echo(format_table(*node_table(node)))
         servers = ", ".join(server.rpartition(":")[0] for server in node.servers)
         click.echo(f"this is a worker node; to see deployments, run the same command on a server: {servers}")
-    is_good = node.is_ready and "firewalls" not in node.checks
-    return 0 if is_good and node.checks.get("server") == "ok" else 1
+    # A ready node has the check `routing` only for an endpoint that it refuses, which the servers report
+    is_good = all(node.checks.get(name, "ok") == "ok" for name in ERROR_CHECKS - {"routing"} | {"disk"})
+    return 0 if is_good and node.is_ready else 1
 
 
 def _is_used_by(certificate: CertificateView, deployment: str) -> bool:

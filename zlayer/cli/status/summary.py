@@ -9,7 +9,7 @@ from zlayer.cli.colours import has_colours
 from zlayer.cli.output import format_age, format_table, format_time_left, printable, slashed_name
 from zlayer.cli.public_address import public_addresses
 from zlayer.cli.status.environments import place_of, previews_summary
-from zlayer.cli.status.overview import MAX_FINDINGS, ClusterState, Finding, find_problems, headline
+from zlayer.cli.status.overview import MAX_FINDINGS, ClusterState, Finding, headline, list_findings
 from zlayer.cli.status.standbys import describe_standby
 from zlayer.cli.tables import format_last_backup, nodes_table
 from zlayer.model.api import DeploymentProgress, ServiceDetails
@@ -33,12 +33,10 @@ def render_summary(
     """Return the page. `volumes`: number of volumes, whose data the cluster's own backup does not contain; 0 if
     `now.data` has the state of their backups. `read_last_line`: returns the last line of the log that explains a
     problem of a deployment or service."""
-    findings = sorted(find_problems(now, {}), key=lambda finding: finding.is_in_progress)
+    findings = list_findings(now, {})
     parts = [headline(findings, now)]
     if findings:
-        hidden = len(findings) - MAX_FINDINGS
-        rest = f"and {hidden} more\n" if hidden > 0 else ""
-        parts.append("".join(_finding_lines(finding, read_last_line) for finding in findings[:MAX_FINDINGS]) + rest)
+        parts.append(render_findings(findings, read_last_line))
     lasting = [state for state in now.deployments if state.services and not state.deployment.branch]
     tables = [_services_table(lasting, dict(_run_notes(now.jobs, crons)))] if lasting else []
     if previews := previews_summary(now.deployments):
@@ -58,7 +56,18 @@ def render_summary(
         backups += f"data backups: {printable(format_data_summary(data))}\n"
     backups += "".join(f"moving {printable(describe_move(move))}\n" for move in moves)
     backups += "".join(f"{printable(f'{one.service}: {describe_standby(one)}')}\n" for one in standbys)
+    notices = [one for one in now.problems.problems if one.severity == "notice"] if now.problems is not None else []
+    if notices:
+        texts = (f"{notice.summary} ({notice.command})" if notice.command else notice.summary for notice in notices)
+        backups += f"updates: {printable('; '.join(texts))}\n"
     return "\n".join((*parts, backups) if backups else parts)
+
+
+def render_findings(findings: Sequence[Finding], read_last_line: Callable[[str], str]) -> str:
+    """Return the first findings, each with the command to type next."""
+    hidden = len(findings) - MAX_FINDINGS
+    rest = f"and {hidden} more: zlayer status -o yaml\n" if hidden > 0 else ""
+    return "".join(_finding_lines(finding, read_last_line) for finding in findings[:MAX_FINDINGS]) + rest
 
 
 def describe_move(move: "MoveView") -> str:
@@ -85,9 +94,12 @@ def format_data_summary(data: DataSummary) -> str:
 
 def _finding_lines(finding: Finding, read_last_line: Callable[[str], str]) -> str:
     sign, colour = ("●", "blue") if finding.is_in_progress else ("✖", "red")
+    if finding.state == "warning":
+        sign, colour = "▲", "yellow"
     if has_colours():
         sign = click.style(sign, fg=colour)
     text = f"{finding.name} {finding.state}: {finding.text}" if finding.text else f"{finding.name} {finding.state}"
+    text = finding.text if finding.is_listed else text
     command = f"  try: {finding.command}\n" if finding.command else ""
     last_line = read_last_line(finding.name) if finding.command.startswith("zlayer why ") else ""
     log = f"  last line: {printable(last_line)}\n" if last_line else ""

@@ -18,6 +18,7 @@ from zlayer.cli.connection import connect, read_response
 from zlayer.cli.output import display_width
 from zlayer.cli.parameters import DURATION
 from zlayer.cli.status.overview import ClusterState, render_overview
+from zlayer.cli.status.problems import read_problems
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.errors import TimedOutError, UnreachableError
 from zlayer.model.api import CertificateView, DeploymentProgress, NodeView
@@ -87,6 +88,7 @@ def _read_cluster(client: ApiClient) -> ClusterState:
         jobs=[] if is_worker else _get_visible(client, "/api/v1/jobs", list[JobDetails]) or [],
         traffic=_get_visible(client, "/api/v1/proxy/top", ProxyTop, UNAVAILABLE),
         data=None if is_worker else _get_visible(client, "/api/v1/data-backups", DataSummary),
+        problems=None if is_worker else read_problems(client),
     )
 
 

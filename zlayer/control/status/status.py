@@ -72,6 +72,11 @@ class Deployments:
         """Return the same deployments as `list`, with their services and replicas."""
         return [self.progress(name) for name in self._names(is_visible, after, limit)]
 
+    def observe_all(self) -> Sequence[tuple[ObservedDeployment, DeploymentProgress]]:
+        """Return the records and the state of every listed deployment."""
+        all_records, now = map(self._observe, self._names(lambda _: True, "", None)), self._clock.now()
+        return [(observed, describe_progress(observed, now, self._config)) for observed in all_records]
+
     def environments_of(self, deployments: Collection[str]) -> Sequence[str]:
         """Return the deployments that are environments of these. All names are in lower case."""
         specs = (record.value.spec for record in self._cache.snapshot(self._tables.deployments).values())

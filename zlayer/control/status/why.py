@@ -9,6 +9,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.control.problems.problems import Problems
 from zlayer.control.status.decisions import Decisions
 from zlayer.control.status.status import Deployments
 from zlayer.control.status.status_core import ObservedDeployment
@@ -55,6 +56,7 @@ class Diagnostics:
         clock: Clock,
         config: Config,
         look_up: Callable[[str], Awaitable[Resolved | None]],
+        problems: Problems | None = None,
     ) -> None:
         self._tables = tables
         self._cache = cache
@@ -65,6 +67,7 @@ class Diagnostics:
         self._clock = clock
         self._config = config
         self._look_up = look_up
+        self._problems = problems
 
     async def explain(self, target: str, check_access: Callable[[str | None], None] = lambda _: None) -> WhyView:
         """Explain why DEPLOYMENT[/SERVICE[/REPLICA]] or a URL is in its state. Raises NotFoundError, InvalidError.
@@ -155,6 +158,7 @@ class Diagnostics:
             },
             pauses={pause.key[1]: pause.value for pause in pauses.values() if pause.key[0] == key},
             certificates=self._certificates(),
+            problems=self._problems.list().problems if self._problems is not None else (),
             context=Context(
                 nodes=observed.nodes,
                 stats=observed.stats,

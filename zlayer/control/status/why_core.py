@@ -18,12 +18,14 @@ from zlayer.control.status.status_core import (
     unserved,
 )
 from zlayer.control.status.why_job_core import job_facts
+from zlayer.control.status.why_problems_core import with_problems
 from zlayer.control.status.why_replica_core import Context, name_of, replica_facts
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import CertificateView, ServiceDetails
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId
 from zlayer.model.jobs import has_runs
+from zlayer.model.problems import ProblemView
 from zlayer.model.records import DeploymentRecord, PauseRecord, RolloutRecord, ScaleRecord
 from zlayer.model.why import WhyFact, WhyState, WhyView
 from zlayer.spec import Claim
@@ -42,6 +44,7 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True):
     pauses: Mapping[str, PauseRecord]  # by service
     certificates: Sequence[CertificateView]
     context: Context
+    problems: Sequence[ProblemView] = ()  # of the whole cluster
 
 
 def explain_replica(evidence: Evidence, service: str, replica: int) -> WhyView | None:
@@ -75,7 +78,7 @@ def explain_service(evidence: Evidence, service: str) -> WhyView:
             facts.append(WhyFact(name="replicas", state="waits", text=text, cause=f"{name} has no replicas yet"))
         facts += (*_endpoint_facts(evidence, details), *_timeout_facts(evidence, views))
     ready = f"{name} is ready: {details.replicas} of {details.desired_replicas} replicas get requests"
-    answer = _make_view(name, facts, ready, view)
+    answer = _make_view(name, with_problems(facts, name, evidence.problems), ready, view)
     failed_replica = _failed_replica(evidence, service)
     if failed_replica is None or answer.state != "note":
         return answer
@@ -88,7 +91,7 @@ def _explain_job(evidence: Evidence, service: str, name: str) -> WhyView:
     if not observed.record.deleting:
         spec = observed.record.spec.services[service]
         facts += job_facts(name, spec, observed.jobs.get(service), runs, evidence.context.now)
-    view = _make_view(name, facts, f"{name} has no problem", None)
+    view = _make_view(name, with_problems(facts, name, evidence.problems), f"{name} has no problem", None)
     return msgspec.structs.replace(view, log_of=f"{name}/{runs[-1].run}" if runs else "")
 
 

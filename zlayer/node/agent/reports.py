@@ -15,10 +15,10 @@ from zlayer.base.disk_space import describe_full_disk
 from zlayer.config import LoopLimits
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.edge.cache import MAX_PURGES, AskedPurge
+from zlayer.model.edge.results import FailingEndpoint
 from zlayer.model.edge.traffic import Traffic, with_request_rates
 from zlayer.model.ids import AllocationId, NodeId
-from zlayer.model.machine import MachineUsage
-from zlayer.model.node import NodeRecord, NodeStats
+from zlayer.model.node import NodeCheck, NodeRecord, NodeStats
 from zlayer.model.orders import Upstream
 from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.fence import Fence
@@ -120,6 +120,8 @@ class StatsReporter:
         self._purges: set[AskedPurge] = set()  # not sent yet
         self.draining: frozenset[AllocationId] = frozenset()
         self.has_direct: Callable[[AllocationId], bool] = lambda _: False  # has it connections past the proxy?
+        self.read_checks: Callable[[], tuple[NodeCheck, ...]] = tuple  # the node's checks that fail
+        self.read_failing: Callable[[], tuple[FailingEndpoint, ...] | None] = tuple
 
     def note(self, status: AllocationStatus) -> None:
         """Update which containers run, for the usage measurement."""
@@ -147,11 +149,10 @@ class StatsReporter:
         draining, unbound, left_out = self._draining_open(now), self._proxy.unbound(), self._proxy.left_out()
         state = (self._routing_revision, draining, unbound, left_out)
         if state != self._sent or self._purges or now >= self._due_at - TIMER_SLACK_S:
-            full_disk, machine = self._read_machine()
             asked_at = self._fence.now() if self._fence is not None else 0.0
             await self._send(
-                NodeStats(
-                    node=self._node.id,
+                msgspec.structs.replace(
+                    self.read_findings(),
                     at=now,
                     routing_revision=self._routing_revision,
                     draining_open=draining,
@@ -159,10 +160,7 @@ class StatsReporter:
                     unbound=unbound,
                     left_out=left_out,
                     traffic=self._traffic_at(now),
-                    name=self._node.name,
                     unreached=self._unreached(),
-                    full_disk=full_disk,
-                    machine=machine,
                 )
             )
             if self._fence is not None:
@@ -188,11 +186,18 @@ class StatsReporter:
         if purges:
             await self._clock.sleep(PURGE_PAUSE_S)
 
-    def _read_machine(self) -> tuple[str, MachineUsage | None]:
-        """Return why the disk is full, and what the machine uses. The kernel answers from memory, and a thread would
-        cost more than the reading."""
-        full_disk = describe_full_disk(self._folder) if self._folder is not None else ""
-        return full_disk, self._machine.read() if self._machine is not None else None
+    def read_findings(self) -> NodeStats:
+        """Return the part of a record in which servers look for problems. The kernel answers from memory, and a thread
+        would cost more than the reading."""
+        return NodeStats(
+            node=self._node.id,
+            at=self._clock.now(),
+            name=self._node.name,
+            full_disk=describe_full_disk(self._folder) if self._folder is not None else "",
+            machine=self._machine.read() if self._machine is not None else None,
+            checks=self.read_checks(),
+            failing=self.read_failing(),
+        )
 
     def _traffic_at(self, now: float) -> Traffic | None:
         """Return the traffic, read at most twice per renewal period: while replicas start or drain, many records are

@@ -1,26 +1,22 @@
-"""Tells operators about problems, in a loop on the leader.
+"""Keeps the history of problems and tells operators about them, in a loop on the leader.
 
 All decisions are in notices_core.py. The records of a message are written after it has arrived, so a leader that is
-killed in between loses none. The leader continues when they cannot be written, for example because the disk is full.
+killed in between loses none. The loop continues from memory when they cannot be written, for example because the disk
+is full. A single server runs it without the leader's lease, which is a write, too.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TypeVar
-
-import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import NoticeLimits
-from zlayer.control import Deployments, JobRequests
-from zlayer.data import find_data_problems
+from zlayer.control.problems.kinds_core import Observation
+from zlayer.control.problems.problems import Problems
 from zlayer.errors import StoreError
-from zlayer.model.api import CertificateView, DeploymentProgress
 from zlayer.model.notices import DeliveryRecord, NoticeTarget, OpenProblem
-from zlayer.model.storage.data import is_temporary
-from zlayer.model.storage.standbys import StandbyView
-from zlayer.model.storage.volumes import volume_name
+from zlayer.model.problems import ProblemRecord
 from zlayer.observability.notifications.message import Message, create_message
 from zlayer.observability.notifications.notices_core import (
     Due,
@@ -35,34 +31,25 @@ from zlayer.observability.notifications.notices_core import (
     update_problems,
     without_finished,
 )
-from zlayer.observability.notifications.problems_core import ClusterStatus, Observation, find_problems, is_down
+from zlayer.observability.notifications.old_forms import Sources, problems_of
 from zlayer.observability.notifications.targets import NoticeTargets
 from zlayer.store import Operation, Records, Tables, WatchCache
 
 T = TypeVar("T")
+BATCH = 100  # writes in one transaction
 
 log = logging.getLogger(__name__)
 
 
-class Sources(msgspec.Struct, frozen=True):
-    """Where the states come from that operators also see in `zlayer status`."""
-
-    deployments: Deployments
-    jobs: JobRequests
-    certificates: Callable[[], Sequence[CertificateView]]
-    backup_problem: Callable[[], str]
-    standbys: Callable[[], Sequence[StandbyView]]
-
-
 class NoticeLoop:
-    """Sends messages and heartbeats. Does nothing without targets."""
+    """Observes the problems, stores their history, and sends messages and heartbeats."""
 
     def __init__(
         self,
         tables: Tables,
         cache: WatchCache,
         targets: NoticeTargets,
-        sources: Sources,
+        sources: Problems | Sources,
         node: str,
         clock: Clock,
         limits: NoticeLimits,
@@ -71,7 +58,7 @@ class NoticeLoop:
         self._tables = tables
         self._cache = cache
         self._targets = targets
-        self._sources = sources
+        self._list = problems_of(sources, tables, cache, clock) if isinstance(sources, Sources) else sources
         self._node = node
         self._clock = clock
         self._limits = limits
@@ -81,39 +68,36 @@ class NoticeLoop:
         self._observation: Observation | None = None
         self._recheck_at = 0.0
         self._has_changed = True  # since the last observation
-        self._target_changed = cache.changed(tables.notice_targets)
-        self._changed = cache.changed(
-            *(tables.deployments, tables.scale, tables.rollouts, tables.pauses, tables.allocations, tables.status),
-            *(tables.jobs, tables.runs, tables.nodes, tables.outages, tables.certificates, tables.hosts),
-            *(tables.backups, tables.data_plans, tables.volume_copies, tables.notice_targets),
-        )
+        self._history: Mapping[str, ProblemRecord] | None = None  # None: nothing was observed yet
+        self._changed = self._list.changed()
 
     async def turn(self) -> None:
         """Check for problems and send what is due, until cancelled. Receivers that do not answer delay no others."""
         await self._cache.reached(1)
         self._read_records()
-        async with asyncio.TaskGroup() as group:
-            while True:
-                targets = [
-                    record.value for record in self._cache.snapshot(self._tables.notice_targets, partial=True).values()
-                ]
-                wake_at = self._check(targets, group)
-                await self._write_records(targets)
-                if not targets:
-                    await self._target_changed.wait()
-                await self._clock.sleep(self._limits.check_s)
-                if await self._changed.wait(max(0.0, wake_at - self._clock.now())):
-                    self._recheck_at, self._has_changed = 0.0, True
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    records = self._cache.snapshot(self._tables.notice_targets, partial=True)
+                    targets = [record.value for record in records.values()]
+                    wake_at = self._check(targets, group)
+                    await self._write_records(targets)
+                    await self._clock.sleep(self._limits.check_s)
+                    if await self._changed.wait(max(0.0, wake_at - self._clock.now())):
+                        self._recheck_at, self._has_changed = 0.0, True
+        finally:
+            self._list.forget()
 
     def _check(self, targets: Sequence[NoticeTarget], group: asyncio.TaskGroup) -> float:
         """Update the problems, and start to send what is due. Return when to check again."""
         now, limits = self._clock.now(), self._limits
-        if targets and now >= self._recheck_at and not self._cache.is_stale:
+        if now >= self._recheck_at and not self._cache.is_stale:
             # After a change, the proxies need a moment until they route to a new replica
             self._recheck_at = now + (limits.check_s if self._has_changed else limits.recheck_s)
             self._has_changed = False
             try:
-                self._observation = find_problems(self._read_status(), now)
+                self._observation = self._list.observe()
+                self._history = self._list.remember(self._observation, 2 * limits.check_s)
             except StoreError as exc:  # an unreadable record must not stop heartbeats and messages
                 log.warning("problems not read", extra={"why": str(exc)})
         receivers = {target.id: target.added_at for target in targets if target.channel != "heartbeat"}
@@ -194,42 +178,13 @@ class NoticeLoop:
             *_changes(
                 tables.notice_deliveries, cache, {target.name: self._deliveries[target.id] for target in targets}
             ),
+            *(_changes(tables.problems, cache, self._history) if self._history is not None else ()),
         ]
-        if not writes:
-            return
         try:
-            await cache.write(tables, (), writes)
+            for at in range(0, len(writes), BATCH):
+                await cache.write(tables, (), writes[at : at + BATCH])
         except StoreError as exc:
             log.warning("state of messages not stored", extra={"why": str(exc)})
-
-    def _read_status(self) -> ClusterStatus:
-        cache, tables, sources = self._cache, self._tables, self._sources
-        deployed = [record.value.spec for record in cache.snapshot(tables.deployments).values()]
-        names = [deployment.name for deployment in deployed if not (is_temporary(deployment) or deployment.branch)]
-        deployments = [sources.deployments.progress(name) for name in sorted(names)]
-        plans = {key: record.value for key, record in cache.snapshot(tables.data_plans).items()}
-        return ClusterStatus(
-            deployments=deployments,
-            served=frozenset(name for progress in deployments for name in self._find_served(progress)),
-            jobs=sources.jobs.list(),
-            certificates=sources.certificates(),
-            nodes=[record.value for record in cache.snapshot(tables.nodes).values()],
-            outages={node: record.value for (node,), record in cache.snapshot(tables.outages).items()},
-            stats={node: record.value for (node,), record in cache.snapshot(tables.stats).items()},
-            backup=sources.backup_problem(),
-            data_plans=frozenset("/".join(key) for key in plans),
-            data_problems=find_data_problems(plans, self._clock.now()),
-            data_notes={"/".join(key): plan.note for key, plan in plans.items() if plan.note},
-            copies={volume_name(key): record.value for key, record in cache.snapshot(tables.volume_copies).items()},
-            standbys=sources.standbys(),
-        )
-
-    def _find_served(self, progress: DeploymentProgress) -> Iterator[str]:
-        """Yield the services without a ready replica that were ready in some revision."""
-        name, down = progress.deployment.name, [service.name for service in progress.services if is_down(service)]
-        if down:
-            good = [revision.spec.services for revision in self._sources.deployments.history(name) if revision.good]
-            yield from (f"{name}/{service}" for service in down if any(service in services for services in good))
 
 
 def _changes(records: Records[T], cache: WatchCache, wanted: Mapping[str, T]) -> Iterator[Operation]:

@@ -8,19 +8,11 @@ import msgspec
 
 from zlayer.base.redact import without_controls
 from zlayer.base.units import format_duration
-from zlayer.model.notices import ProblemKind
+from zlayer.control.problems.kinds_core import kind_of
+from zlayer.model.problems import Severity
 from zlayer.observability.notifications.notices_core import News, Problems, affected_services
 
 Kind: TypeAlias = Literal["info", "success", "failure"]
-SOLVED = {
-    "deploy": "a later deploy of {} works",
-    "service": "{} is ready again",
-    "job": "the job {} succeeded",
-    "certificate": "the certificate {} was renewed",
-    "node": "node {} reports again",
-    "disk": "the disk of {} has enough space again",
-    "backup": "backups of {} are good again",
-}
 MAX_PROBLEMS = 20  # in the text; services cut longer messages
 MAX_NAMES = 10
 # Starts of mentions: @name in Mattermost, @everyone in Discord also inside a word, <!channel> and <@ID> in Slack
@@ -31,7 +23,7 @@ class ProblemNote(msgspec.Struct, frozen=True, kw_only=True):
     """One problem in a message."""
 
     id: str
-    kind: ProblemKind
+    kind: str
     subject: str  # what has the problem: shop/web, a host, the name of a node
     state: Literal["new", "open", "resolved"]  # open: repeated, because the problem was not solved
     summary: str
@@ -41,6 +33,7 @@ class ProblemNote(msgspec.Struct, frozen=True, kw_only=True):
     resolved_at: float | None = None
     is_gone: bool = False  # resolved, because the subject was removed or stopped by an operator
     services: tuple[str, ...] = ()  # services that the problem affects
+    severity: Severity = "error"
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,7 +58,7 @@ def create_message(
 ) -> Message:
     """Return one message about all news. `held_back`: number of changes that were not sent in time. `is_last`: the
     target gets no further message for a while."""
-    notes = sorted((_describe(item, problems) for item in news), key=lambda note: (note.state == "resolved", note.id))
+    notes = sorted((_describe(item, problems) for item in news), key=_rank)
     paragraphs = [_render(note, problems, now) for note in notes[:MAX_PROBLEMS]]
     if len(notes) > MAX_PROBLEMS:
         paragraphs.append(f"and {len(notes) - MAX_PROBLEMS} more: zlayer status")
@@ -78,11 +71,15 @@ def create_message(
     return Message(
         title=_without_mentions(_title(notes)),
         text=_without_mentions("\n\n".join(paragraphs)) + f"\n\nSent by {node}",
-        kind="success" if notes[0].state == "resolved" else "failure",
+        kind="info" if notes[0].severity == "notice" else "success" if notes[0].state == "resolved" else "failure",
         node=node,
         at=now,
         problems=tuple(notes),
     )
+
+
+def _rank(note: ProblemNote) -> tuple[bool, bool, bool, str]:
+    return note.severity == "notice", note.state == "resolved", note.severity != "error", note.id
 
 
 def _without_mentions(text: str) -> str:
@@ -94,7 +91,7 @@ def _describe(news: News, problems: Problems) -> ProblemNote:
     problem = problems[news.id]
     return ProblemNote(
         id=news.id,
-        kind=problem.kind,
+        kind=problem.real_kind,
         subject=problem.subject,
         state=news.state,
         summary=without_controls(problem.summary),
@@ -104,10 +101,14 @@ def _describe(news: News, problems: Problems) -> ProblemNote:
         resolved_at=problem.absent_since if news.state == "resolved" else None,
         is_gone=problem.is_gone,
         services=problem.services,
+        severity=problem.severity,
     )
 
 
 def _title(notes: Sequence[ProblemNote]) -> str:
+    if notes[0].severity == "notice":
+        return notes[0].summary if len(notes) == 1 else f"{len(notes)} updates"
+    notes = [note for note in notes if note.severity != "notice"]
     present = [note for note in notes if note.state != "resolved"]
     if not present:
         return _solution(notes[0]) if len(notes) == 1 else f"{len(notes)} problems are solved"
@@ -121,10 +122,11 @@ def _title(notes: Sequence[ProblemNote]) -> str:
 def _render(note: ProblemNote, problems: Problems, now: float) -> str:
     if note.resolved_at is not None:
         return f"{_solution(note)}, after {format_duration(note.resolved_at - note.since)}"
-    lines = [f"{note.summary}, for {format_duration(now - note.since)}" if now - note.since >= 60 else note.summary]
+    is_old = now - note.since >= 60 and note.severity != "notice"
+    lines = [f"{note.summary}, for {format_duration(now - note.since)}" if is_old else note.summary]
     if note.cause:
         lines.append(f"Cause: {note.cause}")
-    if note.services:
+    if note.services and not note.subject.endswith(note.services[0]):
         lines.append(f"Services: {_join_names(note.services, MAX_NAMES)}")
     if down := affected_services(note.id, problems):
         lines.append(f"Without a ready replica: {_join_names(down, MAX_NAMES)}")
@@ -134,7 +136,7 @@ def _render(note: ProblemNote, problems: Problems, now: float) -> str:
 
 
 def _solution(note: ProblemNote) -> str:
-    return f"{note.subject} was stopped or removed" if note.is_gone else SOLVED[note.kind].format(note.subject)
+    return f"{note.subject} was stopped or removed" if note.is_gone else kind_of(note.kind).solved.format(note.subject)
 
 
 def _join_names(names: Sequence[str], count: int) -> str:

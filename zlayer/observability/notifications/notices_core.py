@@ -5,15 +5,16 @@ sends what the former one did not: a message may arrive twice, but is not lost.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Literal
+from typing import Literal, get_args
 
 import msgspec
 
 from zlayer.config import NoticeLimits
+from zlayer.control.problems.kinds_core import Observation, Problem, kind_of, without_output
 from zlayer.model.notices import DeliveryRecord, Notified, OpenProblem, ProblemKind
-from zlayer.observability.notifications.problems_core import Observation, Problem
 
 Problems = Mapping[str, OpenProblem]  # by ID
+_STORED_KINDS: Mapping[str, ProblemKind] = {kind: kind for kind in get_args(ProblemKind)}
 
 
 class News(msgspec.Struct, frozen=True):
@@ -39,12 +40,15 @@ def update_problems(
     for key in sorted(problems.keys() | observation.problems.keys()):
         before, problem = problems.get(key), observation.problems.get(key)
         after: OpenProblem | None
-        if problem is not None:
+        if problem is not None and not problem.is_silent:
             after = _update_present(before, problem, now, limits)
-        elif before is None or key in observation.undecided or before.resolved_at is not None:
-            after = before
+        elif before is None or before.severity == "notice":  # the end of a notice is no news
+            after = None
+        elif problem is not None or key in observation.undecided or before.resolved_at is not None:
+            after = before if before.notified or before.resolved_at is not None else _while_unknown(before, now)
         else:
-            after = _update_absent(before, now, limits, is_gone=key not in observation.good)
+            is_gone = kind_of(before.real_kind).has_good and key not in observation.good
+            after = _update_absent(before, now, limits, is_gone=is_gone)
         if after is not None:
             updated[key] = after
     return {
@@ -53,25 +57,36 @@ def update_problems(
     }
 
 
+def _while_unknown(before: OpenProblem, now: float) -> OpenProblem:
+    """Hold back the first message about a problem that may be solved already, unless it was due before."""
+    is_decided = before.absent_since is not None or before.due_at <= now
+    return before if is_decided else msgspec.structs.replace(before, absent_since=now)
+
+
 def _update_present(before: OpenProblem | None, problem: Problem, now: float, limits: NoticeLimits) -> OpenProblem:
     since = min(problem.since if problem.since is not None else now, now)
+    cause = without_output(problem.cause)
     is_known = before is not None and before.occurrence == problem.occurrence
     if before is not None and is_known and before.resolved_at is None:
         services = tuple(sorted({*before.services, *problem.services}))  # a lost node's services move to other nodes
         after = msgspec.structs.replace(before, services=services, absent_since=None)
-        if before.notified or now < before.due_at:
+        if problem.is_due and now < before.due_at and not before.part_of:
+            after = msgspec.structs.replace(after, due_at=now)
+        if before.notified or now < after.due_at:
             return after
         # The first message has the newest texts
-        texts = {"summary": problem.summary, "cause": problem.cause, "command": problem.command}
-        return msgspec.structs.replace(after, **texts)
+        texts = {"summary": problem.summary, "cause": cause, "command": problem.command}
+        return msgspec.structs.replace(after, severity=problem.severity, **texts)
     # Solved meanwhile, but no target knows of it yet: the message that is due must not get lost
     is_unreported = before is not None and not before.notified and not before.part_of and before.due_at <= now
     due_at = now if problem.is_due else since + _delay_s(problem.kind, limits)
     return OpenProblem(
-        kind=problem.kind,
+        kind=_STORED_KINDS.get(problem.kind, "service" if problem.deployment else "node"),
+        later_kind="" if problem.kind in _STORED_KINDS else problem.kind,
+        severity=problem.severity,
         subject=problem.subject,
         summary=problem.summary,
-        cause=problem.cause,
+        cause=cause,
         command=problem.command,
         occurrence=problem.occurrence,
         services=problem.services,
@@ -90,7 +105,7 @@ def _update_absent(before: OpenProblem, now: float, limits: NoticeLimits, *, is_
             if before.notified
             else None
         )
-    if now < absent_since + _absent_s(before.kind, limits):
+    if now < absent_since + _absent_s(before.real_kind, limits):
         return msgspec.structs.replace(before, absent_since=absent_since)
     if not before.notified and (before.part_of or absent_since < before.due_at):
         return None
@@ -105,7 +120,7 @@ def _with_parent(
         parent = problems.get(problem.part_of)
         if parent is not None and parent.resolved_at is None:
             return problem
-        return msgspec.structs.replace(problem, part_of="", due_at=now + _delay_s(problem.kind, limits))
+        return msgspec.structs.replace(problem, part_of="", due_at=now + _delay_s(problem.real_kind, limits))
     if present is None or not present.part_of or problem.notified:
         return problem
     parent = problems.get(present.part_of)
@@ -119,7 +134,7 @@ def next_update_at(problems: Problems, now: float, limits: NoticeLimits) -> floa
     unsolved = [problem for problem in problems.values() if problem.resolved_at is None]
     times = [problem.due_at for problem in unsolved]
     times += [
-        problem.absent_since + _absent_s(problem.kind, limits)
+        problem.absent_since + _absent_s(problem.real_kind, limits)
         for problem in unsolved
         if problem.absent_since is not None
     ]
@@ -132,7 +147,7 @@ def find_due(
     """Return what a target has to know, and when to send it. `target`: its ID; `added_at`: when it was added."""
     added_at = min(added_at, now)  # another server's clock may be ahead
     candidates = (_find_news(key, target, added_at, problem, now, limits) for key, problem in sorted(problems.items()))
-    news = [item for item in candidates if item is not None]
+    news = _with_notices([item for item in candidates if item is not None], delivery, problems, now, limits)
     if not news:
         return Due()
     if any(item.state == "open" for item in news):  # repeat everything in one message a day
@@ -140,7 +155,7 @@ def find_due(
         news += [
             News(key, "open", now)
             for key, problem in sorted(problems.items())
-            if key not in included and _knows(target, problem)
+            if key not in included and _knows(target, problem) and _is_repeated(problem)
         ]
     at = min(item.at for item in news) + limits.group_s
     if delivery.failures:
@@ -149,6 +164,22 @@ def find_due(
     if len(recent) >= limits.max_messages:
         at = max(at, recent[-limits.max_messages] + limits.window_s)
     return Due(tuple(news), at)
+
+
+def _with_notices(
+    news: Sequence[News], delivery: DeliveryRecord, problems: Problems, now: float, limits: NoticeLimits
+) -> list[News]:
+    """Leave out notices until a week after the last ones were sent. Then a new one is sent with all that still hold."""
+    others = [item for item in news if problems[item.id].severity != "notice"]
+    if len(others) == len(news) or delivery.updates_at <= now < delivery.updates_at + limits.updates_s:
+        return others
+    new = {item.id: item for item in news}
+    notices = (key for key, problem in sorted(problems.items()) if problem.severity == "notice")
+    return [*others, *(new.get(key, News(key, "new", now)) for key in notices)]
+
+
+def _is_repeated(problem: OpenProblem) -> bool:
+    return problem.severity != "notice" and kind_of(problem.real_kind).is_repeated
 
 
 def retry_at(delivery: DeliveryRecord, now: float, limits: NoticeLimits) -> float:
@@ -180,7 +211,8 @@ def _find_news(
         return None  # wait until it is back or solved: one message instead of two
     if last is None or not _knows(target, problem):
         return News(key, "new", max(problem.due_at, added_at)) if now >= problem.due_at else None
-    return News(key, "open", last.at + limits.repeat_s) if now >= last.at + limits.repeat_s else None
+    is_due = _is_repeated(problem) and now >= last.at + limits.repeat_s
+    return News(key, "open", last.at + limits.repeat_s) if is_due else None
 
 
 def _knows(target: str, problem: OpenProblem) -> bool:
@@ -199,13 +231,15 @@ def note_sent(
     limits: NoticeLimits,
 ) -> tuple[DeliveryRecord, dict[str, OpenProblem]]:
     """Return the records after a message has arrived. `created_at`: the state of the problems in it is that of then."""
-    updated = dict(problems)
+    updated, updates_at = dict(problems), delivery.updates_at
     for item in news:
         if item.id in updated:
             problem = updated[item.id]
+            updates_at = now if problem.severity == "notice" else updates_at
             notified = {**problem.notified, target: Notified(at=created_at, is_resolved=item.state == "resolved")}
             updated[item.id] = msgspec.structs.replace(problem, notified=notified)
-    return DeliveryRecord(sent=(*_recent(delivery, now, limits), now), sent_at=now, tried_at=now), updated
+    sent = (*_recent(delivery, now, limits), now)
+    return DeliveryRecord(sent=sent, sent_at=now, tried_at=now, updates_at=updates_at), updated
 
 
 def note_failed(delivery: DeliveryRecord, problem: str, now: float) -> DeliveryRecord:
@@ -238,14 +272,13 @@ def _must_know(problem: OpenProblem, target: str, added_at: float) -> bool:
 def affected_services(key: str, problems: Problems) -> Sequence[str]:
     """Return the services without a ready replica because of a problem."""
     return sorted(
-        problem.subject for problem in problems.values() if problem.part_of == key and problem.kind == "service"
+        problem.subject for problem in problems.values() if problem.part_of == key and problem.real_kind == "service"
     )
 
 
-def _delay_s(kind: ProblemKind, limits: NoticeLimits) -> float:
-    delays = {"service": limits.service_after_s, "node": limits.node_after_s, "backup": limits.backup_after_s}
-    return delays.get(kind, 0.0)
+def _delay_s(kind: str, limits: NoticeLimits) -> float:
+    return float(getattr(limits, kind_of(kind).delay, 0.0))
 
 
-def _absent_s(kind: ProblemKind, limits: NoticeLimits) -> float:
-    return {"service": limits.service_absent_s, "node": limits.node_absent_s}.get(kind, 0.0)
+def _absent_s(kind: str, limits: NoticeLimits) -> float:
+    return float(getattr(limits, kind_of(kind).absent, 0.0))

@@ -2,12 +2,13 @@
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import msgspec
 
 from zlayer.base import firewall_rules, process
+from zlayer.base.firewall_ports import ClosedPorts, InputChains, Port
 from zlayer.errors import ProcessFailedError
 from zlayer.node.network.firewall import nft
 from zlayer.node.network.layout import Layout
@@ -26,6 +27,15 @@ class OtherFirewalls:
         self._open_at: int | None = None  # nftables generation in which every chain was open
         self.docker_bridges: tuple[str, ...] = ()  # as of the last `open`
         self.problem = ""  # chains that still drop containers' packets, and the command that opens them; empty: none
+        self._inputs = InputChains(())
+        self._closed: tuple[frozenset[Port], tuple[ClosedPorts, ...]] | None = None  # the last question and answer
+
+    def find_closed_ports(self, ports: Iterable[Port]) -> tuple[ClosedPorts, ...]:
+        """Return the chains that drop all visitors of some of these ports, as of the last `open`."""
+        asked = frozenset(ports)
+        if self._closed is None or self._closed[0] != asked:
+            self._closed = asked, self._inputs.find_closed(asked)
+        return self._closed[1]
 
     async def open(self) -> list[OpenChain]:
         """Open every chain that drops packets of containers only by its policy. Return the chains that were changed.
@@ -36,6 +46,7 @@ class OtherFirewalls:
         if now is not None and now == self._open_at:
             return []
         ruleset = await self._ruleset()
+        self._inputs, self._closed = InputChains(ruleset), None
         self.docker_bridges = firewall_rules.find_docker_bridges(ruleset)
         text, changed = await asyncio.to_thread(
             firewall_rules.build_accept_rules, ruleset, self._layout.link_prefix, self._ranges

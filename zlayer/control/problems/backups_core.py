@@ -1,0 +1,118 @@
+"""Finds data that a lost disk would take with it: failed or missing backups, lost targets, broken standbys. Pure."""
+
+from collections.abc import Iterator
+from functools import partial
+
+from zlayer.control.problems.cluster_core import ClusterStatus
+from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
+from zlayer.model.storage.data import CLUSTER_REPOSITORY
+
+STATE = "cluster state"  # subject of problems with backups of the cluster's own state
+_SUMMARIES = {
+    "failed": "backups of {} fail",
+    "late": "the last good backup of {} is too old",
+    "unproven": "no recent backup of {} was restored as a test",
+}
+
+
+def find_failed_backups(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the backups that fail, are late or were not tested: scheduled ones, and those that a user asked for."""
+    yield Good("backup", STATE)
+    if status.backup:
+        summary = "the cluster's state is not backed up"
+        yield Problem(
+            kind="backup", subject=STATE, summary=summary, cause=status.backup, command="zlayer backup create"
+        )
+    for problem in status.data_problems:
+        name = f"{problem.deployment}/{problem.service}"
+        yield _backup_problem(name, problem.kind, problem.message, problem.fix, problem.since, is_due=True)
+    for name, plan in status.data_plans.items():
+        yield from (Good("backup", name), Good("backup", f"the database {name}"))
+        if plan.failures:  # it is tried again soon
+            yield _backup_problem(name, "failed", plan.problem, "", plan.failed_since)
+        if plan.note:
+            yield _of_service(name)(
+                subject=f"the database {name}",
+                summary=f"{name} is backed up as files, not as a dump; `backup: {{method: files}}` ends this message",
+                cause=plan.note.partition(": exit code")[0],  # the tools' output may contain rows
+                command=f"zlayer backup ls {name}",
+                is_due=True,
+            )
+    keys = {f"{service.deployment.lower()}/{service.name}" for _, service in status.services()}
+    yield from (Good("backup", key) for key in keys)
+    for target, record in status.targets.items():
+        for name, (at, why) in record.failed_backups.items():
+            if name in keys:
+                yield _backup_problem(name, "failed", why, f"zlayer backup create {name} --to {target}", at)
+
+
+def _backup_problem(name: str, kind: str, cause: str, fix: str, since: float, *, is_due: bool = False) -> Problem:
+    is_state = name.startswith(CLUSTER_REPOSITORY)
+    return (partial(Problem, kind="backup") if is_state else _of_service(name))(
+        subject=name,
+        summary=_SUMMARIES[kind].format("the cluster's state" if is_state else name),
+        cause=cause,
+        command=fix or ("zlayer backup create" if is_state else f"zlayer backup create {name}"),
+        since=since,
+        is_due=is_due,
+        occurrence=kind,
+    )
+
+
+def _of_service(name: str, kind: str = "backup") -> partial[Problem]:
+    return partial(Problem, kind=kind, deployment=name.partition("/")[0], services=(name,))
+
+
+def find_lost_targets(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the targets of backups that could not be read at their last check."""
+    for name, record in status.targets.items():
+        yield Good("target", name)
+        if record.problem:
+            yield Problem(
+                kind="target",
+                subject=name,
+                summary=f"the backups at the target {name} cannot be read",
+                cause=record.problem,
+                command="mount or repair the target; zlayer backup target ls shows its address",
+            )
+
+
+def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the copies of volumes that fail, and the standbys that could not take over now."""
+    for volume, copy in status.copies.items():
+        yield Good("backup", f"copy of {volume}")
+        if copy.has_problem:
+            yield Problem(
+                kind="backup",
+                subject=f"copy of {volume}",
+                summary=f"copies of volume {volume} to another node fail",
+                cause=copy.problem,
+                command=copy.fix or f"zlayer volume describe {volume}",
+                deployment=volume.partition("/")[0],
+                since=copy.failed_since,
+                is_due=True,
+            )
+    for standby in status.standbys:
+        subject = f"standby of {standby.service}"
+        if standby.state in ("waiting", "interrupted"):
+            yield _of_service(standby.service)(
+                subject=subject,
+                summary=f"{standby.service} has no current standby",
+                cause=standby.problem,
+                command=standby.fix,
+                since=standby.since,
+            )
+        else:
+            yield (Good if standby.state == "streaming" else Undecided)("backup", subject)
+
+
+def find_unprotected_data(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the services with data whose file does not mention backups. The data of previews is meant to be lost."""
+    lasting = {progress.deployment.name for progress in status.deployments if not progress.deployment.branch}
+    for name in status.unprotected:
+        if name.partition("/")[0] in lasting:
+            yield _of_service(name, "no-backup")(
+                subject=name,
+                summary=f"the data of {name} is in no backup",
+                command="add `backup: {}` to the service, or `backup: {schedule: never}`",
+            )

@@ -1,0 +1,127 @@
+"""Finds problems of nodes: silence, failed checks, full disks and full volumes. Pure."""
+
+from collections.abc import Iterator, Mapping
+
+from zlayer.base.units import format_size
+from zlayer.control.nodes.cluster_nodes_core import WRONG_CLOCK_S, describe_unreached
+from zlayer.control.problems.cluster_core import ClusterStatus
+from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
+from zlayer.model.api import ServiceDetails
+from zlayer.model.machine import MachineUsage
+from zlayer.model.node import NodeCheck, NodeStats
+from zlayer.model.problems import ERROR_CHECKS
+
+DISK_FULL_PERCENT = 90
+DISK_GOOD_PERCENT = 85  # a disk that was full has enough space below this
+NO_INODES_PERCENT = 99  # deploys and new files fail
+
+
+def find_lost_nodes(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the nodes that do not report. That is an error while a service lacks one of their replicas."""
+    users = _services_by_node(status) if status.outages else {}
+    for node in status.nodes:
+        outage = status.outages.get(node.id)
+        if outage is None or outage.state == "behind":
+            yield Good("node", node.name)
+        elif not node.is_drained:  # a drained node may be switched off
+            services = users.get(node.name, {})
+            is_missed = any(service.replicas < service.desired_replicas for service in services.values())
+            yield Problem(
+                kind="node",
+                subject=node.name,
+                severity="error" if is_missed else "warning",
+                summary=f"node {node.name} does not report",
+                cause="it is down or cut off; its replicas are replaced on other nodes where possible",
+                command=f"zlayer node describe {node.name}",
+                since=outage.since,
+                services=tuple(sorted(services)),
+            )
+
+
+def find_full_disks(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the nodes whose disk runs out of bytes or inodes."""
+    users: Mapping[str, Mapping[str, ServiceDetails]] | None = None
+    for node in status.nodes:
+        yield Good("disk", node.name)
+        stats = status.stats.get(node.id)
+        machine = stats.machine if stats is not None else None
+        percent = max(machine.disk_percent, machine.inode_percent) if machine is not None else 0
+        full_disk = stats.full_disk if stats is not None else ""
+        if not full_disk and percent < DISK_FULL_PERCENT:
+            if percent >= DISK_GOOD_PERCENT or machine is None:
+                yield Undecided("disk", node.name)
+            continue
+        is_full = bool(full_disk) or (machine is not None and machine.inode_percent >= NO_INODES_PERCENT)
+        users = _services_by_node(status) if users is None else users
+        largest = ", ".join(f"{name} {format_size(size)}" for name, size in (machine.disk_users if machine else ()))
+        yield Problem(
+            kind="disk",
+            subject=node.name,
+            severity="error" if is_full else "warning",
+            summary=_describe_disk(node.name, machine, is_full=bool(full_disk)),
+            cause="; ".join(filter(None, (full_disk, largest and f"the largest users: {largest}"))),
+            command=f"zlayer images prune --node {node.name}",
+            occurrence="full" if is_full else "",
+            services=tuple(sorted(users.get(node.name, ()))) if is_full else (),
+        )
+
+
+def _describe_disk(node: str, machine: MachineUsage | None, *, is_full: bool) -> str:
+    if machine is not None and machine.inode_percent > machine.disk_percent:
+        return f"the disk of {node} has used {machine.inode_percent} % of its inodes"
+    return f"the disk of {node} is " + ("full" if is_full or machine is None else f"{machine.disk_percent} % full")
+
+
+def find_full_volumes(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the services that cannot write to a volume with a size of its own."""
+    for stats in status.stats.values():
+        for deployment, service, text in stats.machine.full_volumes if stats.machine is not None else ():
+            name = f"{deployment}/{service}"
+            yield Problem(
+                kind="volume",
+                subject=name,
+                severity="error",
+                summary=f"a volume of {name} is full",
+                cause=text,
+                command="delete files in the volume, or raise its `size`",
+                deployment=deployment,
+                services=(name,),
+            )
+
+
+def find_failed_checks(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield what each node has found wrong with itself, and what the servers have found wrong with it."""
+    for node in status.nodes:
+        stats = status.stats.get(node.id)
+        for check in (*stats.checks, *_checks_by_servers(status, stats)) if stats is not None else ():
+            cause, _, command = check.text.partition("; try: ")
+            yield Problem(
+                kind="check",
+                subject=f"{node.name}/{check.name}",
+                severity="error" if check.name in ERROR_CHECKS else "warning",
+                summary=f"{node.name} has a problem with its {check.name}",
+                cause=cause,
+                command=command,
+                services=check.services,
+            )
+
+
+def _checks_by_servers(status: ClusterStatus, stats: NodeStats) -> Iterator[NodeCheck]:
+    outage = status.outages.get(stats.node)
+    if outage is not None and outage.state == "behind":
+        yield NodeCheck("routing updates", "its proxy does not apply new routing; try: zlayer events")
+    if abs(stats.clock_behind_s) >= WRONG_CLOCK_S:
+        text = f"it is {abs(stats.clock_behind_s):.0f} s {'behind' if stats.clock_behind_s > 0 else 'ahead'}"
+        yield NodeCheck("clock", f"{text}; try: timedatectl set-ntp true, then restart zlayer there")
+    # A node that does not report has a problem of its own
+    if unreached := sorted(status.stats[node].shown for node in stats.unreached if node in status.stats):
+        yield NodeCheck("mesh", f"it {describe_unreached(unreached)}; try: zlayer node describe {stats.shown}")
+
+
+def _services_by_node(status: ClusterStatus) -> Mapping[str, Mapping[str, ServiceDetails]]:
+    """Return the services that have a replica on a node, by the node's name and their own."""
+    users: dict[str, dict[str, ServiceDetails]] = {}
+    for name, service in status.services():
+        for replica in service.instances:
+            users.setdefault(replica.node, {})[name] = service
+    return users

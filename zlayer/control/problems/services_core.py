@@ -1,0 +1,210 @@
+"""Finds problems of deployments and services: failed deploys, missing replicas, failing requests, kills. Pure.
+
+Every deployment that is neither ready nor stopped yields an error or a change, which makes `status` exit with 1.
+"""
+
+from collections.abc import Iterator, Sequence, Set
+from functools import partial
+
+from zlayer.control.problems.cluster_core import ClusterStatus
+from zlayer.control.problems.kinds_core import Change, Finding, Good, Problem, Undecided, problem_id
+from zlayer.model.api import DeploymentDetails, ServiceDetails
+from zlayer.model.edge.results import FailingEndpoint
+
+CHANGE_S = 120.0  # how long a deploy, a wake-up or a restore may leave a service without a ready replica
+KILLS = 3
+KILLS_WITHIN_S = 3600.0
+_GOOD_STATES = ("ready", "stopped")
+_CHANGING_STATES = ("pending", "deploying", "deleting")
+
+
+def find_failed_deploys(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the deployments whose last deploy failed, and those that are being deleted."""
+    for details in (progress.deployment for progress in status.deployments):
+        name = details.name
+        yield Good("deploy", name)
+        is_back = details.rolled_back_from is not None
+        if details.status == "deleting":
+            yield Undecided("deploy", name)
+            summary = f"{name} is being deleted"
+            yield Change(
+                subject=name, summary=summary, cause=details.message, deployment=name, since=details.updated_at
+            )
+        elif is_back or details.status == "failed":
+            revision = details.rolled_back_from or details.revision
+            yield Problem(
+                kind="deploy",
+                subject=name,
+                severity="warning" if details.status in _GOOD_STATES else "error",
+                summary=f"revision {revision} of {name} {'failed and was rolled back' if is_back else 'failed'}",
+                cause=(details.rolled_back_because if is_back else "") or details.message,
+                command=f"zlayer why {name}",
+                deployment=name,
+                occurrence=str(revision),
+            )
+        elif not details.is_settled:
+            yield Undecided("deploy", name)
+
+
+def find_unready_services(status: ClusterStatus, now: float) -> Iterator[Finding]:
+    """Yield the services that lack replicas or a listener, wait for a decision, or are changing."""
+    lost = {
+        node.name for node in status.nodes if node.id in status.outages and status.outages[node.id].state != "behind"
+    }
+    for progress in status.deployments:
+        for service in progress.services:
+            if service.replicas or service.is_asleep:
+                subject = f"{service.deployment}/{service.name}"
+                yield from (Good(kind, subject) for kind in ("service", "replicas", "requests", "restarts"))
+            if service.status != "deleting":
+                yield from _judge_service(status, progress.deployment, service, lost, now)
+
+
+def _judge_service(
+    status: ClusterStatus, deployment: DeploymentDetails, service: ServiceDetails, lost: Set[str], now: float
+) -> Iterator[Finding]:
+    name = f"{service.deployment}/{service.name}"
+    node = min((replica.node for replica in service.instances if replica.node in lost), default="")
+    error = partial(
+        Problem,
+        subject=name,
+        severity="error",
+        cause=service.message,
+        command=f"zlayer why {name}",
+        deployment=deployment.name,
+        services=(name,),
+        part_of=problem_id("node", node) if node else "",
+    )
+    changed_at = max(deployment.updated_at, service.scale.at if service.scale is not None else 0.0)
+    is_changing = service.status in _CHANGING_STATES
+    is_crashing = any(replica.restarts and not replica.is_ready for replica in service.instances)
+    is_paused = _is_paused_for_backup(service) and service.status not in _GOOD_STATES
+    is_expected = is_paused or (is_changing and not is_crashing and not node and now < changed_at + CHANGE_S)
+    count = f"{service.replicas} of {service.desired_replicas}"
+    if is_down(service) and name.lower() in status.served and not is_expected:  # else its first deploy fails
+        has_waited = is_changing and not is_crashing and not node and now < changed_at + 2 * CHANGE_S
+        yield error(kind="service", summary=f"{name} has no ready replica", since=changed_at if has_waited else None)
+    elif service.awaits_decision:
+        command = f"zlayer rollout status {deployment.name}"
+        summary = f"the rollout of {name} needs your decision"
+        yield error(kind="rollout", summary=summary, cause=service.held, command=command)
+    elif service.status == "degraded" and not is_paused:
+        if service.replicas >= service.desired_replicas:
+            yield error(kind="service", summary=f"{name} is not served")
+        else:
+            yield error(kind="replicas", summary=f"{name} has {count} replicas ready")
+    elif is_changing or is_paused:
+        is_short = service.replicas < service.desired_replicas and not is_paused
+        is_overdue = is_short and not service.held and now > changed_at + deployment.healthy_deadline_s
+        if is_overdue or (is_short and node):
+            yield error(kind="replicas", summary=f"{name} has {count} replicas ready")
+        elif is_crashing and not is_paused:  # the result of the deploy is the message
+            yield error(kind="replicas", summary=f"{name} keeps restarting", is_silent=True)
+        else:
+            yield from (Undecided(kind, name) for kind in ("service", "replicas", "requests"))
+            summary = f"{name} is {'paused for a backup' if is_paused else service.status}"
+            cause = "" if is_paused else service.message or (f"{count} ready" if service.rtype == "service" else "")
+            yield Change(subject=name, summary=summary, cause=cause, deployment=deployment.name, since=changed_at)
+
+
+def is_down(service: ServiceDetails) -> bool:
+    """Return whether a service should get requests, and has no replica for them."""
+    is_intended = service.is_asleep or service.in_maintenance or service.status in ("stopped", "deleting")
+    is_frozen = bool(service.instances) and all(replica.desired == "frozen" for replica in service.instances)
+    return service.desired_replicas > 0 and service.replicas == 0 and not is_intended and not is_frozen
+
+
+def _is_paused_for_backup(service: ServiceDetails) -> bool:
+    """Return whether all replicas that are not ready were frozen by their node, which copies their files."""
+    unready = [replica for replica in service.instances if not replica.is_ready]
+    return bool(unready) and all(
+        replica.is_frozen and replica.desired == "running" and replica.health != "unknown" for replica in unready
+    )
+
+
+def find_failing_requests(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the services that have ready replicas, and whose visitors get errors or no answer all the same."""
+    failing: dict[str, list[tuple[str, FailingEndpoint]]] = {}
+    for stats in status.stats.values():
+        for endpoint in stats.failing or ():
+            failing.setdefault(f"{endpoint.deployment}/{endpoint.service}", []).append((stats.shown, endpoint))
+    is_known = all(stats.failing is not None for stats in status.stats.values())
+    for name, service in status.services():
+        if service.in_maintenance or service.status in ("stopped", "deleting"):
+            continue
+        reports = failing.get(name, [])
+        records = status.records.get(service.deployment)
+        if reports and records is not None and records.record.spec.services[service.name].health.first_request is False:
+            # The file says that the endpoint's path gives no useful answer, so a hang looks like long polling
+            reports = [report for report in reports if report[1].errors > report[1].answered]
+        error = partial(
+            Problem,
+            kind="requests",
+            subject=name,
+            severity="error",
+            command=f"zlayer why {name}",
+            deployment=service.deployment,
+            services=(name,),
+        )
+        ready = [replica for replica in service.instances if replica.is_ready]
+        if ready and reports:
+            is_hanging = all(endpoint.unanswered > endpoint.errors for _, endpoint in reports)
+            yield error(
+                summary=f"most requests to {name} {'get no answer' if is_hanging else 'fail'}",
+                cause=_describe_failures(reports, has_nodes=len(status.nodes) > 1),
+                since=min(endpoint.since for _, endpoint in reports),
+            )
+        elif ready and service.status not in _CHANGING_STATES and all(replica.answer_error for replica in ready):
+            yield error(summary=f"{name} does not answer properly", cause=ready[0].answer_error)
+        elif not is_known or reports:
+            yield Undecided("requests", name)
+
+
+def _describe_failures(reports: Sequence[tuple[str, FailingEndpoint]], *, has_nodes: bool) -> str:
+    node, endpoint = max(reports, key=lambda report: report[1].errors + report[1].unanswered)
+    total = endpoint.answered + endpoint.errors + endpoint.unanswered
+    counts = ((endpoint.errors, "got a status 5xx"), (endpoint.unanswered, "got no answer"))
+    results = " and ".join(f"{count} {text}" for count, text in counts if count)
+    return f"of {total} requests at its endpoint {endpoint.endpoint}{f' on {node}' if has_nodes else ''}, {results}"
+
+
+def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
+    """Yield the services whose present replicas were killed three times in the last hour. Visitors notice that only if
+    there is no second replica."""
+    for name, service in status.services():
+        records = status.records.get(service.deployment)
+        views = records.views.get(service.name, ()) if records is not None else ()
+        kills = [
+            (at, view)
+            for view in views
+            for at in view.allocation.killed_at
+            if view.allocation.desired != "stopped" and now - KILLS_WITHIN_S < at <= now
+        ]
+        if len(kills) >= KILLS:
+            last = max(kills, key=lambda kill: kill[0])[1].status
+            ended = (last.exit or last.last_exit) if last is not None else None
+            yield Problem(
+                kind="restarts",
+                subject=name,
+                severity="error" if service.desired_replicas == 1 else "warning",
+                summary=f"{name} was killed or crashed at least {KILLS} times in an hour",
+                cause=ended.reason if ended is not None else "",
+                command=f"zlayer why {name}",
+                deployment=service.deployment,
+                services=(name,),
+            )
+
+
+def find_failing_dns(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the services with `dns: auto` whose records do not follow the nodes."""
+    for name, service in status.services():
+        if service.dns_problems:
+            yield Problem(
+                kind="dns",
+                subject=name,
+                summary=f"the DNS records of {name} are not written",
+                cause="; ".join(service.dns_problems),
+                command="zlayer dns ls",
+                deployment=service.deployment,
+                services=(name,),
+            )
