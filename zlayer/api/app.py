@@ -36,6 +36,7 @@ from zlayer.api.routes.join_tokens import TokenRoutes
 from zlayer.api.routes.notices import NoticeRoutes
 from zlayer.api.routes.own_node import NODE_ROUTES
 from zlayer.api.routes.plan import make_plan
+from zlayer.api.routes.problem_list import list_problems
 from zlayer.api.routes.proxy import PROXY_ROUTES
 from zlayer.api.routes.replicas import get_replicas
 from zlayer.api.routes.rollouts import ROLLOUT_ROUTES
@@ -81,6 +82,7 @@ ROUTES: tuple[Any, ...] = (
     *DATA_ROUTES,
     NoticeRoutes,
     *EVENT_ROUTES,
+    list_problems,
     *ACCESS_ROUTES,
     *SIGN_IN_ROUTES,
 )

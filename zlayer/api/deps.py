@@ -21,6 +21,7 @@ from zlayer.control import (
     Secrets,
 )
 from zlayer.control.certificates import Certificates
+from zlayer.control.problems.problems import Problems
 from zlayer.control.scheduler import NodeChanges
 from zlayer.data import Data
 from zlayer.link import Nodes
@@ -81,6 +82,7 @@ class ServerDeps(msgspec.Struct, frozen=True, kw_only=True):
     write_log: WriteLog
     data: Data
     notices: NoticeTargets
+    problems: Problems | None = None  # None: a program that was written for an earlier release
 
     cluster_nodes: ClusterNodes
     join_tokens: JoinTokens

@@ -1,4 +1,4 @@
-"""The public client: four operations on deployments. `api_client` has the requests."""
+"""The public client: operations on deployments, and the list of problems. `api_client` has the requests."""
 
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -16,6 +16,7 @@ from zlayer.errors import ConfigError, InvalidError
 
 if TYPE_CHECKING:  # the command line imports this package at each start, and most commands need no records
     from zlayer.model.api import DeploymentProgress
+    from zlayer.model.problems import ProblemList
 
 
 class ExecResult(NamedTuple):
@@ -107,6 +108,13 @@ class Client:
         from zlayer.model.api import DeploymentProgress
 
         return self._api.get(deployment_path(deployment, "/status"), DeploymentProgress)
+
+    def problems(self, *, since: float | None = None) -> "ProblemList":
+        """Return what `zlayer status` lists. `since`, in Unix seconds: also the problems that were solved after that
+        time. Raises ApiError with a server up to 0.3.0."""
+        from zlayer.model.problems import ProblemList
+
+        return self._api.get("/api/v1/problems", ProblemList, **({} if since is None else {"since": since}))
 
     def logs(self, target: str, *, lines: int = 100, follow: bool = False) -> Iterator[str]:
         """Yield the last lines that `DEPLOYMENT[/SERVICE[/REPLICA]]` printed, without their ends.

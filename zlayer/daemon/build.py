@@ -22,6 +22,7 @@ from zlayer.control.members import (
     follow_authority,
     select_store,
 )
+from zlayer.control.problems.problems import Problems
 from zlayer.control.scheduler import NodeChanges
 from zlayer.daemon.addresses import ranked
 from zlayer.daemon.cluster.clocks import ServerClocks
@@ -32,6 +33,7 @@ from zlayer.daemon.cluster.node_link import ClusterLink
 from zlayer.daemon.cluster.shared_settings import SharedSettingsWriter
 from zlayer.daemon.node import Node, Unsealing, build_node
 from zlayer.daemon.node_view import view_of
+from zlayer.daemon.problems import build_problems
 from zlayer.daemon.public_host import PublicHost
 from zlayer.daemon.replica_access import listening, read_logs, workplace_of
 from zlayer.daemon.restored_orders import OwnUpstream, RestoredOrders
@@ -88,6 +90,7 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
     nodes: Nodes
     data: Data
     notices: NoticeTargets
+    problems: Problems
     restored: RestoredOrders
     authority: MemberAuthority | None  # None for a single server
     member: MemberAddress | None  # None for a single server
@@ -154,6 +157,9 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         secrets=secrets,
         later_backups_mark=paths.later_backups if paths.later_backups.exists() else None,
     )
+    data = build_data(tables, admission, backups, data_parts)
+    notices = NoticeTargets(tables, cache, certificates.sealer, clock, record.name)
+    problems = build_problems(node, tables, cache, deployments, certificates, data, notices)
     return Server(
         node=node,
         store=store,
@@ -164,7 +170,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         admission=admission,
         decisions=decisions,
         diagnostics=Diagnostics(
-            tables, cache, deployments, decisions, certificates.list, ports, clock, config, Resolver().look_up
+            tables, cache, deployments, decisions, certificates.list, ports, clock, config, Resolver().look_up, problems
         ),
         deployments=deployments,
         jobs=JobRequests(tables, cache, clock, config),
@@ -177,8 +183,9 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         access=Access(tables, cache, certificates.sealer, WallClock(), shared_secret),
         writes=WriteLog(paths.writes, paths.sign_ins),
         nodes=nodes,
-        data=build_data(tables, admission, backups, data_parts),
-        notices=NoticeTargets(tables, cache, certificates.sealer, clock, record.name),
+        data=data,
+        notices=notices,
+        problems=problems,
         restored=restored,
         authority=follow_authority(store, tables, certificates.sealer, clock, config.store),
         clocks=ServerClocks(tables, cache, clock, record.id),
@@ -229,6 +236,7 @@ def deps_of(server: Server) -> ServerDeps:
         write_log=server.writes,
         data=server.data,
         notices=server.notices,
+        problems=server.problems,
         cluster_nodes=ClusterNodes(server.tables, server.cache, node.clock, node.config, container_range),
         join_tokens=server.enrolling.tokens,
         open_join_listener=server.enrolling.listener.wait_until_open,

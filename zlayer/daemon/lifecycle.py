@@ -25,7 +25,7 @@ from zlayer.control.dns_zones import AddressChecks
 from zlayer.control.members import finish_store_change, leave_replaced_store, update_address
 from zlayer.daemon.build import Server, build, deps_of, server_view
 from zlayer.daemon.cluster.editions import check_edition
-from zlayer.daemon.cluster.leader import LeaderOnlyCollector, lead
+from zlayer.daemon.cluster.leader import LeaderOnlyCollector, lead, notice_loop
 from zlayer.daemon.cluster.member_address import current_member_address
 from zlayer.daemon.cluster.membership import cluster_owned_settings, with_cluster_identity, with_cluster_settings
 from zlayer.daemon.cluster.shared_settings import write_cluster_records
@@ -36,6 +36,7 @@ from zlayer.daemon.installation.owner import write_installation
 from zlayer.daemon.installation.runtime_choice import with_chosen_runtime
 from zlayer.daemon.listeners import ApiListener, metrics_listener, on_setting_change
 from zlayer.daemon.node import close_node, run_node, setting_effects, start_node
+from zlayer.daemon.node_view import report_checks
 from zlayer.daemon.replica_access import here_of
 from zlayer.daemon.settings_reload import Effects, SettingsReloader, asked_by_signal, copy_config
 from zlayer.daemon.shutdown import Shutdown, notify_systemd
@@ -47,8 +48,9 @@ from zlayer.node.agent import find_unknown_volumes
 from zlayer.node.runtime import Phase
 from zlayer.observability import DeploymentsCollector, with_environment
 from zlayer.observability.notifications import NoticesCollector
+from zlayer.observability.notifications.collector import ProblemsCollector
 from zlayer.security.keys import read_enrolment
-from zlayer.store import FIRST_REVISION
+from zlayer.store import FIRST_REVISION, SqliteStore
 
 log = logging.getLogger(__name__)
 
@@ -143,12 +145,14 @@ async def run_server(server: Server, shutdown: Shutdown) -> None:
         await server.certificates.open()
         await server.data.state_backups.before_upgrade()
         await start_node(node)
+        report_checks(node, partial(server_view, server))
         for collector in (
             DeploymentsCollector(server.deployments),
             CertificatesCollector(server.certificates),
             DataBackupsCollector(server.data.schedule),
             StandbysCollector(server.data.standbys),
             VolumeCopiesCollector(server.data.volumes),
+            ProblemsCollector(server.problems),
         ):
             REGISTRY.register(LeaderOnlyCollector(collector, server.leader))
         REGISTRY.register(BackupsCollector(server.data.state_backups))
@@ -187,6 +191,8 @@ async def run_server(server: Server, shutdown: Shutdown) -> None:
                 "shared settings": server.sharing.turn,
                 **server.certificates.loops(),
             }
+            if isinstance(server.store, SqliteStore):
+                loops["notices"] = notice_loop(server, server.tables).turn
             if server.authority is not None:
                 loops["servers' authority"] = server.authority.turn
             if server.member is not None:

@@ -17,6 +17,7 @@ from zlayer.daemon.cluster.mesh import NodeMesh
 from zlayer.daemon.heap import tidy_memory
 from zlayer.daemon.log_export import LogExport
 from zlayer.daemon.public_host import PublicHost
+from zlayer.daemon.request_results import RequestResults
 from zlayer.daemon.settings_reload import Effects, SettingsReloader
 from zlayer.daemon.shutdown import Shutdown
 from zlayer.errors import ConfigError, ZlayerError
@@ -70,6 +71,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     log_export: LogExport
     reloading: SettingsReloader
     public_host: PublicHost
+    results: RequestResults
 
 
 def build_node(
@@ -108,7 +110,10 @@ def build_node(
 
     log_export = LogExport(config.traces, paths, record.name, clock)
 
+    results = RequestResults(dataplane, clock, config.notices)
+
     def note_orders(orders: NodeOrders) -> None:
+        results.assignments = orders.assignments
         log_export.assignments = orders.assignments
         mesh.note(orders)
         if orders.settings is not None:
@@ -157,6 +162,7 @@ def build_node(
         log_export=log_export,
         reloading=reloading,
         public_host=PublicHost(config),
+        results=results,
     )
 
 
@@ -235,6 +241,7 @@ def run_node(node: Node, group: asyncio.TaskGroup, shutdown: Shutdown) -> None:
         "ring": node.dataplane.watcher.turn,
         **node.log_export.loops(),
         "traffic history": lambda: record_history(node.dataplane, node.clock),
+        "results of requests": node.results.turn,
         "neighbours": node.mesh.follow,
         "mesh": node.mesh.repair,
         "mesh sizes": node.mesh.measure,

@@ -22,7 +22,7 @@ from zlayer.daemon.cluster.membership import Membership
 from zlayer.daemon.cluster.node_link import mesh_endpoints
 from zlayer.daemon.listeners import metrics_listener, on_setting_change
 from zlayer.daemon.node import Node, Unsealing, build_node, close_node, run_node, setting_effects, start_node
-from zlayer.daemon.node_view import view_of
+from zlayer.daemon.node_view import report_checks, view_of
 from zlayer.daemon.replica_access import read_logs, workplace_of
 from zlayer.daemon.settings_reload import SettingsReloader
 from zlayer.daemon.shutdown import Shutdown, notify_systemd
@@ -123,6 +123,7 @@ async def run_worker(worker: Worker, shutdown: Shutdown) -> None:
     listener = bind_unix(node.paths.socket)
     try:
         await start_node(node)
+        report_checks(node, partial(worker_view, worker))
         deps = NodeDeps(
             view=lambda: worker_view(worker),
             clock=node.clock,

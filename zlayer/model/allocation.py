@@ -111,6 +111,7 @@ class Allocation(msgspec.Struct, frozen=True, kw_only=True):
     waits_since: float = 0.0  # Unix seconds
     inherits_data: bool = False  # the replica takes over its predecessor's data in volumes that only the image declares
     is_too_large: bool = False  # the replica does not fit any known node, not even an empty one
+    killed_at: tuple[float, ...] = ()  # the last three times that it was killed, or crashed after it had started
 
     @property
     def name(self) -> str:

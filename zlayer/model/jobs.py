@@ -27,6 +27,7 @@ class JobRecord(msgspec.Struct, frozen=True, kw_only=True):
     is_enabled: bool = True  # False: the schedule starts no runs
     scheduled_at: float = 0.0  # Unix seconds: the last time of the schedule that was processed
     is_due: bool = False  # the run of the last deploy failed, and the same file was deployed again
+    schedule_since: float = 0.0  # when the schedule was written or enabled; 0: before 0.4.0
 
 
 class RunRecord(msgspec.Struct, frozen=True, kw_only=True):

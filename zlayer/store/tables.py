@@ -27,6 +27,7 @@ from zlayer.model.election import LeaderRecord
 from zlayer.model.jobs import JobRecord, RunRecord
 from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
 from zlayer.model.notices import DeliveryRecord, NoticeTarget, OpenProblem
+from zlayer.model.problems import ProblemRecord
 from zlayer.model.records import (
     AdmissionRecord,
     Decision,
@@ -150,6 +151,7 @@ class Tables:
         self.notice_targets = Records(store, "notices/targets", NoticeTarget)
         self.notice_problems = Records(store, "notices/open", OpenProblem)
         self.notice_deliveries = Records(store, "notices/deliveries", DeliveryRecord)
+        self.problems = Records(store, "problems", ProblemRecord)
         self.dns_hosts = Records(store, "dns/hosts", DnsHostRecord)
         self.dns_reports = Records(store, "dns/reports", AddressReport)
 
@@ -218,6 +220,7 @@ class Tables:
             self.notice_targets,
             self.notice_problems,
             self.notice_deliveries,
+            self.problems,
             self.dns_hosts,
             self.dns_reports,
         )

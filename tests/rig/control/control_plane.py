@@ -45,6 +45,7 @@ from zlayer.control import (
 from zlayer.control.certificates import Certificates
 from zlayer.control.dispatch import StoreUpstream
 from zlayer.control.members import SINGLE_SERVER
+from zlayer.control.problems.problems import Problems, ProblemSources
 from zlayer.control.scheduler import NodeChanges, Scheduler
 from zlayer.daemon.cluster.enrolment import EnrolmentService, container_range
 from zlayer.daemon.cluster.shared_settings import SharedSettingsWriter
@@ -317,6 +318,13 @@ class ControlPlane:
             sealer=self.certificates.sealer,
             secrets=self.secrets,
         )
+        data = build_data(self.tables, self.admission, self.backups, data_parts)
+        sources = ProblemSources(
+            certificates=self.certificates.list,
+            state_backup=data.state_backups.problem,
+            data=data.schedule.summary,
+            standbys=data.standbys.list,
+        )
         return ServerDeps(
             node=NodeDeps(
                 view=self.node_view,
@@ -341,7 +349,8 @@ class ControlPlane:
             pull_secrets=self.pull_secrets,
             access=self.access,
             write_log=self.writes,
-            data=build_data(self.tables, self.admission, self.backups, data_parts),
+            data=data,
+            problems=Problems(self.tables, self.cache, self.deployments, sources, self.clock),
             notices=NoticeTargets(self.tables, self.cache, self.certificates.sealer, WallClock(), NODE_NAME),
             cluster_nodes=ClusterNodes(self.tables, self.cache, self.clock, self.config, container_range),
             join_tokens=self.enrolling.tokens,

@@ -65,6 +65,8 @@ class CronController:
         tables, now = self._tables, self._clock.now()
         deployment, revision = record.value.spec.name, record.value.revision
         updated = msgspec.structs.replace(job.value, scheduled_at=check.scheduled_at)
+        if not job.value.scheduled_at:
+            updated = msgspec.structs.replace(updated, schedule_since=check.scheduled_at)
         guards: list[Compare] = [tables.deployments.compare(record), tables.jobs.compare(job)]
         writes: list[Operation] = []
         why = self._why_refused(deployment, service)

@@ -21,6 +21,7 @@ from zlayer.model.allocation import BY_THE_MACHINE, Allocation, AllocationStatus
 from zlayer.model.deployment import Service
 
 _MAX_DOUBLINGS = 16  # stays below any cap; higher powers of two would overflow the float
+_STARTED_S = 30.0  # an earlier exit is a failed start, for example because the database is not up yet
 
 
 class Restart(msgspec.Struct, frozen=True):
@@ -83,6 +84,9 @@ def next_attempt(
     updated = msgspec.structs.replace(
         allocation, attempt=allocation.attempt + 1, start_at=start_at, failures=failures + 1
     )
+    ended = status.exit
+    if ended is None or ended.oom_killed or (not by_machine and ran_s >= _STARTED_S and ended.code != 0):
+        updated = msgspec.structs.replace(updated, killed_at=(*allocation.killed_at[-2:], ended_at))
     return Restart(updated, why, delay_s)
 
 

@@ -18,11 +18,12 @@ from zlayer.daemon.addresses import advertised
 from zlayer.daemon.build import Server
 from zlayer.daemon.cluster.editions import raise_edition
 from zlayer.daemon.node import trace_resource
+from zlayer.data.backups.target_checks import TargetChecks
 from zlayer.model.election import LeaderRecord
 from zlayer.observability import DeployTraces, PostDeployTraces, TraceSender
-from zlayer.observability.notifications import NoticeLoop, Sources
+from zlayer.observability.notifications import NoticeLoop
 from zlayer.security.access import IssuerKeyFetcher
-from zlayer.store import Election, Store, Tables, WatchCache
+from zlayer.store import Election, SqliteStore, Store, Tables, WatchCache
 
 Turns: TypeAlias = Mapping[str, Callable[[], Awaitable[None]]]
 
@@ -61,23 +62,23 @@ async def run_deciding_loops(store: Store, cache: WatchCache, clock: Clock, conf
             group.create_task(supervise(name, turn, clock, config.loop), name=name)
 
 
+def notice_loop(server: Server, tables: Tables) -> NoticeLoop:
+    """Return the loop that sends messages. It runs on the leader; on a single server also without the lease."""
+    node = server.node
+    return NoticeLoop(
+        tables, server.cache, server.notices, server.problems, node.record.name, node.clock, node.config.notices
+    )
+
+
 def _other_loops(server: Server, store: Store) -> Turns:
     """Return the other loops that must run only once in a cluster."""
     node, tables = server.node, Tables(store)
     changed = server.cache.changed(tables.nodes, tables.edition)
-    sources = Sources(
-        server.deployments,
-        server.jobs,
-        server.certificates.list,
-        server.data.state_backups.problem,
-        server.data.standbys.list,
-    )
-    notices = NoticeLoop(
-        tables, server.cache, server.notices, sources, node.record.name, node.clock, node.config.notices
-    )
+    targets = TargetChecks(tables, server.cache, server.data.backups, node.clock, node.config.notices.target_check_s)
     turns: dict[str, Callable[[], Awaitable[None]]] = {
         **server.data.loops(store),
-        "notices": notices.turn,
+        **({} if isinstance(server.store, SqliteStore) else {"notices": notice_loop(server, tables).turn}),
+        "checks of backup targets": targets.turn,
         "issuer keys": IssuerKeyFetcher(tables, server.cache, WallClock()).turn,
         "introductions": partial(server.cluster_link.introduce, tables),
         "edition": partial(raise_edition, tables, server.cache, changed, node.clock),

@@ -22,7 +22,7 @@ from zlayer.data.backups.data_core import (
 from zlayer.data.backups.data_places import DataPlaces, Place
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.databases.passwords import ReadValues, restore_passwords
-from zlayer.errors import ConflictError, DataBackupError, NotFoundError, ZlayerError
+from zlayer.errors import ConflictError, DataBackupError, NotFoundError, StoreError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import (
     CleanRepository,
@@ -44,6 +44,7 @@ from zlayer.model.storage.data import (
     Repository,
     RepositoryRecord,
     SaveRequest,
+    TargetRecord,
 )
 from zlayer.store import Found, Tables, WatchCache, replica_views, service_key
 
@@ -111,7 +112,7 @@ class DataBackups:
                 log.warning("backups not listed", extra={"target": view.name, "why": str(exc)})
                 errors.append(exc)
                 continue
-            if not listed and (absence := await self._find_absence(view.name)) is not None:
+            if not listed and (absence := await self.find_absence(view.name)) is not None:
                 absent.append(absence)
             for backup in listed:
                 key = (*service_key(deployment, backup.service), backup.id)
@@ -123,7 +124,7 @@ class DataBackups:
             raise errors[0]
         return count, (*errors, *absent)
 
-    async def _find_absence(self, target: str) -> ZlayerError | None:
+    async def find_absence(self, target: str) -> ZlayerError | None:
         """Return an error if a target lacks the repository that it got when it was added. A folder that is not mounted
         would otherwise look like a target without backups."""
         _, repository = await self.targets.open(target, CLUSTER_REPOSITORY)
@@ -147,14 +148,16 @@ class DataBackups:
         return await asyncio.shield(task)
 
     async def make(self, deployment: str, service: str, target: str = "", *, is_scheduled: bool = True) -> DataBackup:
-        """Like `create`, but a cancellation stops the backup. A failure counts only if `is_scheduled`: a user who asked
-        for the backup sees it."""
+        """Like `create`, but a cancellation stops the backup. A failure counts for the schedule only if
+        `is_scheduled`."""
         started_at, (first, *others) = self._clock.now(), self._targets_of(deployment, service)
         try:
             backup = await self._make_in_turn(deployment, service, target or first)
         except ZlayerError as exc:
             if is_scheduled:
                 await self._note_result(deployment, service, started_at, exc.summary)
+            elif isinstance(exc, DataBackupError):
+                await self._note_asked(target or first, deployment, service, exc.summary)
             if isinstance(exc, DataBackupError) and others and not target:
                 other = f"to use another target: zlayer backup create {deployment}/{service} --to {others[0]}"
                 exc.fix = f"{exc.fix}; {other}" if exc.fix else other
@@ -201,6 +204,7 @@ class DataBackups:
         except ZlayerError as exc:
             log.error("data not backed up", extra={"service": f"{deployment}/{service}", "why": str(exc)})
             raise
+        await self._note_asked(backup.target, deployment, service, "")
         log.info("data backed up", extra={"service": f"{deployment}/{service}", "backup": backup.id})
         return backup
 
@@ -296,6 +300,21 @@ class DataBackups:
         now = self._clock.now()
         key = service_key(deployment, service)
         await self._change_plan(key, lambda plan: note_result(plan, started_at, problem, now))
+
+    async def _note_asked(self, target: str, deployment: str, service: str, problem: str) -> None:
+        """Store why a backup that a user asked for failed. Empty `problem`: a backup is good, which ends that."""
+        name = "/".join(service_key(deployment, service))
+
+        def change(record: TargetRecord) -> TargetRecord | None:
+            failed = {key: value for key, value in record.failed_backups.items() if key != name}
+            if problem:
+                failed[name] = (self._clock.now(), problem)
+            return msgspec.structs.replace(record, failed_backups=failed) if failed != record.failed_backups else None
+
+        try:
+            await self._cache.update(self._tables, self._tables.data_targets, (target,), change)
+        except StoreError as exc:  # the caller needs the result of the backup
+            log.warning("result of a backup not stored", extra={"service": name, "why": str(exc)})
 
     async def note_proof(self, backup: DataBackup, proof: Proof) -> DataBackup:
         """Store the result of a restore as a test, and return the backup with it."""

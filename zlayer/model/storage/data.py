@@ -52,6 +52,9 @@ class TargetRecord(msgspec.Struct, frozen=True, kw_only=True):
     added_at: float  # Unix seconds
     changed_at: float = 0.0
     has_all: bool = False  # also gets the data of services whose deployment file does not mention backups
+    problem: str = ""  # why it could not be read at the last check
+    # by DEPLOYMENT/SERVICE: when a backup that a user asked for failed, and why, until a later one is good
+    failed_backups: dict[str, tuple[float, str]] = {}
 
 
 class RepositoryRecord(msgspec.Struct, frozen=True, kw_only=True):

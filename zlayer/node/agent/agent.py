@@ -493,6 +493,11 @@ class Agent:
         return self._routing.applied
 
     @property
+    def stats(self) -> StatsReporter:
+        """The source of the node's regular reports."""
+        return self._stats
+
+    @property
     def routing_problem(self) -> str:
         """Why the newest routing is not applied; empty when it is."""
         return self._routing.problem

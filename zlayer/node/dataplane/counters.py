@@ -32,6 +32,7 @@ PROTOCOLS = {
 }
 _TIMEOUTS = f"failures{layout.REASON_BACKEND_TIMEOUT}"
 _TIMEOUTS_END = layout.COUNTERS_UPSTREAM_FIELDS.index(_TIMEOUTS) + 1
+_RESULTS_END = layout.COUNTERS_ENDPOINT_FIELDS.index(_TIMEOUTS) + 1
 _HELD_END = layout.COUNTERS_ENDPOINT_FIELDS.index("held_open") + 1
 _CACHE_END = layout.COUNTERS_ENDPOINT_FIELDS.index("latency0")
 _BUCKETS = {  # of each histogram: the names of its fields
@@ -205,6 +206,15 @@ class Counters:
         offset = self._head["endpoints_offset"] + slot * self._head["endpoint_stride"]
         fields = self._sum(layout.COUNTERS_ENDPOINT_FIELDS[:_HELD_END], offset, key)
         return fields["held"], fields["held_open"]
+
+    def results(self, slot: int) -> tuple[int, int, int]:
+        """Return how many requests of the endpoint in this slot got a status below 500, got a 5xx other than for the
+        proxy's timeout, and got no complete answer so far."""
+        key = self._words(self._head["endpoint_keys_offset"] + slot * 8, 1)[0]
+        offset = self._head["endpoints_offset"] + slot * self._head["endpoint_stride"]
+        fields = self._sum(layout.COUNTERS_ENDPOINT_FIELDS[:_RESULTS_END], offset, key)
+        answered, timeouts = sum(fields[f"status{index}"] for index in range(1, 5)), fields[_TIMEOUTS]
+        return answered, fields["status5"] - timeouts, fields["status0"] + timeouts + fields["open"] % 2**64
 
     def cache(self, slot: int) -> tuple[int, dict[str, int]]:
         """Return the stored bytes of the endpoint in this slot, and its requests by what the cache did."""

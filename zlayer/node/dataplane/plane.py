@@ -17,7 +17,7 @@ from zlayer.base.clock import Clock, round_to_second
 from zlayer.config import ProxyLimits
 from zlayer.errors import DataPlaneError, ZlayerError
 from zlayer.model.edge.names import Names
-from zlayer.model.edge.routing import Backend, LeftOut, Routing, RoutingApplied
+from zlayer.model.edge.routing import Backend, LeftOut, Listener, Routing, RoutingApplied
 from zlayer.model.edge.traffic import FirstRequest, Traffic
 from zlayer.model.ids import AllocationId
 from zlayer.model.security.certificates import NodeCertificates
@@ -294,6 +294,21 @@ class DataPlane:
     def counters(self) -> Counters | None:
         """Return the counters in shared memory; None before the connection."""
         return self._counters
+
+    @property
+    def listeners(self) -> tuple[Listener, ...]:
+        """Return the listeners of the desired routing."""
+        return self._delivery.routing.listeners if self._delivery.routing is not None else ()
+
+    @property
+    def public_ports(self) -> Mapping[tuple[str, int], set[str]]:
+        """Return, by protocol and port, the services that other machines reach there, as DEPLOYMENT/SERVICE."""
+        ports: dict[tuple[str, int], set[str]] = {}
+        for listener in self.listeners:
+            if not listener.internal and not listener.address.startswith(("127.", "::1")):
+                port = ("udp" if listener.kind == "udp" else "tcp", listener.port)
+                ports.setdefault(port, set()).update(f"{route.deployment}/{route.service}" for route in listener.routes)
+        return ports
 
     @property
     def endpoint_slots(self) -> Mapping[tuple[str, str, str], int]:

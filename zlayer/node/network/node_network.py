@@ -5,11 +5,12 @@ container's network. All kernel calls run in one thread.
 """
 
 import contextlib
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from zlayer.base.clock import Clock
 from zlayer.base.files import remove_with_temporaries
+from zlayer.base.firewall_ports import ClosedPorts, Port
 from zlayer.base.host_routes import HostRoute, find_conflicts
 from zlayer.base.paths import Paths
 from zlayer.config import NetworkConfig
@@ -73,6 +74,10 @@ class NodeNetwork:
     def firewall_problem(self) -> str:
         """Return which firewall chains drop packets of containers, and the command that opens them; empty: none."""
         return self._firewalls.problem
+
+    def find_closed_ports(self, ports: Iterable[Port]) -> tuple[ClosedPorts, ...]:
+        """Return the chains of other firewalls that drop all visitors of some of these ports."""
+        return self._firewalls.find_closed_ports(ports)
 
     @property
     def route_problem(self) -> str:

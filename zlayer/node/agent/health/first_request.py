@@ -225,6 +225,11 @@ async def _ask(request: Request, endpoint: Endpoint, patience_s: float) -> Respo
         await cancel_and_wait(*tasks)
 
 
+async def is_answered(request: Request, timeout_s: float) -> bool:
+    """Return whether a replica answers the request in time, with any status."""
+    return not isinstance(await _send(request, timeout_s, is_upgrade=False), str)
+
+
 async def _send(request: Request, timeout_s: float, *, is_upgrade: bool) -> Response | str:
     """Send the request on a new connection. Return the answer, or why there is none."""
     try:

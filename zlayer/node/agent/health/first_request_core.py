@@ -13,7 +13,7 @@ import msgspec
 
 from zlayer.model.allocation import Answer
 from zlayer.model.deployment import Endpoint, Health, Service, TcpCheck
-from zlayer.model.edge.routing import BackendProtocol
+from zlayer.model.edge.routing import Backend, BackendProtocol, Route
 
 # A program in front of the app, such as nginx, or the app itself answers with these while the app starts
 STARTING_STATUSES = (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
@@ -85,6 +85,21 @@ def make_request(service: str, endpoint: Endpoint, address: str) -> Request:
         proxy_header=_PROXY_HEADERS[version],
         is_tls=endpoint.upstream == "tls",
         server_name=endpoint.upstream_tls.server_name or "",
+    )
+
+
+def request_for_route(route: Route, backend: Backend) -> Request:
+    """Return the request for the route's path to one of its backends, which may run on another node."""
+    host = next(iter(route.hosts), "*").replace("*.", "www.").replace("*", "localhost")
+    protocol = backend.dialect or route
+    return Request(
+        address=backend.address4 or backend.address6,
+        port=backend.port,
+        target=quote("/" if route.strip_prefix else route.path, safe="/%"),
+        headers={"Host": host, "User-Agent": "zlayer-health", "Accept": "*/*", "X-Forwarded-Proto": "https"},
+        proxy_header=_PROXY_HEADERS[protocol.proxy_out],
+        is_tls=protocol.upstream == "tls",
+        server_name=protocol.upstream_tls.server_name,
     )
 
 
