@@ -53,6 +53,9 @@ class TargetRecord(msgspec.Struct, frozen=True, kw_only=True):
     changed_at: float = 0.0
     has_all: bool = False  # also gets the data of services whose deployment file does not mention backups
     has_images: bool | None = None  # gets uploaded images; None: no, but added by an earlier release and never asked
+    problem: str = ""  # why it could not be read at the last check
+    # by DEPLOYMENT/SERVICE: when a backup that a user asked for failed, and why, until a later one is good
+    failed_backups: dict[str, tuple[float, str]] = {}
 
 
 class RepositoryRecord(msgspec.Struct, frozen=True, kw_only=True):
