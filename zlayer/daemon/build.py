@@ -1,6 +1,7 @@
 """Creates all parts of a server: a node, the cluster's state, and the controllers. Does no I/O except finding out which
 store is used."""
 
+import contextlib
 import logging
 import os
 from functools import partial
@@ -22,6 +23,7 @@ from zlayer.control.members import (
     follow_authority,
     select_store,
 )
+from zlayer.control.problems.problems import Problems
 from zlayer.control.scheduler import NodeChanges
 from zlayer.daemon.addresses import ranked
 from zlayer.daemon.cluster.clocks import ServerClocks
@@ -32,6 +34,7 @@ from zlayer.daemon.cluster.node_link import ClusterLink
 from zlayer.daemon.cluster.shared_settings import SharedSettingsWriter
 from zlayer.daemon.node import Node, Unsealing, build_node
 from zlayer.daemon.node_view import view_of
+from zlayer.daemon.problems import build_problems
 from zlayer.daemon.public_host import PublicHost
 from zlayer.daemon.replica_access import listening, read_logs, workplace_of
 from zlayer.daemon.restored_orders import OwnUpstream, RestoredOrders
@@ -42,8 +45,10 @@ from zlayer.data import (
     DataParts,
     NodeImages,
     build_data,
+    complete_image_use,
+    describe_lacking,
 )
-from zlayer.errors import ConfigError, ConflictError
+from zlayer.errors import ConfigError, ConflictError, StoreUnavailableError
 from zlayer.link import Nodes
 from zlayer.model.api import NodeView
 from zlayer.model.cluster_api import ClusterView
@@ -53,6 +58,7 @@ from zlayer.model.election import LeaderRecord
 from zlayer.model.ids import AllocationId
 from zlayer.model.image import ServerImage
 from zlayer.model.node import NodeRecord
+from zlayer.node.agent import TargetImages
 from zlayer.node.images import Credential, PullSecrets, check_secret
 from zlayer.node.network import Resolver
 from zlayer.observability.notifications import NoticeTargets
@@ -88,6 +94,7 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
     nodes: Nodes
     data: Data
     notices: NoticeTargets
+    problems: Problems
     restored: RestoredOrders
     authority: MemberAuthority | None  # None for a single server
     member: MemberAddress | None  # None for a single server
@@ -138,6 +145,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
     nodes = Nodes(record.id, workplace_of(node).do, partial(read_logs, node), cluster_link.relay)
     ports = partial(listening, nodes)
     admission = Admission(store, tables, cache, clock, config)
+    node.agent.image_collector.complete_use = partial(complete_image_use, admission, deployments.images)
 
     async def find_credential(secret: str, image: str) -> Credential:
         return pull_secrets.open(check_secret(secret, await pull_secrets.find(secret), image))
@@ -153,7 +161,11 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         sealer=certificates.sealer,
         secrets=secrets,
         later_backups_mark=paths.later_backups if paths.later_backups.exists() else None,
+        target_images=TargetImages(node.images, paths),
     )
+    data = build_data(tables, admission, backups, data_parts)
+    notices = NoticeTargets(tables, cache, certificates.sealer, clock, record.name)
+    problems = build_problems(node, tables, cache, deployments, certificates, data, notices)
     return Server(
         node=node,
         store=store,
@@ -164,7 +176,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         admission=admission,
         decisions=decisions,
         diagnostics=Diagnostics(
-            tables, cache, deployments, decisions, certificates.list, ports, clock, config, Resolver().look_up
+            tables, cache, deployments, decisions, certificates.list, ports, clock, config, Resolver().look_up, problems
         ),
         deployments=deployments,
         jobs=JobRequests(tables, cache, clock, config),
@@ -177,8 +189,9 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         access=Access(tables, cache, certificates.sealer, WallClock(), shared_secret),
         writes=WriteLog(paths.writes, paths.sign_ins),
         nodes=nodes,
-        data=build_data(tables, admission, backups, data_parts),
-        notices=NoticeTargets(tables, cache, certificates.sealer, clock, record.name),
+        data=data,
+        notices=notices,
+        problems=problems,
         restored=restored,
         authority=follow_authority(store, tables, certificates.sealer, clock, config.store),
         clocks=ServerClocks(tables, cache, clock, record.id),
@@ -229,6 +242,7 @@ def deps_of(server: Server) -> ServerDeps:
         write_log=server.writes,
         data=server.data,
         notices=server.notices,
+        problems=server.problems,
         cluster_nodes=ClusterNodes(server.tables, server.cache, node.clock, node.config, container_range),
         join_tokens=server.enrolling.tokens,
         open_join_listener=server.enrolling.listener.wait_until_open,
@@ -265,6 +279,9 @@ async def _servers(server: Server) -> ClusterView:
     name = nodes[leader.value.holder,].value.name if leader is not None and (leader.value.holder,) in nodes else ""
     servers = tuple(msgspec.structs.replace(one, decides=bool(name) and one.name == name) for one in view.servers)
     message = "; ".join(filter(None, (view.message, server.clocks.problem)))
+    with contextlib.suppress(StoreUnavailableError):  # then no server may fail anyway
+        if server.data.uploads is not None:
+            view = msgspec.structs.replace(view, missing_images=describe_lacking(server.data.uploads.find_lacking()))
     return msgspec.structs.replace(view, servers=servers, edition=edition, message=message, **authority_fields)
 
 

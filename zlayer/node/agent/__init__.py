@@ -4,15 +4,16 @@ status."""
 from zlayer.node.agent.agent import Agent
 from zlayer.node.agent.data.node_data import NodeData, fetch_state
 from zlayer.node.agent.data.node_upgrades import NodeUpgrades
+from zlayer.node.agent.data.target_images import TargetImages
 from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.events import NodeEvents
-from zlayer.node.agent.image_collector import ImageUse
 from zlayer.node.agent.machine_meter import read_memory
 from zlayer.node.agent.node_room import NodeRoom
 from zlayer.node.agent.replica.state import KEPT_LOGS, StateFolder
 from zlayer.node.agent.volumes.node_volumes import NodeVolumes
 from zlayer.node.agent.volumes.volume_copies import VolumeCopies
 from zlayer.node.agent.volumes.volume_mounts import find_unknown_volumes
+from zlayer.node.images import ImageUse
 
 __all__ = [
     "KEPT_LOGS",
@@ -25,6 +26,7 @@ __all__ = [
     "NodeVolumes",
     "Proxy",
     "StateFolder",
+    "TargetImages",
     "VolumeCopies",
     "fetch_state",
     "find_unknown_volumes",

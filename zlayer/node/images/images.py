@@ -19,11 +19,11 @@ from zlayer.errors import (
 from zlayer.model.deployment import PullPolicy
 from zlayer.model.image import ImageConfig, ServerImage, StoredImage, UploadedImage
 from zlayer.model.platform import Platform, this_platform
-from zlayer.node.images.architectures import read_architectures, read_config
+from zlayer.node.images.architectures import read_architectures, read_config, read_platform_digest
 from zlayer.node.images.documents import Descriptor
 from zlayer.node.images.layouts import StoredSource
 from zlayer.node.images.limited_uploads import LimitedUploads
-from zlayer.node.images.maintenance.garbage_collection import Collected, GarbageCollector
+from zlayer.node.images.maintenance.garbage_collection import NOTHING, Collected, GarbageCollector
 from zlayer.node.images.maintenance.maintenance import Maintenance
 from zlayer.node.images.peers.peers import Peers
 from zlayer.node.images.provider import ImageProvider
@@ -49,6 +49,7 @@ from zlayer.node.images.storage.leases import ImageLeases, UploadLeases
 from zlayer.node.images.storage.process_lock import ProcessLock
 from zlayer.node.images.storage.reader import ImageReader
 from zlayer.node.images.storage.references import ReferenceIndex, ReferenceRecord, parse_key, reference_key
+from zlayer.node.images.uploaded_images import UploadedImages
 from zlayer.spec import Reference, parse_reference
 from zlayer.spec.reference import BUILT_REGISTRY
 
@@ -103,6 +104,7 @@ class Images:
         # Key: the purpose of the pull, the reference, and everything else that distinguishes two pulls.
         self._pulls: SharedTasks[tuple[object, ...], ReferenceRecord] = SharedTasks()
         self._process_lock = ProcessLock(paths.content)
+        self.on_change: Callable[[], None] = lambda: None  # called when an image was uploaded or removed
         self._opening = asyncio.Lock()
         self._peers = Peers(self._content, self._references, self._transport, limits)
         self._sources = SourceSelector(
@@ -140,6 +142,7 @@ class Images:
             is_server=find_on_server is None,
             find_on_other_servers=find_on_other_servers,
         )
+        self.uploaded = UploadedImages(self._puller, self._sources, self._peers, self._garbage_collector, limits)
         self._limited_uploads = LimitedUploads(
             self._content, self._layers, self._references, self._reader, clock, limits
         )
@@ -215,6 +218,11 @@ class Images:
         read = partial(read_config, platform=this_platform(), limits=self._limits)
         return await self._inspect(reference, digest, credential, read)
 
+    async def platform_digest(self, reference: str, digest: str, credential: Credential | None = None) -> str:
+        """Return the digest of the image's manifest for this node, without pulling it. Raises ImageError, OSError."""
+        read = partial(read_platform_digest, platform=self._puller.platform)
+        return await self._inspect(reference, digest, credential, read)
+
     async def _inspect(
         self, reference: str, digest: str, credential: Credential | None, read: Callable[[Source, str], Awaitable[T]]
     ) -> T:
@@ -268,9 +276,9 @@ class Images:
         """Check a credential at its registry, and store it on this node. Raises ImageError, OSError."""
         await self._registries.login(registry, credential)
 
-    async def tags(self, repository: str) -> list[str]:
+    async def tags(self, repository: str, credential: Credential | None = None) -> list[str]:
         """Return the tags of `registry/repository`. Raises ReferenceInvalidError, ImageError."""
-        return await self._registries.tags(repository)
+        return await self._registries.tags(repository, credential)
 
     async def repositories(self, registry: str) -> list[str]:
         """Return the repositories of a registry, if it lists them. Raises ImageError."""
@@ -406,6 +414,7 @@ class Images:
             check_layer=check_layer,
             is_sent=True,
             sent_at=self._clock.now(),
+            awaits_deploy=True,
         )
         stored, _ = await self._pulls.run(("sent", key, digest, deployments), pull)
         documents = await in_thread(partial(self._reader.documents, stored))
@@ -416,6 +425,7 @@ class Images:
             )
         manifest = documents[2]
         self.uploads.end(digest, stored.digest, manifest.config.digest, *(layer.digest for layer in manifest.layers))
+        self.on_change()
         return image
 
     async def list(self) -> list[ReferenceRecord]:
@@ -433,13 +443,15 @@ class Images:
         """Remove the reference. Return False if it was not stored. Its layers stay until `collect_garbage`."""
         _, key = parse_key(reference)
         await self.open()
-        return await in_thread(partial(self._references.remove, key))
+        was_stored = await in_thread(partial(self._references.remove, key))
+        self.on_change()
+        return was_stored
 
     async def remove_built(self, deployment: str) -> None:
         """Remove the references of all images that were built for a deployment, whose name is in lower case."""
         for record in await self.list():
             if parse_key(record.reference)[0].deployment == deployment:
-                await in_thread(partial(self._references.remove, record.reference))
+                await self.remove(record.reference)
 
     async def collect_garbage(self, in_use: Collection[str]) -> Collected:
         """Remove all content that no stored reference, no running pull and no container needs.
@@ -451,7 +463,7 @@ class Images:
         self.uploads.expire()
         async with self._puller.holds.lock:
             if self._puller.holds.imports:
-                return Collected(blobs=0, layers=0, freed_bytes=0)
+                return NOTHING
             # read before the references, so that a pull that ends now is in at least one of the two
             held = self._puller.holds.snapshot()
             collected, trash = await in_thread(partial(self._garbage_collector.collect, frozenset(in_use), held))
