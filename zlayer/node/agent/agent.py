@@ -15,6 +15,7 @@ import msgspec
 from zlayer.base.aio import Wakeup, supervise
 from zlayer.base.clock import Clock, round_to_second
 from zlayer.base.paths import Paths
+from zlayer.base.spare_space import SpareSpace
 from zlayer.config import Config
 from zlayer.errors import HostError, SealError, ZlayerError
 from zlayer.model.allocation import Allocation, AllocationStatus, Assignment, Phase
@@ -33,10 +34,11 @@ from zlayer.model.storage.volumes import IMAGE_VOLUMES, VolumeKey
 from zlayer.node.agent.container.secret_values import secret_values
 from zlayer.node.agent.container.service_secrets import ServiceSecrets
 from zlayer.node.agent.data_plane import Proxy
+from zlayer.node.agent.disk_survey import DiskSurvey
 from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.fence import Fence
 from zlayer.node.agent.health.first_request import recall_answers
-from zlayer.node.agent.image_collector import ImageCollector, ImageUse
+from zlayer.node.agent.image_collector import ImageCollector
 from zlayer.node.agent.machine_meter import MachineMeter
 from zlayer.node.agent.network.dns import NodeDns
 from zlayer.node.agent.network.endpoint_logins import EndpointLogins
@@ -51,7 +53,7 @@ from zlayer.node.agent.replica.state import ReplicaState, StateFolder
 from zlayer.node.agent.reports import StatsReporter, StatusReporter
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.agent.volumes.node_volumes import volume_folder
-from zlayer.node.images import Credential, Images
+from zlayer.node.images import Credential, Images, ImageUse
 from zlayer.node.network import NodeNetwork
 from zlayer.node.runtime import Runtime, Usage
 
@@ -151,7 +153,7 @@ class Agent:
             runtime=runtime,
             images=images,
             network=network,
-            states=StateFolder(paths.agent / "allocations", paths.logs),
+            states=StateFolder(paths.agent / "allocations", paths.logs, SpareSpace(paths.data)),
             events=events,
             workload_env=workload_env,
             secrets=ServiceSecrets(upstream, unseal_secret, unseal_credential, paths.run),
@@ -170,7 +172,10 @@ class Agent:
         self._cleaned_for: frozenset[tuple[str, str]] | None = None
         self._services_changed = Wakeup()
         self._statuses = StatusReporter(upstream, clock, config.loop)
-        self._images = ImageCollector(images, paths.data, self.image_use, events, clock, config.images)
+        self.image_collector = ImageCollector(images, self.image_use, events, clock, config.images)
+        self._survey = DiskSurvey(
+            paths, self._services.states, lambda: [one.state for one in self._replicas.values()], self.machine, clock
+        )
 
     async def run(self) -> None:
         """Adopt the containers that run, then follow the orders."""
@@ -220,7 +225,8 @@ class Agent:
             ("runtime", self._services.runtime.watch),
             ("events", self._services.events.turn),
             ("sleepers", self._wake_missed_replicas),
-            ("images", self._images.turn),
+            ("images", self.image_collector.turn),
+            ("disk", self._survey.turn),
             ("fence", self._maintain_fence),
             ("names", self._routing.follow_names),
             ("connections", self._routing.connections.turn),
@@ -370,6 +376,8 @@ class Agent:
     def _apply_orders(self, orders: NodeOrders) -> None:
         self._note_orders(orders)
         self._routing.set_orders(orders)
+        if orders.images != self._needed_images:
+            self.image_collector.note_rollout()
         self._needed_images = orders.images
         listed = {assignment.allocation.id: assignment for assignment in orders.assignments}
         self._stats.draining = frozenset(
@@ -491,6 +499,11 @@ class Agent:
     def applied(self) -> RoutingApplied | None:
         """The routing that the data plane serves; None before the first one."""
         return self._routing.applied
+
+    @property
+    def stats(self) -> StatsReporter:
+        """The source of the node's regular reports."""
+        return self._stats
 
     @property
     def routing_problem(self) -> str:
