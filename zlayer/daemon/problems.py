@@ -1,10 +1,12 @@
 """Connects the list of problems to the parts of a server that know the facts."""
 
+from functools import partial
+
 from zlayer.control import Deployments
 from zlayer.control.certificates import Certificates
 from zlayer.control.problems.problems import Problems, ProblemSources
 from zlayer.daemon.node import Node
-from zlayer.data import Data
+from zlayer.data import Data, find_image_problems
 from zlayer.observability.notifications import NoticeTargets
 from zlayer.store import Tables, WatchCache
 
@@ -26,6 +28,6 @@ def build_problems(
         standbys=data.standbys.list,
         unsent=notices.problem,
         own_report=node.agent.stats.read_findings,
-        finders=(),
+        finders=[partial(find_image_problems, tables, cache, data.uploads, node.clock)] if data.uploads else (),
     )
     return Problems(tables, cache, deployments, sources, node.clock)

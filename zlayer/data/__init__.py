@@ -11,6 +11,7 @@ from zlayer.data.collector import BackupsCollector, DataBackupsCollector, Standb
 from zlayer.data.databases.major_upgrades import MajorUpgrades
 from zlayer.data.databases.major_upgrades_core import describe_upgrade
 from zlayer.data.databases.upgrade_switches import Author
+from zlayer.data.images.image_problems import find_image_problems
 from zlayer.data.images.image_problems_core import describe_lacking
 from zlayer.data.images.server_use import complete_image_use
 from zlayer.data.node_calls import NodeImages
@@ -56,6 +57,7 @@ __all__ = [
     "describe_lacking",
     "describe_upgrade",
     "find_data_problems",
+    "find_image_problems",
     "finish_restore",
     "is_opened_by",
     "open_backup",

@@ -41,6 +41,9 @@ KINDS: Mapping[str, Kind] = {
     "disk": Kind("the disk of {} has enough space again", has_good=True),
     "backup": Kind("backups of {} are good again", "backup_after_s", has_good=True),
     "target": Kind("the backup target {} can be read again", has_good=True),
+    "images": Kind("{} has all uploaded images"),
+    "lost-image": Kind("{} no longer lacks its image"),
+    "target-images": Kind("the backup target {} needs no attention any more", "backup_after_s", is_repeated=False),
     "no-backup": Kind("the data of {} needs no attention any more", "backup_after_s", is_repeated=False),
 }
 
