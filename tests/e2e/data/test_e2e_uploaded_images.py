@@ -20,6 +20,14 @@ BASE_BYTES = 4 << 20
 BASE = layer(BUSYBOX, build.Entry("lib", os.urandom(BASE_BYTES)))
 COMMAND = ["/bin/busybox", "httpd", "-f", "-p", "8080", "-h", "/www"]
 QUICK = "import zlayer.data.backups.state_uploads as uploads\nuploads.SETTLE_S = 0.3\n"
+EARLIER_TARGETS = """
+import zlayer.data.backups.repositories as targets, zlayer.node.agent.machine_meter as meter
+records, record = [], targets.TargetRecord
+def first_without_choice(**fields):
+    records.append(record(**fields if records else {**fields, "has_images": None}))
+    return records[-1]
+targets.TargetRecord = first_without_choice
+"""
 
 
 def push(node: Instance, version: str) -> str:
@@ -124,3 +132,17 @@ def test_an_undo_to_a_revision_without_its_image_is_refused_until_it_is_pushed_a
     push(node, "v1")
     node.zlayer("rollout", "undo", "shop", "--to", "1")
     assert node.get()[1] == b"v1"
+
+
+@pytest.mark.long
+def test_status_names_a_needed_reboot_and_the_command_for_a_target_of_an_earlier_release(instance: Instance) -> None:
+    node, mark = instance, instance.base / "reboot-required"
+    node.preparation = f"{EARLIER_TARGETS}\nmeter.REBOOT_MARK = meter.Path({str(mark)!r})"
+    node.start()
+    node.zlayer("backup", "target", "add", "offsite", str(node.base / "offsite"))
+    ship(node, "v1")
+    mark.touch()
+    node.wait(lambda: "needs a reboot" in node.zlayer("status").stdout, "the notice")
+    assert "zlayer backup target add offsite --images" in node.zlayer("status").stdout
+    node.zlayer("backup", "target", "add", "offsite", "--images")
+    assert "--images" not in node.zlayer("status").stdout

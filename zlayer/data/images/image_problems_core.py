@@ -2,15 +2,16 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+from zlayer.control.problems.kinds_core import Problem
 from zlayer.data.images.updates_core import list_pulled
 from zlayer.data.images.uploads_core import Need, Needs, find_lost, stored_images
 from zlayer.model.deployment import Deployment
 from zlayer.model.image import RevisionImage, UpdatesRecord, UploadsRecord
 from zlayer.model.name_lists import first_names
 from zlayer.model.node import NodeRecord, NodeStats
-from zlayer.model.problems import ProblemView
 from zlayer.model.storage.data import TargetRecord
 from zlayer.spec import parse_reference
+from zlayer.spec.reference import BUILT_REGISTRY
 
 COPY_S = 600.0  # a server gets this long to copy an image, after a deploy and after its start
 
@@ -24,37 +25,34 @@ def describe_lacking(lacking: Mapping[str, Sequence[Need]]) -> str:
 
 def find_server_problems(
     lacking: Mapping[str, Sequence[Need]], servers: Iterable[NodeRecord], now: float
-) -> Iterator[ProblemView]:
+) -> Iterator[Problem]:
     """Yield a warning for each server that has not copied uploaded images in time. `lacking`: by server."""
     for server in servers:
         late = [need for need in lacking.get(server.name, ()) if now >= max(need.since, server.started_at) + COPY_S]
         if late:
-            yield ProblemView(
+            yield Problem(
                 kind="images",
                 subject=server.name,
-                severity="warning",
                 summary=describe_lacking({server.name: late}),
                 cause="its disk may be full, it may not reach the other servers, or its zlayer is older",
                 command=f"zlayer node describe {server.name}",
-                services=_services(late),
                 since=max(min(need.since for need in late), server.started_at) + COPY_S,
             )
 
 
 def find_lost_images(
     needs: Needs, servers: Iterable[NodeRecord], records: Mapping[str, UploadsRecord], now: float
-) -> Iterator[ProblemView]:
+) -> Iterator[Problem]:
     """Yield a warning for each uploaded image of a current revision that no server has."""
     for image in sorted(find_lost(needs, servers, records)):
         need = needs[image]
         if need.is_current and now >= need.since + COPY_S:
-            yield ProblemView(
-                kind="images",
+            yield Problem(
+                kind="lost-image",
                 subject=need.service,
-                severity="warning",
                 summary=f"no server has the uploaded image of {need.service}, so a new replica cannot start",
                 cause=f"{image.name} was removed, or the state was restored without it",
-                command="zlayer ship",
+                command="zlayer ship" if image.name.startswith(f"{BUILT_REGISTRY}/") else f"zlayer push {image.name}",
                 deployment=need.service.partition("/")[0],
                 services=(need.service,),
             )
@@ -62,22 +60,21 @@ def find_lost_images(
 
 def find_target_problems(
     targets: Mapping[str, TargetRecord], needs: Needs, records: Iterable[UploadsRecord]
-) -> Iterator[ProblemView]:
+) -> Iterator[Problem]:
     """Yield a warning for each target of an earlier release, until the operator decides whether it gets images."""
     services = _services(needs[image] for image in stored_images(records) if image in needs)
     for name, target in sorted(targets.items()):
         if target.has_images is None and services:
-            yield ProblemView(
+            yield Problem(
                 kind="target-images",
                 subject=name,
-                severity="warning",
                 summary=f"the backup target {name} lacks the uploaded images of {first_names(services)}",
                 cause="it was added by an earlier release; --no-images declines them",
                 command=f"zlayer backup target add {name} --images",
             )
 
 
-def find_update_notices(specs: Iterable[Deployment], record: UpdatesRecord) -> Iterator[ProblemView]:
+def find_update_notices(specs: Iterable[Deployment], record: UpdatesRecord) -> Iterator[Problem]:
     """Yield one notice for each service whose image has a newer one."""
     updates = {update.image: update for update in record.images if update.is_moved or update.newer_tags}
     for service, image in list_pulled(specs, ()) if updates else ():
@@ -88,7 +85,7 @@ def find_update_notices(specs: Iterable[Deployment], record: UpdatesRecord) -> I
             summary = f"{service} has a newer {image.name}" + (f"; also {tags}" if update.newer_tags else "")
         else:
             summary = f"{service} runs {parse_reference(image.name).wanted}; {tags}"
-        yield ProblemView(
+        yield Problem(
             kind="update",
             subject=service,
             severity="notice",
@@ -100,11 +97,11 @@ def find_update_notices(specs: Iterable[Deployment], record: UpdatesRecord) -> I
         )
 
 
-def find_reboot_notices(nodes: Sequence[NodeStats]) -> Iterator[ProblemView]:
+def find_reboot_notices(nodes: Sequence[NodeStats]) -> Iterator[Problem]:
     """Yield a notice for each node whose machine waits for a reboot."""
     for node in nodes:
         if node.machine is not None and node.machine.reboot_needed_since:
-            yield ProblemView(
+            yield Problem(
                 kind="reboot",
                 subject=node.shown,
                 severity="notice",

@@ -1,6 +1,6 @@
 """Copies of uploaded images, which no registry may have: from other servers, and to and from an OCI layout."""
 
-import asyncio
+import contextlib
 import os
 from collections.abc import Iterable, Sequence
 from functools import partial
@@ -12,7 +12,7 @@ from zlayer.base.files import make_folder
 from zlayer.config import ImageLimits
 from zlayer.errors import ImageError, ImageNotFoundError
 from zlayer.model.image import RevisionImage, ServerImage, Upload
-from zlayer.node.images.documents import INDEXES, REF_NAME, Descriptor, Index, Manifest, media_type_of, parse_document
+from zlayer.node.images.documents import INDEXES, REF_NAME, Index, Manifest, media_type_of, parse_document
 from zlayer.node.images.layouts import INDEX_FILE, StoredSource
 from zlayer.node.images.maintenance.garbage_collection import GarbageCollector
 from zlayer.node.images.peers.peers import Peers
@@ -126,16 +126,12 @@ class UploadedImages:
         resolved, name = await source.resolve(), upload.image.name
         index = parse_document(resolved.body, name, media_type=resolved.media_type)
         for entry in index.manifests if isinstance(index, Index) else ():
-            try:
+            with contextlib.suppress(ImageNotFoundError):  # an upload may have only some of the images of its index
                 manifest = None if entry.media_type in INDEXES else parse_document(await source.manifest(entry), name)
-            except ImageNotFoundError:  # an upload may have only some of the images that its index lists
-                continue
-            blobs: Sequence[Descriptor] = ()
-            if isinstance(manifest, Manifest):
-                blobs = (entry, manifest.config, *manifest.layers)
-            await self._puller.holds.take(blob.digest for blob in blobs)
-            held += (blob.digest for blob in blobs)
-            await asyncio.gather(*(self._puller.fetch(source, blob) for blob in blobs))
+                for blob in (entry, manifest.config, *manifest.layers) if isinstance(manifest, Manifest) else ():
+                    await self._puller.holds.take([blob.digest])
+                    held.append(blob.digest)
+                    await self._puller.fetch(source, blob)
 
 
 def _keys_of(name: str, digest: str) -> tuple[str, ...]:

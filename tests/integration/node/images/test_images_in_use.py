@@ -12,7 +12,7 @@ import pytest
 from rig.node.agent_rig import FakeUpstream
 from rig.node.image_rig import FakeRegistry, build, fake_registry, file, image, image_store, layer, some_files, using
 
-from zlayer.base.clock import ManualClock
+from zlayer.base.clock import ManualClock, SteadyClock
 from zlayer.base.paths import Paths
 from zlayer.config import ImageLimits
 from zlayer.model.ids import NodeId
@@ -118,9 +118,9 @@ async def test_an_image_is_protected_from_the_moment_its_holder_gets_it(paths: P
 
 
 @contextmanager
-def small_disk(folder: Path, size_mib: int) -> Iterator[None]:
+def small_disk(folder: Path, size_mib: int, inodes: int = 100_000) -> Iterator[None]:
     folder.mkdir(parents=True)
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "small", folder], check=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size_mib}m,nr_inodes={inodes}", "small", folder], check=True)
     try:
         yield
     finally:
@@ -166,6 +166,37 @@ async def test_a_full_disk_evicts_pulled_images_but_no_fresh_upload(paths: Paths
             await ImageCollector(images, lambda: use, events, clock, limits).turn()
             left = [record.reference.rpartition("/")[2] for record in await images.list()]
             assert left == ["mine:v1"]  # one image is more than a tenth of this disk
+
+
+async def test_uploads_of_older_revisions_make_room_the_oldest_first(paths: Paths) -> None:
+    with small_disk(paths.data, 40):
+        async with image_store(paths) as images:
+            digests: list[str] = []
+            for number in range(4):  # about 4 MiB each
+                async with fake_registry() as source:
+                    digests += source.add(image(layer(*some_files(number, 2, 1 << 20)))).values()
+                    await send(images, source, digests[-1], f"mine:v{number}")
+                await images.maintenance.prune(using(*digests))
+            use = ImageUse({}, is_known=True, needed={digests[0]: "shop/bills"}, restorable=frozenset(digests))
+            clock = ManualClock()
+            events = NodeEvents(NodeId("n"), FakeUpstream(), clock)
+            collector = ImageCollector(images, lambda: use, events, clock, ImageLimits())
+            for need_mib, left in ((20, "0123"), (24, "023"), (99, "0")):
+                await collector.make_room(need_mib << 20)
+                assert "".join(record.reference[-1] for record in await images.list()) == left
+
+
+async def test_a_rollout_trims_the_cache_to_a_tenth_of_the_inodes(paths: Paths) -> None:
+    made = [image(layer(*some_files(number, 60, 10)), tag=f"t{number}") for number in range(4)]
+    with small_disk(paths.data, 40, inodes=1700):
+        async with fake_registry(*made) as registry, image_store(paths) as images:
+            for number in range(4):
+                await images.ensure(registry.reference(f"t{number}"))
+            events = NodeEvents(NodeId("n"), FakeUpstream(), SteadyClock())
+            collector = ImageCollector(images, using, events, SteadyClock(), ImageLimits())
+            collector.note_rollout()
+            await collector.turn()
+            assert [record.reference[-2:] for record in await images.list()] == ["t2", "t3"]
 
 
 async def test_a_full_disk_evicts_no_needed_image_and_none_before_the_first_orders(paths: Paths) -> None:

@@ -24,7 +24,7 @@ from rig.node.image_rig import (
 
 from zlayer.base.paths import Paths
 from zlayer.model.deployment import PullPolicy
-from zlayer.model.image import ServerImage
+from zlayer.model.image import RevisionImage, ServerImage, Upload
 from zlayer.model.platform import Platform, this_platform
 from zlayer.node.images.documents import OCI_INDEX
 
@@ -109,6 +109,15 @@ async def test_an_upload_for_two_platforms_runs_on_nodes_of_both(nodes: list[Pat
         async with image_store(nodes[1], platform=Platform("arm64", "linux"), find_on_server=find_on_server) as worker:
             found = await worker.ensure(name, digest=build.digest_of(index))
             assert read_stack(found.layers, "name") == b"arm"
+
+        upload = Upload(image=RevisionImage(name, build.digest_of(index)), resolved=build.digest_of(index))
+        async with image_store(nodes[2], platform=Platform("amd64", "linux")) as second:
+            second.set_servers([address])
+            await second.open()
+            await second.uploaded.fetch(upload)
+            await second.collect_garbage([])
+            await second.uploaded.write_layout([upload], nodes[2].content / "copy")
+        assert read_blobs(nodes[2].content / "copy").keys() == read_blobs(nodes[0].content).keys()
 
 
 async def test_the_processors_of_an_image_are_known_without_a_pull(paths: Paths, tmp_path: Path) -> None:

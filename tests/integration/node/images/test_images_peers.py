@@ -26,7 +26,7 @@ from rig.node.image_rig import (
 from zlayer.base.paths import Paths
 from zlayer.errors import ConfigError, ImageError, PullDeniedError
 from zlayer.model.deployment import PullPolicy
-from zlayer.model.image import ServerImage
+from zlayer.model.image import RevisionImage, ServerImage, Upload
 from zlayer.node.images import Credential, Images
 from zlayer.node.images.registry import transport
 
@@ -163,6 +163,22 @@ async def test_an_image_uploaded_to_one_server_is_available_on_servers_and_worke
         assert await first.find_for_node(name, "if_not_present", places[0]) == ServerImage(digest=new, peer=places[0])
         with pytest.raises(ImageError):
             await worker.ensure(name, "never")
+
+
+@pytest.mark.parametrize("is_newer", [True, False])
+async def test_a_servers_copy_takes_the_name_only_from_an_older_upload(
+    nodes: list[Paths], tmp_path: Path, is_newer: bool
+) -> None:
+    name = "registry.test/my-app:latest"
+    async with image_store(nodes[0]) as first, image_store(nodes[1]) as second:
+        second.set_servers(["127.0.0.1:1", f"127.0.0.1:{await first.serve_peers('127.0.0.1:0')}"])
+        own, other = await upload(second, name, tmp_path / "own"), await upload(first, name, tmp_path / "other")
+        sent_at = (await second.list())[0].sent_at + (1 if is_newer else -1)
+        copied = Upload(image=RevisionImage(name, other), resolved=other, sent_at=sent_at, has_name=True)
+        await second.uploaded.fetch(copied)
+        second.set_servers([])
+        assert (await second.ensure(name, "never")).digest == (other if is_newer else own)
+        assert [(await second.ensure(name, "never", digest=one)).digest for one in (own, other)] == [own, other]
 
 
 async def test_copies_of_a_servers_images_are_evicted_from_a_full_disk(nodes: list[Paths], tmp_path: Path) -> None:
