@@ -96,6 +96,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
             "copies of volumes": StandbyCopies(*state, volumes, parts.nodes).turn,
             "backups": self.state_backups.turn,
             "backups of data": self.schedule.turn,
+            "backups of removed services": self.schedule.leftovers.turn,
             "restores of data": self.restores.watch,
             "upgrades of data": self.upgrades.watch,
             "copies of backups": self.state_uploads.turn,

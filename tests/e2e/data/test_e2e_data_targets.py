@@ -57,6 +57,20 @@ def contents(instance: Instance) -> list[str]:
     return [(instance.data / "volumes/lab/files" / replica / "data").read_text() for replica in "12"]
 
 
+def test_the_backups_of_a_removed_deployment_are_shown_and_can_be_removed(node: Instance, tmp_path: Path) -> None:
+    node.deploy(files())
+    node.zlayer("backup", "target", "add", "near", str(tmp_path / "target"))
+    node.zlayer("backup", "create", "lab/echo")
+    assert "is deployed" in node.zlayer("backup", "rm", "lab/echo", "--yes", check=False).stderr
+    node.zlayer("down", "lab", "--yes")
+    assert "still have backups: lab/echo" in node.zlayer("backup", "ls").stderr
+    assert node.zlayer("backup", "rm", "lab/echo", check=False).returncode == 2
+    snapshots = tmp_path / "target" / "lab" / "snapshots"
+    assert list(snapshots.iterdir())
+    node.zlayer("backup", "rm", "lab/echo", "--yes")
+    assert (list(snapshots.iterdir()), node.zlayer("backup", "ls").stderr) == ([], "")
+
+
 def test_a_new_target_announces_the_backups_that_it_starts(node: Instance) -> None:
     node.deploy(deployment("lab", echo=service(volumes=[{"name": "files", "target": "/files"}], backup={})))
     assert "are backed up now" in node.zlayer("backup", "target", "add", "disk", str(node.base / "disk")).stdout

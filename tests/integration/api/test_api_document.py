@@ -165,6 +165,7 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "DELETE /api/v1/backup-targets/{name}",
         "GET /api/v1/deployments/{deployment}/services/{service}/backups",
         "POST /api/v1/deployments/{deployment}/services/{service}/backups",
+        "DELETE /api/v1/deployments/{deployment}/services/{service}/backups",
         "POST /api/v1/deployments/{deployment}/services/{service}/backups/verify",
         "POST /api/v1/deployments/{deployment}/services/{service}/restore",
         "POST /api/v1/deployments/{deployment}/services/{service}/restore/undo",

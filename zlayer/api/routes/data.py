@@ -96,6 +96,15 @@ async def create_data_backup(
     return await deps.data.backups.create(deployment, service, data.target)
 
 
+@delete(f"{SERVICE}/backups", status_code=200, tags=["Backups"], responses=problems(404, 409), opt={"role": "admin"})
+async def remove_data_backups(
+    deployment: FromPath[str], service: FromPath[str], deps: Deps, request: Caller
+) -> dict[str, int]:
+    """Remove all backups of a service that is no longer deployed, at all targets."""
+    log_write(request, "remove-data-backups", deployment, service=service)
+    return {"removed": await deps.data.schedule.leftovers.remove_all(deployment, service)}
+
+
 @post(
     "/api/v1/data-backups/{name:str}/refresh",
     status_code=200,
@@ -255,6 +264,7 @@ DATA_ROUTES: tuple[Any, ...] = (
     remove_target,
     list_data_backups,
     create_data_backup,
+    remove_data_backups,
     refresh_data_backups,
     verify_data_backup,
     restore_data,

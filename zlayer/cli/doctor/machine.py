@@ -240,7 +240,7 @@ def _connection_table() -> Finding:
         count, limit = (int((CONNTRACK / f"nf_conntrack_{part}").read_text()) for part in ("count", "max"))
     except (OSError, ValueError):
         return Finding(name, True, "not in use")
-    fix = f"sysctl -w net.netfilter.nf_conntrack_max={2 * limit}, and add that to /etc/sysctl.conf"
+    fix = f"sysctl -w net.netfilter.nf_conntrack_max={2 * limit}, and add that to a file in /etc/sysctl.d"
     return _finding(name, not limit or count < FULL_CONNTRACK * limit, f"{count} of {limit} entries", fix)
 
 

@@ -21,15 +21,25 @@ from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.families import see_also
 from zlayer.cli.node.unit import Unit
-from zlayer.cli.output import Rows, format_age, format_local_time, names_of, output_option, print_response
+from zlayer.cli.output import (
+    Rows,
+    format_age,
+    format_local_time,
+    names_of,
+    output_option,
+    print_response,
+    read_response,
+)
 from zlayer.cli.settings.installed import installed_config
 from zlayer.cli.storage.backup_target import read_credentials, target
 from zlayer.cli.storage.data_backup import create_data_backup, list_data_backups, verify_data_backup
 from zlayer.cli.storage.download import save_download
+from zlayer.client.api_client import ApiError, service_path
 from zlayer.config import Config
 from zlayer.errors import HostError, NotFoundError, SealError, ZlayerError
 from zlayer.model.api import NodeView
 from zlayer.model.storage.backups import BackupKey, BackupKeyRequest, BackupView
+from zlayer.model.storage.data_summary import DataSummary
 
 if TYPE_CHECKING:
     from zlayer.security.keys import SealingKey
@@ -111,7 +121,32 @@ def list_backups(service: str | None, output: str) -> None:
     if service is not None:
         list_data_backups(service, output)
         return
-    print_response(connect().raw("GET", PATH), output, list[BackupView], _table, names_of)
+    client = connect()
+    print_response(client.raw("GET", PATH), output, list[BackupView], _table, names_of)
+    with contextlib.suppress(ApiError):  # an earlier release lacks the route
+        if leftovers := client.get("/api/v1/data-backups", DataSummary).leftovers:
+            click.echo(f"removed services that still have backups: {', '.join(leftovers)}", err=True)
+
+
+@backup.command("rm")
+@click.argument("service", metavar="DEPLOYMENT/SERVICE")
+@click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask.")
+def remove_backups(service: str, yes: bool) -> None:
+    """Remove all backups of a service that is no longer deployed.
+
+    Without this command, they stay for a year, and the newest one for ever.
+
+    \b
+    Example:
+      zlayer backup rm old-shop/db
+    """
+    if not _SERVICE.fullmatch(service):
+        raise click.UsageError(f"{service!r} is not DEPLOYMENT/SERVICE; `zlayer backup ls` names removed services")
+    deployment, name = service.split("/")
+    client, path = connect(), service_path(deployment, name, "/backups")
+    confirm(f"Remove all backups of {service}, at all targets? That cannot be undone.", yes=yes)
+    removed = read_response(client.raw("DELETE", path, timeout_s=None), dict[str, int])["removed"]
+    click.echo(f"{service}: {removed} backups removed")
 
 
 @backup.command(epilog=see_also("backup key"))

@@ -44,6 +44,7 @@ KINDS: Mapping[str, Kind] = {
     "images": Kind("{} has all uploaded images"),
     "lost-image": Kind("{} no longer lacks its image"),
     "target-images": Kind("the backup target {} needs no attention any more", "backup_after_s", is_repeated=False),
+    "key": Kind("the key {} needs no attention any more", is_repeated=False),
     "no-backup": Kind("the data of {} needs no attention any more", "backup_after_s", is_repeated=False),
 }
 

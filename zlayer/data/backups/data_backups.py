@@ -34,7 +34,7 @@ from zlayer.link.work import (
     SaveData,
 )
 from zlayer.model.allocation import Allocation, AllocationStatus
-from zlayer.model.ids import AllocationId
+from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.records import Decision
 from zlayer.model.storage.data import (
     CLUSTER_REPOSITORY,
@@ -351,11 +351,17 @@ class DataBackups:
         for target in {backup.target for backup in backups}:
             there = [backup for backup in backups if backup.target == target]
             _, repository = await self.targets.open(target, there[0].deployment)
-            node = self.places.find(there[0].deployment, there[0].service)[0].node
+            node = self._node_for_removal(there[0])
             snapshots = [part.snapshot for backup in there for part in (*backup.parts, *backup.files)]
             snapshots += [backup.content for backup in there]
             await self._nodes.ask(node, CleanRepository(repository=repository, snapshots=tuple(snapshots)))
             await self._cache.write(self._tables, (), [records.op_delete(keys[backup.id]) for backup in there])
+
+    def _node_for_removal(self, backup: DataBackup) -> NodeId:
+        """Return the node that has the service's data, or had it before the service was removed."""
+        if self.places.find_service(backup.deployment, backup.service) is not None:
+            return self.places.find(backup.deployment, backup.service)[0].node
+        return backup.node if (backup.node,) in self._cache.snapshot(self._tables.nodes) else self._nodes.own
 
     async def restore_passwords(self, deployment: str, service: str, read_values: ReadValues) -> Sequence[str]:
         """Give a database with older data its present passwords. Return the secrets that it still refuses."""

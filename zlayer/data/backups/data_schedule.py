@@ -23,6 +23,7 @@ from zlayer.data.backups.data_core import (
     unprotected_services,
 )
 from zlayer.data.backups.data_restores import DataRestores
+from zlayer.data.backups.leftover_backups import LeftoverBackups, find_leftovers
 from zlayer.data.backups.state_uploads import KEY as STATE_KEY
 from zlayer.errors import ZlayerError
 from zlayer.model.deployment import BackupPolicy, Deployment
@@ -50,6 +51,7 @@ class DataSchedule:
         self._backups = backups
         self._restores = restores
         self._clock = clock
+        self.leftovers = LeftoverBackups(tables, cache, backups, clock)
         self._changed = cache.changed(tables.deployments, tables.scale, tables.data_targets, tables.data_plans)
         self._next_test: dict[ServiceKey, float] = {}  # monotonic; after a test that ended without a result
 
@@ -97,6 +99,7 @@ class DataSchedule:
             if not (record.value.deleting or has_default)
             for service in unprotected_services(record.value.spec)
         ]
+        tables = self._tables.deployments, self._tables.data_backups
         bad = {(problem.deployment, problem.service) for problem in problems}
         services = {key: plan for key, plan in plans.items() if key != STATE_KEY}
         good = {key: plan for key, plan in services.items() if plan.good_at > 0 and key not in bad}
@@ -109,8 +112,12 @@ class DataSchedule:
             problems=problems,
             message=next((plan.problem for plan in services.values() if plan.problem), ""),
             unprotected=tuple(sorted(unprotected)),
+            leftovers=self._cache.memoize("leftover backups", tables, self._name_leftovers),
             has_backups=bool(self._cache.snapshot(self._tables.data_backups)),
         )
+
+    def _name_leftovers(self, _: object) -> tuple[str, ...]:
+        return tuple(sorted("/".join(key) for key in find_leftovers(self._tables, self._cache)))
 
     def plans(self) -> Mapping[ServiceKey, DataPlan]:
         """Return the plans by deployment and service. Raises StoreUnavailableError."""

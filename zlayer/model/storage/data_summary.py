@@ -26,3 +26,4 @@ class DataSummary(msgspec.Struct, frozen=True, kw_only=True):
     unprotected: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE with a volume and without `backup`
     proven: int | None = None  # good ones whose service was healthy on a restored backup; None: an older server
     has_backups: bool = False  # of any service, also without a schedule; their targets have the cluster's state
+    leftovers: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE of services that are not deployed, and still have backups
