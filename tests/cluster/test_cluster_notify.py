@@ -28,7 +28,13 @@ def test_a_lost_node_with_many_services_is_two_messages() -> None:
             data = [{"name": "data", "target": "/data"}]  # keeps the services on their node
             names = [f"s{number}" for number in range(SERVICES)]
             server.deploy(
-                deployment("shop", **{name: service(endpoints=[], health={}, volumes=data) for name in names})
+                deployment(
+                    "shop",
+                    **{
+                        name: service(endpoints=[], health={}, volumes=data, backup={"schedule": "never"})
+                        for name in names
+                    },
+                )
             )
             server.zlayer("notify", "add", "hook", f"http://127.0.0.1:{PORT}/")
             worker.kill_server()

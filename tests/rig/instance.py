@@ -234,12 +234,13 @@ class Instance:
             cwd=ROOT,
         )
 
-    def simulate_reboot(self) -> None:
-        """Leave what a power cut leaves: no processes, links, namespaces and mounts, and a different boot id."""
+    def simulate_reboot(self, *, keeps: Path | None = None) -> None:
+        """Leave what a power cut leaves: no processes, links, namespaces and mounts, and a different boot id. `keeps`:
+        a mount that stays."""
         assert self.server is None
         self._kill_all(lambda: {*self.space.processes(), *self.container_pids()} - self._registry_pids())
         script = (
-            f"grep -o '[^ ]*{self.tag}[^ ]*' /proc/self/mountinfo | grep ^/ | sort -r |"
+            f"grep -o '[^ ]*{self.tag}[^ ]*' /proc/self/mountinfo | grep ^/ | grep -vx '{keeps}' | sort -r |"
             " xargs -r -n1 umount -l 2>/dev/null;"
             "ip -o link | grep -o 'zlv[0-9a-f]*' | sort -u | xargs -r -n1 ip link del;"
             "nft flush ruleset; ip route flush table local proto 99; true"

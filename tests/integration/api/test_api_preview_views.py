@@ -45,7 +45,7 @@ async def test_status_has_a_row_for_a_preview_and_counts_those_that_sleep(tmp_pa
         assert row[:5] == [NAME, "ready", "cart", COMMIT, "6d"], overview
         assert row[5].startswith("http://cart.preview.example.net")
         assert "1 preview of shop asleep: zlayer status shop" in overview.out
-        assert "no problems" in overview.out.lower()
+        assert "✖" not in overview.out
         rows = [line.split()[1:7] for line in (await api.zlayer("status", "shop")).out.splitlines()[-3:]]
         assert rows == [
             ["shop-staging", "1", "ready", "-", COMMIT, "-"],

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from rig.waiting import DEADLINE_S
 
-from zlayer.base.aio import Wakeup, supervise
+from zlayer.base.aio import Wakeup, cancel_and_wait, failing_loops, supervise
 from zlayer.base.clock import ManualClock, SteadyClock, round_to_second
 from zlayer.base.files import remove_with_temporaries, write_atomically
 from zlayer.base.paths import Paths
@@ -80,6 +80,28 @@ async def test_a_failed_turn_is_repeated_after_a_pause() -> None:
         await task
     assert turns[1] - turns[0] >= 1.0
     assert turns[2] - turns[1] >= 2.0
+
+
+async def test_a_loop_is_reported_while_it_has_failed_for_five_minutes() -> None:
+    clock, is_broken = ManualClock(), True
+
+    async def turn() -> None:
+        if is_broken:
+            raise ValueError("broken")
+        await asyncio.Event().wait()
+
+    async def failing_after(seconds: int) -> dict[str, str]:
+        for _ in range(seconds):
+            await asyncio.sleep(0)
+            clock.advance(1.0)
+        return failing_loops(300.0)
+
+    task = asyncio.create_task(supervise("test", turn, clock, LoopLimits()))
+    assert await failing_after(290) == {}
+    assert await failing_after(60) == {"test": "ValueError: broken"}
+    is_broken = False
+    assert await failing_after(60) == {}
+    await cancel_and_wait(task)
 
 
 async def test_rare_failures_do_not_increase_the_pause() -> None:

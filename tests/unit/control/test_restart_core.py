@@ -39,6 +39,23 @@ def test_the_first_restart_of_a_replica_that_has_run_is_at_once() -> None:
     assert (due.allocation.attempt, due.allocation.start_at, due.allocation.failures, due.delay_s) == (2, 0.0, 1, 0.0)
 
 
+@pytest.mark.parametrize(
+    ("ended", "started_at", "is_counted"),
+    [
+        (ExitRecord(code=137, oom_killed=True, at=100.0), 99.0, True),
+        (ExitRecord(code=1, at=100.0), 10.0, True),
+        (ExitRecord(code=1, at=100.0), 95.0, False),  # its database may not be up yet
+        (ExitRecord(code=0, at=100.0), 10.0, False),  # a worker that exits after some jobs
+        (ExitRecord(at=100.0, cause="gone"), 10.0, False),
+    ],
+)
+def test_the_last_three_kills_are_remembered(ended: ExitRecord, started_at: float, is_counted: bool) -> None:
+    before = msgspec.structs.replace(ALLOCATION, killed_at=(1.0, 2.0, 3.0))
+    due = after(before, msgspec.structs.replace(EXITED, exit=ended, started_at=started_at))
+    assert due is not None
+    assert due.allocation.killed_at == ((2.0, 3.0, 100.0) if is_counted else before.killed_at)
+
+
 def test_the_second_restart_waits() -> None:
     due = after(msgspec.structs.replace(ALLOCATION, failures=1))
     assert due is not None

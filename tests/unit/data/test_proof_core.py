@@ -2,6 +2,7 @@
 
 import msgspec
 import pytest
+from zlayer.observability.notifications.problems_core import ClusterStatus, find_problems
 
 from zlayer.config import SpecLimits
 from zlayer.data.backups.copies_core import started_deployment
@@ -11,7 +12,6 @@ from zlayer.model.allocation import AllocationStatus
 from zlayer.model.exits import ExitRecord
 from zlayer.model.storage.data import NOT_TESTED, DataBackup, Proof
 from zlayer.model.storage.host_folders import data_folders, folder_key, folder_path
-from zlayer.observability.notifications.problems_core import ClusterStatus, find_problems
 from zlayer.spec import parse
 
 SPEC = """

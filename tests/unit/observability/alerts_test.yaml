@@ -19,6 +19,31 @@ tests:
               description: Its containers and proxy may still run, but nothing is repaired, scaled or deployed there.
               action: "on that machine: zlayer doctor, journalctl -u zlayer -n 50"
 
+  - name: an error that lasts, one that does not, and a warning
+    interval: 1m
+    input_series:
+      - {series: 'zlayer_problem{kind="requests", subject="shop/web", severity="error"}', values: '1x20'}
+      - {series: 'zlayer_problem{kind="service", subject="shop/api", severity="error"}', values: '1 stale'}
+      - {series: 'zlayer_problem{kind="disk", subject="one", severity="warning"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ZlayerProblem
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: requests, subject: shop/web}
+            exp_annotations:
+              summary: "zlayer lists an error: requests shop/web"
+              description: Visitors get no answer, a job does not run, a volume cannot be written, or a deploy has failed.
+              action: zlayer status
+      - {eval_time: 14m, alertname: ZlayerWarning}
+      - eval_time: 16m
+        alertname: ZlayerWarning
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: disk, subject: one}
+            exp_annotations:
+              summary: "zlayer lists a warning: disk one"
+              description: It causes no outage yet.
+              action: zlayer status
+
   - name: services without replicas, with too few, asleep, and whole
     interval: 1m
     input_series:

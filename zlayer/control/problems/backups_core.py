@@ -74,6 +74,7 @@ def find_lost_targets(status: ClusterStatus, _now: float) -> Iterator[Finding]:
                 summary=f"the backups at the target {name} cannot be read",
                 cause=record.problem,
                 command="mount or repair the target; zlayer backup target ls shows its address",
+                services=tuple(sorted(status.stored_at.get(name, ()))),
             )
 
 

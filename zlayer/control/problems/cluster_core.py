@@ -28,6 +28,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     data_problems: Sequence[DataProblem] = ()
     unprotected: Sequence[str] = ()  # services with data whose file does not mention backups
     targets: Mapping[str, TargetRecord] = {}  # of backups, by name
+    stored_at: Mapping[str, Set[str]] = {}  # by a target that cannot be read: the services with backups there
     copies: Mapping[str, CopyRecord] = {}  # of volumes on other nodes, by DEPLOYMENT/NAME[/REPLICA]
     standbys: Sequence[StandbyView] = ()
     has_receiver: bool = True  # there is an address for messages

@@ -41,7 +41,8 @@ KINDS: Mapping[str, Kind] = {
     "disk": Kind("the disk of {} has enough space again", has_good=True),
     "backup": Kind("backups of {} are good again", "backup_after_s", has_good=True),
     "target": Kind("the backup target {} can be read again", has_good=True),
-    "no-backup": Kind("the data of {} needs no attention any more", "backup_after_s", is_repeated=False),
+    "messages": Kind("messages can be sent again"),
+    "no-backup": Kind("{} is no longer without a backup", "backup_after_s", is_repeated=False),
 }
 
 

@@ -94,6 +94,7 @@ class Problems:
             if own.node in outages and outages[own.node].state != "behind":
                 del outages[own.node]
         data, receivers = sources.data(), cache.snapshot(tables.notice_targets, partial=True).values()
+        targets = {name: record.value for (name,), record in cache.snapshot(tables.data_targets).items()}
         return ClusterStatus(
             deployments=[progress for _, progress in observed],
             records={progress.deployment.name: records for records, progress in observed},
@@ -106,12 +107,17 @@ class Problems:
             data_plans={"/".join(key): record.value for key, record in cache.snapshot(tables.data_plans).items()},
             data_problems=data.problems,
             unprotected=data.unprotected,
-            targets={name: record.value for (name,), record in cache.snapshot(tables.data_targets).items()},
+            targets=targets,
+            stored_at={name: self._services_at(name) for name, target in targets.items() if target.problem},
             copies={volume_name(key): record.value for key, record in cache.snapshot(tables.volume_copies).items()},
             standbys=sources.standbys(),
             has_receiver=any(record.value.channel != "heartbeat" for record in receivers),
             unsent=sources.unsent(),
         )
+
+    def _services_at(self, target: str) -> frozenset[str]:
+        backups = (record.value for record in self._cache.snapshot(self._tables.data_backups).values())
+        return frozenset(f"{backup.deployment}/{backup.service}" for backup in backups if backup.target == target)
 
     def _find_served(self, _: object) -> frozenset[str]:
         revisions = (record.value for record in self._cache.snapshot(self._tables.revisions).values())

@@ -10,6 +10,7 @@ from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Change, Finding, Good, Problem, Undecided, problem_id
 from zlayer.model.api import DeploymentDetails, ServiceDetails
 from zlayer.model.edge.results import FailingEndpoint
+from zlayer.model.storage.data import WITHOUT_DATA
 
 CHANGE_S = 120.0  # how long a deploy, a wake-up or a restore may leave a service without a ready replica
 KILLS = 3
@@ -30,7 +31,7 @@ def find_failed_deploys(status: ClusterStatus, _now: float) -> Iterator[Finding]
             yield Change(
                 subject=name, summary=summary, cause=details.message, deployment=name, since=details.updated_at
             )
-        elif is_back or details.status == "failed":
+        elif is_back or details.status in ("failed", "rolled-back"):
             revision = details.rolled_back_from or details.revision
             yield Problem(
                 kind="deploy",
@@ -53,9 +54,11 @@ def find_unready_services(status: ClusterStatus, now: float) -> Iterator[Finding
     }
     for progress in status.deployments:
         for service in progress.services:
+            name = f"{service.deployment}/{service.name}"
             if service.replicas or service.is_asleep:
-                subject = f"{service.deployment}/{service.name}"
-                yield from (Good(kind, subject) for kind in ("service", "replicas", "requests", "restarts"))
+                yield from (Good(kind, name) for kind in ("service", "replicas", "requests", "restarts"))
+            elif is_down(service):  # its lesser problems are hidden, not solved
+                yield from (Undecided(kind, name) for kind in ("replicas", "requests", "restarts"))
             if service.status != "deleting":
                 yield from _judge_service(status, progress.deployment, service, lost, now)
 
@@ -78,10 +81,14 @@ def _judge_service(
     changed_at = max(deployment.updated_at, service.scale.at if service.scale is not None else 0.0)
     is_changing = service.status in _CHANGING_STATES
     is_crashing = any(replica.restarts and not replica.is_ready for replica in service.instances)
-    is_paused = _is_paused_for_backup(service) and service.status not in _GOOD_STATES
+    pause = _describe_pause(service, has_outages=bool(status.outages)) if service.status == "degraded" else ""
+    is_paused = bool(pause)
     is_expected = is_paused or (is_changing and not is_crashing and not node and now < changed_at + CHANGE_S)
     count = f"{service.replicas} of {service.desired_replicas}"
-    if is_down(service) and name.lower() in status.served and not is_expected:  # else its first deploy fails
+    if service.scale is not None and service.scale.reason == WITHOUT_DATA:
+        summary = f"{name} stays stopped until its data is restored"
+        yield error(kind="service", summary=summary, command="zlayer restore --all")
+    elif is_down(service) and name.lower() in status.served and not is_expected:  # else its first deploy fails
         has_waited = is_changing and not is_crashing and not node and now < changed_at + 2 * CHANGE_S
         yield error(kind="service", summary=f"{name} has no ready replica", since=changed_at if has_waited else None)
     elif service.awaits_decision:
@@ -102,7 +109,7 @@ def _judge_service(
             yield error(kind="replicas", summary=f"{name} keeps restarting", is_silent=True)
         else:
             yield from (Undecided(kind, name) for kind in ("service", "replicas", "requests"))
-            summary = f"{name} is {'paused for a backup' if is_paused else service.status}"
+            summary = f"{name} is {pause or service.status}"
             cause = "" if is_paused else service.message or (f"{count} ready" if service.rtype == "service" else "")
             yield Change(subject=name, summary=summary, cause=cause, deployment=deployment.name, since=changed_at)
 
@@ -114,12 +121,15 @@ def is_down(service: ServiceDetails) -> bool:
     return service.desired_replicas > 0 and service.replicas == 0 and not is_intended and not is_frozen
 
 
-def _is_paused_for_backup(service: ServiceDetails) -> bool:
-    """Return whether all replicas that are not ready were frozen by their node, which copies their files."""
+def _describe_pause(service: ServiceDetails, *, has_outages: bool) -> str:
+    """Return why healthy replicas get no requests for a moment; empty: a replica is not ready for another reason."""
     unready = [replica for replica in service.instances if not replica.is_ready]
-    return bool(unready) and all(
-        replica.is_frozen and replica.desired == "running" and replica.health != "unknown" for replica in unready
-    )
+    if not unready or any((one.desired, one.phase) != ("running", "running") for one in unready):
+        return ""
+    if all(replica.is_frozen and replica.health != "unknown" for replica in unready):  # by its node, not by an operator
+        return "paused for a backup"
+    # After each change of a replica's status, the proxies confirm a new routing
+    return "waiting for the proxy" if not has_outages and all(one.health == "healthy" for one in unready) else ""
 
 
 def find_failing_requests(status: ClusterStatus, _now: float) -> Iterator[Finding]:
@@ -169,16 +179,18 @@ def _describe_failures(reports: Sequence[tuple[str, FailingEndpoint]], *, has_no
 
 
 def find_repeated_kills(status: ClusterStatus, now: float) -> Iterator[Finding]:
-    """Yield the services whose present replicas were killed three times in the last hour. Visitors notice that only if
-    there is no second replica."""
+    """Yield the services whose present replicas were killed three times in the last hour, and since the last deploy,
+    which may have raised their limits. Visitors notice that only if there is no second replica."""
     for name, service in status.services():
         records = status.records.get(service.deployment)
-        views = records.views.get(service.name, ()) if records is not None else ()
+        if records is None:
+            continue
+        since = max(now - KILLS_WITHIN_S, records.record.updated_at)
         kills = [
             (at, view)
-            for view in views
+            for view in records.views.get(service.name, ())
             for at in view.allocation.killed_at
-            if view.allocation.desired != "stopped" and now - KILLS_WITHIN_S < at <= now
+            if view.allocation.desired != "stopped" and since < at <= now
         ]
         if len(kills) >= KILLS:
             last = max(kills, key=lambda kill: kill[0])[1].status

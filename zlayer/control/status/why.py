@@ -23,11 +23,12 @@ from zlayer.control.status.why_core import (
 )
 from zlayer.control.status.why_replica_core import Context, newest_of, without_fix
 from zlayer.control.status.why_url_core import Ports, RequestedUrl, find_endpoint, name_fact, parse_url
-from zlayer.errors import InvalidError, NotFoundError
+from zlayer.errors import InvalidError, NotFoundError, StoreError
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.api import CertificateView
 from zlayer.model.edge.zone import ZONE
 from zlayer.model.ids import AllocationId
+from zlayer.model.problems import ProblemView
 from zlayer.model.records import Decision
 from zlayer.model.why import Listening, Resolved, WhyView
 from zlayer.store import Tables, WatchCache
@@ -158,7 +159,7 @@ class Diagnostics:
             },
             pauses={pause.key[1]: pause.value for pause in pauses.values() if pause.key[0] == key},
             certificates=self._certificates(),
-            problems=self._problems.list().problems if self._problems is not None else (),
+            problems=self._list_problems(),
             context=Context(
                 nodes=observed.nodes,
                 stats=observed.stats,
@@ -169,6 +170,12 @@ class Diagnostics:
                 config=self._config,
             ),
         )
+
+    def _list_problems(self) -> Sequence[ProblemView]:
+        try:
+            return self._problems.list().problems if self._problems is not None else ()
+        except StoreError:  # an unreadable record of another deployment must not hide the explanation
+            return ()
 
     async def _read_ports(self, observed: ObservedDeployment) -> dict[AllocationId, Listening]:
         """Return the ports of replicas whose check does not pass, and of services without endpoints."""

@@ -43,7 +43,7 @@ async def test_a_certificate_is_added_listed_shown_and_removed(tmp_path: Path) -
         details = (await api.get("/api/v1/certificates/shop")).body
         assert b"PRIVATE" not in details
         assert b"BEGIN CERTIFICATE" in details
-        assert "no problems" in (await api.zlayer("status")).out
+        assert "certificate" not in (await api.zlayer("status")).out
         assert (await api.zlayer("certificate", "rm", "shop", "--yes")).code == 0
         assert (await api.get("/api/v1/certificates")).json == []
         gone = await api.zlayer("certificate", "show", "shop")

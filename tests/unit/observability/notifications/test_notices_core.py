@@ -1,11 +1,13 @@
 """Which problems are open, and when a target gets a message about them."""
 
 import random
+from typing import Any
 
 import msgspec
 import pytest
 
 from zlayer.config import NoticeLimits
+from zlayer.control.problems.kinds_core import Observation, Problem
 from zlayer.model.notices import DeliveryRecord, OpenProblem, ProblemKind
 from zlayer.observability.notifications.message import create_message
 from zlayer.observability.notifications.notices_core import (
@@ -18,7 +20,6 @@ from zlayer.observability.notifications.notices_core import (
     update_problems,
     without_finished,
 )
-from zlayer.observability.notifications.problems_core import Observation, Problem
 
 LIMITS = NoticeLimits()
 PHONE = "phone"
@@ -91,12 +92,12 @@ def world() -> World:
     return World()
 
 
-def test_a_service_is_reported_after_two_minutes_and_when_it_is_ready_again(world: World) -> None:
+def test_a_service_is_reported_within_two_minutes_and_when_it_is_ready_again(world: World) -> None:
     failed_at = world.now
     world.fail("shop/web")
     world.run(600)
     ((sent_at, title, _),) = world.messages
-    assert (title, 150 <= sent_at - failed_at <= 165) == ("shop/web failed", True)
+    assert (title, 115 <= sent_at - failed_at <= 120) == ("shop/web failed", True)
     repaired_at = world.now
     world.repair("shop/web")
     world.run(600)
@@ -107,7 +108,7 @@ def test_a_service_is_reported_after_two_minutes_and_when_it_is_ready_again(worl
 
 def test_a_short_failure_sends_nothing(world: World) -> None:
     world.fail("shop/web")
-    world.run(100)
+    world.run(80)
     world.repair("shop/web")
     world.run(600)
     assert (world.messages, world.problems) == ([], {})
@@ -187,6 +188,44 @@ def test_a_receiver_that_was_down_gets_everything_later(world: World) -> None:
     world.run(1000)
     assert [states for _, _, states in world.messages] == [{"deploy/shop": "resolved"}]
     assert (world.problems, world.delivery.problem) == ({}, "")
+
+
+def add(world: World, kind: str, subject: str, **fields: Any) -> None:
+    problem = Problem(kind=kind, subject=subject, summary=f"{kind} of {subject}", **fields)
+    world.present[problem.id] = problem
+
+
+def test_notices_are_one_message_a_week_and_their_end_is_none() -> None:
+    world = World(NoticeLimits(check_s=600.0))
+    add(world, "image", "shop/web", severity="notice")
+    world.run(86400)
+    add(world, "image", "shop/db", severity="notice")
+    add(world, "reboot", "db1", severity="notice")
+    world.run(5 * 86400)
+    assert [title for _, title, _ in world.messages] == ["image of shop/web"]
+    world.run(20 * 86400)
+    world.present.clear()
+    world.run(20 * 86400)
+    assert [title for _, title, _ in world.messages] == ["image of shop/web", "3 updates"]
+    assert world.problems == {}
+
+
+def test_missing_backups_are_not_repeated_and_silent_problems_not_sent() -> None:
+    world = World(NoticeLimits(check_s=600.0))
+    add(world, "no-backup", "shop/db")
+    add(world, "service", "shop-preview-a/web", is_silent=True)
+    world.run(3 * 86400)
+    assert [states for _, _, states in world.messages] == [{"no-backup/shop/db": "new"}]
+
+
+def test_a_new_kind_is_stored_so_that_an_older_server_reads_it(world: World) -> None:
+    add(world, "key", "laptop", cause="sh exited with code 1: s3cret")
+    world.run(60)
+    stored = msgspec.json.decode(msgspec.json.encode(world.problems["key/laptop"]), type=OpenProblem)
+    assert (stored.kind, stored.real_kind, stored.cause) == ("node", "key", "sh exited with code 1")
+    world.present.clear()
+    world.run(60)
+    assert [title for _, title, _ in world.messages] == ["key of laptop", "the problem with laptop is solved"]
 
 
 @pytest.mark.parametrize("seed", range(8))
