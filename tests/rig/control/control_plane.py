@@ -45,6 +45,7 @@ from zlayer.control import (
 from zlayer.control.certificates import Certificates
 from zlayer.control.dispatch import StoreUpstream
 from zlayer.control.members import SINGLE_SERVER
+from zlayer.control.problems.kinds_core import Problem
 from zlayer.control.problems.problems import Problems, ProblemSources
 from zlayer.control.scheduler import NodeChanges, Scheduler
 from zlayer.daemon.cluster.enrolment import EnrolmentService, container_range
@@ -241,6 +242,7 @@ class ControlPlane:
     """One server without its processes. `serving` starts and stops it."""
 
     def __init__(self, folder: Path, config: Config) -> None:
+        self.finders: list[Callable[[], Sequence[Problem]]] = []  # of further problems
         self.config = config
         self.socket = folder / "zlayer.sock"
         self.clock = SteadyClock()
@@ -324,6 +326,7 @@ class ControlPlane:
             state_backup=data.state_backups.problem,
             data=data.schedule.summary,
             standbys=data.standbys.list,
+            finders=self.finders,
         )
         return ServerDeps(
             node=NodeDeps(
