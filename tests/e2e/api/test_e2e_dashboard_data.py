@@ -123,7 +123,7 @@ async def test_the_page_shows_how_a_restore_ended_after_a_reload_or_a_kill(node:
 
     with rest_server(node.base / "offsite", node.space.enter([])) as address, linked(node) as link:
         node.zlayer("backup", "target", "add", "nas", address, piped=f"{USER}\n{PASSWORD}\n")
-        node.wait(lambda: "shop/db backup unproven" in node.zlayer("status").stdout, "the failed proof", WORK_S)
+        node.wait(lambda: "shop/db unproven" in node.zlayer("status").stdout, "the failed proof", WORK_S)
         assert "▲ no recent backup of shop/db was restored" in node.zlayer("status").stdout  # and still the exit code 0
         backup = node.json("backup", "ls", "shop/db")[0]["id"]
         sql(node, "delete from orders")

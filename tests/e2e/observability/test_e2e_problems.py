@@ -236,8 +236,7 @@ def test_the_machine(watch: ProblemWatch) -> None:
     os.kill(node.server_pid(), signal.SIGHUP)
     watch.expect_solved("check/node-1/public ports", "check/node-1/settings")
 
-    node.stop_server()
-    node.simulate_reboot()
+    watch.cut_power()
     with node.space.socket() as other_program:
         other_program.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         other_program.bind(("0.0.0.0", 8080))
@@ -319,8 +318,7 @@ def test_a_disk_that_runs_full(small: ProblemWatch) -> None:
     node.inside("rm", filler)
     small.expect_solved("disk/node-1")
 
-    node.kill_server()
-    node.simulate_reboot(keeps=node.data)
+    small.cut_power(keeps=node.data)
     node.inside("sh", "-c", fill)
     node.start(ready=False)
     node.wait(node.api_checks, "the API")

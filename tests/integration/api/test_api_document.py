@@ -183,6 +183,7 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "GET /api/v1/names",
         "GET /api/v1/events",
         "GET /api/v1/why",
+        "GET /api/v1/problems",
         "GET /api/v1/deployments",
         "POST /api/v1/deployments",
         "GET /api/v1/deployments/{name}",

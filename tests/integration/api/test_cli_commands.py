@@ -219,7 +219,7 @@ async def test_an_unknown_time_zone_stops_only_its_own_cron_and_is_reported(tmp_
         shown = (await api.zlayer("cron", "ls")).out.splitlines()
         assert ["unknown time zone US/Nowhere" in line for line in shown] == [False, True, False]
         status = await api.zlayer("status", "shop")
-        assert (status.code, "a: ready, cron" in status.out, "US/Nowhere" in status.out) == (0, True, True)
+        assert (status.code, "a: ready, cron" in status.out, "US/Nowhere" in status.out) == (1, True, True)
         why = (await api.zlayer("why", "shop")).out
         assert why.startswith("the schedule of shop/a starts no runs: unknown time zone US/Nowhere")
 

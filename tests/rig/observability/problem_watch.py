@@ -3,6 +3,7 @@
 import contextlib
 import json
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any
 
 import yaml
@@ -71,6 +72,13 @@ class ProblemWatch:
             self._wait(lambda key=key: self.sent()[key] == "resolved", f"a message that {key} is solved", timeout_s)
             self._wait(lambda key=key: key not in self.alerts(), f"the end of the alert about {key}", timeout_s)
             assert key in self.listed("solved")
+
+    def cut_power(self, *, keeps: Path | None = None) -> None:
+        """Do what a power cut does to the node, and start Prometheus again, which runs on its machine."""
+        self.node.kill_server()
+        self.prometheus.__exit__(None)
+        self.node.simulate_reboot(keeps=keeps)
+        self.prometheus.__enter__()
 
     def _wait(self, condition: Any, what: str, timeout_s: float) -> None:
         try:

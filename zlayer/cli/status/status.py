@@ -88,11 +88,11 @@ def status(deployment: str | None, output: str) -> int:
         nodes = client.nodes()
         if deployment:
             _print_deployment(states[0], with_node=len(nodes) > 1)
+            if listed is not None and (findings := findings_of(listed)):
+                click.echo("\n" + render_findings(findings, lambda _: ""), nl=False)
             _print_environments(client, states[0].deployment)
             if certificates:
                 click.echo("\n" + format_table(*certificate_table(certificates)), nl=False)
-            if listed is not None and (findings := findings_of(listed)):
-                click.echo("\n" + render_findings(findings, lambda _: ""), nl=False)
         else:
             now = ClusterState(node, nodes, states, certificates, _jobs(client), None, _data_summary(client), listed)
             _print_overview(client, now)

@@ -14,6 +14,7 @@ from zlayer.model.problems import ERROR_CHECKS
 DISK_FULL_PERCENT = 90
 DISK_GOOD_PERCENT = 85  # a disk that was full has enough space below this
 NO_INODES_PERCENT = 99  # deploys and new files fail
+_ANY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104
 
 
 def find_lost_nodes(status: ClusterStatus, _now: float) -> Iterator[Finding]:
@@ -113,9 +114,22 @@ def _checks_by_servers(status: ClusterStatus, stats: NodeStats) -> Iterator[Node
     if abs(stats.clock_behind_s) >= WRONG_CLOCK_S:
         text = f"it is {abs(stats.clock_behind_s):.0f} s {'behind' if stats.clock_behind_s > 0 else 'ahead'}"
         yield NodeCheck("clock", f"{text}; try: timedatectl set-ntp true, then restart zlayer there")
+    if unbound := [text for listener in stats.unbound if (text := _describe_unbound(status, *listener))]:
+        yield NodeCheck("listeners", f"{'; '.join(unbound)}; try: ss -ltnp")
     # A node that does not report has a problem of its own
     if unreached := sorted(status.stats[node].shown for node in stats.unreached if node in status.stats):
         yield NodeCheck("mesh", f"it {describe_unreached(unreached)}; try: zlayer node describe {stats.shown}")
+
+
+def _describe_unbound(status: ClusterStatus, address: str, port: int, why: str) -> str:
+    """Return why a listener is not open. Empty if a service reports that as its own error, or if the address belongs to
+    another node, which listens there."""
+    place = f"{address} port {port}"
+    is_missed = any(f"cannot listen on {place}:" in service.message for _, service in status.services())
+    is_elsewhere = address not in _ANY_ADDRESS and any(
+        all(other[:2] != (address, port) for other in stats.unbound) for stats in status.stats.values()
+    )
+    return "" if is_missed or is_elsewhere else f"{place}: {why}"
 
 
 def _services_by_node(status: ClusterStatus) -> Mapping[str, Mapping[str, ServiceDetails]]:

@@ -157,7 +157,6 @@ class StatsReporter:
                     routing_revision=self._routing_revision,
                     draining_open=draining,
                     usage=usage,
-                    unbound=unbound,
                     left_out=left_out,
                     traffic=self._traffic_at(now),
                     unreached=self._unreached(),
@@ -195,6 +194,7 @@ class StatsReporter:
             name=self._node.name,
             full_disk=describe_full_disk(self._folder) if self._folder is not None else "",
             machine=self._machine.read() if self._machine is not None else None,
+            unbound=self._proxy.unbound(),
             checks=self.read_checks(),
             failing=self.read_failing(),
         )

@@ -50,7 +50,7 @@ def find(service: ServiceDetails = WEB, deployment: DeploymentDetails = SHOP, **
     return find_problems(ClusterStatus(deployments=[progress], served={"shop/web"}, **status), NOW)
 
 
-def changed(record: Any, **fields: Any) -> Any:
+def changed(record: Any, /, **fields: Any) -> Any:
     return msgspec.structs.replace(record, **fields)
 
 
@@ -298,6 +298,13 @@ def test_the_checks_of_a_node_are_listed_with_their_commands() -> None:
     found = find(**reported(checks=checks, clock_behind_s=40.0))
     assert list(severities(found).values()) == ["error", "warning", "warning"]
     assert found.problems["check/db1/public ports"].command == "ufw allow 80,443/tcp"
+
+
+def test_a_port_in_use_is_listed_once() -> None:
+    facts = reported(unbound=(("0.0.0.0", 80, "in use"),))
+    assert severities(find(**facts)) == {"check/db1/listeners": "warning"}  # only redirects to HTTPS are lost
+    unserved = changed(WEB, status="degraded", message="db1 cannot listen on 0.0.0.0 port 80: in use")
+    assert severities(find(unserved, **facts)) == {"service/shop/web": "error"}
 
 
 def test_failed_backups_lost_targets_and_data_without_a_backup_are_warnings() -> None:
