@@ -383,21 +383,21 @@ class NoticeLimits(msgspec.Struct, frozen=True):
     group_s: float = 30.0  # a message waits so long for further problems, and has all of them
     # how long a problem lasts before a message, and how long it is absent before it counts as solved
     service_after_s: float = 90.0
-    requests_after_s: float = 60.0  # also how long most requests fail before they are a problem
-    degraded_after_s: float = 300.0  # for what leaves a service served, and for a loop that keeps failing
     service_absent_s: float = 60.0
     node_after_s: float = 50.0  # 60 s without a report: a node is `unknown` after NodeLimits.lease_s
     node_absent_s: float = 60.0
     backup_after_s: float = 900.0
     caused_within_s: float = 300.0  # a service that fails so soon after its node is part of that problem
     repeat_s: float = 86400.0  # interval of messages about a problem that is not solved
-    updates_s: float = 7 * 86400.0  # shortest interval of messages with notices
-    target_check_s: float = 6 * 3600.0  # interval of the checks of backup targets that could be read
     max_messages: int = 10  # per target and `window_s`
     window_s: float = 3600.0
     retry_first_s: float = 15.0  # pause after a message that was not accepted; doubles each time
     retry_cap_s: float = 900.0
     heartbeat_s: float = 300.0
+    requests_after_s: float = 60.0  # also how long most requests fail before they are a problem
+    degraded_after_s: float = 300.0  # for what leaves a service served, and for a loop that keeps failing
+    updates_s: float = 7 * 86400.0  # shortest interval of messages with notices
+    target_check_s: float = 6 * 3600.0  # interval of the checks of backup targets that could be read
 
 
 class NodePolicy(msgspec.Struct, frozen=True):
