@@ -17,7 +17,7 @@ NOW = 500_000.5 * HOUR_S
 
 
 def judge(*kept: tuple[Any, ...], timezone: str = "UTC", **job: Any) -> Problem | None:
-    """`kept`: for each run, how many scheduled times ago it started, its state, and optionally how many hours it took."""
+    """`kept`: for each run, how many scheduled times ago it started, its state, and optionally its hours."""
     service = Service(name="bills", image=ImageSpec(name="b"), rtype="cron", schedule="0 * * * *", timezone=timezone)
     record = DeploymentRecord(
         spec=Deployment(name="shop", services={"bills": service}), revision=1, created_at=0, updated_at=0
