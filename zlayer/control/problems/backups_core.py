@@ -64,7 +64,9 @@ def _of_service(name: str, kind: str = "backup") -> partial[Problem]:
 
 
 def find_lost_targets(status: ClusterStatus, _now: float) -> Iterator[Finding]:
-    """Yield the targets of backups that could not be read at their last check."""
+    """Yield the targets of backups that could not be read at their last check. While scheduled backups fail, their
+    message has the same cause."""
+    is_reported = any(plan.failures for plan in status.data_plans.values())
     for name, record in status.targets.items():
         yield Good("target", name)
         if record.problem:
@@ -75,6 +77,7 @@ def find_lost_targets(status: ClusterStatus, _now: float) -> Iterator[Finding]:
                 cause=record.problem,
                 command="mount or repair the target; zlayer backup target ls shows its address",
                 services=tuple(sorted(status.stored_at.get(name, ()))),
+                is_silent=is_reported,
             )
 
 

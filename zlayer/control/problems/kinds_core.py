@@ -40,7 +40,7 @@ KINDS: Mapping[str, Kind] = {
     "check": Kind("the check {} passes again", "node_after_s", "node_absent_s"),
     "disk": Kind("the disk of {} has enough space again", has_good=True),
     "backup": Kind("backups of {} are good again", "backup_after_s", has_good=True),
-    "target": Kind("the backup target {} can be read again", has_good=True),
+    "target": Kind("the backup target {} can be read again", "degraded_after_s", has_good=True),
     "messages": Kind("messages can be sent again"),
     "no-backup": Kind("{} is no longer without a backup", "backup_after_s", is_repeated=False),
 }
