@@ -53,6 +53,7 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             seeds=_NoSeeds(),
             previews=_Absent(),
             passwords=_NoPasswords(),
+            uploads=None,
         )
         derived = {"data": data, "nodes": _OldNodes(self), "diagnostics": self.reasons, "cluster_nodes": self.roster}
         for name, value in derived.items():

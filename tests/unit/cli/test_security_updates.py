@@ -22,7 +22,7 @@ def test_apts_settings_decide_and_never_fail_the_check(
     (tmp_path / "apt.conf").write_text(f'Dir::Etc::parts "{tmp_path}/parts"; {settings}\n')
     monkeypatch.setenv("APT_CONFIG", str(tmp_path / "apt.conf"))
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    assert [(finding.is_good, finding.is_warning) for finding in update_findings()] == [(True, is_warning)]
+    assert [(finding.is_good, bool(finding.advice)) for finding in update_findings()] == [(True, is_warning)]
 
 
 def test_a_machine_without_apt_is_not_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

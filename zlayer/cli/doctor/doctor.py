@@ -122,9 +122,9 @@ def _oci_binary(paths: Paths) -> str:
 
 
 def _table(findings: list[Finding]) -> Rows:
-    rows = [(_verdict(finding), finding.name, finding.found, finding.fix) for finding in findings]
+    rows = [(_verdict(finding), finding.name, finding.found, finding.fix or finding.advice) for finding in findings]
     return ("", "CHECK", "RESULT", "FIX"), rows
 
 
 def _verdict(finding: Finding) -> str:
-    return "PROBLEM" if not finding.is_good else "warning" if finding.is_warning else "ok"
+    return "PROBLEM" if not finding.is_good else "warning" if finding.advice else "ok"

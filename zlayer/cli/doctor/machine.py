@@ -51,7 +51,7 @@ class Finding(msgspec.Struct, frozen=True):
     is_good: bool
     found: str
     fix: str = ""
-    is_warning: bool = False  # a node can run, but the operator should act
+    advice: str = ""  # of a warning: a node can run, but the operator should do this
 
 
 def machine_findings(http_port: int, ranges: Sequence[str] = (RANGE4, RANGE6), oci_binary: str = "") -> list[Finding]:

@@ -20,5 +20,5 @@ def update_findings() -> list[Finding]:
         return []
     values = {"ENABLE": "1", "EVERY": "0", **dict(re.findall(r"^(\w+)='(.*)'$", printed, re.MULTILINE))}
     if shutil.which("unattended-upgrade") is None or any(map(_OFF.fullmatch, values.values())):
-        return [Finding(NAME, True, "unattended-upgrades is off", FIX, is_warning=True)]
+        return [Finding(NAME, True, "unattended-upgrades is off", advice=FIX)]
     return [Finding(NAME, True, "unattended-upgrades is on")]

@@ -212,6 +212,7 @@ def test_doctor_and_setup_work_without_root() -> None:
     prefix = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", *may_read)
     found = {entry["name"]: entry for entry in json.loads(run("doctor", "-o", "json", prefix=prefix).stdout)}
     assert found["root"] == {
+        "advice": "",
         "name": "root",
         "is_good": False,
         "found": "uid 65534 lacks CAP_SYS_ADMIN, CAP_NET_ADMIN and write access to /sys/fs/cgroup",
