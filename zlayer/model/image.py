@@ -102,7 +102,7 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class UploadsRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """`images/uploads/N`: the uploaded images that kept revisions name, as far as a server knows them."""
+    """`images/uploads/N/D`: the uploaded images of the kept revisions of a deployment, as a server knows them."""
 
     stored: tuple[Upload, ...] = ()
     lacking: tuple[Upload, ...] = ()  # not on this server

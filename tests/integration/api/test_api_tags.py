@@ -200,7 +200,7 @@ async def test_each_deploy_repeats_a_failed_job(tmp_path: Path) -> None:
 
 
 async def test_pruning_keeps_the_images_that_revisions_need(tmp_path: Path) -> None:
-    """All images of the current and the last good revision are kept, and uploads of the other revisions."""
+    """All images of the current and the last good revision are kept, and so is a fresh upload."""
     async with fake_registry(image(ONE)) as registry, serving(tmp_path) as api:
         first = await push(api, tmp_path / "one", "my-app", image(ONE))
         await api.deployed(spec_with_image("my-app"))
@@ -209,7 +209,8 @@ async def test_pruning_keeps_the_images_that_revisions_need(tmp_path: Path) -> N
         await push(api, tmp_path / "two", "my-app", image(TWO))
         for _ in range(2):
             assert (await api.zlayer("restart", "shop", "--same-image")).code == 0
-        assert (await api.zlayer("images", "prune", "--yes")).out.splitlines()[0] == "docker.io/library/my-app:latest"
+        assert "nothing to remove" in (await api.zlayer("images", "prune", "--yes")).err  # a push waits for its deploy
+        assert (await api.zlayer("images", "rm", "my-app")).code == 0
         left = [image.reference for image in await api.images.list()]
         assert left == [registry.reference(), f"docker.io/library/my-app@{first}"]
         refused = await api.zlayer("images", "rm", left[1])

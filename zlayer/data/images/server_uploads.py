@@ -11,6 +11,7 @@ from zlayer.data.images.uploads_core import (
     find_lacking,
     find_lost,
     images_of_service,
+    join_records,
     known_uploads,
     list_needs,
     stored_images,
@@ -46,7 +47,7 @@ class ServerUploads:
         """Report which uploads this server has, copy those that it lacks, and wait for a change."""
         self._images.on_change = self._changed.notify
         await self._cache.reached(1)
-        lacking = (await self._report()).lacking
+        lacking = await self._report()
         servers, records = self.servers(), self.records()
         own = next((server for server in servers if server.id == self._node), None)
         if own is None or len(servers) == 1 or not lacking:
@@ -73,19 +74,36 @@ class ServerUploads:
         self._changed.notify()
         return True
 
-    async def _report(self) -> UploadsRecord:
-        """Write this server's record if it has changed, and return it."""
-        revisions = (record.value.spec for record in self._cache.snapshot(self._tables.revisions).values())
-        current = (record.value.spec for record in self._cache.snapshot(self._tables.deployments).values())
-        named = {image for spec in (*revisions, *current) for image in _images_of(spec)}
-        stored = await self._find_stored(named)
-        known = known_uploads(self.records().values(), named)
-        lacking = tuple(known[image] for image in sorted(known.keys() - stored.keys()))
-        report, records = UploadsRecord(stored=tuple(stored.values()), lacking=lacking), self._tables.image_uploads
-        before = self._cache.find(records, self._node)
+    async def _report(self) -> Sequence[Upload]:
+        """Write those of this server's records that have changed. Return the uploads that it lacks."""
+        cache, tables = self._cache, self._tables
+        named: dict[str, set[RevisionImage]] = {}  # by deployment
+        for key, revision in cache.snapshot(tables.revisions).items():
+            named.setdefault(key[0], set()).update(_images_of(revision.value.spec))
+        for key, deployment in cache.snapshot(tables.deployments).items():
+            named.setdefault(key[0], set()).update(_images_of(deployment.value.spec))
+        images = set[RevisionImage]().union(*named.values())
+        stored, known = await self._find_stored(images), known_uploads(self.records().values(), images)
+        lacking = {image: upload for image, upload in known.items() if image not in stored}
+        for name, own in named.items():
+            report = UploadsRecord(
+                stored=tuple(stored[image] for image in sorted(own & stored.keys())),
+                lacking=tuple(lacking[image] for image in sorted(own & lacking.keys())),
+            )
+            await self._write((self._node, name), report)
+        nodes = cache.snapshot(tables.nodes)
+        for node, name in list(cache.snapshot(tables.image_uploads)):
+            if name not in named or (node != self._node and (node,) not in nodes):  # deleted, or of a removed server
+                await self._write((node, name), NO_UPLOADS)
+        return tuple(lacking.values())
+
+    async def _write(self, key: tuple[str, str], report: UploadsRecord) -> None:
+        """Store a record, or delete an empty one. A concurrent change makes this fail, and causes another turn."""
+        records = self._tables.image_uploads
+        before = self._cache.find(records, *key)
         if report != (before.value or NO_UPLOADS):
-            await self._cache.write(self._tables, (records.compare(before),), (records.op_put(self._node, report),))
-        return report
+            operation = records.op_put(key, report) if report != NO_UPLOADS else records.op_delete(key)
+            await self._cache.write(self._tables, (records.compare(before),), (operation,))
 
     async def _find_stored(self, images: Collection[RevisionImage]) -> dict[RevisionImage, Upload]:
         """Return those of the images that are uploads and on this server's disk, sorted."""
@@ -135,8 +153,10 @@ class ServerUploads:
         return [one.value for one in self._cache.snapshot(self._tables.nodes).values() if one.value.role == "server"]
 
     def records(self) -> Mapping[str, UploadsRecord]:
-        """Return the servers' records by node ID."""
-        return {key[0]: record.value for key, record in self._cache.snapshot(self._tables.image_uploads).items()}
+        """Return the servers' records by node ID, each for all deployments together."""
+        snapshot = self._cache.snapshot(self._tables.image_uploads)
+        parts = ((key[0], record.value) for key, record in snapshot.items())
+        return self._cache.memoize("uploaded images", (self._tables.image_uploads,), lambda _: join_records(parts))
 
 
 def _images_of(spec: Deployment) -> set[RevisionImage]:

@@ -53,6 +53,20 @@ def images_of_service(spec: Deployment, name: str) -> Iterator[RevisionImage]:
         yield RevisionImage(site.image, site.digest)
 
 
+def join_records(parts: Iterable[tuple[str, UploadsRecord]]) -> Mapping[str, UploadsRecord]:
+    """Return one record for each server. `parts`: node IDs with their records, of which each deployment has one."""
+    by_node: dict[str, list[UploadsRecord]] = {}
+    for node, record in parts:
+        by_node.setdefault(node, []).append(record)
+    return {
+        node: UploadsRecord(
+            stored=tuple(upload for record in records for upload in record.stored),
+            lacking=tuple(upload for record in records for upload in record.lacking),
+        )
+        for node, records in by_node.items()
+    }
+
+
 def known_uploads(records: Iterable[UploadsRecord], images: Collection[RevisionImage]) -> dict[RevisionImage, Upload]:
     """Return those of the images that are known to be uploads, preferably as a server that has them describes them."""
     records = list(records)
