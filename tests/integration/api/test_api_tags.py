@@ -209,7 +209,7 @@ async def test_pruning_keeps_the_images_that_revisions_need(tmp_path: Path) -> N
         await push(api, tmp_path / "two", "my-app", image(TWO))
         for _ in range(2):
             assert (await api.zlayer("restart", "shop", "--same-image")).code == 0
-        assert "nothing to remove" in (await api.zlayer("images", "prune", "--yes")).err  # a push waits for its deploy
+        assert (await api.request("POST", "/api/v1/images/prune", {})).json["references"] == []
         assert (await api.zlayer("images", "rm", "my-app")).code == 0
         left = [image.reference for image in await api.images.list()]
         assert left == [registry.reference(), f"docker.io/library/my-app@{first}"]
