@@ -44,7 +44,8 @@ KINDS: Mapping[str, Kind] = {
     "images": Kind("{} has all uploaded images"),
     "lost-image": Kind("{} no longer lacks its image"),
     "target-images": Kind("the backup target {} needs no attention any more", "backup_after_s", is_repeated=False),
-    "no-backup": Kind("the data of {} needs no attention any more", "backup_after_s", is_repeated=False),
+    "messages": Kind("messages can be sent again"),
+    "no-backup": Kind("{} is no longer without a backup", "backup_after_s", is_repeated=False),
 }
 
 
