@@ -33,6 +33,7 @@ def workplace_of(node: Node, api: ASGIApp | None = None, upstream: LinkUpstream 
         wake_and_wait=node.agent.wake_replica_and_wait,
         count_offline=node.network.count_offline_packets,
         log_path=_states(node).log_path,
+        read_log_range=node.agent.logs.read,
         volumes=NodeVolumes(node.paths, node.agent.held, node.agent.find_image_volume),
         copies=VolumeCopies(node.paths, node.agent.find_image_volume),
         images=node.images,

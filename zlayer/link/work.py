@@ -14,6 +14,7 @@ from zlayer.model.api import LogUse
 from zlayer.model.deployment import BackupMethod, ImageSpec
 from zlayer.model.ids import AllocationId
 from zlayer.model.image import ImageConfig
+from zlayer.model.past_logs import LogRange, PastLine
 from zlayer.model.storage.data import DataBackup, DataPart, Repository, RestoreRequest, SaveRequest
 from zlayer.model.storage.former_data import FormerStep
 from zlayer.model.storage.major_upgrades import DataFolders, Transferred
@@ -128,6 +129,12 @@ class Measure(Call[ReplicaUsage], frozen=True, kw_only=True):
 
     place: ContainerRef
     pid: int = 0  # of its first process; if set, the answer lists the TCP ports that it listens on
+
+
+class ReadLogRange(Call[tuple[PastLine, ...]], frozen=True, kw_only=True):
+    """Read a service's log lines of a time range, also those of replicas that no longer exist."""
+
+    wanted: LogRange
 
 
 class CallApi(Call[bytes], frozen=True, kw_only=True):

@@ -14,6 +14,7 @@ from zlayer.link import work as w
 from zlayer.link.in_process import call_app
 from zlayer.link.session_frames import find_session, stream_log, stream_session
 from zlayer.model.ids import AllocationId, ContainerId, NodeId
+from zlayer.model.past_logs import LogRange, PastLine
 from zlayer.node.agent import ImageUse, NodeData, NodeUpgrades, NodeVolumes, VolumeCopies
 from zlayer.node.builds import NodeBuilds
 from zlayer.node.images import Images
@@ -30,6 +31,7 @@ _NEEDS_ORDERS = (
     w.ShiftFormer,
     w.WriteVolume,
 )
+_ANSWER_CHUNK_BYTES = 256 * 1024
 
 
 class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,6 +41,7 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     runtime: Runtime
     wake_and_wait: Callable[[AllocationId], Awaitable[None]]
     log_path: Callable[[AllocationId, int], Path]
+    read_log_range: Callable[[LogRange], Awaitable[list[PastLine]]] | None = None  # None: not supported
     volumes: NodeVolumes | None = None  # None: volumes are not supported
     copies: VolumeCopies | None = None  # None: not supported
     images: Images | None = None  # None: not supported
@@ -97,6 +100,12 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 usage = await measure_replica(self.runtime, ref.container, self._log(ref))
                 ports = await asyncio.to_thread(read_listening_ports, pid) if pid else None
                 yield msgspec.json.encode(msgspec.structs.replace(usage, listening=ports))
+            case w.ReadLogRange(wanted=wanted):
+                if self.read_log_range is None:
+                    raise NotServedError("this process keeps no logs of earlier replicas")
+                encoded = msgspec.json.encode(await self.read_log_range(wanted))
+                for at in range(0, len(encoded), _ANSWER_CHUNK_BYTES):
+                    yield encoded[at : at + _ANSWER_CHUNK_BYTES]
             case w.MeasureVolumes(volumes=volumes):
                 yield msgspec.json.encode(await self._volumes.measure(volumes))
             case w.WriteVolume(volume=volume, is_replaced=is_replaced, size_bytes=size_bytes):

@@ -214,6 +214,7 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True):
     networks: tuple[str, ...] = ()  # networks of the container, for isolation
     note: str = ""  # of the allocation's revision, such as a git commit; for exported logs
     environment: str = ""  # of the deployment, for exported logs; empty: production
+    deployment_created_at: float = 0.0  # distinguishes the logs of deployments that had the same name; 0: unknown
 
 
 class AllocationView(msgspec.Struct, frozen=True, kw_only=True):

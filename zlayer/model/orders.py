@@ -48,6 +48,9 @@ class NodeOrders(msgspec.Struct, frozen=True, kw_only=True):
     servers: tuple[str, ...] = ()  # address:port of every server's node link; empty with a single server
     edition: EditionRecord = FIRST_EDITION  # the cluster's edition: orders hold no newer fields
     images: tuple[NeededImage, ...] = ()  # of the whole cluster: the node keeps those that it has
+    # Deployment's key and name of each service and job of the cluster, whose logs and history the node keeps. None: an
+    # earlier release sent the orders.
+    declared: tuple[tuple[str, str], ...] | None = None
 
 
 class Upstream(Protocol):

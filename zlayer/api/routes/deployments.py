@@ -193,6 +193,7 @@ class DeploymentRoutes(Controller):
         lines: Annotated[int, QueryParameter(ge=0)] = 100,
         follow: FromQuery[bool] = False,
         since_s: Annotated[float, QueryParameter(ge=0)] = 0.0,
+        until_s: Annotated[float, QueryParameter(ge=0)] = 0.0,
         previous: FromQuery[bool] = False,
         timestamps: FromQuery[bool] = False,
     ) -> Response[str]:
@@ -210,6 +211,7 @@ class DeploymentRoutes(Controller):
             replica=0,
             allocation="",
             since=time.time() - since_s if since_s else None,
+            until=time.time() - until_s if until_s else None,
             previous=previous,
             timestamps=timestamps,
         )

@@ -246,6 +246,7 @@ class ServiceRoutes(Controller):
         instance: Annotated[int, QueryParameter(ge=0)] = 0,
         allocation: FromQuery[str] = "",
         since_s: Annotated[float, QueryParameter(ge=0)] = 0.0,
+        until_s: Annotated[float, QueryParameter(ge=0)] = 0.0,
         previous: FromQuery[bool] = False,
         timestamps: FromQuery[bool] = False,
         run: Annotated[int, QueryParameter(ge=0)] = 0,
@@ -253,12 +254,15 @@ class ServiceRoutes(Controller):
         """Read the logs of a service, merged by time. `follow` continues until there are no replicas left.
 
         `instance` is the number of a replica, or of a job's run (default: the newest). `allocation` selects by id.
-        `since_s` is an age in seconds. `previous` reads the attempt before the current one. `timestamps` adds the time
-        to each line. `run` reads the log of one run, also of a service that has replicas.
+        `since_s` and `until_s` are ages in seconds; with either, replaced replicas, earlier attempts and all runs of a
+        job are read, too. `previous` reads the attempt before the current one. `timestamps` adds the time to each line.
+        `run` reads the log of one run, also of a service that has replicas.
         """
         check_lines(lines, limits)
         spec = deps.deployments.record(deployment).spec.services.get(service)
-        if run or (spec is not None and has_runs(spec)):
+        is_job = spec is not None and has_runs(spec)
+        has_all_runs = is_job and not (run or instance or follow)
+        if run or is_job:
             run, instance = _find_run(deployment, service, run or instance, deps), 0
         query = LogQuery(
             deployment=deployment,
@@ -271,6 +275,8 @@ class ServiceRoutes(Controller):
             previous=previous,
             timestamps=timestamps,
             run=run,
+            until=time.time() - until_s if until_s else None,
+            has_all_runs=has_all_runs,
         )
         text = await log_text(query, deps, limits)  # 404 before the stream starts
         live: Response[Any] = LiveResponse(text, streams, "text/plain")

@@ -43,6 +43,7 @@ class _DeploymentOrders(msgspec.Struct, frozen=True):
     hosts: HostsLines
     needs: CertificateNeeds
     images: tuple[NeededImage, ...]
+    declared: tuple[tuple[str, str], ...]
 
 
 class OrderMemos:
@@ -111,6 +112,7 @@ class ClusterOrders:
             servers=_server_addresses(state),
             edition=state.edition,
             images=tuple(image for deployment in deployments for image in deployment.images),
+            declared=tuple(service for deployment in deployments for service in deployment.declared),
         )
         memos.keep(state)
 
@@ -166,6 +168,7 @@ class ClusterOrders:
                     networks=networks,
                     note=revision.note if revision is not None else "",
                     environment=record.spec.environment if record is not None else "",
+                    deployment_created_at=record.created_at if record is not None else 0.0,
                 )
             )
         return tuple(assignments)
@@ -254,6 +257,7 @@ def _deployment_orders(deployment: str, index: ServiceIndex, memos: OrderMemos) 
     return _DeploymentOrders(
         policies=tuple(_policy_services(index, memos.policies)),
         names=tuple(dns_services(index, memos.names)),
+        declared=tuple((key, name) for key, record in state.deployments.items() for name in record.spec.services),
         hosts=hosts_lines(deployment, index),
         needs=certificate_needs(index),
         images=memos.images.get(deployment, (state.deployments, state.revisions), partial(_images, deployment, state)),

@@ -16,6 +16,7 @@ from zlayer.node.runtime.local.ports import read_listening_ports
 from zlayer.node.runtime.logs.log_files import disk_size as log_disk_size
 from zlayer.node.runtime.logs.log_files import is_cut as is_log_cut
 from zlayer.node.runtime.logs.log_files import log_files, remove_log
+from zlayer.node.runtime.logs.past_logs import AttemptLog, PastLogs
 from zlayer.node.runtime.mock import MockRuntime
 from zlayer.node.runtime.oci.runtime import OciRuntime
 from zlayer.node.runtime.oci.self_test import find_oci_problem
@@ -48,6 +49,7 @@ from zlayer.node.runtime.workload.workload_env import WorkloadEnvFile, read_work
 __all__ = [
     "DEFAULT_CAPABILITIES",
     "MAX_ACCOUNTS_BYTES",
+    "AttemptLog",
     "BindFile",
     "Command",
     "CommandSpec",
@@ -62,6 +64,7 @@ __all__ = [
     "MockRuntime",
     "Mount",
     "OciRuntime",
+    "PastLogs",
     "Phase",
     "ProcessOverrides",
     "ProcessRef",
