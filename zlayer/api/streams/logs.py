@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 import msgspec
 
 from zlayer.api.deps import ServerDeps
+from zlayer.api.streams.past_logs import read_log_range
 from zlayer.base.aio import cancel_and_wait
 from zlayer.config import ApiLimits
 from zlayer.errors import InvalidError, NotFoundError, StoreUnavailableError, UnreachableError
@@ -18,6 +19,7 @@ from zlayer.link import LogRequest
 from zlayer.model.allocation import Allocation, AllocationView
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.jobs import has_runs
+from zlayer.model.past_logs import LogRange
 from zlayer.node.runtime import LogLine
 
 log = logging.getLogger(__name__)
@@ -36,6 +38,14 @@ class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
     previous: bool
     timestamps: bool
     run: int = 0  # run of a job; 0: replicas of a service
+    until: float | None = None  # Unix seconds
+    has_all_runs: bool = False  # a time range includes the other runs of the job
+
+    @property
+    def is_range(self) -> bool:
+        """Whether the lines are selected by time, so that earlier attempts and replaced replicas count, too."""
+        is_one_log = self.previous or self.allocation or (self.run and not self.has_all_runs)
+        return (self.since is not None or self.until is not None) and not is_one_log
 
 
 class _LogSource(msgspec.Struct, frozen=True):
@@ -71,6 +81,8 @@ async def log_text(query: LogQuery, deps: ServerDeps, limits: ApiLimits) -> Asyn
     UnreachableError when none of its nodes answers.
     """
     name = query.deployment
+    if query.follow and query.until is not None:
+        raise InvalidError("a log that ends at a given time cannot be followed", fix="leave out follow or until_s")
     if query.service:
         deps.deployments.service(query.deployment, query.service)
         name = f"{query.deployment}/{query.service}"
@@ -81,14 +93,38 @@ async def log_text(query: LogQuery, deps: ServerDeps, limits: ApiLimits) -> Asyn
             why="its replicas have not restarted, or the log was removed",
             fix="leave out --previous",
         )
-    if not sources and not (query.run and query.follow):
+    past, unread = await _read_past(sources, query, deps) if query.is_range else ([], sources)
+    if not sources and not past and not (query.run and query.follow):
         if not query.service and _has_only_jobs(query.deployment, deps):
             raise NotFoundError(f"no job of {name} has run yet", fix=f"zlayer job ls {name}")
         raise NotFoundError(f"{name} has no replica with a log", fix=f"zlayer status {query.deployment}")
     can_start_later = query.follow and query.replica == 0 and not query.run
-    is_named = len({source.name for source in sources}) > 1 or can_start_later or not query.service
-    existing, positions = await _read_existing(sources, query, deps)
+    names = {source.name for source in sources} | {source.name for source, _ in past}
+    is_named = len(names) > 1 or can_start_later or not query.service
+    existing, positions = await _read_existing(unread, past, query, deps)
     return _stream_lines(existing, positions, query, deps, limits, is_named=is_named)
+
+
+async def _read_past(
+    sources: Sequence[_LogSource], query: LogQuery, deps: ServerDeps
+) -> tuple[list[Entry], Sequence[_LogSource]]:
+    """Return the lines of the query's time range that the nodes keep by service, and the sources that are left to
+    read. Only a node can find the last lines before `until`, so it then reads the sources, too."""
+    wanted = LogRange(
+        deployment=query.deployment,
+        created_at=deps.deployments.record(query.deployment).created_at,
+        service=query.service,
+        replica=query.replica,
+        of_runs=query.has_all_runs or (not query.service and _has_only_jobs(query.deployment, deps)),
+        since=query.since or 0.0,
+        until=query.until,
+        lines=query.lines,
+        skipped=tuple((source.allocation, source.attempt) for source in sources if query.until is None),
+    )
+    lines, answered = await read_log_range(wanted, deps)
+    named = {name: _LogSource(AllocationId(""), 0, name) for name in {line.source for line in lines}}
+    entries = [(named[line.source], LogLine(line.at, "stdout", line.text)) for line in lines]
+    return entries, [source for source in sources if query.until is None or source.node not in answered]
 
 
 def _allocations(query: LogQuery, deps: ServerDeps) -> Sequence[AllocationView]:
@@ -130,7 +166,7 @@ def _log_sources(views: Sequence[AllocationView], query: LogQuery) -> list[_LogS
 
 def _source_name(allocation: Allocation, query: LogQuery) -> str:
     """Return what precedes the lines: `service.replica`, or `service.run` in a deployment that has only jobs."""
-    has_only_jobs = allocation.run and not query.run
+    has_only_jobs = allocation.run and (not query.run or (query.is_range and query.has_all_runs))
     return allocation.name.partition(".")[2] if has_only_jobs else f"{allocation.service}.{allocation.replica}"
 
 
@@ -175,19 +211,19 @@ _RETRY_S = 2.0  # pause before a node that did not answer is called again
 
 
 async def _read_existing(
-    sources: Sequence[_LogSource], query: LogQuery, deps: ServerDeps
+    sources: Sequence[_LogSource], past: Sequence[Entry], query: LogQuery, deps: ServerDeps
 ) -> tuple[list[Entry], dict[_LogSource, _Position]]:
-    """Return the existing lines, merged by time, and how far each log was read.
+    """Return the existing lines, merged by time with `past`, and how far each log was read.
 
     If a node does not answer, a line says so. Raises UnreachableError if none answers.
     """
-    entries: list[tuple[float, int, Entry]] = []
+    entries = [(entry[1].at, index, entry) for index, entry in enumerate(past)]
     positions: dict[_LogSource, _Position] = {}
     missing: list[Entry] = []
     answers = await asyncio.gather(
         *(_read_last_lines(source, query, deps) for source in sources), return_exceptions=True
     )
-    has_no_answer = all(isinstance(answer, UnreachableError) for answer in answers)
+    has_no_answer = not past and all(isinstance(answer, UnreachableError) for answer in answers)
     for source, lines in zip(sources, answers, strict=True):
         if isinstance(lines, UnreachableError) and not has_no_answer:
             missing.append(_missing_log_entry(source, lines))
@@ -206,6 +242,8 @@ async def _read_existing(
 async def _read_last_lines(source: _LogSource, query: LogQuery, deps: ServerDeps) -> list[LogLine]:
     count = max(1, query.lines)
     lines = [line async for line in _open_log(source, deps, lines=count, since=query.since)]
+    if query.until is not None:
+        return [line for line in lines if line.at <= query.until]
     if query.follow and count == len(lines) < _OVERLAP_LINES and lines[0].at == lines[-1 - _has_open_end(lines)].at:
         # Following starts after the last complete line, and needs the number of all lines with its time.
         return [line async for line in _open_log(source, deps, lines=_OVERLAP_LINES, since=query.since)]

@@ -3,6 +3,7 @@
 import sys
 
 import click
+from click.core import ParameterSource
 
 from zlayer.cli.colours import has_colours
 from zlayer.cli.connection import connect
@@ -10,6 +11,7 @@ from zlayer.cli.parameters import DURATION, TextType, combine_target
 from zlayer.client.logs import follow_logs, logs_path, without_timestamp
 from zlayer.client.watch import MAX_RESTART_S
 
+RANGE_LINES = 10_000  # instead of the default of --lines, with --since or --until
 _COLOURS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # ANSI colours without red, which means an error
 
 
@@ -22,6 +24,7 @@ _COLOURS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # ANSI colours without red,
 )
 @click.option("-f", "--follow", is_flag=True, help="Continue with new lines, also after restarts.")
 @click.option("--since", type=DURATION, default=None, help="Only lines younger than this, e.g. 5m.")
+@click.option("--until", type=DURATION, default=None, help="Only lines older than this, e.g. 6h.")
 @click.option("-p", "--previous", is_flag=True, help="Of the attempt before the current one.")
 @click.option("-t", "--timestamps", is_flag=True, help="Put each line's time before it.")
 def logs(
@@ -31,11 +34,14 @@ def logs(
     lines: int,
     follow: bool,
     since: float | None,
+    until: float | None,
     previous: bool,
     timestamps: bool,
 ) -> None:
     """Print the output of a service, or of all services of a deployment, merged by time. Where there are several
     replicas, each line begins with SERVICE.REPLICA.
+
+    With --since or --until, it prints up to 10,000 lines, also of replicas that crashed or were replaced.
 
     \b
     Examples:
@@ -43,11 +49,19 @@ def logs(
       zlayer logs my-app/web -f
       zlayer logs my-app/web/2 --previous
       zlayer logs my-app/web --since 5m --timestamps
+      zlayer logs my-app/web --since 8h --until 7h
       zlayer logs web -d my-app -i 2
     """
     target = combine_target(service, deployment, instance)
     path, replica = logs_path(target), target.replica or None
     colour = ServiceColours().colour if not target.service and has_colours() else bytes
+    if follow and until:
+        raise click.UsageError("--follow cannot be combined with --until")
+    if since and until and until >= since:
+        raise click.UsageError("--until must be shorter than --since: both are ages, as in --since 8h --until 7h")
+    has_default_lines = click.get_current_context().get_parameter_source("lines") == ParameterSource.DEFAULT
+    is_whole_range = has_default_lines and bool(since or until)
+    lines = RANGE_LINES if is_whole_range else lines
     if follow:
         followed = follow_logs(
             connect(), path, lines, since, replica=replica, previous=previous, on_disconnect=print_disconnect
@@ -56,11 +70,15 @@ def logs(
             sys.stdout.buffer.write(colour(line if timestamps else without_timestamp(line)))
             sys.stdout.buffer.flush()
         return
+    printed = 0
     for line in connect().lines(
-        path, lines=lines, since_s=since, previous=previous, timestamps=timestamps, instance=replica
+        path, lines=lines, since_s=since, until_s=until, previous=previous, timestamps=timestamps, instance=replica
     ):
         sys.stdout.buffer.write(colour(line))
+        printed += 1
     sys.stdout.buffer.flush()
+    if is_whole_range and printed >= lines:
+        click.echo(f"these are the last {lines} lines; for earlier ones, use --until or a larger --lines", err=True)
 
 
 def print_disconnect() -> None:

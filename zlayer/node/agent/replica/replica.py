@@ -35,7 +35,7 @@ from zlayer.node.agent.replica.isolated_container import delete_isolated_contain
 from zlayer.node.agent.replica.lifecycle_core import Step, next_step
 from zlayer.node.agent.replica.limits import ContainerLimits
 from zlayer.node.agent.replica.replica_record import FENCED, ReplicaRecord, describe_end
-from zlayer.node.agent.replica.state import ReplicaState
+from zlayer.node.agent.replica.state import KEPT_LOGS, ReplicaState
 from zlayer.node.agent.replica.tasks import run_both, wait_for_wake_or_task
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.agent.volumes.image_volumes import suggest_volume
@@ -192,6 +192,7 @@ class Replica:
                 await self._services.states.keep_volumes_for_successor(self.state.assignment.allocation)
                 await delete_isolated_container(self._record, self._services)
             if step == "forget":
+                await self._services.states.keep_logs(self.state)
                 await self._services.states.forget(self._record.id)
                 self._is_down.set()
                 return
@@ -289,8 +290,11 @@ class Replica:
         self._limits.begin()
         # The same attempt continues, with its init steps
         is_resumed = self.state.attempt == assignment.allocation.attempt
+        await self._services.states.keep_logs(self.state, assignment.allocation.attempt)
+        is_first_failure = assignment.allocation.failures == 1 and not is_resumed
         await record.change(
             attempt=assignment.allocation.attempt,
+            first_failures=(*self.state.first_failures, *[self.state.attempt] * is_first_failure)[-KEPT_LOGS:],
             init=self.state.init if is_resumed else InitProgress(),
             phase="pulling",
             health="unknown",

@@ -16,17 +16,20 @@ from pathlib import Path
 import msgspec
 
 from zlayer.base import files
-from zlayer.base.aio import in_thread
+from zlayer.base.aio import Wakeup, in_thread
 from zlayer.base.files import make_folder, remove_quietly, write_atomically
 from zlayer.base.formats import FileFormat
 from zlayer.errors import NodeStateError
 from zlayer.model.allocation import STATE_UNWRITTEN, Allocation, Answer, Assignment, ExitRecord, HealthState, Phase
+from zlayer.model.deployment import LogLimits
 from zlayer.model.ids import AllocationId
 from zlayer.node.agent.replica.init_core import InitProgress
+from zlayer.node.runtime import AttemptLog, PastLogs
 
 log = logging.getLogger(__name__)
 
-KEPT_LOGS = 3  # log files kept per allocation: a crash loop must not fill the disk
+KEPT_LOGS = 3  # attempts whose logs stay in the allocation's folder; earlier ones move to `PastLogs`
+_DEFAULT_LOG_BYTES = LogLimits().max_size_bytes * LogLimits().max_files
 
 
 class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,6 +56,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     initialized_at: float | None = None  # when all init steps succeeded for the first time
     gpus: tuple[str, ...] = ()  # names of the graphics cards that the container has alone
     isolated: int = 0  # the attempt whose exited container is kept (isolated_container.py); 0: none
+    first_failures: tuple[int, ...] = ()  # recent attempts that began a series of failures
 
 
 STATE = FileFormat(ReplicaState)
@@ -65,6 +69,8 @@ class StateFolder:
     def __init__(self, folder: Path, logs: Path) -> None:
         self._folder = folder
         self._logs = logs
+        self.past_logs = PastLogs(logs / "past")
+        self.logs_changed = Wakeup()  # an attempt has ended
         self._encoder = msgspec.json.Encoder()
         self._keeping = threading.Lock()  # a second `leave` at the same time would remove what the first one kept
 
@@ -158,6 +164,35 @@ class StateFolder:
                     files.remove_tree(service)
 
         await asyncio.to_thread(drop)
+
+    def attempt_logs(self, state: ReplicaState) -> list[AttemptLog]:
+        """Return the logs of the allocation's last `KEPT_LOGS` attempts, the oldest first."""
+        allocation, limits = state.assignment.allocation, state.assignment.service.logs
+        return [
+            AttemptLog(
+                path=self.log_path(allocation.id, attempt),
+                deployment=allocation.deployment,
+                created_at=state.assignment.deployment_created_at,
+                service=allocation.service,
+                replica=allocation.replica,
+                run=allocation.run,
+                allocation=allocation.id,
+                attempt=attempt,
+                is_open=attempt == state.attempt and state.phase != "stopped",
+                is_reserved=limits.max_size_bytes * limits.max_files > _DEFAULT_LOG_BYTES,
+                is_first_failure=attempt in state.first_failures,
+            )
+            for attempt in range(max(1, state.attempt - KEPT_LOGS + 1), state.attempt + 1)
+        ]
+
+    async def keep_logs(self, state: ReplicaState, next_attempt: int | None = None) -> None:
+        """Move the logs that `prune_logs` removes before `next_attempt` to `past_logs`; None: those that `forget`
+        removes."""
+        for attempt in self.attempt_logs(state):
+            if next_attempt is None or attempt.attempt <= next_attempt - KEPT_LOGS:
+                await in_thread(self.past_logs.keep, attempt)
+        if state.attempt:
+            self.logs_changed.notify()
 
     async def prune_logs(self, allocation: AllocationId, attempt: int) -> None:
         """Remove the logs of all but the last `KEPT_LOGS` attempts before `attempt`. Raises OSError."""
