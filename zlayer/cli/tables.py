@@ -172,8 +172,14 @@ def certificate_table(data: "Sequence[CertificateView]") -> Rows:
 def event_table(data: "Sequence[Decision]") -> Rows:
     """Return a table with one row per event."""
     return ("TIME", "LEVEL", "EVENT", "OBJECT", "MESSAGE"), [
-        (format_utc(e.at), e.level, e.kind, slashed_name(event_object(e)), e.message) for e in data
+        (format_utc(e.at), e.level, e.kind, slashed_name(event_object(e)), _event_message(e)) for e in data
     ]
+
+
+def _event_message(event: "Decision") -> str:
+    if event.first_at is None:
+        return event.message
+    return f"{event.message} ({event.count} times since {format_utc(event.first_at)})".lstrip()
 
 
 def event_object(entry: "Decision") -> str:

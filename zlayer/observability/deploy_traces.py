@@ -101,7 +101,7 @@ class DeployTraces:
             if key[0] == revision.spec.key and record.value.revision > revision.revision
         ]
         following = min(later, key=lambda record: record.revision, default=None)
-        decisions = await self._decisions.list(revision.spec.name, limit=DECISIONS)
+        decisions = await self._decisions.list_steady(revision.spec.name, limit=DECISIONS)
         return deploy_trace(revision, revision.trace, following, decisions)
 
     async def _note_sent(self, record: Record[RevisionRecord]) -> None:

@@ -100,7 +100,7 @@ class PostDeployTraces:
             await self._save_progress(checked_at)
 
     async def _trace(self, subject: Subject) -> Trace | None:
-        decisions = await self._decisions.list(subject.deployment, subject.service, limit=DECISIONS)
+        decisions = await self._decisions.list_steady(subject.deployment, subject.service, limit=DECISIONS)
         cause = self._deploy_context(subject)
         if isinstance(subject, Allocation):
             return restart_trace([decision for decision in decisions if decision.allocation == subject.id], cause)

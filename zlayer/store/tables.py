@@ -4,6 +4,7 @@
 """
 
 import hashlib
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -84,6 +85,7 @@ class Tables:
 
     def __init__(self, store: Store) -> None:
         self.store = store
+        self.wall_step_s: Callable[[], float] = float  # see base.clock; events get the time of the wall clock
         self.admission = Records(store, "admission", AdmissionRecord)
         self.deployments = Records(store, "deployments", DeploymentRecord)
         self.revisions = Records(store, "revisions", RevisionRecord)
@@ -155,6 +157,7 @@ class Tables:
 
     def op_put_decision(self, decision: Decision) -> Put:
         """Return the operation that writes a decision. The decision is encoded only once, for its key and its value."""
+        decision = decision.on_wall_clock(self.wall_step_s())
         data = msgspec.json.encode(decision)
         return self.decisions.op_put_json(_decision_key(decision, data), data)
 

@@ -148,7 +148,7 @@ def print_late_warnings(client: ApiClient, accepted: DeploymentDetails, *, is_fi
     `is_first_judged`, also if its first revision answered visitors with one."""
     events = client.get("/api/v1/events", list[Decision], deployment=accepted.name, limit=MAX_EVENTS)
     # A deleted deployment with the same name may have left some
-    events = [event for event in events if event.at > accepted.created_at]
+    events = [event for event in events if event.steady_at > accepted.created_at]
     warnings = {
         (event.service, event.message): None
         for event in events

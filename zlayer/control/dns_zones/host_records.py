@@ -26,7 +26,7 @@ from zlayer.errors import ZlayerError
 from zlayer.model.edge.dns_zones import UNUSED, DnsHostRecord, RecordChange, find_zone, zones_of
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision
-from zlayer.store import CLUSTER, Tables, WatchCache, decision_key
+from zlayer.store import CLUSTER, Tables, WatchCache
 
 log = logging.getLogger(__name__)
 
@@ -261,7 +261,7 @@ class HostRecords:
             message=message,
             level="warning" if host else "info",
         )
-        await self._tables.decisions.put(decision_key(decision), decision)
+        await self._tables.store.txn((), [self._tables.op_put_decision(decision)])
 
 
 async def _find_delegations(zone: Zone, hosts: Sequence[str]) -> Mapping[str, str]:

@@ -241,13 +241,13 @@ def _start_duration(view: AllocationView, context: Context) -> Iterator[WhyFact]
     started_at = view.allocation.created_at
     restarted = _newest_decision(context, view, "restarted")
     if restarted is not None:
-        started_at = max(restarted.at, view.allocation.start_at)
+        started_at = max(restarted.steady_at, view.allocation.start_at)
     steps, last_at = [], started_at
     for kind, step in (("placed", "a node"), ("pulled", "image"), ("started", "container"), ("healthy", "first check")):
         event = _newest_decision(context, view, kind)
-        if event is not None and event.at >= last_at:
-            steps.append((event.at - last_at, step))
-            last_at = event.at
+        if event is not None and event.steady_at >= last_at:
+            steps.append((event.steady_at - last_at, step))
+            last_at = event.steady_at
     if steps and steps[-1][1] == "first check":
         parts = ", ".join(f"{step} {format_duration(took_s)}" for took_s, step in steps)
         longest = max(steps)[1]

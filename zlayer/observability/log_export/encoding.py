@@ -79,6 +79,7 @@ def encode_events(events: Iterable[tuple[Mapping[str, str], Decision]]) -> bytes
             "zlayer.replica": str(event.replica or ""),
             "zlayer.revision": str(event.revision or ""),
             "zlayer.allocation": event.allocation,
+            "zlayer.count": str(event.count) if event.count > 1 else "",
         }
         _add_scope(request, resource, "zlayer.events").log_records.add(
             time_unix_nano=round(event.at * 1e6) * 1000,

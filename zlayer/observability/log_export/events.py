@@ -38,7 +38,8 @@ class EventLogs:
             async with self._tables.store.watch(self._tables.decisions.prefix, from_revision=revision + 1) as batches:
                 saved_at = 0.0
                 async for batch in batches:
-                    await self._send([event.kv for event in batch.events if event.kind == "put"])
+                    # A later version of a record only adds the count of repeats, which were sent
+                    await self._send([event.kv for event in batch.events if event.kv.version == 1])
                     if not saved_at <= self._clock.now() < saved_at + INTERVAL_S:  # a rollout has many events
                         await self._save(batch.revision)
                         saved_at = self._clock.now()
@@ -51,7 +52,7 @@ class EventLogs:
         after, has_more = None, cursor is not None  # the first start with `otlp_logs` skips earlier events
         while cursor is not None and has_more:
             page = await store.range(prefix, limit=BATCH_EVENTS, after=after)
-            await self._send([item for item in page.items if cursor.revision < item.mod_revision <= revision])
+            await self._send([item for item in page.items if cursor.revision < item.create_revision <= revision])
             after, has_more = page.items[-1].key if page.items else None, page.more
         await self._save(revision)
         return revision
