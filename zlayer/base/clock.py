@@ -48,11 +48,17 @@ class SteadyClock:
         return self._boot() + self._offset_s
 
     def wall_jump_s(self) -> float:
-        """Return how far the wall clock has moved from the steady clock since the start, in seconds. Only for logs."""
+        """Return how far the wall clock has moved from the steady clock since the start, in seconds."""
         return self._wall() - self.now()
 
     async def sleep(self, seconds_s: float) -> None:
         await asyncio.sleep(max(0.0, seconds_s))
+
+
+def wall_step_s(clock: Clock) -> float:
+    """Return what to add to the clock's time to get the wall clock's, for times that people read. It is 0 until the
+    wall clock is set, and in whole seconds."""
+    return float(round(clock.wall_jump_s())) if isinstance(clock, SteadyClock) else 0.0
 
 
 class WallClock:

@@ -34,7 +34,7 @@ FOLLOW_WIDTHS = (20, 7, 11, 24)  # fixed widths of the columns with --follow, wh
 def events(target: str | None, limit: int, follow: bool, output: str) -> None:
     """List decisions with their reasons: placed, started, restarted, healthy, drained, rolled back.
 
-    The newest 200 events of each service are kept for 7 days.
+    The newest 200 events of each service are kept for 7 days. Repeats become one event with a count.
 
     \b
     Examples:
@@ -73,11 +73,19 @@ def _follow_events(query: dict[str, object], limit: int) -> Iterator[bytes]:
                 raise
         else:
             # Compares records, not JSON: an upgraded server may send more fields of the same event.
-            decisions = [read_response(raw, Decision) for raw in raw_events]
-            new = [raw for raw, decision in zip(raw_events, decisions, strict=True) if decision not in printed]
+            decisions = [_without_count(read_response(raw, Decision)) for raw in raw_events]
+            # When repeats are folded, older events move into a response that was full
+            oldest_at = min(decision.at for decision in printed) if len(printed) >= MAX_EVENTS else 0.0
+            pairs = zip(raw_events, decisions, strict=True)
+            new = [raw for raw, decision in pairs if decision not in printed and decision.at >= oldest_at]
             yield from new[-limit:] if is_first else new
             printed, is_first, away_since = set(decisions), False, None
         time.sleep(POLL_S)
+
+
+def _without_count(decision: Decision) -> Decision:
+    """Return the event as it was before the server added the count of its repeats."""
+    return msgspec.structs.replace(decision, count=1, first_at=None)
 
 
 def _print_event(raw: bytes, output: str) -> None:

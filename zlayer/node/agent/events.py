@@ -8,7 +8,7 @@ from typing import Protocol
 import msgspec
 
 from zlayer.base.aio import Wakeup
-from zlayer.base.clock import Clock
+from zlayer.base.clock import Clock, wall_step_s
 from zlayer.model.records import Decision, Level
 
 log = logging.getLogger(__name__)
@@ -44,7 +44,7 @@ class NodeEvents:
         if len(self._queue) == MAX_QUEUED:
             self._queue.popleft()
             self.dropped += 1
-        self._queue.append(decision)
+        self._queue.append(decision.on_wall_clock(wall_step_s(self._clock)))
         self._wake.notify()
 
     def note_node(self, kind: str, message: str, level: Level = "info") -> None:
