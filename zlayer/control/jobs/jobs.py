@@ -11,7 +11,7 @@ import msgspec
 
 from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
-from zlayer.base.metrics import counter, histogram
+from zlayer.base.metrics import counter, histogram, remove_series_of_old_services
 from zlayer.config import Config
 from zlayer.control.jobs.deploy_trigger_core import trigger_of
 from zlayer.control.jobs.jobs_core import (
@@ -83,6 +83,7 @@ class JobController:
         self._cache = cache
         self._clock = clock
         self._config = config
+        self._services: set[tuple[str, str]] = set()  # that may have series of metrics
         self._gates = DependencyGates(tables, cache, clock)
         self._changed: Wakeup = cache.changed(
             tables.deployments,
@@ -106,6 +107,7 @@ class JobController:
         """Advance every run by one step; return when to check again even if nothing changes."""
         if self._cache.is_stale:
             return None
+        self._remove_old_series()
         times: list[float | None] = []
         for job in self._read_jobs():
             is_behind = job.record.is_due or job.record.revision < job.deployment.value.revision
@@ -115,6 +117,15 @@ class JobController:
             times += [await self._advance_run(job, run) for run in job.runs if not run.value.is_over]
             await self._remove_old_runs(job)
         return min((at for at in times if at is not None), default=None)
+
+    def _remove_old_series(self) -> None:
+        """Remove the series of removed services from `/metrics`: each preview would leave its own."""
+        records = self._cache.snapshot(self._tables.deployments)
+        services = {(key[0], name) for key, record in records.items() for name in ("", *record.value.spec.services)}
+        services |= {(key[0], key[1]) for key in self._cache.snapshot(self._tables.runs)}  # may still be counted
+        if self._services - services:
+            remove_series_of_old_services(lambda deployment, service: (deployment.lower(), service) in services)
+        self._services = services
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
