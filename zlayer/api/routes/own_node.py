@@ -1,13 +1,14 @@
 """Routes for the node that answers: state, settings, draining and labels."""
 
-from typing import Any
+from typing import Annotated, Any
 
 from litestar import Request, get, post
-from litestar.params import JSONBody
+from litestar.params import JSONBody, QueryParameter
 
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import MACHINE, Deps, OwnNode, ServerDeps
 from zlayer.api.problems import problems
+from zlayer.base.series_file import HOUR_S, WEEK_S
 from zlayer.model.api import LabelRequest, NodeView, SettingView
 from zlayer.model.machine import MachineHistory
 
@@ -20,10 +21,21 @@ async def get_node(own_node: OwnNode) -> NodeView:
     return own_node.view()
 
 
-@get("/api/v1/node/history", tags=["Nodes"], responses=problems(), opt={"role": "reader", MACHINE: True})
-async def get_node_history(own_node: OwnNode) -> MachineHistory:
-    """Read the CPU time, memory and disk space that the machine used in the last hour."""
-    return own_node.history()
+@get(
+    "/api/v1/node/history",
+    tags=["Nodes"],
+    responses=problems(400),
+    sync_to_thread=True,
+    opt={"role": "reader", MACHINE: True},
+)
+def get_node_history(
+    own_node: OwnNode, since_s: Annotated[float, QueryParameter(gt=0, le=WEEK_S)] = HOUR_S
+) -> MachineHistory:
+    """Read the CPU time, memory and disk space that the machine used in the last `since_s` seconds.
+
+    Up to an hour, there is a value for each minute; up to a week, for each 5 minutes.
+    """
+    return own_node.history() if since_s == HOUR_S else own_node.history(since_s)
 
 
 @post("/api/v1/node/drain", status_code=200, tags=["Nodes"], responses=problems(404, 409), opt={"role": "admin"})

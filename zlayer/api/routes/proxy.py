@@ -8,6 +8,7 @@ from litestar.params import FromQuery, JSONBody, QueryParameter
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import MACHINE, OwnNode
 from zlayer.api.problems import problems
+from zlayer.base.series_file import HOUR_S, MINUTE_S, WEEK_S
 from zlayer.model.edge.proxy import ProxyRequest, ProxyStatus, ProxyTop, ProxyUpgradeRequest, TrafficSeries
 from zlayer.node.dataplane import WorkerLimits, proxy_requests, proxy_status, proxy_top
 
@@ -24,10 +25,24 @@ def get_top(own_node: OwnNode) -> ProxyTop:
     return proxy_top(own_node.proxy, own_node.clock)
 
 
-@get("/api/v1/proxy/history", tags=["Proxy"], responses=problems(), opt={"role": "reader", MACHINE: True})
-async def get_history(own_node: OwnNode, service: FromQuery[str] = "") -> TrafficSeries:
-    """Read the traffic of the last hour: of all services, or of `service` (DEPLOYMENT/SERVICE)."""
-    return own_node.proxy.history.read(service)
+@get(
+    "/api/v1/proxy/history",
+    tags=["Proxy"],
+    responses=problems(400),
+    sync_to_thread=True,
+    opt={"role": "reader", MACHINE: True},
+)
+def get_history(
+    own_node: OwnNode,
+    service: FromQuery[str] = "",
+    since_s: Annotated[float, QueryParameter(gt=0, le=WEEK_S)] = HOUR_S,
+) -> TrafficSeries:
+    """Read traffic and memory of the last `since_s` seconds: of all services, or of `service` (DEPLOYMENT/SERVICE).
+
+    Up to an hour, there is a value for each minute; up to a week, for each 5 minutes.
+    """
+    history = own_node.proxy.history
+    return history.read(service, since_s) if history is not None else TrafficSeries(at=0.0, every_s=MINUTE_S)
 
 
 @get("/api/v1/proxy/status", tags=["Proxy"], responses=problems(503), opt={"role": "reader", MACHINE: True})

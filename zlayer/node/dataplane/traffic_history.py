@@ -1,67 +1,85 @@
-"""Keeps each service's traffic of the last hour, so that charts survive a reload of the page.
+"""Keeps each service's traffic and memory on this node for a week, in one file of 50 KB (base/series_file.py)."""
 
-One value per minute: 1 KB for each service. A restart of the control process starts an empty history.
-"""
-
+import logging
 import math
-from array import array
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from pathlib import Path
 
+from zlayer.base.clock import Clock
+from zlayer.base.files import make_folder
+from zlayer.base.series_file import HOUR_S, MINUTE_S, Merge, Row, mean, read_series, write_minute
 from zlayer.model.edge.histogram import Histogram, add_counts
 from zlayer.model.edge.proxy import ProxyTop, TrafficSeries
 from zlayer.model.edge.service_traffic import Traffic, measure_traffic
 
-EVERY_S = 60.0
-MAX_SAMPLES = 60
-ALL = ""  # the name for the traffic of all services
-_VALUES = 4  # of each sample: requests/s, errors/s, median and 99th percentile of the latency
+log = logging.getLogger(__name__)
+
+ALL = ""  # the name for all services together
+# Columns: requests/s, errors/s, median and 99th percentile of the latency, memory. A peak stays visible in a week.
+_MERGES: tuple[Merge, ...] = (mean, mean, mean, max, max)
 
 
 class TrafficHistory:
-    """The history of all services on this node."""
+    """The history of all services on this node. Its methods block."""
 
-    def __init__(self) -> None:
+    def __init__(self, folder: Path, clock: Clock) -> None:
+        self._folder = folder
+        self._clock = clock
         self._before: ProxyTop | None = None
-        self._count = 0  # samples so far; the newest is at (count - 1) % MAX_SAMPLES
-        self._series: dict[str, array[float]] = {}
+        self._is_failing = False
 
-    def add(self, top: ProxyTop) -> None:
-        """Add a sample: the traffic since the counters were last read."""
-        traffic_of = measure_traffic(self._before, top)
+    def add(self, minute: int, top: ProxyTop | None, memory: Mapping[str, int | None]) -> None:
+        """Write the traffic since the last call. `top`: None while the data plane is not connected. `memory`: bytes of
+        each DEPLOYMENT/SERVICE of the cluster, None without a container here; the files of other services are removed.
+        On a full disk, new services get no history."""
+        traffic_of = {_file_name(name): traffic for name, traffic in measure_traffic(self._before, top).items()}
         self._before = top
-        total = _sum_up(traffic_of.values())
-        served = {ALL, *("/".join(endpoint.endpoint.split("/")[:2]) for endpoint in top.endpoints)}
-        self._series = {name: self._series.get(name) or _empty_series() for name in served}
-        place = self._count % MAX_SAMPLES * _VALUES
-        for name, series in self._series.items():
-            series[place : place + _VALUES] = _sample(traffic_of.get(name) if name else total)
-        self._count += 1
+        memory_of = {_file_name(name): size_bytes for name, size_bytes in memory.items()}
+        used = [size_bytes for size_bytes in memory.values() if size_bytes is not None]
+        traffic_of_all = _sum_up(traffic_of.values())
+        rows = {name: _row(traffic_of.get(name), size_bytes) for name, size_bytes in memory_of.items()}
+        rows[_file_name(ALL)] = _row(traffic_of_all, sum(used) if used else None)
+        failure: OSError | None = None
+        try:
+            for path in make_folder(self._folder).iterdir():
+                if path.name not in rows:
+                    path.unlink()
+        except OSError as exc:
+            failure = exc
+        for name, row in rows.items():
+            try:
+                if not all(map(math.isnan, row)):
+                    write_minute(self._folder / name, minute, row, _MERGES)
+            except OSError as exc:
+                failure = exc
+        if failure is not None and not self._is_failing:
+            log.warning("history not written", extra={"why": str(failure)})
+        self._is_failing = failure is not None
 
-    def read(self, service: str) -> TrafficSeries:
-        """Return the samples of DEPLOYMENT/SERVICE, or of all services together (ALL), the oldest first."""
-        series = self._series.get(service)
-        if series is None or self._before is None:
-            return TrafficSeries(at=0.0, every_s=EVERY_S)
-        numbers = range(max(0, self._count - MAX_SAMPLES), self._count)
-        places = [number % MAX_SAMPLES * _VALUES for number in numbers]
-        columns = [
-            tuple(None if math.isnan(value := series[place + column]) else round(value, 2) for place in places)
-            for column in range(_VALUES)
-        ]
+    def read(self, service: str, since_s: float = HOUR_S) -> TrafficSeries:
+        """Return the values of DEPLOYMENT/SERVICE, or of all services together (ALL), the oldest first."""
+        if "\0" in service:
+            return TrafficSeries(at=0.0, every_s=MINUTE_S)
+        series = read_series(self._folder / _file_name(service), since_s, self._clock)
+        rate, errors, p50, p99, memory = (
+            tuple(None if row is None or math.isnan(row[column]) else round(row[column], 4) for row in series.rows)
+            for column in range(len(_MERGES))
+        )
         return TrafficSeries(
-            at=self._before.at, every_s=EVERY_S, rate=columns[0], errors=columns[1], p50=columns[2], p99=columns[3]
+            at=series.at, every_s=series.every_s, rate=rate, errors=errors, p50=p50, p99=p99, memory_bytes=memory
         )
 
 
-def _empty_series() -> "array[float]":
-    return array("f", [math.nan]) * (MAX_SAMPLES * _VALUES)
+def _file_name(service: str) -> str:
+    deployment, _, name = service.partition("/")
+    return f"{deployment.lower()}@{name.replace('/', '@')}"
 
 
-def _sample(traffic: Traffic | None) -> "array[float]":
-    if traffic is None:
-        return array("f", [math.nan]) * _VALUES
-    quantiles = (traffic.latency.quantile_us(0.5), traffic.latency.quantile_us(0.99))
-    return array("f", [traffic.rate, traffic.errors, *(math.nan if value is None else value for value in quantiles)])
+def _row(traffic: Traffic | None, memory_bytes: int | None) -> Row:
+    values: tuple[float | None, ...] = (None, None, None, None)
+    if traffic is not None:
+        values = (traffic.rate, traffic.errors, traffic.latency.quantile_us(0.5), traffic.latency.quantile_us(0.99))
+    return [math.nan if value is None else value for value in (*values, memory_bytes)]
 
 
 def _sum_up(traffic: Iterable[Traffic]) -> Traffic | None:
