@@ -51,7 +51,8 @@ class NodeDeps(msgspec.Struct, frozen=True, kw_only=True):
     proxy: DataPlane
     settings: Callable[[], tuple[SettingView, ...]]
     confirm: Callable[[], str]  # accept the orders of a restored state; returns why they were refused
-    history: Callable[[], MachineHistory] = MachineHistory  # what the machine used in the last hour
+    # What the machine used in the last hour, or in the given number of seconds. Blocks.
+    history: Callable[..., MachineHistory] = lambda *_: MachineHistory()
 
     @property
     def id(self) -> NodeId:

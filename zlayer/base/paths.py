@@ -80,8 +80,13 @@ class Paths(msgspec.Struct, frozen=True):
 
     @property
     def logs(self) -> Path:
-        """One folder per allocation."""
+        """One folder per allocation, and `past` with the logs of ended attempts by service."""
         return self.data / "logs"
+
+    @property
+    def history(self) -> Path:
+        """What the machine and each service used in the last week. Can be deleted."""
+        return self.data / "history"
 
     @property
     def log_backlog(self) -> Path:

@@ -8,7 +8,7 @@ from functools import partial
 import msgspec
 
 from zlayer.api import NodeDeps, ServerDeps, WriteLog
-from zlayer.base.clock import SteadyClock, WallClock
+from zlayer.base.clock import SteadyClock, WallClock, wall_step_s
 from zlayer.base.paths import Paths
 from zlayer.config import Config, LoopLimits
 from zlayer.control import Admission, ClusterNodes, Decisions, Deployments, Diagnostics, JobRequests, Secrets
@@ -102,6 +102,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
     store = select_store(paths, clock, config)
     record = msgspec.structs.replace(record, is_fenced=not isinstance(store, SqliteStore))
     tables = Tables(store)
+    tables.wall_step_s = partial(wall_step_s, clock)
     is_alone = isinstance(store, SqliteStore)
     leader_loop = config.loop if is_alone else config.leader.loop
     cache = WatchCache(store, tables.watched, clock, config.store, leader_loop)
@@ -212,7 +213,7 @@ def deps_of(server: Server) -> ServerDeps:
             proxy=node.dataplane,
             settings=lambda: node.reloading.views(node.config),
             confirm=server.restored.confirm,
-            history=node.agent.machine.history,
+            history=node.agent.machine_history.read,
         ),
         revision=lambda: server.cache.revision,
         admission=server.admission,

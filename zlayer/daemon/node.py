@@ -29,7 +29,7 @@ from zlayer.model.security.registry_secrets import SealedCredential
 from zlayer.model.security.secrets import SealedSecret
 from zlayer.node.agent import Agent, NodeData, NodeEvents
 from zlayer.node.builds import NodeBuilds
-from zlayer.node.dataplane import DataPlane, DataPlaneCollector, Event, record_history
+from zlayer.node.dataplane import DataPlane, DataPlaneCollector, Event, TrafficHistory, record_history
 from zlayer.node.images import Credential, ImageLookup, Images
 from zlayer.node.network import Mesh, NodeNetwork
 from zlayer.node.runtime import Runtime, WorkloadEnvFile, create_runtime
@@ -104,6 +104,7 @@ def build_node(
     if not proxy.access_log:
         proxy = msgspec.structs.replace(proxy, access_log=str(paths.logs / "access.log"))
     dataplane = DataPlane(paths.dataplane, proxy, clock, events.note_node, config.network.container_prefix4)
+    dataplane.history = TrafficHistory(paths.history / "services", clock)
     reloading = reloading or SettingsReloader(Settings(config=config))
 
     log_export = LogExport(config.traces, paths, record.name, clock)
@@ -234,7 +235,7 @@ def run_node(node: Node, group: asyncio.TaskGroup, shutdown: Shutdown) -> None:
         "listeners": node.dataplane.retry_bind,
         "ring": node.dataplane.watcher.turn,
         **node.log_export.loops(),
-        "traffic history": lambda: record_history(node.dataplane, node.clock),
+        "traffic history": lambda: record_history(node.dataplane, node.clock, node.agent.memory_peaks.take),
         "neighbours": node.mesh.follow,
         "mesh": node.mesh.repair,
         "mesh sizes": node.mesh.measure,

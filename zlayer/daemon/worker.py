@@ -132,7 +132,7 @@ async def run_worker(worker: Worker, shutdown: Shutdown) -> None:
             proxy=node.dataplane,
             settings=lambda: node.reloading.views(node.config),
             confirm=partial(_confirm, worker),
-            history=node.agent.machine.history,
+            history=node.agent.machine_history.read,
         )
         app = create_worker_app(deps, node.config.api)
         metrics = metrics_listener(node.config, lambda: worker_view(worker), node.clock)

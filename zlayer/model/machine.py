@@ -18,7 +18,7 @@ class MachineUsage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MachineHistory(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine's use in the last hour, the oldest value first. null: not measured."""
+    """A machine's use over time, the oldest value first. null: not measured."""
 
     at: float = 0.0  # time of the newest value, in Unix seconds; 0: there are none
     every_s: float = 60.0  # time between two values

@@ -51,7 +51,7 @@ class ProxyTop(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TrafficSeries(msgspec.Struct, frozen=True, kw_only=True):
-    """Traffic of the last hour, the oldest value first. null: not measured, or no requests."""
+    """Traffic and memory over time, the oldest value first. null: not measured, or no requests."""
 
     at: float  # time of the newest value, in Unix seconds; 0: there are none
     every_s: float  # time between two values
@@ -59,6 +59,7 @@ class TrafficSeries(msgspec.Struct, frozen=True, kw_only=True):
     errors: tuple[float | None, ...] = ()  # responses with status 5xx per second
     p50: tuple[float | None, ...] = ()  # median latency in µs
     p99: tuple[float | None, ...] = ()
+    memory_bytes: tuple[float | None, ...] = ()  # the peak of the replicas on this node
 
 
 class ProxyStep(msgspec.Struct, frozen=True, kw_only=True):

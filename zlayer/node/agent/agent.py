@@ -47,9 +47,11 @@ from zlayer.node.agent.orphans import Orphans
 from zlayer.node.agent.replica.init_steps import step_container
 from zlayer.node.agent.replica.isolated_container import isolated_container, without_lost_container
 from zlayer.node.agent.replica.replica import Replica
+from zlayer.node.agent.replica.service_logs import ServiceLogs
 from zlayer.node.agent.replica.state import ReplicaState, StateFolder
 from zlayer.node.agent.reports import StatsReporter, StatusReporter
 from zlayer.node.agent.services import NodeServices
+from zlayer.node.agent.usage_history import MachineRecorder, MemoryPeaks
 from zlayer.node.agent.volumes.node_volumes import volume_folder
 from zlayer.node.images import Credential, Images
 from zlayer.node.network import NodeNetwork
@@ -110,6 +112,8 @@ class Agent:
         self._replicas: dict[AllocationId, Replica] = {}
         self._strays: dict[AllocationId, str] = {}  # deployments of replicas that still ran when the orders lacked them
         self.machine = MachineMeter(paths.data, clock)
+        self.machine_history = MachineRecorder(paths.history / "machine", self.machine, clock)
+        self.memory_peaks = MemoryPeaks()
         self._stats = StatsReporter(
             node,
             upstream,
@@ -158,6 +162,9 @@ class Agent:
             dns=self._dns,
             routing=self._routing,
             replicas=self,
+        )
+        self.logs = ServiceLogs(
+            self._services.states, lambda: (replica.state for replica in self._replicas.values()), clock
         )
         # False until the state files are read: only then is it known which images replicas need
         self._is_adopted = False
@@ -219,6 +226,8 @@ class Agent:
             ("orphans", self._orphans.turn),
             ("runtime", self._services.runtime.watch),
             ("events", self._services.events.turn),
+            ("logs", self.logs.turn),
+            ("machine history", self.machine_history.turn),
             ("sleepers", self._wake_missed_replicas),
             ("images", self._images.turn),
             ("fence", self._maintain_fence),
@@ -358,6 +367,9 @@ class Agent:
             if orders.names or not orders.services:
                 self._declared_services = frozenset((name.deployment.lower(), name.service) for name in orders.names)
                 self._services_changed.notify()
+            declared = self._declared_services if orders.declared is None else orders.declared
+            self.memory_peaks.services = declared
+            self.logs.set_deployments({deployment for deployment, _ in declared})
 
     async def _remove_volumes_of_old_services(self) -> None:
         """Remove the volumes that only images declare once no deployment has their service any more."""
@@ -486,6 +498,7 @@ class Agent:
         replica = self._replicas.get(allocation)
         if replica is not None:
             replica.note_usage(usage)
+            self.memory_peaks.note(replica.state.assignment.allocation, usage.memory_bytes)
 
     @property
     def applied(self) -> RoutingApplied | None:

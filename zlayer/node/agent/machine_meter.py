@@ -1,4 +1,4 @@
-"""Measures what all programs use on this machine, and keeps one value per minute of the last hour for charts."""
+"""Measures what all programs use on this machine."""
 
 import logging
 import math
@@ -12,12 +12,11 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.base.files import read_small_file
 from zlayer.base.metrics import gauge
-from zlayer.model.machine import MachineHistory, MachineUsage
+from zlayer.model.machine import MachineUsage
 
 log = logging.getLogger(__name__)
 
 MIN_INTERVAL_S = 2.5  # while replicas start, the node sends many reports per second
-MINUTES = 60
 _IDLE, _IOWAIT, _GUEST = (
     3,
     4,
@@ -56,9 +55,8 @@ class MachineMeter:
         self._clock = clock
         self._stat, self._meminfo = proc / "stat", proc / "meminfo"
         self._last: _CpuTime | None = None
-        self._last_of_minute: _CpuTime | None = None
+        self._last_averaged: _CpuTime | None = None
         self._usage: MachineUsage | None = None
-        self._minutes: list[tuple[int, MachineUsage] | None] = [None] * MINUTES  # minute n is at n % MINUTES
 
     def read(self) -> MachineUsage | None:
         """Return the newest sample, after taking one if the last one is old. None: the machine cannot be measured."""
@@ -71,15 +69,13 @@ class MachineMeter:
                 self._usage = None
         return self._usage
 
-    def history(self) -> MachineHistory:
-        """Return the values of the last hour."""
-        newest = max((entry[0] for entry in self._minutes if entry), default=0)
-        usage = [
-            entry[1] if (entry := self._minutes[minute % MINUTES]) and entry[0] == minute else None
-            for minute in range(newest - MINUTES + 1, newest + 1)
-        ]
-        first = next((index for index, value in enumerate(usage) if value), MINUTES)
-        return MachineHistory(at=newest * 60.0, usage=tuple(usage[first:]))
+    def read_average(self) -> MachineUsage | None:
+        """Like `read`, with the average CPU use since the last call."""
+        usage = self.read()
+        if usage is None or self._last is None:
+            return None
+        before, self._last_averaged = self._last_averaged, self._last
+        return msgspec.structs.replace(usage, cpu_millicores=self._last.millicores_since(before))
 
     def _sample(self, now: float) -> MachineUsage:
         cores = os.sched_getaffinity(0)
@@ -93,10 +89,6 @@ class MachineMeter:
             disk_total_bytes=disk.used + disk.free,  # without the blocks that the file system reserves for root
         )
         self._last = cpu
-        if (minute := int(now // 60)) != (int(self._last_of_minute.at // 60) if self._last_of_minute else None):
-            average = cpu.millicores_since(self._last_of_minute)
-            self._minutes[minute % MINUTES] = minute, msgspec.structs.replace(usage, cpu_millicores=average)
-            self._last_of_minute = cpu
         _CPU.set(math.nan if usage.cpu_millicores is None else usage.cpu_millicores / 1000)
         _CPU_CAPACITY.set(len(cores))
         _MEMORY.set(usage.memory_bytes)

@@ -8,6 +8,7 @@ from zlayer.node.dataplane.plane import DataPlane
 from zlayer.node.dataplane.recorder import PHASES, Request
 from zlayer.node.dataplane.ring import Event
 from zlayer.node.dataplane.supervisor import binary_path
+from zlayer.node.dataplane.traffic_history import TrafficHistory
 from zlayer.node.dataplane.views import proxy_requests, proxy_status, proxy_top, record_history
 from zlayer.node.dataplane.watcher import NamedSpan
 
@@ -18,6 +19,7 @@ __all__ = [
     "Event",
     "NamedSpan",
     "Request",
+    "TrafficHistory",
     "WorkerLimits",
     "binary_path",
     "proxy_requests",

@@ -62,7 +62,7 @@ class DataPlane:
         self._descriptor = -1
         self._counters: Counters | None = None
         self._traffic = TrafficReader()
-        self.history = TrafficHistory()
+        self.history: TrafficHistory | None = None  # None: this process keeps none
 
     # -- lifecycle -------------------------------------------------------------------------------------------------
 

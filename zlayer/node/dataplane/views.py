@@ -2,9 +2,11 @@
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 
+from zlayer.base.aio import in_thread
 from zlayer.base.clock import Clock
+from zlayer.base.series_file import wait_for_minute
 from zlayer.errors import DataPlaneError
 from zlayer.model.edge.proxy import (
     ProxyBackend,
@@ -19,7 +21,6 @@ from zlayer.model.edge.proxy import (
 from zlayer.node.dataplane import layout
 from zlayer.node.dataplane.plane import DataPlane
 from zlayer.node.dataplane.recorder import PHASES, Request, request_hash
-from zlayer.node.dataplane.traffic_history import EVERY_S
 
 _FIX = "check `zlayer get node` and `zlayer events`; the supervisor logs to dataplane/keeper.log in the run folder"
 
@@ -71,11 +72,15 @@ def proxy_top(plane: DataPlane, clock: Clock) -> ProxyTop:
     )
 
 
-async def record_history(plane: DataPlane, clock: Clock) -> None:
-    """Wait until the next sample is due, and add it to the history."""
-    await clock.sleep(EVERY_S)
-    if plane.counters is not None:
-        plane.history.add(await asyncio.to_thread(proxy_top, plane, clock))
+async def record_history(
+    plane: DataPlane, clock: Clock, take_memory: Callable[[], Mapping[str, int | None] | None] = lambda: None
+) -> None:
+    """Wait for the end of the minute, and add it to the history. `take_memory` returns the argument of
+    `TrafficHistory.add`; None while the cluster's services are not known."""
+    minute = await wait_for_minute(clock)
+    if plane.history is not None and (memory := take_memory()) is not None:
+        top = await asyncio.to_thread(proxy_top, plane, clock) if plane.counters is not None else None
+        await in_thread(plane.history.add, minute, top, memory)
 
 
 def _endpoints(plane: DataPlane) -> Iterator[ProxyEndpoint]:

@@ -1,12 +1,14 @@
 """What all programs on the machine use: one sample per report, one value per minute for charts."""
 
+import asyncio
 import os
 from pathlib import Path
 
 import pytest
 
 from zlayer.base.clock import ManualClock
-from zlayer.node.agent.machine_meter import MINUTES, MachineMeter, read_cpu_s, read_memory
+from zlayer.node.agent.machine_meter import MachineMeter, read_cpu_s, read_memory
+from zlayer.node.agent.usage_history import MachineRecorder
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 STAT = "cpu  9 9 9 9 9 9 9 9 0 0\ncpu0 {0} 0 0 500 70 0 0 0 {0} 0\ncpu7 8 8 8 8 8 8 8 8 0 0\nintr 1 2 3\n"
@@ -46,17 +48,24 @@ def test_cpu_time_is_an_average_since_the_last_sample(machine: Machine) -> None:
     assert second.cpu_millicores == 500
 
 
-def test_the_history_has_one_value_for_each_minute_of_the_last_hour(machine: Machine) -> None:
-    assert machine.meter.history().usage == ()
-    for _ in range(2 * (MINUTES + 5)):
-        machine.meter.read()
-        machine.pass_time(30)
-    history = machine.meter.history()
-    assert [value and value.cpu_millicores for value in history.usage] == [500] * MINUTES
-    assert 0 <= machine.clock.now() - history.at < 60 + 30
-    machine.pass_time(150)  # the process was paused
-    machine.meter.read()
-    assert [value is None for value in machine.meter.history().usage[-4:]] == [False, True, True, False]
+async def test_the_history_has_one_value_for_each_minute_and_survives_a_restart(machine: Machine) -> None:
+    recorder = MachineRecorder(machine.folder / "history" / "machine", machine.meter, machine.clock)
+    assert recorder.read().usage == ()
+    await recorder.turn()
+    for pause_s in (60, 60, 180):  # the process was paused at last
+        turn = asyncio.create_task(recorder.turn())
+        await asyncio.sleep(0)
+        machine.pass_time(pause_s)
+        await turn
+    restarted = MachineRecorder(machine.folder / "history" / "machine", machine.meter, machine.clock)
+    await restarted.turn()
+    history, usage = restarted.read(), machine.meter.read()
+    assert [value and value.cpu_millicores for value in history.usage] == [None, 500, 500, None, None, 500]
+    assert 60 <= machine.clock.now() - history.at < 120
+    week = restarted.read(7 * 86400)
+    assert usage is not None
+    assert week.usage[-1] is not None
+    assert (week.every_s, week.usage[-1].disk_total_bytes) == (300, pytest.approx(usage.disk_total_bytes))
 
 
 def test_a_machine_that_cannot_be_measured_reports_nothing(machine: Machine) -> None:
