@@ -4,14 +4,15 @@ import { may, remove, rollBack } from "./actions.js";
 import { changeList, changeSummary, commitOf } from "./changes.js";
 import { h } from "./dom.js";
 import { appOf, environmentTable, isPreview, origin } from "./environments.js";
-import { DEPLOYMENTS, deployment, events, revisions } from "./feeds.js";
-import { serviceState } from "./findings.js";
+import { DEPLOYMENTS, PROBLEMS, deployment, events, revisions } from "./feeds.js";
 import { ago } from "./format.js";
 import { addresses, empty, errorNotice, heading, link, loading, section, state, table } from "./parts.js";
+import { problemList } from "./problems.js";
+import { deploymentState, serviceState } from "./states.js";
 import { eventList } from "./timeline.js";
 
 export const title = ([name]) => name;
-export const feeds = ([name]) => [deployment(name), revisions(name), events(name)];
+export const feeds = ([name]) => [deployment(name), revisions(name), events(name), PROBLEMS];
 
 export function view(live, [name]) {
   const head = heading(name);
@@ -19,13 +20,14 @@ export function view(live, [name]) {
   if (live.error(key)) return [head, errorNotice(live.error(key))];
   const found = live.value(key);
   if (!found) return [head, loading()];
-  const { status, message, rolled_back_because, warnings } = found.deployment;
+  const list = live.value(PROBLEMS.key);
+  const { message, rolled_back_because, warnings } = found.deployment;
   const why = link(`why/${name}`, "Diagnosis");
   const commit = commitOf(live.value(`revisions ${name}`) ?? [], found.deployment.revision);
   return [
     heading(
       name,
-      state(status),
+      state(...deploymentState(found.deployment, list)),
       origin(found.deployment),
       commit && h("span", { class: "quiet", key: "commit" }, "commit ", h("code", null, commit)),
       h("nav", { class: "ways", "aria-label": "More of this deployment" }, why),
@@ -39,7 +41,8 @@ export function view(live, [name]) {
     ),
     (rolled_back_because || message) && h("p", { class: "notice", key: "message" }, rolled_back_because || message),
     warnings.map((text) => h("p", { class: "notice", key: text }, text)),
-    section("Services", services(found.services)),
+    problemList(live, (list?.problems ?? []).filter((one) => one.deployment === name && one.kind !== "deploy")),
+    section("Services", services(found.services, list)),
     !found.deployment.base && environments(live, found),
     section("Revisions", history(live, name)),
     section("Timeline", eventList(live.value(`events ${name}/`))),
@@ -53,10 +56,10 @@ function environments(live, app) {
   return [part("Environments", own.filter((one) => !isPreview(one))), part("Previews", own.filter(isPreview))];
 }
 
-function services(found) {
+function services(found, list) {
   const columns = [
     { name: "Service", cell: (one) => [link(`service/${one.deployment}/${one.name}`, one.name), addresses(one)] },
-    { name: "State", cell: (one) => state(serviceState(one)) },
+    { name: "State", cell: (one) => state(...serviceState(one, list)) },
     {
       name: "Ready",
       kind: "number",

@@ -23,11 +23,18 @@ export const TRAFFIC = {
   read: async (known) => observed(known, await get(path("proxy", "top"))),
 };
 
-// The last hour, of one service or of all; `traffic` continues it.
-export const history = (service = "") => ({
-  key: `history ${service}`,
-  every_s: 600,
-  read: () => get(path("proxy", "history"), { service }),
+export const PROBLEMS = plain("problems", 2, "problems");
+export const pastProblems = (range_s) => ({
+  key: `problems ${range_s}`,
+  every_s: 15,
+  read: () => get(path("problems"), { since: Math.floor(now() - range_s) }),
+});
+
+// Traffic and memory of one service or of all, on this node or another one; `traffic` continues it.
+export const history = (service, since_s, node = "") => ({
+  key: `history ${service} ${since_s} ${node}`,
+  every_s: 60,
+  read: () => get(path("proxy", "history"), { service, since_s, node }),
 });
 
 // Every deployment with its services and replicas.
@@ -88,6 +95,8 @@ export const deployment = (name) => ({
   read: () => get(path("deployments", name, "status")),
 });
 export const revisions = (name) => plain(`revisions ${name}`, 10, "deployments", name, "revisions");
+// The revisions up to `newest`, which do not change.
+export const pastRevisions = (name, newest) => plain(`revisions ${name} ${newest}`, 600, "deployments", name, "revisions");
 export const variables = (name, service) =>
   plain(`variables ${name}/${service}`, 10, "deployments", name, "services", service, "variables");
 export const backups = (name, service) =>
@@ -98,11 +107,11 @@ export function volumeUse(name) {
   return { key: `volume ${name}`, every_s: 60, read: () => get(path("volumes", owner, volume), { replica }) };
 }
 export const member = (name) => plain(`member ${name}`, 5, "nodes", name);
-// What the node's machine used in the last hour.
-export const machine = (name) => ({
-  key: `machine ${name}`,
+// What the node's machine used.
+export const machine = (name, since_s) => ({
+  key: `machine ${name} ${since_s}`,
   every_s: 30,
-  read: () => get(path("node", "history"), { node: name }),
+  read: () => get(path("node", "history"), { node: name, since_s }),
 });
 export const runs = (name) => plain(`runs ${name}`, 4, "jobs", name, "executions");
 

@@ -32,10 +32,19 @@ export function time(at) {
   return isToday ? text : `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())} ${text}`;
 }
 
+// The minute of a time in the last week, with the day if it is not today.
+export function minute(at) {
+  const date = new Date(at * 1000);
+  const text = `${two(date.getHours())}:${two(date.getMinutes())}`;
+  const isToday = date.toDateString() === new Date().toDateString();
+  return isToday ? text : `${date.toLocaleDateString("en", { weekday: "short" })} ${date.getDate()}, ${text}`;
+}
+
 export function rate(perSecond) {
   if (perSecond == null) return "–";
   if (perSecond >= 10_000) return `${(perSecond / 1000).toFixed(0)}k`;
   if (perSecond >= 1000) return `${(perSecond / 1000).toFixed(1)}k`;
+  if (perSecond > 0 && perSecond < 0.1) return perSecond < 0.01 ? "<0.01" : perSecond.toFixed(2);
   return perSecond >= 10 || perSecond === 0 ? perSecond.toFixed(0) : perSecond.toFixed(1);
 }
 

@@ -15,9 +15,13 @@ const LEVELS = [
   [/\bWARN(?:ING)?\b/i, "warn"],
 ];
 
+// Whether the source's time range has ended, so that no lines will follow.
+const isOver = ({ until }) => until > 0 && until < now();
+
 // The route and the parameters for the lines of a source; without `service`, of all services of the deployment.
-export function placeOf({ name, service, number, range_s, isPrevious }, more) {
-  const query = { timestamps: true, previous: isPrevious, since_s: range_s, ...more };
+export function placeOf({ name, service, number, range_s, since, until, isPrevious }, more) {
+  const ages = { since_s: since ? Math.max(1, now() - since) : range_s, until_s: isOver({ until }) && now() - until };
+  const query = { timestamps: true, previous: isPrevious, ...ages, ...more };
   return service
     ? [path("deployments", name, "services", service, "logs"), { instance: number, ...query }]
     : [path("deployments", name, "logs"), query];
@@ -75,9 +79,10 @@ export class LogPanel {
       let pause_ms = PAUSE_MS;
       try {
         if (!document.hidden) {
-          await this.#follow(leaving.signal);
+          const isComplete = this.source.isPrevious || isOver(this.source);
+          await this.#follow(leaving.signal, isComplete);
           pause_ms = ENDED_PAUSE_MS;
-          if (this.source.isPrevious) return;
+          if (isComplete) return;
         }
       } catch (error) {
         if (error instanceof ApiError) {
@@ -92,17 +97,21 @@ export class LogPanel {
     }
   }
 
-  async #follow(signal) {
-    const { isPrevious, range_s } = this.source;
-    const since_s = this.#last.at ? Math.max(1, now() - Date.parse(this.#last.at) / 1000 + 2) : range_s;
-    const asked = { follow: !isPrevious, lines: range_s ? MAX_LINES : REQUESTED_LINES, since_s };
+  async #follow(signal, isComplete) {
+    const { range_s, since } = this.source;
+    const asked = { follow: !isComplete, lines: range_s || since ? MAX_LINES : REQUESTED_LINES };
+    if (this.#last.at) asked.since_s = Math.max(1, now() - Date.parse(this.#last.at) / 1000 + 2);
+    let received = 0;
     this.#isBehind = this.#last.at !== "";
     this.#say("");
     for await (const found of lines(...placeOf(this.source, asked), signal)) {
       if (!this.node.isConnected) return;
       this.#take(found);
+      received += found.length;
     }
-    this.#say(isPrevious ? "" : "End of output.");
+    if (!isComplete) this.#say("End of output.");
+    else if (received >= asked.lines) this.#say(`The last ${asked.lines} lines; Download has more.`);
+    else this.#say(since && !received ? "No output in this time." : "");
   }
 
   #take(found) {

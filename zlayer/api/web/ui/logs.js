@@ -4,10 +4,17 @@ import { getText } from "./api.js";
 import { perform } from "./actions.js";
 import { h } from "./dom.js";
 import { DEPLOYMENTS } from "./feeds.js";
+import { minute } from "./format.js";
 import { LogPanel, placeOf } from "./logpanel.js";
-import { empty, heading, loading } from "./parts.js";
+import { empty, heading, link, loading, logsAt } from "./parts.js";
 
-export const title = ([name, service]) => (name ? `Logs of ${[name, service].filter(Boolean).join("/")}` : "Logs");
+const PERIOD = /^@(\d+)-(\d*)$/; // see `logsAt`
+const withoutPeriod = (parts) => parts.filter((part) => !PERIOD.test(part));
+
+export const title = (parts) => {
+  const target = withoutPeriod(parts).slice(0, 2).join("/");
+  return target ? `Logs of ${target}` : "Logs";
+};
 export const feeds = () => [DEPLOYMENTS];
 
 const panels = new WeakMap();
@@ -19,9 +26,10 @@ let hasTimes = matchMedia("(min-width: 48rem)").matches; // a phone has no room 
 const RANGES = { "": "Latest lines", 900: "Last 15 minutes", 3600: "Last hour", 86400: "Last 24 hours", 604800: "Last 7 days" };
 const DOWNLOADED_LINES = 100_000; // the API's limit
 
-// The address is logs/DEPLOYMENT[/SERVICE[/REPLICA or RUN]].
+// The address is logs/DEPLOYMENT[/SERVICE[/REPLICA or RUN]][/@SINCE-[UNTIL]].
 export function view(live, parts, redraw) {
-  const [name, service, number = ""] = parts;
+  const [name, service, number = ""] = withoutPeriod(parts);
+  const [period = "", since, until] = PERIOD.exec(parts.at(-1) ?? "") ?? [];
   const deployments = live.value("deployments");
   const head = heading(title(parts));
   if (!deployments) return [head, loading()];
@@ -36,15 +44,17 @@ export function view(live, parts, redraw) {
     ?.services.find((one) => one.name === service)?.rtype;
   const hasRestarts = !service || kind === "service";
   const source = { name, service, number, range_s, hasRestarts, isPrevious: isPrevious && hasRestarts };
+  if (period) Object.assign(source, { since: Number(since), until: Number(until), range_s: "", hasRestarts: false, isPrevious: false });
   return [
     head,
     h(
       "div",
       { class: "controls" },
-      choice(ids, chosen),
-      service && numbers(deployments, name, service, number),
+      choice(ids, chosen, period),
+      service && numbers(deployments, name, service, number, period),
       chosen && controls(redraw, source),
     ),
+    period && periodLinks(withoutPeriod(parts).join("/"), source),
     chosen
       ? panel(source)
       : h("p", { class: "empty" }, "Choose a service."),
@@ -53,18 +63,30 @@ export function view(live, parts, redraw) {
 
 const go = (...parts) => (location.hash = `#/logs/${parts.filter(Boolean).join("/")}`);
 
-function choice(ids, chosen) {
+function periodLinks(target, { since, until }) {
+  const length_s = until ? until - since : 3600;
+  return h(
+    "nav",
+    { class: "period", key: "period", "aria-label": "Time range" },
+    h("strong", null, until ? `${minute(since)} to ${minute(until)}` : `Since ${minute(since)}`),
+    link(logsAt(target, since - length_s, since), "Earlier"),
+    until > 0 && link(logsAt(target, until, until + length_s), "Later"),
+    link(`logs/${target}`, "Latest lines"),
+  );
+}
+
+function choice(ids, chosen, period) {
   const known = chosen && !ids.includes(chosen) ? [chosen, ...ids] : ids;
   const options = ["", ...known].map((id) =>
     h("option", { key: id, value: id }, !id ? "Service…" : id.includes("/") ? id : `${id}: all services`),
   );
   return [
     h("label", { for: "service", class: "unseen" }, "Service"),
-    h("select", { id: "service", value: chosen, onchange: (event) => go(event.currentTarget.value) }, options),
+    h("select", { id: "service", value: chosen, onchange: (event) => go(event.currentTarget.value, period) }, options),
   ];
 }
 
-function numbers(deployments, name, service, number) {
+function numbers(deployments, name, service, number, period) {
   const found = deployments.find((one) => one.deployment.name === name)?.services.find((one) => one.name === service);
   const known = new Set((found?.instances ?? []).map((one) => String(one.replica)));
   if (number) known.add(number);
@@ -77,7 +99,7 @@ function numbers(deployments, name, service, number) {
     h("label", { for: "number", class: "unseen" }, word),
     h(
       "select",
-      { id: "number", value: number, onchange: (event) => go(name, service, event.currentTarget.value) },
+      { id: "number", value: number, onchange: (event) => go(name, service, event.currentTarget.value, period) },
       options,
     ),
   ];
@@ -101,8 +123,8 @@ function controls(redraw, source) {
     redraw();
   };
   return [
-    h("label", { for: "range", class: "unseen" }, "Time range"),
-    h(
+    !source.since && h("label", { for: "range", class: "unseen" }, "Time range"),
+    !source.since && h(
       "select",
       { id: "range", value: range_s, onchange: ranged },
       Object.entries(RANGES)

@@ -1,14 +1,16 @@
 // One node of the cluster: problems, what its machine uses, replicas and details.
 
+import { charts } from "./charts.js";
 import { h } from "./dom.js";
-import { machine, member } from "./feeds.js";
-import { ago, bytes, cores } from "./format.js";
-import { empty, errorNotice, facts, figure, heading, lines, link, loading, section, state } from "./parts.js";
+import { DEPLOYMENTS, member } from "./feeds.js";
+import { machineFigures, marks } from "./figures.js";
+import { ago } from "./format.js";
+import { empty, errorNotice, facts, heading, link, loading, section, state } from "./parts.js";
 
 export const title = ([name]) => name;
-export const feeds = ([name]) => [member(name), machine(name)];
+export const feeds = ([name]) => [member(name), DEPLOYMENTS];
 
-export function view(live, [name]) {
+export function view(live, [name], redraw) {
   const head = heading(name);
   const key = `member ${name}`;
   if (live.error(key)) return [head, errorNotice(live.error(key))];
@@ -21,7 +23,7 @@ export function view(live, [name]) {
   return [
     heading(name, state(node.state), node.is_drained ? "drained" : node.is_cordoned && "cordoned"),
     [node.message, ...problems].filter(Boolean).map((text) => h("p", { class: "notice", key: text }, text)),
-    usage(node, live.value(`machine ${name}`)),
+    usage(live, node, redraw),
     section(
       "Replicas",
       replicas.length ? h("ul", { class: "choices" }, replicas.map(replica)) : empty("No replicas on this node."),
@@ -41,19 +43,9 @@ export function view(live, [name]) {
   ];
 }
 
-// CPU, memory and disk of the machine, each with its last hour. A node of an older version reports none.
-function usage({ usage, cpu_millicores, memory_bytes }, history) {
-  const count = history?.usage.length ?? 0;
-  const points = (history?.usage ?? []).map((one, index) => ({ at: history.at - (count - 1 - index) * history.every_s, ...one }));
-  const used = (name, field, format, total, shownTotal = format(total)) =>
-    figure(name, format(usage?.[field]), lines(points, [field], { tall: true, most: total }), `of ${shownTotal}`);
-  return h(
-    "div",
-    { class: "figures", key: "usage" },
-    used("Cores", "cpu_millicores", cores, cpu_millicores, cpu_millicores / 1000),
-    used("Memory", "memory_bytes", bytes, memory_bytes),
-    used("Disk", "disk_bytes", bytes, usage?.disk_total_bytes),
-  );
+function usage(live, node, redraw) {
+  const deployments = (live.value(DEPLOYMENTS.key) ?? []).map((one) => one.deployment);
+  return charts({ figures: machineFigures(live, node), marks: marks(live, deployments), logs: "" }, redraw);
 }
 
 // `deployment/service/replica`

@@ -1,54 +1,38 @@
 // The overview: problems first, then traffic and services.
 
 import { may, menu, remove, restart, rollBack, runNow, scale, stopOrStart } from "./actions.js";
+import { charts, lines } from "./charts.js";
 import { editor } from "./deploy.js";
 import { h } from "./dom.js";
 import { appOf, isPreview, origin, previewCard } from "./environments.js";
-import { CERTIFICATES, CRONS, DATA_BACKUPS, DEPLOYMENTS, JOBS, NODE, NODES, TRAFFIC, history as pastTraffic, why } from "./feeds.js";
-import { findings, serviceState, worstLevel } from "./findings.js";
+import { CRONS, DEPLOYMENTS, JOBS, NODE, NODES, PROBLEMS, TRAFFIC } from "./feeds.js";
+import { machineFigures, marks, trafficFigures } from "./figures.js";
 import { ago, count, latency, rate, time, until } from "./format.js";
-import {
-  addresses,
-  command,
-  empty,
-  errorNotice,
-  heading,
-  lines,
-  link,
-  loading,
-  section,
-  state,
-  table,
-  traffic,
-} from "./parts.js";
+import { addresses, empty, errorNotice, heading, link, loading, section, state, table } from "./parts.js";
+import { problemList } from "./problems.js";
+import { deploymentState, serviceState, worstLevel } from "./states.js";
 import { history, recent } from "./traffic.js";
 
 export const title = () => "Services";
-export const feeds = () => [NODE, DEPLOYMENTS, TRAFFIC, NODES, CERTIFICATES, JOBS, CRONS, DATA_BACKUPS, pastTraffic()];
+export const feeds = () => [NODE, DEPLOYMENTS, PROBLEMS, TRAFFIC, NODES, JOBS, CRONS];
 
-const MAX_SHOWN_PROBLEMS = 8; // further problems are folded, because the first ones often cause the others
 const MIN_FILTERED_SERVICES = 12; // the page has a filter only if there are more services
+const UNKNOWN = { message: "The list of problems cannot be read. Retrying…" };
 let filterText = "";
 
 export function view(live, _, redraw) {
   const deployments = live.value("deployments");
   const known = live.value("traffic");
-  const refusal = live.error("deployments");
-  const isLoading = [NODE, NODES, CERTIFICATES, JOBS, DATA_BACKUPS].some(({ key }) => live.isLoading(key)); // may hide a problem
-  if (!deployments || isLoading) return [heading("Services"), refusal ? errorNotice(refusal) : loading()];
-  const found = findings({
-    node: live.value("node"),
-    nodes: live.value("nodes"),
-    deployments,
-    certificates: live.value("certificates"),
-    jobs: live.value("jobs"),
-    data: live.value(DATA_BACKUPS.key),
-    traffic: (id) => recent(known, id),
-  });
+  const list = live.value(PROBLEMS.key);
+  const refusal = live.error("deployments") ?? live.error(PROBLEMS.key);
+  if (!deployments || live.isLoading(PROBLEMS.key)) return [heading("Services"), refusal ? errorNotice(refusal) : loading()];
+  const isNews = (one) => one.severity === "notice";
+  const problems = list?.problems ?? [];
+  const found = [...problems.filter((one) => !isNews(one)), ...(list?.changes ?? [])];
   return [
-    headline(found, deployments, live.lostAt),
-    found.length > 0 && problemList(live, found),
-    deployments.length > 0 && traffic(recent(known), history(known, "", live.value("history "))),
+    list ? headline(found, deployments, live.lostAt) : [heading("Services"), errorNotice(refusal ?? UNKNOWN)],
+    problemList(live, [...found, ...problems.filter(isNews)]),
+    deployments.length > 0 && !live.error("traffic") && allCharts(live, deployments, redraw),
     deployments.length
       ? section("Services", services(live, deployments, known, redraw))
       : section("Deploy your first app", may(live, "deployer") ? editor(redraw) : empty("Nothing is deployed yet.")),
@@ -56,7 +40,7 @@ export function view(live, _, redraw) {
 }
 
 function headline(found, deployments, lostAt) {
-  const bad = found.filter((one) => one.level !== "busy").length;
+  const bad = found.filter((one) => one.kind !== "change").length;
   const busy = found.length - bad;
   const changes = `${count(busy, "change")} in progress`;
   const isEmpty = !deployments.length;
@@ -78,43 +62,12 @@ function headline(found, deployments, lostAt) {
   );
 }
 
-function problemList(live, found) {
-  const list = (some, isFolded = false) =>
-    h("ul", { class: "findings", "aria-label": "Problems" }, some.map((one) => finding(live, one, isFolded)));
-  const rest = found.slice(MAX_SHOWN_PROBLEMS);
-  if (!rest.length) return list(found);
-  const more = h("details", { key: "more" }, h("summary", null, `${rest.length} more`), list(rest, true));
-  return h("div", { class: "troubles", key: "troubles" }, list(found.slice(0, MAX_SHOWN_PROBLEMS)), more);
-}
-
-function finding(live, one, isFolded) {
-  const place = one.at ? link(one.at, one.name) : one.name;
-  const isExplained = one.at.startsWith("why/");
-  const service = !one.fix && (live.value("deployments") ?? [])
-    .flatMap((each) => each.services)
-    .find((each) => each.rtype === "service" && `${each.deployment}/${each.name}` === one.name);
-  return h(
-    "li",
-    { key: `${one.name} ${one.state}`, class: one.level },
-    state(one.state, one.level),
-    h("strong", null, place),
-    h("span", { class: "text" }, one.text, isExplained && one.level !== "busy" && !isFolded && lastLine(live, one.name)),
-    h(
-      "span",
-      { class: "buttons" },
-      isExplained && link(one.at, "Diagnosis"),
-      one.fix && command(one.fix),
-      service && [link(`logs/${one.name}`, "Logs"), restart(live, service)],
-    ),
-  );
-}
-
-// The error at the end of the log, else its newest line. The diagnosis removes secret values from it.
-function lastLine(live, name) {
-  live.addFeeds([why(name)]);
-  const found = live.value(`why ${name}`);
-  const text = found?.error_line || found?.log.at(-1)?.replace(/^\d{4}-\S+Z /, ""); // without the time
-  return text && h("div", null, found.error_line ? "Last error: " : "Last line: ", h("code", null, text));
+// The traffic of all services, and memory and disk of the node that serves the page.
+function allCharts(live, deployments, redraw) {
+  const node = live.value(NODES.key)?.find((one) => one.name === live.value(NODE.key)?.node);
+  const figures = [...trafficFigures(live), ...(node ? machineFigures(live, node).slice(1) : [])];
+  const all = deployments.map((one) => one.deployment);
+  return charts({ figures, marks: marks(live, all), logs: all.length === 1 ? all[0].name : "" }, redraw);
 }
 
 function services(live, deployments, known, redraw) {
@@ -135,7 +88,7 @@ function services(live, deployments, known, redraw) {
 }
 
 function card(live, deployment, rows, known) {
-  const { name, revision, status, updated_at, base, note } = deployment;
+  const { name, revision, updated_at, base, note } = deployment;
   const more = menu(name, remove(live, deployment));
   const change = may(live, "deployer") && link(`deploy/${name}`, "Deploy…");
   return h(
@@ -145,7 +98,7 @@ function card(live, deployment, rows, known) {
       "header",
       null,
       h("h3", null, link(`deployment/${name}`, name)),
-      state(status),
+      state(...deploymentState(deployment, live.value(PROBLEMS.key))),
       origin(deployment),
       h("span", { class: "quiet" }, `revision ${revision}, ${ago(updated_at)}`, note && [", commit ", h("code", null, note)]),
       h("span", { class: "buttons" }, revision > 1 && rollBack(live, name), change, more),
@@ -159,7 +112,7 @@ function columns(live, known) {
   const current = (one) => recent(known, id(one));
   return [
     { name: "Service", cell: (one) => [link(`service/${id(one)}`, one.name), addresses(one)] },
-    { name: "State", cell: (one) => state(serviceState(one)) },
+    { name: "State", cell: (one) => state(...serviceState(one, live.value(PROBLEMS.key))) },
     { name: "Ready", kind: "number", cell: (one) => ready(live, one) },
     { name: "Image", kind: "more", cell: (one) => h("code", { title: one.image }, shortImage(one.image)) },
     { name: "Requests", kind: "more", cell: (one) => one.rtype === "service" && lines(history(known, id(one)), ["rate"]) },

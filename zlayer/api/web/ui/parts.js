@@ -2,13 +2,17 @@
 
 import { addressFromHere } from "./address.js";
 import { h } from "./dom.js";
-import { levelOf } from "./findings.js";
-import { latency, rate } from "./format.js";
+import { levelOf } from "./states.js";
 
 // The address of a view. Each segment is encoded, because it may be a name that users chose.
 export const href = (at) => `#/${at.split("/").map(encodeURIComponent).join("/")}`;
 
 export const link = (at, ...children) => h("a", { href: href(at) }, children);
+
+// The view with the logs of a time range, in Unix seconds; without `until`, they are followed. `target`: a service or
+// deployment; empty: the user chooses one.
+export const logsAt = (target, since, until) =>
+  ["logs", target, `@${Math.max(1, Math.floor(since))}-${until ? Math.ceil(until) : ""}`].filter(Boolean).join("/");
 
 // A name with line breaks allowed after its dots and slashes only.
 export const breakable = (text) =>
@@ -106,79 +110,3 @@ export function advice(text) {
 }
 
 const labelled = (text) => (node) => (node.textContent ||= text);
-
-const MAX_GAP_S = 90; // the node keeps one value per minute
-const MIN_SPAN_S = 20; // the shortest time that a chart shows
-
-// A chart of values over time, up to `most` or the highest value. Hidden from screen readers, because the numbers are
-// beside it.
-export function lines(points, names, { tall = false, most = 0 } = {}) {
-  const width = 300;
-  const height = tall ? 60 : 24;
-  const end = points.at(-1)?.at ?? 0;
-  const span = Math.max(MIN_SPAN_S, end - (points[0]?.at ?? end));
-  const top = Math.max(most, ...points.flatMap((point) => names.map((name) => point[name] ?? 0)));
-  const x = (at) => (width - ((end - at) / span) * width).toFixed(1);
-  const y = (value) => (height - 2 - (top && (value / top) * (height - 5))).toFixed(1);
-  const drawn = names.flatMap((name) => {
-    const runs = splitAtGaps(points.filter((point) => point[name] != null));
-    const line = (run) => run.map((point) => `${x(point.at)} ${y(point[name])}`).join("L");
-    const below = runs.map((run) => `M${x(run[0].at)} ${height}L${line(run)}L${x(run.at(-1).at)} ${height}Z`).join("");
-    return [
-      name === names[0] && h("path", { key: `below ${name}`, class: `below ${name}`, d: below || null }),
-      h("path", { key: name, class: name, d: runs.map((run) => `M${line(run)}`).join("") || null }),
-    ];
-  });
-  const size = { viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: "none" };
-  return h(
-    "svg",
-    { class: `chart${tall ? " tall" : ""}${top ? "" : " still"}`, "aria-hidden": "true", ...size },
-    drawn,
-  );
-}
-
-// Split the points where none were recorded for longer than MAX_GAP_S, so that no line is drawn there.
-function splitAtGaps(points) {
-  const runs = [];
-  for (const point of points) {
-    if (point.at - (runs.at(-1)?.at(-1).at ?? -Infinity) > MAX_GAP_S) runs.push([]);
-    runs.at(-1).push(point);
-  }
-  return runs;
-}
-
-export const figure = (what, value, chart, more) =>
-  h(
-    "div",
-    { class: "figure", key: what },
-    h(
-      "div",
-      null,
-      h("p", { class: "name" }, what),
-      h("p", { class: "value" }, value),
-      h("p", { class: "quiet" }, more),
-    ),
-    chart,
-  );
-
-// Requests, latency and errors of one service, or of all services.
-export function traffic(current, points) {
-  const most = Math.max(0, ...points.map((point) => point.rate));
-  return h(
-    "div",
-    { class: "figures" },
-    figure("Requests per second", rate(current?.rate), lines(points, ["rate"], { tall: true }), `peak ${rate(most)}`),
-    figure(
-      "Latency (p99)",
-      latency(current?.p99),
-      lines(points, ["p99", "p50"], { tall: true }),
-      `p50 ${latency(current?.p50)}`,
-    ),
-    figure(
-      "Errors per second (5xx)",
-      rate(current?.errors),
-      lines(points, ["errors"], { tall: true }),
-      `${current?.open ?? 0} open requests`,
-    ),
-  );
-}

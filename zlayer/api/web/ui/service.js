@@ -2,19 +2,22 @@
 
 import { decide, may, restart, runNow, scale, stopOrStart } from "./actions.js";
 import { commitOf } from "./changes.js";
+import { charts } from "./charts.js";
 import { dataNotices, dataSections } from "./data.js";
 import { h } from "./dom.js";
-import { TRAFFIC, VOLUMES, backups, deployment, history as pastTraffic, revisions, slowest, variables } from "./feeds.js";
-import { serviceState } from "./findings.js";
+import { NODES, PROBLEMS, TRAFFIC, VOLUMES, backups, deployment, revisions, slowest, variables } from "./feeds.js";
+import { marks, memoryFigure, trafficFigures } from "./figures.js";
 import { age, ago, bytes, cores, latency, time } from "./format.js";
-import { addresses, empty, errorNotice, facts, heading, link, loading, place, section, state, table, traffic } from "./parts.js";
-import { history, recent } from "./traffic.js";
+import { addresses, empty, errorNotice, facts, heading, link, loading, place, section, state, table } from "./parts.js";
+import { problemList } from "./problems.js";
+import { serviceState } from "./states.js";
 
 export const title = ([name, service]) => `${name}/${service}`;
 export const feeds = ([name, service]) => [
   deployment(name),
   TRAFFIC,
-  pastTraffic(`${name}/${service}`),
+  PROBLEMS,
+  NODES,
   slowest(name, service),
   revisions(name),
   variables(name, service),
@@ -22,7 +25,7 @@ export const feeds = ([name, service]) => [
   backups(name, service),
 ];
 
-export function view(live, [name, service]) {
+export function view(live, [name, service], redraw) {
   const way = [link(`deployment/${name}`, name), "/", service];
   const head = heading(way);
   const key = `deployment ${name}`;
@@ -30,14 +33,26 @@ export function view(live, [name, service]) {
   const found = live.value(key)?.services.find((one) => one.name === service);
   if (!found) return [head, live.value(key) ? empty(`There is no service ${service} in ${name}.`) : loading()];
   const id = `${name}/${service}`;
-  const known = live.value("traffic");
+  const list = live.value(PROBLEMS.key);
+  const concerns = (one) => one.services.includes(id) || (one.kind === "deploy" && one.deployment === name);
+  // `dataNotices` shows the problems of backups, with their buttons
+  const problems = (list?.problems ?? []).filter((one) => one.services.includes(id) && !one.kind.includes("backup"));
   const hasTraffic = found.rtype === "service" && found.endpoints.some((one) => !["tcp", "udp"].includes(one.protocol)) && !live.error("traffic");
   return [
-    heading(way, state(serviceState(found)), addresses(found), ways(id, found), buttons(live, name, found)),
+    heading(way, state(...serviceState(found, list)), addresses(found), ways(id, found), buttons(live, name, found)),
     dataNotices(live, found),
-    found.message && h("p", { class: "notice", key: "message" }, found.message),
-    found.held && h("p", { class: "notice", key: "held" }, found.held),
-    hasTraffic && traffic(recent(known, id), history(known, id, live.value(`history ${id}`))),
+    problemList(live, problems),
+    found.message && !problems.some((one) => one.cause === found.message) && h("p", { class: "notice", key: "message" }, found.message),
+    found.held && !problems.some((one) => one.cause === found.held) && h("p", { class: "notice", key: "held" }, found.held),
+    !live.error("traffic") &&
+      charts(
+        {
+          figures: [...(hasTraffic ? trafficFigures(live, id) : []), memoryFigure(live, found)],
+          marks: marks(live, [live.value(key).deployment], concerns),
+          logs: id,
+        },
+        redraw,
+      ),
     section("Replicas", found.instances.length ? replicas(found.instances) : empty("No replicas.")),
     dataSections(live, found),
     hasTraffic && section("Slowest recent requests", requests(live.value(`slowest ${id}`), found.instances)),

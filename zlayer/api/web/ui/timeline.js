@@ -100,6 +100,6 @@ function step(one, index, begun) {
     h("span", { class: "after" }, index ? `+${formatDuration(one.at - begun)}` : time(begun).slice(-8)),
     h("span", { class: "kind" }, one.kind, one.level !== "info" && h("span", { class: "unseen" }, ` (${one.level})`)),
     h("span", { class: "object" }, object),
-    h("span", { class: "text" }, one.message),
+    h("span", { class: "text" }, one.message, one.count > 1 && h("span", { class: "quiet" }, ` (${one.count} times since ${time(one.first_at)})`)),
   );
 }

@@ -28,16 +28,19 @@ export const recent = (known, id = ALL) => known?.recent.get(id) ?? null;
 export function history(known, id = ALL, past = null) {
   const now = (known?.samples ?? []).map(({ at, services }) => ({ at, ...(services.get(id) ?? NOTHING) }));
   const first = now[0]?.at ?? Infinity;
-  const count = past?.rate.length ?? 0;
-  const before = Array.from({ length: count }, (_, index) => ({
-    at: past.at - (count - 1 - index) * past.every_s,
-    rate: past.rate[index],
+  return [...pointsOf(past).filter((one) => one.at < first), ...now];
+}
+
+// Returns the values of a response of /api/v1/proxy/history, each with the middle of its period as its time.
+export const pointsOf = (past) =>
+  (past?.rate ?? []).map((rate, index) => ({
+    at: Math.min(past.at - (past.rate.length - 1.5 - index) * past.every_s, past.at + 60),
+    rate,
     errors: past.errors[index],
     p50: past.p50[index],
     p99: past.p99[index],
+    memory_bytes: past.memory_bytes?.[index],
   }));
-  return [...before.filter((one) => one.at < first), ...now];
-}
 
 const NOTHING = { rate: 0, errors: 0, open: 0, requests: 0, p50: null, p99: null };
 

@@ -1,0 +1,74 @@
+// Shows the server's list of problems (GET /api/v1/problems), each with links to its cause.
+
+import { restart } from "./actions.js";
+import { h } from "./dom.js";
+import { why } from "./feeds.js";
+import { age } from "./format.js";
+import { command, link, logsAt, state } from "./parts.js";
+import { problemLevel } from "./states.js";
+
+const MAX_SHOWN = 8; // further problems are folded, because the first ones often cause the others
+const BEFORE_S = 300; // the logs begin this long before the problem, because its cause comes first
+const OF_REPLICAS = ["service", "replicas", "requests", "restarts"]; // kinds for which a restart may help
+
+// The service or deployment whose logs concern the problem; empty: none.
+export const logsOf = ({ subject, services, deployment }) => (services.includes(subject) ? subject : deployment);
+
+export function problemList(live, problems) {
+  if (!problems.length) return null;
+  const list = (some, isFolded = false) =>
+    h("ul", { class: "findings problems", "aria-label": "Problems" }, some.map((one) => row(live, one, isFolded)));
+  const rest = problems.slice(MAX_SHOWN);
+  const more = rest.length > 0 && h("details", { key: "more" }, h("summary", null, `${rest.length} more`), list(rest, true));
+  return h("div", { class: "troubles", key: "troubles" }, list(problems.slice(0, MAX_SHOWN)), more);
+}
+
+function row(live, problem, isFolded) {
+  const { kind, subject, severity, summary, cause, since } = problem;
+  const [isChange, place, target] = [kind === "change", placeOf(problem), logsOf(problem)];
+  const isExplained = isChange || problem.command.startsWith("zlayer why ");
+  const [, run] = /^zlayer job logs \S+\/(\d+)$/.exec(problem.command) ?? [];
+  const logs = run ? `logs/${target}/${run}` : isChange || kind === "job" ? `logs/${target}` : logsAt(target, since - BEFORE_S);
+  const service = OF_REPLICAS.includes(kind) && (live.value("deployments") ?? [])
+    .flatMap((one) => one.services)
+    .find((one) => `${one.deployment}/${one.name}` === subject);
+  const hasLastLine = target && !isChange && !isFolded && (isExplained || run);
+  return h(
+    "li",
+    { key: `${kind} ${subject}`, class: problemLevel(problem) },
+    state(isChange ? "in progress" : severity, problemLevel(problem)),
+    h(
+      "div",
+      { class: "text" },
+      h("strong", null, place ? link(place, summary) : summary),
+      since > 0 && severity !== "notice" && h("span", { class: "quiet" }, ` for ${age(since)}`),
+      cause && h("div", null, cause),
+      hasLastLine && lastLine(live, target),
+      problem.command && !isExplained && !run && h("div", null, command(problem.command)),
+    ),
+    h(
+      "span",
+      { class: "buttons" },
+      target && isExplained && link(`why/${target}`, "Diagnosis"),
+      target && link(logs, "Logs"),
+      service && restart(live, service),
+    ),
+  );
+}
+
+// The view with details; empty: there is none.
+function placeOf({ kind, subject, services, deployment }) {
+  if (kind === "certificate") return "certificates";
+  if (["node", "disk", "check"].includes(kind)) return `node/${subject.split("/")[0]}`;
+  if (kind === "job") return `job/${subject.replace("/", ".")}`;
+  if (services.length === 1) return `service/${services[0]}`;
+  return deployment && `deployment/${deployment}`;
+}
+
+// The error at the end of the log, else its newest line. The diagnosis removes secret values from it.
+function lastLine(live, name) {
+  live.addFeeds([why(name)]);
+  const found = live.value(`why ${name}`);
+  const text = found?.error_line || found?.log.at(-1)?.replace(/^\d{4}-\S+Z /, ""); // without the time
+  return text && h("div", null, found.error_line ? "Last error: " : "Last line: ", h("code", null, text));
+}
