@@ -262,7 +262,9 @@ class ServiceRoutes(Controller):
         spec = deps.deployments.record(deployment).spec.services.get(service)
         is_job = spec is not None and has_runs(spec)
         has_all_runs = is_job and not (run or instance or follow)
-        if run or is_job:
+        if has_all_runs and (since_s or until_s):  # the logs outlast the records of runs
+            run = deps.jobs.newest(deployment, service)
+        elif run or is_job:
             run, instance = _find_run(deployment, service, run or instance, deps), 0
         query = LogQuery(
             deployment=deployment,
