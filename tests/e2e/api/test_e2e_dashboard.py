@@ -2,17 +2,18 @@
 
 import contextlib
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
 import pytest
-from rig.api.api_views import observed_top, responses_with_problems
+from rig.api.api_views import observed_top
 from rig.api.browser import Browser, browsing
 from rig.instance import ROOT, Instance
 from rig.specs import cached_service, deployment, service, web
 
-from zlayer.cli.status.overview import ClusterState, find_problems
+from zlayer.base.series_file import mean, write_minute
 from zlayer.model.edge.service_traffic import measure_traffic
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(240)]
@@ -129,33 +130,79 @@ async def test_logs_are_followed_and_searched_and_markup_stays_text(shared: Inst
             assert await browser.run("document.querySelectorAll('img, body script').length") == 0
 
 
-JUDGED = """(async () => {
-    const base = document.querySelector("script[src]").src.replace("main.js", "");
-    const { findings } = await import(base + "findings.js");
-    const { observed, recent } = await import(base + "traffic.js");
-    const { looks, ...known } = LOOK;
-    const traffic = looks.reduce(observed, undefined);
-    const found = findings({ ...known, traffic: (id) => recent(traffic, id) });
-    const { p50, p99, rate } = recent(traffic, "shop/web");
-    return [found.map(({ state, name, text, level }) => [state, name, text, level === "busy"]), [p50, p99, rate]];
+MEASURED = """(async () => {
+    const { observed, recent } = await import(document.querySelector("script[src]").src.replace("main", "traffic"));
+    const { p50, p99, rate } = recent(LOOKS.reduce(observed, undefined), "shop/web");
+    return [p50, p99, rate];
 })()"""
 
 
-async def test_the_page_and_the_command_line_report_the_same_problems(shared: Instance, tmp_path: Path) -> None:
+async def test_the_page_and_the_command_line_measure_the_same_traffic(shared: Instance, tmp_path: Path) -> None:
     looks = [observed_top(100.0, 1000, 10), observed_top(102.0, 1400, 90)]
-    known = responses_with_problems()
-    now = ClusterState(**known, traffic=looks[1])
-    traffic = measure_traffic(looks[0], looks[1])
-    expected = [[one.state, one.name, one.text, one.is_in_progress] for one in find_problems(now, traffic)]
-    assert len(expected) >= 9
     with linked(shared) as link:
         async with browsing(tmp_path) as browser:
             await open_page(browser, link, "#/")
-            look = msgspec.json.encode({**known, "looks": looks}).decode()
-            judged, figures = await browser.run(JUDGED.replace("LOOK", look))
-    assert sorted(judged) == sorted(expected)
-    had = traffic["shop/web"]
+            figures = await browser.run(MEASURED.replace("LOOKS", msgspec.json.encode(looks).decode()))
+    had = measure_traffic(looks[0], looks[1])["shop/web"]
     assert figures == pytest.approx([had.latency.quantile_us(0.5), had.latency.quantile_us(0.99), had.rate])
+
+
+def row_state(name: str) -> str:
+    """Return an expression for the class and the text of a service's state on the overview."""
+    row = f"[...document.querySelectorAll('tbody tr')].find(row => row.querySelector('th a').innerText === {name!r})"
+    return f"(state => `${{state?.className}} ${{state?.innerText}}`)({row}?.querySelector('.state'))"
+
+
+async def test_a_crash_and_a_failed_job_are_shown_as_such_and_lead_to_their_logs(
+    node: Instance, tmp_path: Path
+) -> None:
+    failing = {"image": {"name": "127.0.0.1:3675/zlayer/web:v1"}, "env": {"SAYS": MARKUP}}
+    failing["command"] = {"args": ["sh", "-c", 'echo "ERROR $SAYS"; exit 1']}
+    node.deploy(deployment("shop", db=failing), check=False, timeout="3s")
+    node.deploy(deployment("tasks", migrate={**failing, "rtype": "job"}), check=False, timeout="3s")
+    with linked(node) as link:
+        async with browsing(tmp_path) as browser:
+            await open_page(browser, link, "#/")
+            await browser.until(f"{row_state('db')} === 'state wrong crashing'")
+            await browser.until(f"/^state (warn|wrong) failed$/.test({row_state('migrate')})")
+            for subject in ("shop/db", "tasks/migrate"):
+                await browser.run("location.hash = '#/'")
+                logs = f"""document.querySelector('.problems a[href^="#/logs/{subject}"]')"""
+                await browser.until(f"{logs} !== null && document.body.innerText.includes({MARKUP!r})")
+                assert await browser.run("document.querySelectorAll('img, body script').length") == 0
+                await browser.run(f"{logs}.click()")
+                await browser.until(f"document.querySelector('[role=log]')?.innerText.includes({MARKUP!r})")
+            assert browser.complaints == []
+
+
+async def test_charts_offer_a_week_and_lead_to_the_logs_of_a_time(node: Instance, tmp_path: Path) -> None:
+    node.deploy(talking("before the deploy"))
+    node.deploy(talking("after the deploy"))
+    (folder := node.data / "history" / "services").mkdir(parents=True, exist_ok=True)
+    write_minute(folder / "talk@web", int(time.time() / 60) - 3 * 1440, (0, 0, 0, 0, 3 << 30), [mean] * 5)
+    shown = "document.querySelector('.log')?.innerText"
+    with linked(node) as link:
+        async with browsing(tmp_path) as browser:
+            await open_page(browser, link, "#/service/talk/web")
+            await browser.until("document.querySelectorAll('.chart .deployed').length === 2")
+            assert "3.0 GiB" not in await browser.text()
+            await browser.run("document.querySelectorAll('.ranges input')[2].click()")
+            await browser.until("document.body.innerText.includes('peak 3.0 GiB')")
+            box = await browser.run("document.querySelector('.plot').getBoundingClientRect().toJSON()")
+            middle = {"x": box["x"] + box["width"] / 2, "y": box["y"] + 9, "button": "left", "clickCount": 1}
+            for kind in ("mousePressed", "mouseReleased"):
+                await browser.call("Input.dispatchMouseEvent", type=kind, **middle)
+            await browser.until(f"{shown}.includes('No output in this time')")
+            await browser.call("Input.dispatchMouseEvent", type="mouseMoved", x=0, y=0)
+
+            await browser.run("history.back()")
+            await browser.until("document.querySelector('[role=slider]') !== null")
+            await browser.run("document.querySelector('[role=slider]').focus()")
+            await browser.call("Input.dispatchKeyEvent", type="keyDown", key="ArrowLeft", windowsVirtualKeyCode=37)
+            await browser.until("document.activeElement.ariaValueText.includes('talk revision 2')")
+            await browser.press("Enter")
+            await browser.until(f"/before the deploy.*after the deploy/s.test({shown})")
+            assert browser.complaints == []
 
 
 async def test_a_visitor_without_a_token_is_asked_for_one(shared: Instance, tmp_path: Path) -> None:

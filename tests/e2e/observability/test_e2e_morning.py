@@ -27,6 +27,7 @@ def test_the_first_failure_outlasts_a_crash_loop_and_a_restart_but_not_its_deplo
     assert since().startswith("the real cause\n")
     assert len(list((node.data / "logs" / "past").rglob("*.first.log"))) == 1
     node.deploy(deployment("shop", web=printing("echo repaired; exec sleep 999")))
+    node.kill_server()
     node.simulate_reboot()
     node.start()
     node.wait(lambda: since().count("repaired") == 2, "the output before and after the reboot")
@@ -47,11 +48,11 @@ def test_runs_that_expired_keep_their_logs_and_a_deleted_job_leaves_no_metrics(n
     for _ in range(2):
         node.zlayer("job", "run", "tasks/report")
     node.wait(lambda: list((node.data / "logs" / "past").rglob("*.log")), "the removal of a run")
-    lines = node.zlayer("logs", "tasks/report", "--since", "1h").stdout.splitlines()
-    assert lines == [f"report.{run} | done" for run in (1, 2, 3)]
-    assert 'deployment="tasks"' in node.api("GET", "/metrics").body
+    expected = "".join(f"report.{run} | done\n" for run in (1, 2, 3))
+    node.wait(lambda: node.zlayer("logs", "tasks/report", "--since", "1h").stdout == expected, "the output of all runs")
+    assert b'deployment="tasks"' in node.api("GET", "/metrics").body
     node.zlayer("down", "tasks", "--yes")
-    node.wait(lambda: 'deployment="tasks"' not in node.api("GET", "/metrics").body, "the removal of the series")
+    node.wait(lambda: b'deployment="tasks"' not in node.api("GET", "/metrics").body, "the removal of the series")
 
 
 def test_a_worker_keeps_the_logs_and_the_memory_of_its_replicas() -> None:
@@ -64,5 +65,5 @@ def test_a_worker_keeps_the_logs_and_the_memory_of_its_replicas() -> None:
         server.wait(lambda: list((cluster.workers[0].data / "logs").glob("past/*/web/*.first.log")), "a past log", 90)
         assert server.zlayer("logs", "shop/web", "--since", "1h").stdout.count("attempt") >= 3
         history = "/api/v1/proxy/history?service=shop/db&node=node-2&since_s=604800"
-        server.wait(lambda: '"memory_bytes":[]' not in server.api("GET", history).body, "the first minute", 130)
-        assert '"every_s":300' in server.api("GET", history).body
+        server.wait(lambda: b'"memory_bytes":[]' not in server.api("GET", history).body, "the first minute", 130)
+        assert b'"every_s":300' in server.api("GET", history).body

@@ -9,7 +9,7 @@ from zlayer.link.work import ReadLogRange
 from zlayer.model.ids import NodeId
 from zlayer.model.past_logs import LogRange, PastLine
 
-ANSWER_S = 30.0
+ANSWER_S = 15.0
 
 
 async def read_log_range(wanted: LogRange, deps: ServerDeps) -> tuple[list[PastLine], set[NodeId]]:

@@ -24,15 +24,16 @@ export const chosenRange = () => range_s;
 // `marks`: [{at, until, level, word, text, logs}], where `until` is missing for a deploy.
 // `logs`: the service or deployment whose logs a click opens; empty: the user chooses one.
 export function charts({ figures, marks, logs }, redraw) {
-  const end = now();
-  const shown = marks.filter((mark) => (mark.until ?? mark.at) > end - range_s).sort((one, other) => one.at - other.at);
-  const first = Math.min(end - MIN_SPAN_S, ...[...figures.map(({ points }) => points[0]), shown[0]].map((one) => one?.at ?? end));
-  const start = Math.max(end - range_s, first - (end - first) * NEAR);
+  const present = now();
+  const shown = marks.filter((mark) => (mark.until ?? mark.at) > present - range_s).sort((one, other) => one.at - other.at);
+  const first = Math.min(present - MIN_SPAN_S, ...[...figures.map(({ points }) => points[0]), shown[0]].map((one) => one?.at ?? present));
+  const start = Math.max(present - range_s, first - (present - first) * NEAR);
+  const end = present + (present - start) * NEAR; // with a margin, so that a new mark is not on the border
   const at = cursor?.view === location.hash ? Math.min(end, Math.max(start, cursor.at)) : null;
   const axis = { start, end, at, marks: shown, gap_s: range_s > 3600 ? 450 : 90 };
   const readings = figures.map((one) => one.format(at === null ? one.value : valueAt(one, axis)));
   const marked = at === null ? [] : shown.filter((mark) => isAt(mark, axis)).map((mark) => mark.text);
-  const spoken = [minute(at ?? end), ...figures.map(({ name }, index) => `${name} ${readings[index]}`), ...marked].join(", ");
+  const spoken = [minute(at ?? present), ...figures.map(({ name }, index) => `${name} ${readings[index]}`), ...marked].join(", ");
   const figure = (one, index) =>
     h(
       "div",
@@ -44,7 +45,7 @@ export function charts({ figures, marks, logs }, redraw) {
         lines(one.points, one.fields, { axis, most: one.most }),
       ),
     );
-  const caption = at === null ? `Since ${minute(start)}. Click a chart for the logs of that time.` : [minute(at), ...marked].join(" · ");
+  const caption = at === null ? `Since ${minute(start)}. Click a chart for its logs.` : [minute(at), ...marked].join(" · ");
   return h(
     "section",
     { class: "charts", key: "charts", "aria-label": "Charts" },
@@ -84,7 +85,7 @@ function markList(marks) {
     h(
       "summary",
       null,
-      deploys > 0 && h("span", { class: "key deploy" }, count(deploys, "deploy")),
+      deploys > 0 && h("span", { class: "key" }, count(deploys, "deploy")),
       problems > 0 && h("span", { class: `key problem ${marks.some((mark) => mark.level === "wrong") ? "wrong" : "warn"}` }, count(problems, "problem")),
     ),
     h("ul", null, marks.slice(-MAX_LISTED_MARKS).reverse().map(row)),
@@ -181,7 +182,7 @@ export function lines(points, names, { axis, most = 0 } = {}) {
   });
   const upright = (at, kind) => h("line", { class: kind, x1: x(at), x2: x(at), y1: 0, y2: height });
   const marks = (axis?.marks ?? []).map((mark) => {
-    if (mark.until === undefined) return upright(mark.at, "deploy");
+    if (mark.until === undefined) return upright(mark.at, "deployed");
     const band = { x: x(mark.at), y: 0, width: Math.max(1.5, x(mark.until) - x(mark.at)).toFixed(1) };
     return h("g", { class: mark.level }, mark.level === "wrong" && h("rect", { ...band, class: "band", height }), h("rect", { ...band, height: 2.5 }));
   });

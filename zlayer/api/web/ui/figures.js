@@ -10,13 +10,17 @@ import { problemLevel } from "./states.js";
 import { history, pointsOf, recent } from "./traffic.js";
 
 const MAX_MARKED_DEPLOYMENTS = 20; // each costs a request; of the others, only the last deploy is marked
+const ADVICE = ["messages", "no-backup"]; // kinds of problems that last until something is set up: they would cover every chart
 
 function read(live, feed) {
   live.addFeeds([feed]);
   return live.value(feed.key);
 }
 
-const peak = (points, field) => Math.max(0, ...points.map((point) => point[field] ?? 0));
+function peak(points, field) {
+  const values = points.map((point) => point[field]).filter((value) => value != null);
+  return values.length ? Math.max(...values) : null;
+}
 
 // Requests, latency and errors of one service, or of all services.
 export function trafficFigures(live, id = "") {
@@ -74,8 +78,7 @@ export function marks(live, deployments, isShown = () => true) {
   });
   const open = read(live, PROBLEMS)?.problems ?? [];
   const solved = read(live, pastProblems(chosenRange()))?.solved ?? [];
-  // A lasting warning, such as a missing backup, would cover every chart
-  const isEvent = (one) => one.severity === "error" || (one.severity === "warning" && (one.solved_at || one.since > now() - chosenRange()));
+  const isEvent = (one) => one.severity !== "notice" && !ADVICE.includes(one.kind);
   const problems = [...solved, ...open].filter((one) => one.since > 0 && isEvent(one) && isShown(one)).map((one) => (
     { at: one.since, until: one.solved_at ?? now(), isOpen: !one.solved_at, level: problemLevel(one), word: one.severity, text: one.summary, logs: logsOf(one) }
   ));

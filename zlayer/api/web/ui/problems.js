@@ -3,7 +3,7 @@
 import { restart } from "./actions.js";
 import { h } from "./dom.js";
 import { why } from "./feeds.js";
-import { age } from "./format.js";
+import { minute } from "./format.js";
 import { command, link, logsAt, state } from "./parts.js";
 import { problemLevel } from "./states.js";
 
@@ -41,7 +41,7 @@ function row(live, problem, isFolded) {
       "div",
       { class: "text" },
       h("strong", null, place ? link(place, summary) : summary),
-      since > 0 && severity !== "notice" && h("span", { class: "quiet" }, ` for ${age(since)}`),
+      since > 0 && severity !== "notice" && [" ", h("span", { class: "quiet since" }, `since ${minute(since)}`)],
       cause && h("div", null, cause),
       hasLastLine && lastLine(live, target),
       problem.command && !isExplained && !run && h("div", null, command(problem.command)),

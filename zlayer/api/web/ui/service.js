@@ -35,8 +35,7 @@ export function view(live, [name, service], redraw) {
   const id = `${name}/${service}`;
   const list = live.value(PROBLEMS.key);
   const concerns = (one) => one.services.includes(id) || (one.kind === "deploy" && one.deployment === name);
-  // `dataNotices` shows the problems of backups, with their buttons
-  const problems = (list?.problems ?? []).filter((one) => one.services.includes(id) && !one.kind.includes("backup"));
+  const problems = (list?.problems ?? []).filter((one) => one.services.includes(id));
   const hasTraffic = found.rtype === "service" && found.endpoints.some((one) => !["tcp", "udp"].includes(one.protocol)) && !live.error("traffic");
   return [
     heading(way, state(...serviceState(found, list)), addresses(found), ways(id, found), buttons(live, name, found)),
