@@ -12,7 +12,7 @@ from rig.specs import deployment, endpoint, service
 
 FOLDER = ROOT / "docs" / "pictures"
 VIEWS = {"overview": "#/", "service": "#/service/shop/web", "logs": "#/logs/blog"}
-TRAFFIC_S = 60  # the charts begin when the page is opened
+TRAFFIC_S = 240  # the charts begin when the node starts
 REQUESTS = {"shop.example.com/?product=[1-9999]": 17, "blog.example.com/?post=[1-9999]": 5}  # per second
 
 
