@@ -273,7 +273,6 @@ async def test_a_token_that_may_only_read_has_no_buttons(shared: Instance, tmp_p
                 await browser.until(
                     "document.querySelector('main h1') && !document.body.innerText.includes('Loading…')"
                 )
-                assert (
-                    await browser.run("[...document.querySelectorAll('main button')].map(one => one.innerText)") == []
-                )
+                buttons = await browser.run("[...document.querySelectorAll('main button')].map(one => one.innerText)")
+                assert set(buttons) <= {"Copy"}  # of a problem's command
             assert not [url for url in browser.asked if "/spec" in url]  # the file may contain passwords

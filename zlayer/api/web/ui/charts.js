@@ -170,7 +170,7 @@ export function lines(points, names, { axis, most = 0 } = {}) {
   const span = Math.max(MIN_SPAN_S, end - (axis?.start ?? points[0]?.at ?? end));
   const top = Math.max(most, ...points.flatMap((point) => names.map((name) => point[name] ?? 0)));
   const x = (at) => Math.max(0, WIDTH - ((end - at) / span) * WIDTH).toFixed(1);
-  const y = (value) => (height - 2 - (top && (value / top) * (height - 5))).toFixed(1);
+  const y = (value) => (height - 2 - (top && (value / top) * (height - (axis ? 10 : 5)))).toFixed(1);
   const drawn = names.flatMap((name) => {
     const runs = splitAtGaps(points.filter((point) => point[name] != null), axis?.gap_s ?? Infinity);
     const line = (run) => `${run.map((point) => `${x(point.at)} ${y(point[name])}`).join("L")}h0`; // h0: a dot for one point

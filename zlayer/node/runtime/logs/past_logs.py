@@ -102,7 +102,10 @@ class PastLogs:
         for file in trim.removed:
             Path(file.path).unlink(missing_ok=True)
         for file in trim.cut:
-            _cut_to_end(file)
+            try:
+                _cut_to_end(file)
+            except OSError as exc:  # the copy needs some space; the next trim tries again
+                log.warning("log not cut", extra={"log": file.path, "why": str(exc)})
 
     def _files_in(self, wanted: LogRange, attempts: Iterable[AttemptLog]) -> Iterator[tuple[float, str, str]]:
         """Yield the time of the last write, the path and the source of each file that may have wanted lines."""
