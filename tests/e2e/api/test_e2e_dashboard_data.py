@@ -130,7 +130,7 @@ async def test_the_page_shows_how_a_restore_ended_after_a_reload_or_a_kill(node:
         async with browsing(tmp_path) as browser:
             await browser.resize(360, 740)
             await open_page(browser, link, "#/")
-            await shows(browser, "main", "shop/db", "zlayer backup verify shop/db")
+            await shows(browser, "main", "no recent backup of shop/db", "zlayer backup verify shop/db")
             await picture(browser, "unproven")
             await browser.run("location.hash = '#/service/shop/db'")
 
