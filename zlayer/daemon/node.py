@@ -34,7 +34,7 @@ from zlayer.model.security.registry_secrets import SealedCredential
 from zlayer.model.security.secrets import SealedSecret
 from zlayer.node.agent import Agent, NodeData, NodeEvents
 from zlayer.node.builds import NodeBuilds
-from zlayer.node.dataplane import DataPlane, DataPlaneCollector, Event, WorkerChecks, record_history
+from zlayer.node.dataplane import DataPlane, DataPlaneCollector, Event, TrafficHistory, WorkerChecks, record_history
 from zlayer.node.images import Credential, ImageLookup, Images
 from zlayer.node.network import Mesh, NodeNetwork
 from zlayer.node.runtime import Runtime, WorkloadEnvFile, create_runtime
@@ -117,6 +117,7 @@ def build_node(
     log_bytes = limit_log_bytes(Path(proxy.access_log), proxy.access_log_bytes, ACCESS_LOG_SHARE)
     proxy = msgspec.structs.replace(proxy, access_log_bytes=log_bytes)
     dataplane = DataPlane(paths.dataplane, proxy, clock, events.note_node, config.network.container_prefix4)
+    dataplane.history = TrafficHistory(paths.history / "services", clock)
     reloading = reloading or SettingsReloader(Settings(config=config))
 
     log_export = LogExport(config.traces, paths, record.name, clock)
@@ -265,7 +266,7 @@ def run_node(node: Node, group: asyncio.TaskGroup, shutdown: Shutdown) -> None:
         "listeners": node.dataplane.retry_bind,
         "ring": node.dataplane.watcher.turn,
         **node.log_export.loops(),
-        "traffic history": lambda: record_history(node.dataplane, node.clock),
+        "traffic history": lambda: record_history(node.dataplane, node.clock, node.agent.memory_peaks.take),
         "results of requests": node.results.turn,
         "neighbours": node.mesh.follow,
         "spare space": lambda: _take_spare_space(node),

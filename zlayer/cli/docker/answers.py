@@ -46,7 +46,7 @@ def _find_server_errors(client: ApiClient, ready: DeploymentProgress) -> list[tu
         ]
     # A server of an earlier release reports them only as events. An earlier attempt has left its own.
     events = client.get("/api/v1/events", list[Decision], deployment=deployment.name, limit=MAX_EVENTS)
-    errors = (event for event in events if event.kind in SERVER_ERRORS and event.at > deployment.created_at)
+    errors = (event for event in events if event.kind in SERVER_ERRORS and event.steady_at > deployment.created_at)
     return [(event.service, event.message.partition(". Try:")[0]) for event in errors]
 
 
