@@ -28,13 +28,13 @@ from zlayer.cli.output import (
     names_of,
     output_option,
     print_response,
-    read_response,
 )
 from zlayer.cli.settings.installed import installed_config
 from zlayer.cli.storage.backup_target import read_credentials, target
 from zlayer.cli.storage.data_backup import create_data_backup, list_data_backups, verify_data_backup
 from zlayer.cli.storage.download import save_download
 from zlayer.client.api_client import ApiError, service_path
+from zlayer.client.responses import read_response
 from zlayer.config import Config
 from zlayer.errors import HostError, NotFoundError, SealError, ZlayerError
 from zlayer.model.api import NodeView
