@@ -18,7 +18,7 @@ import msgspec
 from zlayer.base.paths import Paths
 from zlayer.base.units import format_size
 from zlayer.cli.confirm import confirm
-from zlayer.cli.connection import connect
+from zlayer.cli.connection import connect, read_response
 from zlayer.cli.families import see_also
 from zlayer.cli.node.unit import Unit
 from zlayer.cli.output import (
@@ -34,7 +34,6 @@ from zlayer.cli.storage.backup_target import read_credentials, target
 from zlayer.cli.storage.data_backup import create_data_backup, list_data_backups, verify_data_backup
 from zlayer.cli.storage.download import save_download
 from zlayer.client.api_client import ApiError, service_path
-from zlayer.client.responses import read_response
 from zlayer.config import Config
 from zlayer.errors import HostError, NotFoundError, SealError, ZlayerError
 from zlayer.model.api import NodeView
