@@ -77,6 +77,7 @@ class ImageLimits(msgspec.Struct, frozen=True):
     peers: tuple[str, ...] = ()  # host:port of nodes that are asked for images before a registry
     peer_listen: str = ""  # host:port where this node serves its images to other nodes; empty: disabled
     upload_lease_s: float = 3600.0  # how long an uploaded blob is kept while no image refers to it
+    check_every_hours: int = 24  # how often the leader asks registries for newer images; 0: never
 
 
 class RuntimeLimits(msgspec.Struct, frozen=True):
@@ -128,6 +129,8 @@ class RestartLimits(msgspec.Struct, frozen=True):
     first_s: float = 1.0
     cap_s: float = 60.0
     reset_after_s: float = 300.0
+    unhealthy_s: float = 300.0  # without `on_unhealthy`, a replica that was healthy is restarted after this time
+    unhealthy_cap_s: float = 3600.0  # that time doubles up to this, until an attempt has been healthy for as long
 
 
 class JobLimits(msgspec.Struct, frozen=True):

@@ -11,6 +11,9 @@ from zlayer.data.collector import BackupsCollector, DataBackupsCollector, Standb
 from zlayer.data.databases.major_upgrades import MajorUpgrades
 from zlayer.data.databases.major_upgrades_core import describe_upgrade
 from zlayer.data.databases.upgrade_switches import Author
+from zlayer.data.images.image_problems import find_image_problems
+from zlayer.data.images.image_problems_core import describe_lacking
+from zlayer.data.images.server_use import complete_image_use
 from zlayer.data.node_calls import NodeImages
 from zlayer.data.standby.standby_parts import StandbyParts
 from zlayer.data.standby.standbys import Standbys
@@ -50,8 +53,11 @@ __all__ = [
     "VolumeMoves",
     "Volumes",
     "build_data",
+    "complete_image_use",
+    "describe_lacking",
     "describe_upgrade",
     "find_data_problems",
+    "find_image_problems",
     "finish_restore",
     "is_opened_by",
     "open_backup",

@@ -16,6 +16,7 @@ from zlayer.cli.doctor.disks import find_disks
 from zlayer.cli.doctor.machine import PUBLIC_PORTS, Finding, machine_findings, ports_finding, read_other_routes
 from zlayer.cli.doctor.member_checks import member_findings
 from zlayer.cli.doctor.mesh_checks import mesh_findings
+from zlayer.cli.doctor.security_updates import update_findings
 from zlayer.cli.output import Rows, format_table, names_of, output_option, print_for_programs
 from zlayer.cli.settings.installed import installed_config
 from zlayer.client.api_client import ApiClient, ApiError
@@ -51,6 +52,7 @@ def doctor(http_port: int | None, data_dir: str | None, output: str) -> int:
         *mesh_findings(paths),
         *member_findings(paths),
         *clock_findings(paths),
+        *update_findings(),
     ]
     if checks is not None and PUBLIC_PORTS in checks:
         findings = [ports_finding(checks[PUBLIC_PORTS]) if one.name == PUBLIC_PORTS else one for one in findings]
@@ -120,5 +122,9 @@ def _oci_binary(paths: Paths) -> str:
 
 
 def _table(findings: list[Finding]) -> Rows:
-    rows = [("ok" if finding.is_good else "PROBLEM", finding.name, finding.found, finding.fix) for finding in findings]
+    rows = [(_verdict(finding), finding.name, finding.found, finding.fix) for finding in findings]
     return ("", "CHECK", "RESULT", "FIX"), rows
+
+
+def _verdict(finding: Finding) -> str:
+    return "PROBLEM" if not finding.is_good else "warning" if finding.is_warning else "ok"

@@ -51,6 +51,7 @@ class Finding(msgspec.Struct, frozen=True):
     is_good: bool
     found: str
     fix: str = ""
+    is_warning: bool = False  # a node can run, but the operator should act
 
 
 def machine_findings(http_port: int, ranges: Sequence[str] = (RANGE4, RANGE6), oci_binary: str = "") -> list[Finding]:
@@ -239,7 +240,7 @@ def _connection_table() -> Finding:
         count, limit = (int((CONNTRACK / f"nf_conntrack_{part}").read_text()) for part in ("count", "max"))
     except (OSError, ValueError):
         return Finding(name, True, "not in use")
-    fix = f"sysctl -w net.netfilter.nf_conntrack_max={2 * limit}, and add that to /etc/sysctl.conf"
+    fix = f"sysctl -w net.netfilter.nf_conntrack_max={2 * limit}, and add that to a file in /etc/sysctl.d"
     return _finding(name, not limit or count < FULL_CONNTRACK * limit, f"{count} of {limit} entries", fix)
 
 

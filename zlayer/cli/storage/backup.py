@@ -6,7 +6,8 @@ import contextlib
 import re
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote
@@ -20,15 +21,25 @@ from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.families import see_also
 from zlayer.cli.node.unit import Unit
-from zlayer.cli.output import Rows, format_age, format_local_time, names_of, output_option, print_response
+from zlayer.cli.output import (
+    Rows,
+    format_age,
+    format_local_time,
+    names_of,
+    output_option,
+    print_response,
+    read_response,
+)
 from zlayer.cli.settings.installed import installed_config
 from zlayer.cli.storage.backup_target import read_credentials, target
 from zlayer.cli.storage.data_backup import create_data_backup, list_data_backups, verify_data_backup
 from zlayer.cli.storage.download import save_download
+from zlayer.client.api_client import ApiError, service_path
 from zlayer.config import Config
-from zlayer.errors import HostError, NotFoundError, SealError
+from zlayer.errors import HostError, NotFoundError, SealError, ZlayerError
 from zlayer.model.api import NodeView
 from zlayer.model.storage.backups import BackupKey, BackupKeyRequest, BackupView
+from zlayer.model.storage.data_summary import DataSummary
 
 if TYPE_CHECKING:
     from zlayer.security.keys import SealingKey
@@ -110,7 +121,32 @@ def list_backups(service: str | None, output: str) -> None:
     if service is not None:
         list_data_backups(service, output)
         return
-    print_response(connect().raw("GET", PATH), output, list[BackupView], _table, names_of)
+    client = connect()
+    print_response(client.raw("GET", PATH), output, list[BackupView], _table, names_of)
+    with contextlib.suppress(ApiError):  # an earlier release lacks the route
+        if leftovers := client.get("/api/v1/data-backups", DataSummary).leftovers:
+            click.echo(f"removed services that still have backups: {', '.join(leftovers)}", err=True)
+
+
+@backup.command("rm")
+@click.argument("service", metavar="DEPLOYMENT/SERVICE")
+@click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask.")
+def remove_backups(service: str, yes: bool) -> None:
+    """Remove all backups of a service that is no longer deployed.
+
+    Without this command, they stay for a year, and the newest one for ever.
+
+    \b
+    Example:
+      zlayer backup rm old-shop/db
+    """
+    if not _SERVICE.fullmatch(service):
+        raise click.UsageError(f"{service!r} is not DEPLOYMENT/SERVICE; `zlayer backup ls` names removed services")
+    deployment, name = service.split("/")
+    client, path = connect(), service_path(deployment, name, "/backups")
+    confirm(f"Remove all backups of {service}, at all targets? That cannot be undone.", yes=yes)
+    removed = read_response(client.raw("DELETE", path, timeout_s=None), dict[str, int])["removed"]
+    click.echo(f"{service}: {removed} backups removed")
 
 
 @backup.command(epilog=see_also("backup key"))
@@ -221,6 +257,8 @@ def restore(
       zlayer backup restore web-1.zlbackup --key-file zlayer.key --stopped
       zlayer backup restore --from s3:https://s3.example.com/acme-backups
 
+    --from also restores the pushed and shipped images that the target has.
+
     Settings that the machine already has are kept. Until `zlayer node confirm`, the node's volumes cannot be replaced,
     moved or removed, and backups of their data cannot be tested. A recovery key that is newer than the backup stays. If
     the present store is damaged or in etcd, first restore a backup that was made with the new key, and then the earlier
@@ -238,19 +276,45 @@ def restore(
     config = installed_config(data_dir, run_dir, instance)
     if config_dir is not None:
         config = msgspec.structs.replace(config, config_dir=str(config_dir.resolve()))
+    restore_images = None
     with contextlib.ExitStack() as stack:
         if address is not None:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="zlayer-restore-")))
             credentials = read_credentials(address, is_key_piped=key_file == "-")
             keys: Sequence[SealingKey] = (_read_recovery_key(key_file),)
             path, stopped = asyncio.run(fetch_backup(address, credentials, keys[0], folder)), True
+            restore_images = partial(_restore_images, config, address, credentials, keys[0])
         else:
             path = _find_backup(file, config)
             keys = _load_keys(path, key_file, config)
-        _restore(config, path, keys, stopped=stopped, yes=yes)
+        _restore(config, path, keys, restore_images, stopped=stopped, yes=yes)
 
 
-def _restore(config: Config, path: Path, keys: "Sequence[SealingKey]", *, stopped: bool, yes: bool) -> None:
+def _restore_images(config: Config, address: str, credentials: dict[str, str], key: "SealingKey") -> None:
+    """Bring back the uploaded images. A failure is only reported: the other services must start."""
+    from zlayer.cli.node.serve import restore_images
+
+    try:
+        problems = asyncio.run(restore_images(config, address, credentials, key))
+    except ZlayerError as exc:
+        click.echo(f"uploaded images not restored: {exc.summary}. Repeat this command, or ship them again", err=True)
+        return
+    if restored := [upload for upload, problem in problems.items() if not problem]:
+        click.echo(f"uploaded images restored: {len(restored)}")
+    for upload, problem in problems.items():
+        if problem:
+            click.echo(f"{upload.image.name} not restored: {problem}. Push or ship it again", err=True)
+
+
+def _restore(
+    config: Config,
+    path: Path,
+    keys: "Sequence[SealingKey]",
+    restore_images: Callable[[], None] | None,
+    *,
+    stopped: bool,
+    yes: bool,
+) -> None:
     """Restore the backup at `path`, and print what to type next."""
     from zlayer.cli.node.serve import restore_backup
 
@@ -267,6 +331,8 @@ def _restore(config: Config, path: Path, keys: "Sequence[SealingKey]", *, stoppe
     header = restored.header
     names = ", ".join(restored.deployments) or "none"
     click.echo(f"restored: {header.node} as it was {format_local_time(header.made_at)}; deployments: {names}")
+    if restore_images is not None:
+        restore_images()
     if restored.kept is not None:
         click.echo(f"the old state is kept in {restored.kept}")
     for name in restored.settings_left:

@@ -43,6 +43,10 @@ KINDS: Mapping[str, Kind] = {
     "target": Kind("the backup target {} can be read again", "degraded_after_s", has_good=True),
     "messages": Kind("messages can be sent again"),
     "no-backup": Kind("{} is no longer without a backup", "backup_after_s", is_repeated=False),
+    "images": Kind("{} has all uploaded images"),
+    "lost-image": Kind("{} no longer lacks its image"),
+    "target-images": Kind("the backup target {} needs no attention any more", "backup_after_s", is_repeated=False),
+    "key": Kind("the key {} needs no attention any more", is_repeated=False),
 }
 
 

@@ -4,12 +4,12 @@ import logging
 import math
 import os
 import re
-import shutil
 from pathlib import Path
 
 import msgspec
 
 from zlayer.base.clock import Clock
+from zlayer.base.disk_space import read_disk_space
 from zlayer.base.files import read_small_file
 from zlayer.base.metrics import gauge
 from zlayer.model.machine import MachineHistory, MachineUsage
@@ -18,6 +18,7 @@ log = logging.getLogger(__name__)
 
 MIN_INTERVAL_S = 2.5  # while replicas start, the node sends many reports per second
 MINUTES = 60
+REBOOT_MARK = Path("/run/reboot-required")  # packages of Debian and Ubuntu create it; a reboot removes it
 _IDLE, _IOWAIT, _GUEST = (
     3,
     4,
@@ -55,6 +56,8 @@ class MachineMeter:
         self._folder = folder
         self._clock = clock
         self._stat, self._meminfo = proc / "stat", proc / "meminfo"
+        self.disk_users: tuple[tuple[str, int], ...] = ()  # these two are set by DiskSurvey, and have no history
+        self.full_volumes: tuple[tuple[str, str, str], ...] = ()
         self._last: _CpuTime | None = None
         self._last_of_minute: _CpuTime | None = None
         self._usage: MachineUsage | None = None
@@ -85,12 +88,14 @@ class MachineMeter:
         cores = os.sched_getaffinity(0)
         cpu = _CpuTime(now, read_cpu_s(read_small_file(self._stat).decode(), cores))
         memory_bytes, memory_total_bytes = read_memory(read_small_file(self._meminfo).decode())
-        disk = shutil.disk_usage(self._folder)
+        disk = read_disk_space(self._folder)
         usage = MachineUsage(
             cpu_millicores=cpu.millicores_since(self._last),
             memory_bytes=memory_bytes,
-            disk_bytes=disk.used,
-            disk_total_bytes=disk.used + disk.free,  # without the blocks that the file system reserves for root
+            disk_bytes=disk.used_bytes,
+            disk_total_bytes=disk.total_bytes,
+            inode_percent=disk.inode_percent,
+            reboot_needed_since=read_reboot_need(REBOOT_MARK, self._usage.reboot_needed_since if self._usage else 0.0),
         )
         self._last = cpu
         if (minute := int(now // 60)) != (int(self._last_of_minute.at // 60) if self._last_of_minute else None):
@@ -103,7 +108,13 @@ class MachineMeter:
         _MEMORY_CAPACITY.set(memory_total_bytes)
         _DISK.set(usage.disk_bytes)
         _DISK_CAPACITY.set(usage.disk_total_bytes)
-        return usage
+        return msgspec.structs.replace(usage, disk_users=self.disk_users, full_volumes=self.full_volumes)
+
+
+def read_reboot_need(mark: Path, since: float) -> float:
+    """Return since when the machine needs a reboot; 0: it does not. `since`: the last result, which is kept, because
+    each further update writes the file again."""
+    return (since or mark.stat().st_mtime) if mark.exists() else 0.0
 
 
 def read_cpu_s(stat: str, cores: set[int]) -> float:
