@@ -98,7 +98,11 @@ def build_node(
     paths = Paths.of(config)
     runtime = create_runtime(config, paths, clock)
     plain = config.loopback_registries_plain
-    guard = DiskGuard(paths.data, lambda need_bytes: agent.image_collector.make_room(need_bytes))
+
+    async def make_room(need_bytes: int) -> None:
+        await agent.image_collector.make_room(need_bytes)
+
+    guard = DiskGuard(paths.data, make_room)
     images = Images(
         paths,
         config.images,

@@ -15,12 +15,12 @@ from typing import Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from zlayer.base.disk_space import RESERVE_SHARE
 from zlayer.config import ImageLimits
 from zlayer.errors import ZlayerError
 from zlayer.node.images.storage.references import ReferenceRecord, parse_key
 
 CACHE_SHARE = 0.1
-RESERVE_SHARE = 0.05  # of the disk, for the services' own writes
 FRESH_S = 7 * 86400.0  # an upload that was not deployed for this long counts as `former`
 
 Kind: TypeAlias = Literal["needed", "fresh", "former", "cache"]
