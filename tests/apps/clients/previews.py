@@ -137,7 +137,7 @@ class Previews(App):
             assert "role" in self._refused(*command.split())
         self._check_network()
         with self._small_disk():
-            assert "less than 10% of the disk free" in self._refused("ship", "--preview", "try")
+            assert "the copy was not done: it needs" in self._refused("ship", "--preview", "try")
         assert self._list_previews() == ["shop-preview-greedy"]
         self._laptop("down", "shop-preview-greedy")
         self.check_records()
@@ -359,16 +359,15 @@ class Previews(App):
 
     @contextlib.contextmanager
     def _small_disk(self) -> Iterator[None]:
-        """Put the seed on a file system that a copy would fill to 95 %."""
+        """Put the volumes of the preview `try` on a file system that a copy of the seed would fill to 98 %."""
         (name,) = self._list_seeds()
-        seed, disk = self.server.data / "volumes" / name, self.server.base / "disk"
-        size_kb = int(int(self.server.inside("du", "-sk", str(seed)).split()[0]) * 2 / 0.95)
-        script = f"mkdir {disk}; mount -t tmpfs -o size={size_kb}k disk {disk}; cp -a {seed}/. {disk}"
-        self.server.inside("sh", "-ec", f"{script}; mount --bind {disk} {seed}; umount {disk}")
+        seed, disk = self.server.data / "volumes" / name, self.server.data / "volumes/shop-preview-try"
+        size_kb = int(int(self.server.inside("du", "-sk", str(seed)).split()[0]) / 0.98)
+        self.server.inside("sh", "-ec", f"mkdir -p {disk}; mount -t tmpfs -o size={size_kb}k disk {disk}")
         try:
             yield
         finally:
-            self.server.inside("umount", str(seed))
+            self.server.inside("sh", "-ec", f"umount {disk}; rmdir {disk}")
 
     @contextlib.contextmanager
     def _production_queries(self) -> Iterator[list[str]]:

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from zlayer.errors import ConflictError, NotFoundError
+from zlayer.base.disk_guard import DiskGuard
+from zlayer.errors import ConflictError
 from zlayer.node.agent.data.local_copy import CLOCK_NS, LocalCopy, copy_to_new_volume, find_secret, survey_volume
 
 
@@ -86,16 +87,14 @@ def test_the_second_pass_copies_only_what_has_changed(folders: list[Path]) -> No
 
 
 @pytest.mark.root
-def test_a_copy_to_a_new_volume_leaves_a_tenth_of_the_disk_free(tmp_path: Path) -> None:
+def test_a_copy_to_a_new_volume_leaves_the_reserve_free(tmp_path: Path) -> None:
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=10m", "zt-disk", tmp_path], check=True)
     try:
-        with pytest.raises(NotFoundError):
-            copy_to_new_volume(tmp_path / "seed", tmp_path / "first", None)
         (tmp_path / "seed").mkdir()
-        (tmp_path / "seed/rows").write_bytes(b"x" * 3200 * 1024)
-        copy_to_new_volume(tmp_path / "seed", tmp_path / "first", None)
-        with pytest.raises(ConflictError, match="less than 10% of the disk"):
-            copy_to_new_volume(tmp_path / "seed", tmp_path / "second", None)
+        (tmp_path / "seed/rows").write_bytes(b"x" * 3300 * 1024)
+        copy_to_new_volume(tmp_path / "seed", tmp_path / "first", None, DiskGuard(tmp_path))
+        with pytest.raises(ConflictError, match="the copy was not done: it needs about 4 MiB"):
+            copy_to_new_volume(tmp_path / "seed", tmp_path / "second", None, DiskGuard(tmp_path))
         assert describe(tmp_path / "first") == describe(tmp_path / "seed")
         assert sorted(path.name for path in tmp_path.iterdir()) == ["first", "seed"]
     finally:

@@ -196,7 +196,7 @@ class NodeData:
     async def copy_volume(self, source: VolumeKey, volume: VolumeKey, size_bytes: int | None) -> None:
         """Copy a volume that nothing uses to a new volume. Raises NotFoundError, ConflictError, HostError."""
         folder = volume_folder(self._paths, volume)
-        original, guard = volume_folder(self._paths, source), self._guard.at(self._paths.volumes)
+        original, guard = volume_folder(self._paths, source), self._guard.at(folder.parent)
         with disk_errors(volume):
             if not await run_in_volume_thread(open_volume, original):
                 raise NotFoundError("the volume to copy has no data", where=str(original))
