@@ -1,11 +1,15 @@
 """On a small ext4 disk and with little memory, zlayer's own work yields, and a full disk can be repaired."""
 
+import os
 import time
 from pathlib import Path
 
 import pytest
+from rig.cli.builder_node import DOCKERFILE, usual_weight, write_project
 from rig.data.postgres import write_postgres_image
 from rig.instance import Instance
+from rig.node.image_rig import build
+from rig.small_machine import memory_limit, use_small_disk
 from rig.specs import deployment, service
 
 from zlayer.data.standby.standby_core import prepare_command, read_replication, watch_command
@@ -21,12 +25,7 @@ FILL = {
 
 
 def start_on_small_disk(node: Instance, size_mib: int = 256) -> None:
-    """Start the node on a file system with a server's proportions."""
-    node.data.mkdir()
-    node.uninstall_words = ["--keep-data"]  # the mount disappears with the namespace
-    image = node.base / "disk"
-    make = f"truncate -s {size_mib}M {image}; mkfs.ext4 -q -F -T default -b 4096 -J size=4 {image}"
-    node.inside("sh", "-ec", f"{make}; mount -o loop {image} {node.data}; rmdir {node.data}/lost+found")
+    use_small_disk(node, size_mib)
     node.start()
 
 
@@ -51,6 +50,20 @@ def test_a_restart_frees_a_disk_that_a_container_has_filled(instance: Instance, 
     instance.zlayer("restart", "shop/web")
     instance.wait(lambda: "is full" not in instance.zlayer("node", "ls").stdout, "free space")
     assert instance.get("/")[0] == 200
+
+
+@pytest.mark.long
+def test_a_restart_works_while_the_container_takes_each_free_block(instance: Instance) -> None:
+    start_on_small_disk(instance)
+    writer = (
+        "until test -e /tmp/rest; do sleep 0.2; done; while :; do seq 5000 >>/tmp/log; sleep 0.05; done 2>/dev/null"
+    )
+    command = {"entrypoint": ["sh", "-c", f"({writer}) & exec httpd -f -p 8080"]}
+    instance.deploy(deployment("shop", web=service("web:v1", command=command)))
+    instance.zlayer("exec", "shop/web", "--", "sh", "-c", FILL["bytes"].format("/tmp"))
+    instance.wait(lambda: "is full" in instance.zlayer("node", "ls").stdout, "the node's report")
+    instance.zlayer("restart", "shop/web")
+    instance.wait(lambda: "is full" not in instance.zlayer("node", "ls").stdout, "free space")
 
 
 @pytest.mark.long
@@ -113,8 +126,7 @@ def test_a_proof_without_room_is_put_off_and_a_restore_uses_the_reserve(instance
     instance.zlayer("backup", "verify", "shop/web")
     good = instance.json("backup", "ls", "shop/web")[0]["proof"]
 
-    limit = next(Path("/sys/fs/cgroup").glob(f"**/{instance.tag}/memory.[lm][ia][mx]*")).parent
-    limit /= "memory.max" if (limit / "memory.max").exists() else "memory.limit_in_bytes"
+    limit = memory_limit(instance)
     before = limit.read_text()
     limit.write_text(str(50 << 20))
     assert "MiB of memory" in instance.zlayer("backup", "verify", "shop/web", check=False).stderr
@@ -122,10 +134,29 @@ def test_a_proof_without_room_is_put_off_and_a_restore_uses_the_reserve(instance
 
     instance.inside("fallocate", "-l", f"{free_mib(instance) - 37}M", f"{instance.data}/other")
     refused = instance.zlayer("backup", "verify", "shop/web", check=False).stderr
-    assert "was not tested" in refused and "it needs about 3" in refused
+    assert "was not tested" in refused
+    assert "it needs about 3" in refused
     assert instance.json("backup", "ls", "shop/web")[0]["proof"] == good
     assert "the test could not run" in instance.zlayer("events", "shop").stdout
     instance.zlayer("restore", "shop/web", "--beside")
+
+
+@pytest.mark.long
+def test_a_build_and_a_push_stop_at_the_reserve_and_leave_nothing(instance: Instance, tmp_path: Path) -> None:
+    start_on_small_disk(instance)
+    instance.zlayer("node", "label", "node-1", "builder=yes")
+    shop, before_mib = write_project(tmp_path / "shop"), free_mib(instance)
+    endless = "while /bin/busybox dd if=/dev/urandom bs=1M count=1 status=none >>/big; do :; done"
+    (shop / "Dockerfile").write_text(f'{DOCKERFILE}RUN ["/bin/busybox", "sh", "-c", "{endless}"]\n')
+    with usual_weight(instance.tag):
+        failed = instance.zlayer("ship", str(shop), "--builder", "node-1", check=False, timeout_s=200)
+    assert "the build was not done: it needs more than" in failed.stderr
+    # The layer is small, and its files are not
+    entries = [build.Entry(f"files/{number}", os.urandom(1 << 10) * (4 << 10)) for number in range(80)]
+    build.write_layout(tmp_path / "image", [build.Image("v1", (build.make_layer(entries, 1),), {"Cmd": ["a"]})])
+    failed = instance.zlayer("push", str(tmp_path / "image"), "zlayer.local/shop/big:1", "--tag", "v1", check=False)
+    assert "storing the image was not done: it needs more than" in failed.stderr
+    instance.wait(lambda: free_mib(instance) > before_mib - 15, "the files of both to be removed")
 
 
 @pytest.mark.long

@@ -8,6 +8,7 @@ import pytest
 from zlayer.base import disk_guard, process
 from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.disk_space import DiskSpace, limit_log_bytes
+from zlayer.base.files import read_small_file
 from zlayer.errors import ConflictError
 
 MIB = 1 << 20
@@ -71,6 +72,6 @@ def test_a_log_gets_a_share_of_a_small_disk(tmp_path: Path) -> None:
 @pytest.mark.parametrize("is_vital", [False, True])
 async def test_a_child_is_killed_first_unless_it_is_vital(is_vital: bool) -> None:
     child = process.Child(["sleep", "60"], is_vital=is_vital)
-    score = Path(f"/proc/{child.pid}/oom_score_adj").read_text()
+    score = read_small_file(f"/proc/{child.pid}/oom_score_adj")
     await process.stop_process_group(child)
-    assert score == (Path("/proc/self/oom_score_adj").read_text() if is_vital else "1000\n")
+    assert score == (read_small_file("/proc/self/oom_score_adj") if is_vital else b"1000\n")
