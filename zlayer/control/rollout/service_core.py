@@ -108,11 +108,17 @@ def is_stuck_on_full_disk(view: AllocationView, state: ServiceState) -> bool:
     """Return whether a new replica was placed before its node reported a full disk, and could start elsewhere.
 
     A pull that fills the disk does not count: its end frees the space, and the replica would be placed there again.
+    With the node's spare space, the replica can write its state, and its pulls fail instead.
     """
     allocation, status = view.allocation, view.status
-    if status is None or status.phase != "pulling" or not status.message.startswith(STATE_UNWRITTEN):
+    if status is None:
         return False
-    may_have_data = allocation.attempt > 1 or allocation.inherits_data or state.has_own_data
+    never_had_image = status.attempt > 1 and status.last_exit is not None and not status.image_digest
+    has_failed_pulls = never_had_image and any(not one.full_disk for one in state.stats)
+    cannot_write = status.phase == "pulling" and status.message.startswith(STATE_UNWRITTEN) and allocation.attempt == 1
+    if not (has_failed_pulls or cannot_write):
+        return False
+    may_have_data = allocation.inherits_data or state.has_own_data
     return not may_have_data and any(node.full_disk for node in state.stats if node.node == allocation.node)
 
 
