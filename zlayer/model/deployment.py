@@ -713,6 +713,7 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     ulimits: dict[str, Ulimit] = {}
     shm_size_bytes: int | None = None
     sysctls: dict[str, str] = {}
+    keep_files: bool = False  # files outside of volumes outlast the attempts of a replica
     init_process: bool = False  # the command is a child of process 1, which reaps other processes
     read_only: bool = False
     capabilities: Capabilities = Capabilities()

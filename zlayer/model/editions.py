@@ -28,7 +28,7 @@ class Editions(msgspec.Struct, frozen=True):
     newest: int = FIRST
 
 
-KNOWN = Editions(oldest=1, newest=3)
+KNOWN = Editions(oldest=1, newest=4)
 INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record → its first edition
     {
         "Endpoint.dns": 2,
@@ -67,6 +67,8 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Service.live_passwords": 3,
         "DeploymentRecord.unset_passwords": 3,
         "Endpoint.sticky": 3,
+        "Service.keep_files": 4,
+        "StandbyRecord.switchover": 4,
     }
 )
 

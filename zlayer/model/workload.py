@@ -69,6 +69,7 @@ def _fingerprint(service: Service) -> str:
     parts |= {"secrets": secrets} if secrets else {}
     parts |= {"filled": service.filled} if service.filled else {}
     parts["overlays"] = [service.network.overlays.service.enabled, service.network.overlays.global_.enabled]
+    parts |= {"keep_files": True} if service.keep_files else {}
     parts |= {"init_process": True} if service.init_process else {}
     parts |= {"host_network": True} if service.network.host else {}
     parts |= {"shares": service.network.share} if service.network.share else {}

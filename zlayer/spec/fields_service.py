@@ -78,6 +78,7 @@ def _omit_from_service(record: msgspec.Struct, field: Field) -> bool:
         (record.rtype in JOB_KINDS and field.name in SERVICE_ONLY)
         or (record.rtype not in JOB_KINDS and field.name == "job")
         or (record.rtype != "cron" and field.name in CRON_ONLY)
+        or (field.name == "keep_files" and not record.keep_files)  # command lines of earlier releases read the dump
         or (field.name == "image" and record.static is not None and record.static.folder is not None)
     )
 
@@ -585,6 +586,13 @@ SERVICE = ServiceTable(
             Flag(),
             "Start the command below a small init process, like `docker run --init`. It reaps the zombies of other "
             "processes, and passes signals on.",
+        ),
+        Field(
+            "keep_files",
+            Flag(),
+            "Keep the files that a replica writes outside its volumes after a crash or a reboot, as Docker does. "
+            "A new replica still starts without them: after a change of the service, `zlayer restart`, `stop`, "
+            "a move, or a stop for idleness. They are in no backup. `zlayer ship` writes this field for new projects.",
         ),
         Field("read_only", Flag(), "Mount the root file system read-only."),
         Field("capabilities", CAPABILITIES, "Changes to the default set of Linux capabilities."),

@@ -34,6 +34,7 @@ services:
     shm_size: 1Mi
     sysctls: {net.core.somaxconn: 99}
     init_process: true
+    keep_files: true
     read_only: true
     capabilities: {add: [NET_ADMIN], drop: [CHOWN]}
     devices: [{path: /dev/fuse}]

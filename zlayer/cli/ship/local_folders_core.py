@@ -14,6 +14,15 @@ from zlayer.spec import Located, read_located, write_plain
 _SETTING = "allow_host_path"
 
 
+def with_kept_files(converted: Converted) -> Converted:
+    """Return the converted project with `keep_files` for each service that runs until it is stopped."""
+    whole = _plain(read_located(converted.text, source="", limits=SpecLimits()))
+    for service in whole["services"].values():
+        if service.get("rtype", "service") == "service":
+            service["keep_files"] = True
+    return msgspec.structs.replace(converted, text=write_plain(whole, is_short=True))
+
+
 def with_volumes(converted: Converted, roots: Sequence[str]) -> Converted:
     """Return the converted project with a named volume for each mounted folder in or below one of `roots`.
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 
 from zlayer.base.files import decode_text
-from zlayer.cli.ship.local_folders_core import with_volumes
+from zlayer.cli.ship.local_folders_core import with_kept_files, with_volumes
 from zlayer.cli.ship.orders import DOCKERFILES
 from zlayer.cli.ship.site_source import INDEX, describe_site, find_output, find_project, has_site
 from zlayer.cli.spec.files import list_names, read_if_exists
@@ -174,7 +174,7 @@ def _from_dockerfile(file: Path, host: str, find_port: Callable[[list[int]], int
     build: object = "." if file.name in DOCKERFILES else {"context": ".", "file": file.name}
     endpoint = _new_endpoint(host)
     endpoint |= {"port": find_port(exposed_ports(file.read_bytes())), "expose": "public"}
-    service: dict[str, object] = {"image": {"build": build}, "endpoints": [endpoint]}
+    service: dict[str, object] = {"image": {"build": build}, "endpoints": [endpoint], "keep_files": True}
     stages, names = read_stages(decode_text(file.read_bytes(), errors="replace")), FolderNames(())
     paths = (posixpath.normpath(path) for stage in stages for path in stage.volumes if path.startswith("/"))
     if volumes := [{"name": names.of(path), "target": path} for path in dict.fromkeys(paths) if path != "/"]:
@@ -206,7 +206,7 @@ def _from_compose(file: Path, host: str, *, is_remote: bool) -> Source:
     own_folders = [os.path.normpath(path) for path in (folder, Path.home())] if is_remote else []
 
     def make_source(converted: Converted, with_passwords: Source | None = None) -> Source:
-        converted = with_volumes(converted, own_folders)
+        converted = with_kept_files(with_volumes(converted, own_folders))
         texts = (str(remark).removeprefix(f"{folder}/") for remark in converted.remarks)
         remarks = tuple(text.replace("add --profile ", "set COMPOSE_PROFILES=") for text in texts)
         remarks += tuple(_OVERRIDE.format(name, file.name) for name in names[1:])

@@ -29,6 +29,7 @@ from zlayer.control.admission.caller_limits_core import (
 )
 from zlayer.control.admission.generated_secrets import Generate
 from zlayer.control.admission.outside_names_core import repository_of
+from zlayer.control.admission.own_files import unmounted_database_warnings
 from zlayer.control.admission.preview import preview_deploy
 from zlayer.control.admission.previews_core import as_preview, policy_of
 from zlayer.control.admission.revisions import AdmissionResult
@@ -137,6 +138,7 @@ class Admission:
             *(() if is_limited else shared_host_warnings(asked, others, stored.config)),
             *own_port_warnings(asked, stored.config),
             *extra_host_warnings(asked, others),
+            *unmounted_database_warnings(stored, asked),
             *host_network_warnings(asked, others),
             *client_address_warnings(asked, len(stored.cache.snapshot(stored.tables.nodes))),
         )

@@ -77,6 +77,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Deployment": "version name services generated",
         "Service": "name rtype image command user resources files network endpoints scale depends health init errors "
         "job schedule timezone concurrency catch_up update stop volumes placement labels logs hostname extra_hosts "
+        "keep_files "
         "ulimits shm_size_bytes sysctls init_process read_only capabilities backup standby filled follows copy_of "
         "live_passwords "
         "borrowed restarts secrets static",

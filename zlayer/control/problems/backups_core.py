@@ -6,6 +6,7 @@ from functools import partial
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
 from zlayer.model.storage.data import CLUSTER_REPOSITORY
+from zlayer.model.storage.own_files import describe_unmounted
 
 STATE = "cluster state"  # subject of problems with backups of the cluster's own state
 _SUMMARIES = {
@@ -120,3 +121,13 @@ def find_unprotected_data(status: ClusterStatus, _now: float) -> Iterator[Findin
                 summary=f"the data of {name} is in no backup",
                 command="add `backup: {}` to the service, or `backup: {schedule: never}`",
             )
+
+
+def find_unmounted_databases(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the services whose containers have an SQLite database outside their volumes."""
+    for deployment, observed in status.records.items():
+        for service, views in observed.views.items():
+            statuses = (view.status for view in views if view.status and view.allocation.desired != "stopped")
+            if path := min((path for one in statuses for path in one.unmounted_databases), default=""):
+                name, (warning, fix) = f"{deployment}/{service}", describe_unmounted(path)
+                yield _of_service(name, "no-volume")(subject=name, summary=f"{name}: {warning}", command=fix)

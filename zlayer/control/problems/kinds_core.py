@@ -42,6 +42,9 @@ KINDS: Mapping[str, Kind] = {
     "backup": Kind("backups of {} are good again", "backup_after_s", has_good=True),
     "target": Kind("the backup target {} can be read again", "degraded_after_s", has_good=True),
     "messages": Kind("messages can be sent again"),
+    "no-volume": Kind(
+        "{} has no database outside its volumes any more", "backup_after_s", "backup_after_s", is_repeated=False
+    ),
     "no-backup": Kind("{} is no longer without a backup", "backup_after_s", is_repeated=False),
     "images": Kind("{} has all uploaded images"),
     "lost-image": Kind("{} no longer lacks its image"),

@@ -14,10 +14,24 @@ from zlayer.control.scheduler.placement_core import PendingReplica, PlacementRes
 from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
+from zlayer.model.node import describe_mismatch
 from zlayer.model.records import decided
 from zlayer.model.storage.major_upgrades import UPGRADING
-from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, bound_volumes
-from zlayer.store import Compare, Found, Put, Record, Store, Tables, WatchCache, allocation_spec, unchanged
+from zlayer.model.storage.own_files import added_volumes
+from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, bound_volumes, volume_keys
+from zlayer.store import (
+    Compare,
+    Found,
+    Put,
+    Record,
+    Store,
+    Tables,
+    WatchCache,
+    allocation_spec,
+    replica_views,
+    service_key,
+    unchanged,
+)
 
 log = logging.getLogger(__name__)
 
@@ -107,6 +121,7 @@ class Scheduler:
         pending.sort(key=lambda replica: bool(replica.service.placement.near or replica.service.network.share))
         records, now = self._cache.snapshot(self._tables.volumes), self._clock.now()
         volumes = {key: record.value.node for key, record in records.items() if record.value.node is not None}
+        volumes = self._find_predecessors(pending) | volumes
         busy = {key: record.value.busy for key, record in records.items() if record.value.is_busy(now)}
         for restore in self._cache.snapshot(self._tables.data_restores).values():
             if restore.value.is_mixed:  # a replica must not start with data of different times
@@ -121,6 +136,26 @@ class Scheduler:
             PlacementDecision(waiting[replica.id], replica.service, result)
             for replica, result in zip(pending, results, strict=True)
         ]
+
+    def _find_predecessors(self, pending: Sequence[PendingReplica]) -> dict[VolumeKey, NodeId]:
+        """Return the nodes for volumes that an update adds: they start with the files of the replaced replica."""
+        tables, nodes = self._tables, {}
+        for replica in (one for one in pending if one.service.volumes):
+            for view in replica_views(self._cache, tables).get(
+                service_key(replica.deployment, replica.service.name), ()
+            ):
+                allocation = view.allocation
+                is_predecessor = allocation.replica == replica.replica and allocation.desired != "stopped"
+                if not is_predecessor or allocation.node is None or view.silent_since is not None:
+                    continue
+                node = self._cache.find(tables.nodes, allocation.node).value
+                before = allocation_spec(self._cache, tables, allocation)
+                if before is None or node is None or node.is_drained or node.is_cordoned:
+                    continue
+                if not describe_mismatch(node, replica.service.placement):
+                    added = msgspec.structs.replace(replica.service, volumes=added_volumes(before, replica.service))
+                    nodes |= dict.fromkeys(volume_keys(added, replica.deployment, replica.replica), node.id)
+        return nodes
 
     def _waiting_allocations(self, before: _WaitingAllocations | None) -> _WaitingAllocations:
         """Return allocations that need a node, the oldest first."""

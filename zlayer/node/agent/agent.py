@@ -272,6 +272,22 @@ class Agent:
                 stopped.append((other.created_at, other.id))
         return tuple(id_ for _, id_ in sorted(stopped, reverse=True))
 
+    def find_successor(self, allocation: Allocation) -> Assignment | None:
+        """Return the later allocation of the same replica number that is to run on this node."""
+        number = (allocation.deployment, allocation.service, allocation.replica, "")
+        for replica in self._replicas.values():
+            other = replica.state.assignment.allocation
+            is_later = other.revision > allocation.revision and other.desired != "stopped"
+            if is_later and (other.deployment, other.service, other.replica, other.run) == number:
+                return replica.state.assignment
+        return None
+
+    def other_services(self, allocation: Allocation) -> tuple[Assignment, ...]:
+        """Return the allocations of the deployment's other services on this node."""
+        assignments = (replica.state.assignment for replica in self._replicas.values() if not replica.has_ended)
+        own = (one for one in assignments if one.allocation.deployment == allocation.deployment)
+        return tuple(one for one in own if one.allocation.service != allocation.service)
+
     async def find_image_volume(self, volume: VolumeKey) -> Path:
         """Return the folder with a replica's data in volumes that only its image declares. Raises HostError."""
         if not self._is_adopted:

@@ -94,7 +94,8 @@ class DiskSurvey:
             allocation = state.assignment.allocation
             own = paths.writable / container_id(allocation.id, state.attempt)
             owners |= dict.fromkeys(
-                (own, states.logs_of(allocation.id), states.volumes_of(allocation.id)), _name(state)
+                (own, states.files_of(allocation.id), states.logs_of(allocation.id), states.volumes_of(allocation.id)),
+                _name(state),
             )
         for state, _, folder in self._list_volumes(replicas):
             owners |= dict.fromkeys((folder, disk_image_path(folder)), _name(state))

@@ -8,7 +8,7 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.base.paths import Paths
 from zlayer.config import Config
-from zlayer.model.allocation import Allocation
+from zlayer.model.allocation import Allocation, Assignment
 from zlayer.model.deployment import Service
 from zlayer.model.edge.routing import Backend
 from zlayer.model.ids import AllocationId, ContainerId, NodeId
@@ -55,6 +55,12 @@ class NodeReplicas(Protocol):
 
     def ended_before(self, allocation: Allocation) -> tuple[AllocationId, ...]:
         """Return the stopped allocations of the same replica number on this node, the newest first."""
+
+    def find_successor(self, allocation: Allocation) -> Assignment | None:
+        """Return the later allocation of the same replica number that is to run on this node."""
+
+    def other_services(self, allocation: Allocation) -> tuple[Assignment, ...]:
+        """Return the allocations of the deployment's other services on this node."""
 
     def network_of(self, allocation: Allocation, service: str) -> Attachment | None:
         """Return the network of the running replica of `service` with the allocation's number; None: none runs."""

@@ -82,6 +82,7 @@ class ContainerSpec(msgspec.Struct, frozen=True, kw_only=True):
     # For example nofile → (soft, hard); names of getrlimit(2) without RLIMIT_; -1: unlimited
     rlimits: Mapping[str, tuple[int, int]] = {}
     sysctls: Mapping[str, str] = {}  # sysctls of the container's own namespaces
+    lasting: Path | None = None  # folder for the files that the container writes, which outlasts it; None: they do not
     read_only_root: bool = False
     add_capabilities: tuple[str, ...] = ()
     drop_capabilities: tuple[str, ...] = ()  # ALL: drop every capability, then add those in `add_capabilities`

@@ -32,6 +32,7 @@ from zlayer.node.agent.replica.image_pull import pull_image
 from zlayer.node.agent.replica.init_core import InitProgress
 from zlayer.node.agent.replica.init_steps import InitSteps, step_container
 from zlayer.node.agent.replica.isolated_container import delete_isolated_container, isolate_container, must_be_isolated
+from zlayer.node.agent.replica.kept_files import KeptFiles
 from zlayer.node.agent.replica.lifecycle_core import Step, next_step
 from zlayer.node.agent.replica.limits import ContainerLimits
 from zlayer.node.agent.replica.replica_record import FENCED, ReplicaRecord, describe_end
@@ -42,7 +43,7 @@ from zlayer.node.agent.volumes.image_volumes import suggest_volume
 from zlayer.node.agent.volumes.volume_mounts import make_volumes, run_in_volume_thread
 from zlayer.node.images import StoredImage
 from zlayer.node.network import mesh_address
-from zlayer.node.runtime import ContainerState, Exit, Phase, Usage
+from zlayer.node.runtime import ContainerSpec, ContainerState, Exit, Phase, Usage
 
 log = logging.getLogger(__name__)
 
@@ -65,6 +66,7 @@ class Replica:
         self._wake = Wakeup()
         self._task_wake = Wakeup()  # wakes the task that checks or pauses the running container
         self._freezer = Freezer(self._record, services, self._task_wake)
+        self._files = KeptFiles(self._record, services)
         self._assignment: Assignment | None = state.assignment
         self._image: StoredImage | None = None
         self._limits = ContainerLimits(self._record, services, self._wake)
@@ -186,8 +188,10 @@ class Replica:
         """Carry out steps until the allocation is removed. After NodeStateError or OSError, call it again."""
         while True:
             allocation = self._assignment.allocation if self._assignment is not None else None
-            step = self._next_step()
-            if step in ("rest", "end", "forget") and (allocation is None or allocation.desired == "stopped"):
+            step, is_unwanted = self._next_step(), allocation is None or allocation.desired == "stopped"
+            if is_unwanted:
+                self._files.leave_to_successor()
+            if step in ("rest", "end", "forget") and is_unwanted:
                 self._services.images.release(self._record.id)
                 await self._services.states.keep_volumes_for_successor(self.state.assignment.allocation)
                 await delete_isolated_container(self._record, self._services)
@@ -364,11 +368,15 @@ class Replica:
             spec = msgspec.structs.replace(spec, cdi_devices=(*spec.cdi_devices, *gpus))
             predecessors = services.replicas.ended_before(assignment.allocation)
 
-            def prepare_volumes() -> tuple[str, ...]:
-                services.states.take_over_volumes(assignment.allocation, predecessors)
-                return make_volumes(spec, services.paths)
+            shared = self._files.shared_volumes()
 
-            for target in await run_in_volume_thread(prepare_volumes):
+            def prepare_volumes(spec: ContainerSpec) -> tuple[ContainerSpec, tuple[str, ...]]:
+                services.states.take_over_volumes(assignment.allocation, predecessors)
+                lasting, find_former = self._files.prepare(spec, shared)
+                return msgspec.structs.replace(spec, lasting=lasting), make_volumes(spec, services.paths, find_former)
+
+            spec, new_targets = await run_in_volume_thread(prepare_volumes, spec)
+            for target in new_targets:
                 record.note_event("volume", suggest_volume(assignment.service, target), "warning")
             kept = services.states.volumes_of(record.id)
             record.keeps_data = not assignment.allocation.run and any(
@@ -435,6 +443,7 @@ class Replica:
                 await self._freezer.settle()
                 health = HealthWatch(self.state, self._services, self.container, self._health, first_request)
                 await health.turn(self._note_health, self._task_wake)
+                await self._files.follow()
         finally:
             await first_request.close()
 

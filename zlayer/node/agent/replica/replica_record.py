@@ -51,6 +51,7 @@ class ReplicaRecord:
         self.is_prepared = False  # the attempt could start, and waits for the replica that it replaces
         # Has data in volumes that only the image declares: the next replica with this number must find it
         self.keeps_data = False
+        self._databases: tuple[str, ...] = ()
         self.is_routed = False  # the data plane has served a routing with this attempt
         self.routed_at: float | None = None  # set until the first request is reported
         self.steps: list[StepTime] = []  # steps of the attempt that this process carried out
@@ -115,10 +116,17 @@ class ReplicaRecord:
             initialized_at=state.initialized_at,
             isolated=container_id(self.id, state.isolated) if state.isolated else "",
             keeps_data=self.keeps_data,
+            unmounted_databases=self._databases,
             is_unconfirmed=state.health == "healthy" and state.is_unconfirmed,
             error=state.answer if state.health == "healthy" and state.answer and state.answer.is_error else None,
             takes_direct=True,
         )
+
+    def note_databases(self, paths: tuple[str, ...]) -> None:
+        """Report the SQLite databases that the container has outside its volumes."""
+        if paths != self._databases:
+            self._databases = paths
+            self.report()
 
     @property
     def is_begun(self) -> bool:

@@ -127,9 +127,9 @@ class StateFolder:
         last, so that an interrupted removal is repeated. Raises OSError."""
 
         def drop() -> None:
-            for folder in (self.names_of(allocation), self.volumes_of(allocation), self.logs_of(allocation)):
+            for folder_of in (self.names_of, self.volumes_of, self.files_of, self.logs_of):
                 with contextlib.suppress(FileNotFoundError):
-                    files.remove_tree(folder)
+                    files.remove_tree(folder_of(allocation))
             remove_quietly(self._path(allocation))
 
         await asyncio.to_thread(drop)
@@ -142,6 +142,8 @@ class StateFolder:
             own, kept = self.volumes_of(allocation.id), self._kept_of(allocation)
             with self._keeping:
                 move(own, kept)
+            with contextlib.suppress(FileNotFoundError):
+                files.remove_tree(self.files_of(allocation.id))
 
         def move(own: Path, kept: Path) -> None:
             if allocation.run:
@@ -235,6 +237,14 @@ class StateFolder:
     def volumes_of(self, allocation: AllocationId) -> Path:
         """Return the folder for data in paths that the image declares as volumes and the service does not mount."""
         return self._folder / f"{allocation}.volumes"
+
+    def files_of(self, allocation: AllocationId) -> Path:
+        """Return the folder for what the containers write outside of volumes, if that outlasts each of them."""
+        return self._folder / f"{allocation}.files"
+
+    def left_files_of(self, allocation: Allocation) -> Path:
+        """Return the folder in which a replica leaves such files for its successor's new volume."""
+        return self._kept_of(allocation).with_suffix(".files")
 
     @property
     def _kept(self) -> Path:

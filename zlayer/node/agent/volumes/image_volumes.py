@@ -7,6 +7,7 @@ the same number on this node takes it over (agent/replica/state.py).
 
 import hashlib
 import json
+import os
 import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path, PurePosixPath
@@ -42,10 +43,14 @@ def image_volume_mounts(
         is_entered_by_link = any(_is_in(other, path) and other != written for other, written in mounted.items())
         if path == "/" or is_covered or is_entered_by_link or (entry is not None and not entry.is_folder):
             continue
-        name = f"{re.sub(r'[^A-Za-z0-9_.-]', '_', path)[-40:]}-{hashlib.sha256(path.encode()).hexdigest()[:8]}"
         # A folder that the image has keeps its owner; a missing one is given to the container's user.
-        result[path] = Mount(path, folder / name, is_own=entry is None)
+        result[path] = Mount(path, folder / image_volume_name(path), is_own=entry is None)
     return tuple(result.values())
+
+
+def image_volume_name(path: str) -> str:
+    """Return the name of the folder with the data of the image's volume at `path`."""
+    return f"{re.sub(r'[^A-Za-z0-9_.-]', '_', path)[-40:]}-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
 
 
 def suggest_volume(service: Service, target: str) -> str:
@@ -58,8 +63,8 @@ def suggest_volume(service: Service, target: str) -> str:
     line = f"{{name: {name}, target: {written}{'' if is_one else ', per_replica: true'}}}"
     return (
         f"the image stores data in {target}, where no volume is mounted: the data stays on this node while the "
-        "service is declared, and is deleted by `zlayer down`. To keep it, copy the present data out "
-        f"(zlayer cp) and declare a volume: volumes: [{line}]"
+        "service is declared, and is deleted by `zlayer down`. To keep it, declare a volume, which starts "
+        f"with the present data: volumes: [{line}]"
     )
 
 

@@ -25,11 +25,12 @@ CHUNK = 1 << 26  # bytes per sendfile(2) call
 Owner = tuple[int, int]
 
 
-def fill_volume(volume: Path, source: ImageEntry | None, user: Callable[[], Owner]) -> None:
+def fill_volume(volume: Path, source: ImageEntry | None, user: Callable[[], Owner], first_id: int = 0) -> None:
     """Copy the image's folder `source` into `volume` if that is empty; complete or undo an interrupted copy.
 
     A volume with data is left unchanged. A folder that belongs to root in the image is given to `user`, so that the
-    service can write there. Raises VolumeRefusedError when the copy does not fit, OSError.
+    service can write there. `first_id`: the root of the container's user namespace, whose files have shifted owners.
+    Raises VolumeRefusedError when the copy does not fit, OSError.
     """
     marker, progress = _marker_path(volume), _read_marker(volume)
     with open_folder(volume) as root:
@@ -37,7 +38,7 @@ def fill_volume(volume: Path, source: ImageEntry | None, user: Callable[[], Owne
             remove_entry(TEMPORARY, root)
         if progress != WHOLE and not _names(root) and source is not None:
             write_atomically(marker, COPYING)
-            _copy(root, source, volume)
+            _copy(root, source, volume, first_id)
             write_atomically(marker, WHOLE)
             progress = WHOLE
         if progress == WHOLE:
@@ -70,11 +71,11 @@ def _marker_path(volume: Path) -> Path:
     return volume.with_name(f".{volume.name}.filling")
 
 
-def _copy(root: int, source: ImageEntry, volume: Path) -> None:
+def _copy(root: int, source: ImageEntry, volume: Path, first_id: int) -> None:
     os.mkdir(TEMPORARY, 0o700, dir_fd=root)
     try:
         with open_entry(TEMPORARY, FOLDER, root) as temporary:
-            if _Copier(temporary).copy(source):
+            if _Copier(temporary, first_id).copy(source):
                 sync_file_system(temporary)
     except OSError as exc:
         remove_entry(TEMPORARY, root)
@@ -122,8 +123,9 @@ def _exists_in(name: str, folder: int) -> bool:
 class _Copier:
     """Copies a folder of the image into an open folder."""
 
-    def __init__(self, target: int) -> None:
+    def __init__(self, target: int, first_id: int) -> None:
         self._target = target
+        self._first_id = first_id
         # By device and inode: the first copied path of files with several hard links
         self._linked: dict[tuple[int, int], str] = {}
 
@@ -146,9 +148,13 @@ class _Copier:
         for folder, path in reversed(folders):
             with self._open(path) as target:
                 status = folder.place.lstat()
-                os.fchown(target, status.st_uid, status.st_gid)
+                os.fchown(target, *self._owner(status))
                 copy_attributes(folder.place, target, status)
         return count
+
+    def _owner(self, status: os.stat_result) -> Owner:
+        uid, gid = (one - self._first_id if one >= self._first_id else one for one in (status.st_uid, status.st_gid))
+        return uid, gid
 
     def _open(self, path: str) -> AbstractContextManager[int]:
         return open_path(self._target, path.split("/")[1:])
@@ -163,17 +169,17 @@ class _Copier:
                 return
         if stat.S_ISLNK(status.st_mode):
             os.symlink(source.readlink(), name, dir_fd=folder)
-            os.chown(name, status.st_uid, status.st_gid, dir_fd=folder, follow_symlinks=False)
+            os.chown(name, *self._owner(status), dir_fd=folder, follow_symlinks=False)
             os.utime(name, ns=_times(status), dir_fd=folder, follow_symlinks=False)
         elif stat.S_ISREG(status.st_mode):
             with open_entry(name, NEW_FILE, folder) as written:
                 _copy_content(source, written, status.st_size)
-                os.fchown(written, status.st_uid, status.st_gid)
+                os.fchown(written, *self._owner(status))
                 copy_attributes(source, written, status)
         elif stat.S_ISFIFO(status.st_mode):
             os.mkfifo(name, 0o600, dir_fd=folder)
             with open_entry(name, os.O_RDONLY, folder) as fifo:
-                os.fchown(fifo, status.st_uid, status.st_gid)
+                os.fchown(fifo, *self._owner(status))
                 os.fchmod(fifo, stat.S_IMODE(status.st_mode))
 
 

@@ -23,7 +23,7 @@ from zlayer.model.storage.disks import DiskRecord
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.node.agent.volumes.disk_notes import check_disk, note_disk, note_volume
 from zlayer.node.agent.volumes.initial_content import fill_volume, is_fill_unfinished, mark_unfilled
-from zlayer.node.images import look_up, read_text
+from zlayer.node.images import ImageEntry, look_up, read_text
 from zlayer.node.runtime import MAX_ACCOUNTS_BYTES, ContainerSpec, Mount, resolve_account
 
 TOOL_TIMEOUT_S = 120.0  # e2fsck reads all tables of a large file system
@@ -32,6 +32,7 @@ ENV = {"PATH": "/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin", "LC_ALL": "C"}
 MOUNT_OPTIONS = "loop,discard,nosuid,nodev"
 
 T = TypeVar("T")
+FindFormer = Callable[[str], ImageEntry | None]  # returns what the replaced replica had at a path
 
 volume_lock = threading.Lock()  # held while a volume is created, mounted or removed: two services may need the same one
 _THREADS = ThreadPoolExecutor(16, thread_name_prefix="volumes")
@@ -77,9 +78,9 @@ def check_volumes(mounts: Iterable[Mount], paths: Paths) -> None:
             raise HostError("cannot check a volume", where=str(mount.source), why=exc.strerror or str(exc)) from exc
 
 
-def make_volumes(spec: ContainerSpec, paths: Paths) -> tuple[str, ...]:
+def make_volumes(spec: ContainerSpec, paths: Paths, find_former: FindFormer | None = None) -> tuple[str, ...]:
     """Create, mount and fill the volumes of a container. Return the mount points of new volumes that only the image
-    declares.
+    declares. With `find_former`, an empty named volume starts with the files of the replaced replica.
 
     Raises ContainerStartError when a host folder is missing, a volume cannot have its size, or the image's content does
     not fit; HostError when the disk reports an error.
@@ -95,7 +96,7 @@ def make_volumes(spec: ContainerSpec, paths: Paths) -> tuple[str, ...]:
                 with volume_lock:
                     mount_disk(mount.source, mount.size_bytes)
                     if is_fill_unfinished(mount.source) or not list_volume(mount.source):
-                        _fill_from_image(mount, spec)
+                        _fill_from_image(mount, spec, find_former)
             elif not mount.source.is_relative_to(paths.agent):
                 _check_folder(mount.source)
             elif is_fill_unfinished(mount.source) or not mount.source.exists():
@@ -124,8 +125,8 @@ def remember_volume(folder: Path, paths: Paths) -> None:
             note_volume(folder, paths.disks, has_image=has_image)
 
 
-def _fill_from_image(mount: Mount, spec: ContainerSpec) -> None:
-    """Fill the volume with what the image has at the mount point."""
+def _fill_from_image(mount: Mount, spec: ContainerSpec, find_former: FindFormer | None = None) -> None:
+    """Fill the volume with what the image, or the replaced replica, has at the mount point."""
 
     def user() -> tuple[int, int]:
         if not mount.is_own:
@@ -135,8 +136,8 @@ def _fill_from_image(mount: Mount, spec: ContainerSpec) -> None:
         return account.uid, account.gid
 
     assert mount.source is not None  # noqa: S101 - narrowing
-    _, entry = look_up(spec.layers, mount.target)
-    fill_volume(mount.source, entry if entry is not None and entry.is_folder else None, user)
+    entry = look_up(spec.layers, mount.target)[1] if find_former is None else find_former(mount.target)
+    fill_volume(mount.source, entry if entry is not None and entry.is_folder else None, user, spec.first_user_id or 0)
 
 
 def _find_disks(mounts: Iterable[Mount], paths: Paths) -> list[DiskRecord]:

@@ -17,7 +17,7 @@ from typing import TypeVar
 
 from zlayer.base.mounts import OVERLAY_FIX, describe_overlay_folder
 from zlayer.errors import RuntimeFailedError
-from zlayer.node.runtime.bundle.bundle import Bundle
+from zlayer.node.runtime.bundle.bundle import Bundle, remove_folder
 from zlayer.node.runtime.bundle.user_namespace import UserNamespace
 
 CLONE_FS = 0x200
@@ -60,11 +60,13 @@ def prepare_layers(links: Path, writable: Path, layers: tuple[Path, ...]) -> Non
     for number, layer in enumerate(layers):
         (links / str(number)).symlink_to(layer)
     upper, work = writable / "upper", writable / "work"
-    upper.mkdir()
+    remove_folder(work)  # of an earlier container with these files; after `volatile`, it would refuse the mount
     work.mkdir()
-    top = layers[-1].stat()  # the root's mode and owner are those of the upper folder
-    upper.chmod(top.st_mode & 0o7777)
-    os.chown(upper, top.st_uid, top.st_gid)
+    if not upper.exists():
+        upper.mkdir()
+        top = layers[-1].stat()  # the root's mode and owner are those of the upper folder
+        upper.chmod(top.st_mode & 0o7777)
+        os.chown(upper, top.st_uid, top.st_gid)
     (links / "u").symlink_to(upper)
     (links / "w").symlink_to(work)
 
@@ -79,21 +81,25 @@ def map_layer_owners(links: Path, writable: Path, layers: tuple[Path, ...], user
         place.mkdir()
         users.mount(layer, place, read_only=True)
     upper = writable / "upper"
-    top = upper.stat()
+    top = layers[-1].stat()
     os.chown(upper, users.host_id(top.st_uid), users.host_id(top.st_gid))
     upper.chmod(top.st_mode & 0o7777)
 
 
-def mount_root(root: Path, links: Path, layers: int) -> None:
+def mount_root(root: Path, links: Path, layers: int, *, is_lasting: bool = False) -> None:
     """Mount the overlay that `prepare_layers` prepared at `root`. Only in MountThread. Raises RuntimeFailedError."""
-    # Volatile: no syncs, since the folder outlives neither the container nor a reboot
-    _mount(root, links, f"{_lower(layers)},upperdir=u,workdir=w,volatile")
+    _mount(root, links, f"{_lower(layers)},upperdir=u,workdir=w,{_durability(is_lasting)}")
 
 
-def overlay_options(links: Path, writable: Path, layers: int) -> tuple[str, ...]:
+def overlay_options(links: Path, writable: Path, layers: int, *, is_lasting: bool = False) -> tuple[str, ...]:
     """Return the options of the same mount with absolute paths, for another program that mounts it."""
     lower = ":".join(str(links / str(number)) for number in reversed(range(layers)))
-    return f"lowerdir={lower}", f"upperdir={writable / 'upper'}", f"workdir={writable / 'work'}", "volatile"
+    return (
+        f"lowerdir={lower}",
+        f"upperdir={writable / 'upper'}",
+        f"workdir={writable / 'work'}",
+        _durability(is_lasting),
+    )
 
 
 def mount_layers_only(root: Path, links: Path, layers: int) -> None:
@@ -115,6 +121,12 @@ def open_stopped_root(root: Path, links: Path) -> int:
 def _numbers(links: Path) -> list[int]:
     """Return the numbers of the layers, lowest first."""
     return sorted(int(path.name) for path in links.iterdir() if path.name.isdecimal())
+
+
+def _durability(is_lasting: bool) -> str:
+    """Return the option for the writable folder. One that outlives neither the container nor a reboot needs no syncs.
+    With an index, overlayfs would refuse a lasting one below other paths of the layers."""
+    return "index=off" if is_lasting else "volatile"
 
 
 def _lower(layers: int) -> str:

@@ -122,11 +122,11 @@ class ContainerdEngine:
         """Create the folders and config.json. Return the options of the overlay mount. In MountThread."""
         make_folder(spec.log_path.parent)
         make_folder(self._resources.state_root)
-        writable = make_folder(self._resources.paths.writable / spec.id)
+        writable = make_folder(spec.lasting or self._resources.paths.writable / spec.id)
         prepare_layers(bundle.links, writable, spec.layers)
         account = _account(bundle, spec)
         self._config.write(spec, bundle, account)
-        return overlay_options(bundle.links, writable, len(spec.layers))
+        return overlay_options(bundle.links, writable, len(spec.layers), is_lasting=spec.lasting is not None)
 
     async def _create_task(self, spec: ContainerSpec, bundle: Bundle, overlay: tuple[str, ...]) -> int:
         """Create containerd's container and task; return the pid. The caller must delete what is left after an

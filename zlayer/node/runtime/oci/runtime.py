@@ -112,10 +112,10 @@ class ConmonEngine:
         """Prepare everything that conmon needs. In MountThread."""
         make_folder(spec.log_path.parent)
         make_folder(self._resources.paths.oci_state)
-        writable = make_folder(self._resources.paths.writable / spec.id)
+        writable = make_folder(spec.lasting or self._resources.paths.writable / spec.id)
         prepare_layers(bundle.links, writable, spec.layers)
         if spec.first_user_id is None:
-            mount_root(bundle.rootfs, bundle.links, len(spec.layers))
+            mount_root(bundle.rootfs, bundle.links, len(spec.layers), is_lasting=spec.lasting is not None)
             self._config.write(spec, bundle, read_account(bundle.rootfs, spec.user))
             return
         if spec.netns is None:
@@ -128,7 +128,7 @@ class ConmonEngine:
                 os.chown(folder, 0, spec.first_user_id)
                 folder.chmod(0o710)
             map_layer_owners(bundle.links, writable, spec.layers, users)
-            mount_root(bundle.rootfs, bundle.links, len(spec.layers))
+            mount_root(bundle.rootfs, bundle.links, len(spec.layers), is_lasting=spec.lasting is not None)
             account = read_account(bundle.rootfs, spec.user)
             users.pin(bundle.mounts / "users")
             self._config.write(remap_volume_owners(spec, bundle.mounts, users), bundle, account, users)

@@ -1,0 +1,60 @@
+"""Files that a container writes outside its volumes are not lost by surprise."""
+
+import pytest
+from rig.instance import Instance
+from rig.specs import deployment, service
+
+pytestmark = pytest.mark.root
+
+STORAGE = [{"name": "storage", "target": "/srv/storage"}]
+ADD_ROW = """import os, sqlite3
+os.makedirs("/srv/storage", exist_ok=True)
+db = sqlite3.connect("/srv/storage/app.sqlite3", isolation_level=None)
+db.execute("create table if not exists posts (n)")
+db.execute("insert into posts values (1)")
+print(db.execute("select count(*) from posts").fetchone()[0])"""
+
+
+def add_row(node: Instance) -> int:
+    """Add a row, and return the number of rows."""
+    return int(node.zlayer("exec", "--user", "0", "lab/echo", "--", "python3", "-c", ADD_ROW).stdout)
+
+
+def wait_for_attempt(node: Instance, attempt: int) -> None:
+    def is_ready() -> bool:
+        return [(one["attempt"], one["is_ready"]) for one in node.replicas("lab/echo")] == [(attempt, True)]
+
+    node.wait(is_ready, f"attempt {attempt}")
+
+
+def test_a_new_volume_starts_with_the_files_of_the_replica_also_after_a_failed_update(shared: Instance) -> None:
+    shared.deploy(deployment("lab", echo=service()))
+    assert add_row(shared) == 1
+    broken = service(volumes=STORAGE, command={"entrypoint": ["python3", "-c", "exit(3)"], "args": []})
+    assert shared.deploy(deployment("lab", echo=broken), check=False).returncode == 1
+    assert add_row(shared) == 2
+    shared.deploy(deployment("lab", echo=service(volumes=STORAGE)))
+    assert add_row(shared) == 3
+    shared.zlayer("restart", "lab/echo")
+    assert add_row(shared) == 4
+    shared.wait(lambda: not list(shared.data.glob("agent/**/*.files")), "the removal of the left files")
+
+
+@pytest.mark.long
+def test_kept_files_outlast_a_crash_and_a_reboot_and_a_database_among_them_is_a_warning(node: Instance) -> None:
+    spec = deployment("lab", echo=service(keep_files=True))
+    node.deploy(spec)
+    assert add_row(node) == 1
+    node.inside("kill", "-KILL", str(node.replicas("lab/echo")[0]["pid"]))
+    wait_for_attempt(node, 2)
+    assert add_row(node) == 2
+    node.kill_server()
+    node.simulate_reboot()
+    node.start()
+    wait_for_attempt(node, 3)
+    assert add_row(node) == 3
+    node.wait(lambda: "/srv/storage/app.sqlite3 is in no volume" in node.zlayer("status").stdout, "the warning")
+    assert "target: '/srv/storage'" in "".join(node.json("plan", str(node.spec_file(spec)))["warnings"])
+    assert "SQLite" not in node.deploy(deployment("lab", echo=service(keep_files=True, volumes=STORAGE))).stderr
+    assert add_row(node) == 4
+    assert "SQLite" not in node.zlayer("status").stdout
