@@ -8,6 +8,7 @@ import signal
 import threading
 import time
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from rig.specs import deployment
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(240)]
 
+SERVICE = "/api/v1/deployments/shop/services/db"
 COPY = "shop-db-standby/db"
 
 
@@ -107,6 +109,55 @@ def test_a_standby_receives_every_row(tmp_path: Path) -> None:
         assert "shop/db: standby on node-1, " in cluster.server.zlayer("status").stdout
         assert "standby on node-1, " in cluster.server.zlayer("describe", "shop/db").stdout
         assert cluster.server.metric("zlayer_standby_streaming") == 1
+
+
+WRITE = """n=0; while :; do
+n=$((n + 1)); psql -h db -qtAc "insert into orders values ($n) returning 'acknowledged', n, extract(epoch from now())"
+done"""
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_a_drain_under_writes_loses_no_acknowledged_row(tmp_path: Path) -> None:
+    with database_with_standby(tmp_path, 2) as cluster:
+        server, db = cluster.server, database(json.loads(cluster.server.api("GET", SERVICE).body)["image"])
+        command = {"entrypoint": ["sh", "-c", WRITE], "args": []}
+        app = {"image": db["image"], "command": command, "placement": {"nodes": ["node-1"]}}
+        server.deploy(deployment("shop", db=db, app=app))
+        server.wait(lambda: standby_state(cluster) == "streaming", "the standby", 60)
+
+        def acknowledged() -> list[list[str]]:
+            lines = server.zlayer("logs", "shop/app", "-n", "10000").stdout.splitlines()
+            return [line.split("|")[-2:] for line in lines if "acknowledged|" in line]
+
+        server.wait(acknowledged, "the first row")
+        watcher = Watcher(cluster)
+        try:
+            assert "its standby on node-1 takes over" in server.zlayer("node", "drain", "node-2").stderr
+        finally:
+            watcher.stop()
+        assert [(one["node"], one["is_ready"]) for one in server.replicas("shop/db")] == [("node-1", True)]
+        before = len(acknowledged())
+        server.wait(lambda: len(acknowledged()) > before, "a row in the new database")
+        rows = acknowledged()
+        assert {number for number, _ in rows} <= set(sql(cluster, "select n from orders").split())
+        assert watcher.twice == []
+        assert "it has all transactions" in server.zlayer("events", "shop").stdout
+        print(f"{len(rows)} rows; away for {max(float(b[1]) - float(a[1]) for a, b in pairwise(rows)):.1f} s")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_a_drain_fails_if_the_standby_lacks_the_last_rows(tmp_path: Path) -> None:
+    with database_with_standby(tmp_path, 2) as cluster:
+        server = cluster.server
+        server.wait(lambda: standby_state(cluster) == "streaming", "the standby", 60)
+        assert sql(cluster, "select pg_wal_replay_pause()", COPY) == ""
+        sql(cluster, "insert into orders values (1)")
+        failed = server.zlayer("node", "drain", "node-2", check=False)
+        assert (failed.returncode, "node-2 is not drained" in failed.stderr) == (1, True), failed
+        server.wait(lambda: sql(cluster, "select count(*) from orders") == "1", "the database")
+        assert [replica["node"] for replica in server.replicas("shop/db")] == ["node-2"]
 
 
 @pytest.mark.long

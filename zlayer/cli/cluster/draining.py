@@ -17,6 +17,7 @@ from zlayer.client.api_client import ApiClient, ApiError, node_path, service_pat
 from zlayer.errors import ConflictError, TimedOutError
 from zlayer.model.api import ReplicaView, ServiceDetails
 from zlayer.model.cluster_api import NodeDetails
+from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volumes import VolumeView
 
 POLL_S = 0.2  # pause between requests for the node's state, which has no watch stream
@@ -34,6 +35,10 @@ def drain(client: ApiClient, name: str, timeout_s: float, *, yes: bool, is_force
     details = client.get(node_path(name), NodeDetails)
     name = details.node.name
     stuck = _replicas_without_successor(client, details)
+    switching = _find_standbys(client, stuck)
+    for service, other in switching.items():
+        click.echo(printable(f"{service}: its standby on {other} takes over; open connections end"), err=True)
+    stuck = {replica: why for replica, why in stuck.items() if replica.rpartition("/")[0] not in switching}
     for replica, why in stuck.items():
         text = f"{replica}: stops now; {why} (back after `zlayer node undrain {name}`)"
         click.echo(printable(text), err=True)
@@ -42,10 +47,15 @@ def drain(client: ApiClient, name: str, timeout_s: float, *, yes: bool, is_force
     query: dict[str, object] = {"force": True} if is_forced else {}
     details = read_response(client.raw("POST", node_path(name, "/drain"), body={}, query=query), NodeDetails)
     deadline, moves = time.monotonic() + timeout_s, _DrainProgress(client, name, stuck)
-    while timeout_s and details.replicas and details.node.state not in UNREACHABLE:
+    while timeout_s and details.node.state not in UNREACHABLE:
+        unready = _services_without_replica(client, (f"{service}/1" for service in switching), name)
+        if not details.replicas and not unready:
+            break
         if not details.node.is_drained:
-            raise ConflictError(f"{name} accepts replicas again", why="`zlayer node undrain` was run meanwhile")
+            raise _undrained(name, unready)
         moves.show(details)
+        if time.monotonic() > deadline and not details.replicas:
+            raise TimedOutError(f"{unready[0]} does not serve after {timeout_s:g} s", fix=f"zlayer why {unready[0]}")
         if time.monotonic() > deadline:
             raise TimedOutError(
                 f"{len(details.replicas)} replicas are left on {name} after {timeout_s:g} s",
@@ -62,6 +72,33 @@ def drain(client: ApiClient, name: str, timeout_s: float, *, yes: bool, is_force
     if timeout_s:
         moves.show(details, is_last=True)
     return details.node.state not in UNREACHABLE
+
+
+def _undrained(name: str, switching: Sequence[str]) -> ConflictError:
+    if not switching:
+        return ConflictError(f"{name} accepts replicas again", why="`zlayer node undrain` was run meanwhile")
+    return ConflictError(
+        f"{name} is not drained, and runs {switching[0]} again",
+        why="the standby did not get its last changes in time, or `zlayer node undrain` was run meanwhile",
+        fix=f"zlayer events {switching[0]}; repeat the drain when `zlayer status` shows the standby as streaming",
+    )
+
+
+def _find_standbys(client: ApiClient, stuck: Iterable[str]) -> dict[str, str]:
+    """Return the node of the standby for each service of these replicas that will switch over to it."""
+    services = {replica.rpartition("/")[0] for replica in stuck}
+    if not services:
+        return {}
+    usable = {node.name for node in client.nodes() if can_be_drained(node)}
+    try:
+        standbys = client.get("/api/v1/standbys", list[StandbyView])
+    except ApiError:  # the first release has no standbys
+        return {}
+    return {
+        one.service: one.node
+        for one in standbys
+        if one.can_switch_over and one.service in services and one.node in usable
+    }
 
 
 def _replicas_without_successor(client: ApiClient, node: NodeDetails) -> dict[str, str]:

@@ -112,6 +112,16 @@ select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_
 drop role if exists zlayer_standby;
 end
 """
+# A fast shutdown ends all sessions, writes a checkpoint, and waits until the standby has it
+_SHUT_DOWN = """\
+kill -INT "$(sed -n 1p "$(ask -c 'show data_directory')/postmaster.pid")"
+"""
+# `checkpoint` makes the last replayed checkpoint that of pg_control. Only the checkpoint of a shutdown is its own redo
+# point. Its record has 114 bytes, and may span a page header of up to 40.
+_LAST_SHUTDOWN = """\
+ask -c checkpoint -c "select coalesce(max(extract(epoch from checkpoint_time)), 0) from pg_control_checkpoint()
+    where checkpoint_lsn = redo_lsn and pg_last_wal_replay_lsn() - checkpoint_lsn <= 160"
+"""
 _PROMOTE = """\
 [ "$(ask -c 'select pg_is_in_recovery()')" = f ] || [ "$(ask -c 'select pg_promote(true, 50)')" = t ]
 ask -c "select coalesce(extract(epoch from pg_last_xact_replay_timestamp()), 0)"
@@ -197,6 +207,17 @@ def read_replication(output: str) -> Replication:
 def forget_command() -> tuple[str, ...]:
     """Return the command that undoes `prepare_command`, once no standby is connected."""
     return ("sh", "-c", _ADMIN + _FORGET)
+
+
+def shut_down_command() -> tuple[str, ...]:
+    """Return the command that shuts the primary down, whatever stop signal its image has."""
+    return ("sh", "-c", _ADMIN + _SHUT_DOWN)
+
+
+def last_shutdown_command() -> tuple[str, ...]:
+    """Return the command that prints when the primary shut down, if that is the last thing which the standby has
+    replayed, so that it lacks nothing; else 0."""
+    return ("sh", "-c", _ADMIN + _LAST_SHUTDOWN)
 
 
 def promote_command() -> tuple[str, ...]:

@@ -9,6 +9,8 @@ the next leader can repeat:
 3. Its node makes its data that of the volume, and one transaction binds the volume to that node. The scheduler then
    starts the service there.
 
+A drained node hands its database over in the same steps, see standby_switchover.py.
+
 So at most one database accepts clients. The former data is put aside by `zlayer.data.volumes.former_copies`.
 """
 
@@ -32,7 +34,7 @@ from zlayer.data.standby.standby_core import (
     watch_command,
 )
 from zlayer.data.standby.standby_parts import remove_copy
-from zlayer.data.standby.standby_records import StandbyRecords
+from zlayer.data.standby.standby_switchover import LOCKED_S, Switchover
 from zlayer.data.volumes.former_copies import read_original
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.link.work import (
@@ -46,17 +48,16 @@ from zlayer.model.storage.former_data import FormerRecord, former_id
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
 from zlayer.model.storage.volume_moves import MoveRecord
 from zlayer.model.storage.volumes import TAKEN_OVER, VolumeKey, VolumeRecord
-from zlayer.store import Compare, Operation, Record, absent, check_unclaimed, replica_views
+from zlayer.store import Operation, Record, absent, replica_views
 
 COMMAND_S = 90.0  # limit for a command in a container
 WATCH_S = 10.0  # the same for the regular check
 MAX_BEHIND_S = 60.0  # a standby that received nothing for so long before the node was lost takes over only by command
 SILENT_S = 35.0  # without regular replies, the primary asks for one after 30 s
 RECONNECT_S = 180.0  # a standby that does not connect for so long, although both servers run, is built again
-LOCKED_S = 30 * 86400.0  # the volume stays locked until the standby has taken over, also without a leader
 
 
-class StandbyStep(StandbyRecords):
+class StandbyStep(Switchover):
     """One step of one standby, decided on the records at its start."""
 
     async def run(self) -> None:
@@ -75,6 +76,8 @@ class StandbyStep(StandbyRecords):
                 await run_command(self._nodes, primary, watch_command(), {}, WATCH_S)
         if self._record.state in TAKING_OVER and home.value.busy != TAKEN_OVER:
             await self._lock_again(home, node)
+        elif self._record.state == "promoting" and self._record.switchover == "stopping":
+            await self._await_shutdown(home, node)
         elif self._record.state == "promoting":
             await self._promote(node)
         elif self._record.state == "switching":
@@ -92,6 +95,8 @@ class StandbyStep(StandbyRecords):
             await self._build_again("the database's folder is missing, so the standby's data is kept as a former copy")
         elif self._record.has_data and await self._is_lost(home, node):
             return
+        elif self._can_switch_over(home.value, node):
+            await self._begin_switchover(home, node)
         elif self._record.copy:
             await self._watch(node)
         else:
@@ -288,43 +293,10 @@ class StandbyStep(StandbyRecords):
             fix = f"start the node again, or give up what is missing: zlayer node lost {self._name_of(node)}"
             await self.note_problem(text, fix)
             return True
-        now, tables = self._now(), self._tables
-        guards: list[Compare] = [
-            tables.outages.compare(stored),
-            absent(tables.stats.store_key(node)),
-            tables.volumes.compare(home),
-            tables.volume_moves.compare(move),
-            tables.volume_claims.compare(self._cache.find(tables.volume_claims, *self._volume)),
-            tables.standbys.compare(self._stored),
-        ]
-        locked = msgspec.structs.replace(home.value, busy=TAKEN_OVER, busy_until=now + LOCKED_S)
-        record = msgspec.structs.replace(self._record, state="promoting", since=now, lost_node=node, problem="", fix="")
-        writes: list[Operation] = [
-            tables.volumes.op_put(self._volume, locked),
-            tables.standbys.op_put(self._key, record),
-        ]
-        allocations = self._cache.snapshot(tables.allocations)
-        for view in replica_views(self._cache, tables).get(self._key, ()):
-            if view.allocation.desired != "stopped":
-                guards.append(tables.allocations.compare(allocations[view.allocation.id,]))
-                stopped = msgspec.structs.replace(view.allocation, desired="stopped", stopped_at=now)
-                if outage.state == "gone":
-                    writes.append(tables.allocations.op_put(stopped.id, stopped))
-                else:  # the rollout would wait until the server is back and reports that the replica has stopped
-                    writes += [tables.allocations.op_delete(stopped.id), tables.status.op_delete(stopped.id)]
+        guards = (self._tables.outages.compare(stored), absent(self._tables.stats.store_key(node)))
         text = f"the standby on {self._name_of(copy.allocation.node)} takes over: {self._name_of(node)} is lost"
-        await self._cache.write(tables, guards, [*writes, self._event(text, "warning")])
+        await self._begin_takeover(home, node, guards, self._event(text, "warning"), is_silent=outage.state != "gone")
         return True
-
-    def _find_operation(self, home: VolumeRecord, move: MoveRecord | None) -> str:
-        """Return what another operation does with the volume; empty: there is none."""
-        try:
-            check_unclaimed(self._cache, self._tables, [self._volume], self._now())
-        except ConflictError as exc:
-            return exc.what
-        if move is not None and not move.has_ended:
-            return "the volume is being moved"
-        return f"the volume {home.busy}" if home.is_busy(self._now()) else ""
 
     async def _promote(self, lost: NodeId) -> None:
         """Make the standby a primary, which no client knows yet."""
@@ -396,6 +368,7 @@ class StandbyStep(StandbyRecords):
         known = (
             f"its last transaction is of {last}; any later ones are lost" if record.transaction_at else "it was idle"
         )
+        known = "it has all transactions" if record.switchover else known
         text = f"the standby on {self._name_of(record.node)} has taken over from {self._name_of(lost)}: {known}"
         copied = self._cache.find(tables.volumes, *self._copy_volume)
         guards = (
@@ -410,7 +383,7 @@ class StandbyStep(StandbyRecords):
             tables.volumes.op_delete(self._copy_volume),
             tables.volume_moves.op_put(self._volume, moved),
             tables.standbys.op_put(self._key, fresh),
-            self._event(text, "warning"),
+            self._event(text, "info" if record.switchover else "warning"),
         )
         await self._cache.write(tables, guards, writes)
 

@@ -14,8 +14,9 @@ from zlayer.data.standby.standby_parts import StandbyParts, remove_copy
 from zlayer.data.standby.standby_steps import WATCH_S, StandbyStep
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.model.deployment import Deployment, Service
+from zlayer.model.editions import FIRST_EDITION, INTRODUCED_IN
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord, StandbyView
-from zlayer.store import Record, absent, replica_views, service_key
+from zlayer.store import CLUSTER, Record, absent, replica_views, service_key
 
 log = logging.getLogger(__name__)
 
@@ -138,6 +139,9 @@ class Standbys:
     def _records(self) -> Mapping[tuple[str, ...], Record[StandbyRecord]]:
         return self._cache.snapshot(self._tables.standbys)
 
+    def _edition(self) -> int:
+        return (self._cache.find(self._tables.edition, CLUSTER).value or FIRST_EDITION).edition
+
     def _describe(self, key: tuple[str, ...], record: StandbyRecord) -> StandbyView:
         deployed = self._cache.snapshot(self._tables.deployments).get((key[0],))
         name = deployed.value.spec.name if deployed is not None else key[0]
@@ -151,4 +155,6 @@ class Standbys:
             runs_as=f"{record.copy}/{key[1]}" if record.copy else "",
             problem=record.problem,
             fix=record.fix,
+            can_switch_over=record.state == "streaming"
+            and self._edition() >= INTRODUCED_IN["StandbyRecord.switchover"],
         )

@@ -31,6 +31,8 @@ class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
     fix: str = ""  # what to type next
     lost_node: NodeId | None = None  # whose database the standby replaces
+    # of a takeover from a drained node: the primary shuts down; the standby has its last change. Empty: it was lost
+    switchover: Literal["", "stopping", "complete"] = ""
     transaction_at: float = 0.0  # time of the last transaction that the standby had when it was promoted
     system_id: str = ""  # PostgreSQL's identifier of the database that the standby has
     is_only_copy: bool = False  # the service has another database now, and no restore explains that
@@ -55,3 +57,4 @@ class StandbyView(msgspec.Struct, frozen=True, kw_only=True):
     volumes: tuple[str, ...] = ()  # of a regular copy, as DEPLOYMENT/NAME[/REPLICA]; `since` is the time of its data
     problem: str = ""
     fix: str = ""
+    can_switch_over: bool = False  # it takes over without a loss when the database's node is drained

@@ -1,0 +1,127 @@
+"""The start of a takeover, and the switchover: a takeover from a drained node, which loses no transaction.
+
+The primary shuts down. The standby is promoted only after it has replayed the checkpoint of that shutdown. If it has
+not after SWITCHOVER_S, the drain is taken back, and the primary starts again.
+"""
+
+import contextlib
+from collections.abc import Sequence
+from typing import Literal
+
+import msgspec
+
+from zlayer.data.node_calls import run_command
+from zlayer.data.standby.standby_core import last_shutdown_command, shut_down_command
+from zlayer.data.standby.standby_records import StandbyRecords
+from zlayer.errors import ConflictError, ZlayerError
+from zlayer.model.ids import NodeId
+from zlayer.model.storage.volume_moves import MoveRecord
+from zlayer.model.storage.volumes import TAKEN_OVER, VolumeRecord
+from zlayer.store import Compare, Operation, Record, check_unclaimed, replica_views
+
+LOCKED_S = 30 * 86400.0  # the volume stays locked until the standby has taken over, also without a leader
+SWITCHOVER_S = 20.0
+COMMAND_S = 10.0
+CLOCKS_S = 30.0  # the shutdown's time is that of the primary's clock, and the drain may have caused it earlier
+
+
+class Switchover(StandbyRecords):
+    """The steps of one standby before its promotion."""
+
+    async def _begin_takeover(
+        self,
+        home: Record[VolumeRecord],
+        node: NodeId,
+        further_guards: Sequence[Compare],
+        event: Operation,
+        *,
+        is_silent: bool = False,
+        switchover: Literal["", "stopping"] = "",
+    ) -> bool:
+        """Lock the volume and stop the service's replica, in one transaction. Return whether that was written.
+        `is_silent`: the node will not report the stop."""
+        now, tables = self._now(), self._tables
+        guards: list[Compare] = [
+            *further_guards,
+            tables.volumes.compare(home),
+            tables.volume_moves.compare(self._cache.find(tables.volume_moves, *self._volume)),
+            tables.volume_claims.compare(self._cache.find(tables.volume_claims, *self._volume)),
+            tables.standbys.compare(self._stored),
+        ]
+        locked = msgspec.structs.replace(home.value, busy=TAKEN_OVER, busy_until=now + LOCKED_S)
+        record = msgspec.structs.replace(
+            self._record, state="promoting", since=now, lost_node=node, switchover=switchover, problem="", fix=""
+        )
+        writes: list[Operation] = [
+            tables.volumes.op_put(self._volume, locked),
+            tables.standbys.op_put(self._key, record),
+        ]
+        allocations = self._cache.snapshot(tables.allocations)
+        for view in replica_views(self._cache, tables).get(self._key, ()):
+            if view.allocation.desired != "stopped":
+                guards.append(tables.allocations.compare(allocations[view.allocation.id,]))
+                stopped = msgspec.structs.replace(view.allocation, desired="stopped", stopped_at=now)
+                if is_silent:  # the rollout would wait until the server is back and reports the stop
+                    writes += [tables.allocations.op_delete(stopped.id), tables.status.op_delete(stopped.id)]
+                else:
+                    writes.append(tables.allocations.op_put(stopped.id, stopped))
+        return await self._cache.write(tables, guards, [*writes, event])
+
+    def _find_operation(self, home: VolumeRecord, move: MoveRecord | None) -> str:
+        """Return what another operation does with the volume; empty: there is none."""
+        try:
+            check_unclaimed(self._cache, self._tables, [self._volume], self._now())
+        except ConflictError as exc:
+            return exc.what
+        if move is not None and not move.has_ended:
+            return "the volume is being moved"
+        return f"the volume {home.busy}" if home.is_busy(self._now()) else ""
+
+    def _can_switch_over(self, home: VolumeRecord, node: NodeId) -> bool:
+        """Return whether the database's node is drained, and a current standby runs on a node that accepts replicas."""
+        nodes, copy = self._tables.nodes, self._find_running_copy()
+        own = self._cache.find(nodes, node).value
+        if own is None or not own.is_drained or copy is None or self._record.state != "streaming":
+            return False
+        other = self._cache.find(nodes, copy.allocation.node or "").value
+        move = self._cache.find(self._tables.volume_moves, *self._volume).value
+        return other is not None and not (other.is_drained or other.is_cordoned or self._find_operation(home, move))
+
+    async def _begin_switchover(self, home: Record[VolumeRecord], node: NodeId) -> None:
+        primary = self._find_ready(node)
+        text = f"the standby on {self._name_of(self._record.node)} takes over: {self._name_of(node)} is drained"
+        guards = (self._tables.nodes.compare(self._cache.find(self._tables.nodes, node)),)
+        if await self._begin_takeover(home, node, guards, self._event(text, "info"), switchover="stopping") and primary:
+            with contextlib.suppress(ZlayerError, TimeoutError):  # its stop signal was first
+                await run_command(self._nodes, primary, shut_down_command(), {}, COMMAND_S)
+
+    async def _await_shutdown(self, home: Record[VolumeRecord], node: NodeId) -> None:
+        """Allow the promotion once the standby has everything, or give up."""
+        copy, shutdown_at = self._find_running_copy(), 0.0
+        if copy is not None and copy.status is not None:
+            with contextlib.suppress(ZlayerError, TimeoutError):
+                shutdown_at = float(await run_command(self._nodes, copy.status, last_shutdown_command(), {}, COMMAND_S))
+        if shutdown_at > self._record.since - CLOCKS_S:
+            await self._change(switchover="complete")
+        elif self._now() > self._record.since + SWITCHOVER_S:
+            await self._take_drain_back(home, node)
+
+    async def _take_drain_back(self, home: Record[VolumeRecord], node: NodeId) -> None:
+        tables, stored_node = self._tables, self._cache.find(self._tables.nodes, node)
+        problem = f"the standby did not get the database's last changes within {SWITCHOVER_S:g} s"
+        record = msgspec.structs.replace(
+            self._record, state="interrupted", since=self._now(), lost_node=None, switchover="", problem=problem
+        )
+        writes = [
+            tables.volumes.op_put(self._volume, msgspec.structs.replace(home.value, busy="", busy_until=0.0)),
+            tables.standbys.op_put(self._key, record),
+            self._event(f"{problem}; {self._name_of(node)} is no longer drained, and starts it again", "warning"),
+        ]
+        if stored_node.value is not None:
+            writes.append(tables.nodes.op_put(node, msgspec.structs.replace(stored_node.value, is_drained=False)))
+        guards = (
+            tables.volumes.compare(home),
+            tables.standbys.compare(self._stored),
+            tables.nodes.compare(stored_node),
+        )
+        await self._cache.write(tables, guards, writes)
