@@ -27,6 +27,7 @@ OUTSIDE = {
     "initial_content": ("_read_marker", "_copy_content"),  # the latter reads a file of the image
     "own_files": ("leave", "give_back", "remove", "_read_note", "_is_sqlite"),  # the last one follows no link
     "restic": ("local_work_s", "_transferred_bytes"),
+    "target_images": ("_staged",),  # opens the store of images
     "volume_archive": ("start",),
     "volume_content": ("remove_volume", "remove_empty_parents", "exchange_volumes", "keep", "drop_leftovers"),
     "volume_copies": ("_rename",),

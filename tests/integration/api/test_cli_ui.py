@@ -111,7 +111,7 @@ async def test_top_without_a_terminal_prints_one_table(tmp_path: Path) -> None:
         await api.deployed(shop())
         ended = await api.zlayer("top")
         assert (ended.code, ended.err) == (0, "")
-        assert ended.out.startswith("node-1: 1 warning; 1 deployment, 2 replicas ready\n")
+        assert ended.out.startswith("node-1: no problems, 1 warning; 1 deployment, 2 replicas ready\n")
         assert re.search(r"^shop/web +ready +2/2 ", ended.out, re.MULTILINE)
 
 

@@ -28,6 +28,7 @@ _GOOD_STATES = ("ready", "stopped")
 _CHANGING_STATES = ("pending", "deploying", "deleting")
 _GOOD_NODE_STATES = ("ready", "joined")
 _GOOD_CERTIFICATE_STATES = ("ok", "issuing", "self-signed")
+_ADVICE_KINDS = ("no-backup", "no-volume", "target-images")
 _MIN_ERROR_SHARE = 0.01  # share of a service's requests; fewer errors are not reported
 _MIN_ERROR_COUNT = 5
 
@@ -54,6 +55,7 @@ class Finding(msgspec.Struct, frozen=True):
     is_in_progress: bool = False
     command: str = ""  # shows more about the problem
     is_listed: bool = False  # by the server: `state` is the severity, and `text` names the subject
+    is_advice: bool = False  # nothing fails, but a precaution is missing
 
 
 def render_overview(before: ClusterState, now: ClusterState) -> str:
@@ -85,7 +87,8 @@ def headline(findings: Sequence[Finding], now: ClusterState) -> str:
     changes = sum(finding.is_in_progress for finding in findings)
     problems = len(findings) - warnings - changes
     counts = [_count(problems, "problem")] if problems else [f"{_count(changes, 'change')} in progress"] * bool(changes)
-    text = ", ".join(counts + [_count(warnings, "warning")] * bool(warnings)) or "no problems"
+    counts += ["no problems"] * all(finding.is_advice for finding in findings)
+    text = ", ".join(counts + [_count(warnings, "warning")] * bool(warnings))
     ready = sum(service.replicas for deployment in now.deployments for service in deployment.services)
     size = f"{_count(len(now.deployments), 'deployment')}, {_count(ready, 'replica')} ready"
     subject = "your deployments" if now.node is None else printable(now.node.node)
@@ -114,7 +117,8 @@ def _finding(problem: ProblemView) -> Finding:
     is_change = problem.kind == "change"
     text = f"{problem.summary}: {problem.cause}" if problem.cause else problem.summary
     state = "in progress" if is_change else problem.severity
-    return Finding(state, problem.subject, text, is_change, problem.command, is_listed=True)
+    is_advice = problem.kind in _ADVICE_KINDS or (problem.kind, problem.subject) == ("messages", "address")
+    return Finding(state, problem.subject, text, is_change, problem.command, is_listed=True, is_advice=is_advice)
 
 
 def find_problems(now: ClusterState, traffic_of: "Mapping[str, Traffic]") -> Iterator[Finding]:
