@@ -228,6 +228,8 @@ class AllocationView(msgspec.Struct, frozen=True, kw_only=True):
     status: AllocationStatus | None
     mod_revision: int = 0  # mod_revision of the allocation record
     status_revision: int = 0  # mod_revision of the status record; 0: there is none yet
+    # an earlier revision of the status, from which on the routing contains the replica without a break; 0: not known
+    routed_from: int = 0
     node_name: str = ""  # the displayed name; empty: the node's ID is used
     silent_since: float | None = None  # the allocation's node does not report since then: `status` is outdated
     is_lost: bool = False  # the node has not reported for so long that another replica may take this one's place

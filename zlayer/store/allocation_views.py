@@ -144,6 +144,7 @@ class _ViewBuilder:
             status=last_status,
             mod_revision=record.mod_revision,
             status_revision=status.mod_revision if status is not None else 0,
+            routed_from=_routed_from(known, allocation, last_status) if outage is None else 0,
             node_name=name,
             silent_since=outage.since if outage is not None else None,
             is_lost=outage is not None and _can_be_replaced(self._cache, self._tables, allocation, outage),
@@ -156,6 +157,19 @@ def _is_current(known: AllocationView, allocation: Allocation, status: Allocatio
     """Whether a view is still current. Comparing identity is enough, because records are replaced, never modified."""
     is_old = known.allocation is allocation and known.status is status and known.node_name == node_name
     return is_old and known.silent_since is None and not known.is_lost
+
+
+def _routed_from(known: AllocationView | None, allocation: Allocation, status: AllocationStatus | None) -> int:
+    """Return the revision from which the replica is routed, if the change of its status does not affect that. Otherwise
+    each report, such as that of a sleep, would make it unready until all proxies have confirmed the next routing."""
+    if known is None or known.status is None or status is None or known.silent_since is not None:
+        return 0
+    before = known.status
+    is_same_period = (before.attempt, before.healthy_since) == (status.attempt, status.healthy_since)
+    is_routed = before.is_ready and status.is_ready and not (known.allocation.is_leaving or allocation.is_leaving)
+    if not (is_same_period and is_routed):
+        return 0
+    return known.routed_from or (known.status_revision if before != status else 0)
 
 
 def _can_be_replaced(cache: WatchCache, tables: Tables, allocation: Allocation, outage: OutageRecord) -> bool:

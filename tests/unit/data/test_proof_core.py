@@ -2,9 +2,10 @@
 
 import msgspec
 import pytest
-from zlayer.observability.notifications.problems_core import ClusterStatus, find_problems
 
 from zlayer.config import SpecLimits
+from zlayer.control.problems.cluster_core import ClusterStatus
+from zlayer.control.problems.finder_core import find_problems
 from zlayer.data.backups.copies_core import started_deployment
 from zlayer.data.backups.data_core import find_data_problems, is_proof_due, note_proof, why_files
 from zlayer.data.backups.proof_core import find_start_obstacle, judge_start
@@ -96,7 +97,8 @@ def test_files_follow_a_failed_dump_until_the_service_changes() -> None:
 
 
 def test_the_change_to_files_is_a_message_without_the_output_of_tools() -> None:
-    status = ClusterStatus(data_notes={"shop/db": "shop was not restored: exit code 1: row (7, secret)"})
+    note = "shop was not restored: exit code 1: row (7, secret)"
+    status = ClusterStatus(data_plans={"shop/db": DataPlan(line="0 1 * * *", since=0.0, interval_s=1.0, note=note)})
     (problem,) = find_problems(status, 0.0).problems.values()
     assert (problem.summary.startswith("shop/db is backed up as files"), problem.cause) == (
         True,

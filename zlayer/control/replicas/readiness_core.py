@@ -38,7 +38,7 @@ def is_ready(view: AllocationView, stats: Sequence[NodeStats]) -> bool:
     """Return whether the replica is healthy and the data planes of all live nodes route to it."""
     if not is_healthy(view) or view.allocation.draining_since is not None or view.allocation.desired != "running":
         return False
-    return _is_applied(view.status_revision, stats)
+    return _is_applied(view.routed_from or view.status_revision, stats)
 
 
 def is_due(at: float, now: float, span_s: float) -> bool:

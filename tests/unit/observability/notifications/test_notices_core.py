@@ -219,13 +219,13 @@ def test_missing_backups_are_not_repeated_and_silent_problems_not_sent() -> None
 
 
 def test_a_new_kind_is_stored_so_that_an_older_server_reads_it(world: World) -> None:
-    add(world, "key", "laptop", cause="sh exited with code 1: s3cret")
+    add(world, "sign", "laptop", cause="sh exited with code 1: s3cret")
     world.run(60)
-    stored = msgspec.json.decode(msgspec.json.encode(world.problems["key/laptop"]), type=OpenProblem)
-    assert (stored.kind, stored.real_kind, stored.cause) == ("node", "key", "sh exited with code 1")
+    stored = msgspec.json.decode(msgspec.json.encode(world.problems["sign/laptop"]), type=OpenProblem)
+    assert (stored.kind, stored.real_kind, stored.cause) == ("node", "sign", "sh exited with code 1")
     world.present.clear()
     world.run(60)
-    assert [title for _, title, _ in world.messages] == ["key of laptop", "the problem with laptop is solved"]
+    assert [title for _, title, _ in world.messages] == ["sign of laptop", "the problem with laptop is solved"]
 
 
 @pytest.mark.parametrize("seed", range(8))
