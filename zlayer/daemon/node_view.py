@@ -1,6 +1,7 @@
 """Collects a node's status from its parts, for `zlayer status` and the API."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from datetime import UTC, datetime
 
 from zlayer.base.aio import failing_loops
 from zlayer.base.disk_space import describe_full_disk
@@ -9,8 +10,11 @@ from zlayer.daemon.node import Node
 from zlayer.model.api import NodeView
 from zlayer.model.node import NodeCheck
 from zlayer.model.platform import this_platform
+from zlayer.model.problems import DOWNTIME
 
 UNSTORED_S = 30.0  # how long a server fails to store its own reports before that is a problem
+LEAST_DOWNTIME_S = 120.0  # a planned reboot takes less
+DOWNTIME_SHOWN_S = 900.0
 # Servers find these themselves, in more detail: by the reports' other fields, or once for the whole cluster
 _NOT_REPORTED = ("disk", "listeners", "backups", "notifications", "server")
 
@@ -74,10 +78,22 @@ def report_checks(node: Node, view: Callable[[], NodeView]) -> None:
 
     def read_checks() -> tuple[NodeCheck, ...]:
         failed = ((name, text) for name, text in view().checks.items() if text != "ok" and name not in _NOT_REPORTED)
-        return tuple(NodeCheck(name, text, _affected_services(node, name)) for name, text in failed)
+        return (
+            *(NodeCheck(name, text, _affected_services(node, name)) for name, text in failed),
+            *_report_downtime(node),
+        )
 
     node.agent.stats.read_checks = read_checks
     node.agent.stats.read_failing = node.results.failing
+
+
+def _report_downtime(node: Node) -> Iterator[NodeCheck]:
+    """Yield for a while after the start that nothing was served before it, as after a power cut."""
+    since, until = node.agent.machine_history.earlier_at, node.record.started_at
+    is_long = since is not None and until - since > LEAST_DOWNTIME_S
+    if since is not None and is_long and node.dataplane.was_down and node.clock.now() < until + DOWNTIME_SHOWN_S:
+        start, end = (f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M}" for at in (since, until))
+        yield NodeCheck(DOWNTIME, f"from {start} to {end} UTC")
 
 
 def _affected_services(node: Node, check: str) -> tuple[str, ...]:

@@ -1,8 +1,4 @@
-"""Watches what visitors get at this node's HTTP endpoints, for the list of problems.
-
-The counters cannot distinguish a hanging app from long polling, whose clients also wait and give up. So before
-unanswered requests count, the replicas get a request for the endpoint's path: an app that answers it does not hang.
-"""
+"""Watches what visitors get at this node's HTTP endpoints, for the list of problems; `results_core` decides."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -13,10 +9,18 @@ from zlayer.config import NoticeLimits
 from zlayer.model.allocation import Assignment
 from zlayer.model.edge.results import FailingEndpoint
 from zlayer.model.edge.routing import Route
-from zlayer.node.agent.health.first_request import is_answered
-from zlayer.node.agent.health.first_request_core import request_for_route
+from zlayer.node.agent.health.first_request import request_once
+from zlayer.node.agent.health.first_request_core import is_unintended_error, request_for_route
 from zlayer.node.dataplane import DataPlane
-from zlayer.node.dataplane.results_core import Counts, Streak, add_sample, is_outage, may_be_long_polling
+from zlayer.node.dataplane.results_core import (
+    Counts,
+    OwnResult,
+    Streak,
+    add_own_result,
+    add_sample,
+    is_outage,
+    must_ask,
+)
 
 _Endpoint: TypeAlias = tuple[str, str, str]  # deployment, service, endpoint
 ANSWER_S = 5.0
@@ -71,32 +75,40 @@ class RequestResults:
             if streak is not None:
                 streaks[key], served_by[key] = streak, replicas or self._served_by.get(key, replicas)
         self._read_at = now
-        doubtful = [
-            key
-            for key, streak in streaks.items()
-            if streak.last_at == now and is_outage(streak, after_s) and may_be_long_polling(streak)
-        ]
-        for key, hangs in zip(
-            doubtful, await asyncio.gather(*(self._hangs(routes[key]) for key in doubtful)), strict=True
-        ):
-            if not hangs:
-                del streaks[key]
+        due = [key for key, streak in streaks.items() if must_ask(streak, now, after_s)]
+        for key, result in zip(due, await asyncio.gather(*(self._ask(routes[key]) for key in due)), strict=True):
+            if (streak := add_own_result(streaks.pop(key), result, now, after_s)) is not None:
+                streaks[key] = streak
         self._streaks, self._served_by = streaks, served_by
 
     def _judged_routes(self) -> Mapping[_Endpoint, Route]:
         """Return the routes of HTTP endpoints, except those whose requests wait or fail on purpose."""
         return {
-            (route.deployment, route.service, route.endpoint): route
+            _key_of(route): route
             for listener in self._dataplane.listeners
             for route in (listener.routes if listener.kind == "http" else ())
             if not (route.passthrough or route.paused or route.awaits_successor or route.maintenance is not None)
         }
 
-    async def _hangs(self, route: Route) -> bool:
-        """Return whether a replica leaves a request unanswered. False if none can be asked."""
+    async def _ask(self, route: Route) -> OwnResult:
+        """Request the endpoint's path from some replicas, and return the worst result."""
         backends = [backend for backend in route.backends if not (backend.draining or backend.asleep)]
         declined = {one.allocation.id for one in self.assignments if one.service.health.first_request is False}
-        if route.upstream == "h2c" or any(backend.allocation in declined for backend in backends):
-            return False
+        if not backends or route.upstream == "h2c" or any(backend.allocation in declined for backend in backends):
+            return "unknown"
         requests = (request_for_route(route, backend) for backend in backends[:ASKED_REPLICAS])
-        return not all(await asyncio.gather(*(is_answered(request, ANSWER_S) for request in requests)))
+        responses = await asyncio.gather(*(request_once(request, ANSWER_S) for request in requests))
+        if None in responses:
+            return "unanswered"
+        if any(
+            response is not None and is_unintended_error(response.status, response.headers) for response in responses
+        ):
+            # The path of a private endpoint may never have worked
+            listeners = (listener for listener in self._dataplane.listeners if not listener.internal)
+            is_public = any(_key_of(other) == _key_of(route) for listener in listeners for other in listener.routes)
+            return "error" if is_public else "unknown"
+        return "answered" if route.rules.auth is None else "unknown"  # visitors also depend on the sign-in
+
+
+def _key_of(route: Route) -> _Endpoint:
+    return route.deployment, route.service, route.endpoint

@@ -31,6 +31,7 @@ class DeliveryRecord(msgspec.Struct, frozen=True, kw_only=True):
     """`notices/deliveries/NAME`: what was sent to a target."""
 
     sent: tuple[float, ...] = ()  # when messages were sent, within the last hour
+    urgent: dict[str, float] = {}  # by ID: when an error was sent beyond the limit, within the last hour
     held_back: int = 0  # changes of which the target was not told at once, because it had too many messages
     held_until: float = 0.0  # the time up to which changes are counted in `held_back`
     sent_at: float = 0.0  # the last message or heartbeat that arrived; 0: none yet

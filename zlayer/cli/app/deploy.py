@@ -1,5 +1,6 @@
 """`zlayer deploy FILE`: sends the file and waits until every replica is ready, or explains why it is not."""
 
+import contextlib
 import re
 import sys
 import textwrap
@@ -27,6 +28,7 @@ from zlayer.client.deploy import replica_to_check, service_of, wait_for_replicas
 from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, DeployRequest, ReplicaView, ServiceDetails
 from zlayer.model.decision import Decision
+from zlayer.model.problems import ProblemList
 
 LOG_LINES = 20
 MAX_EVENTS = 1000
@@ -214,7 +216,16 @@ def wait_for_revision(
                 print_error_line(f"{slashed_name(replica.name)}: {why}")
             if reason is None:
                 _print_log(client, name, replica, print_error_line)
+        if state is not None and any(service.rtype == "job" for service in state.services):
+            _warn_of_abandoned_runs(client, name)
         raise
+
+
+def _warn_of_abandoned_runs(client: ApiClient, deployment: str) -> None:
+    with contextlib.suppress(ZlayerError):  # an earlier release has no list
+        for problem in client.get("/api/v1/problems", ProblemList).problems:
+            if (problem.kind, problem.deployment) == ("run", deployment):
+                print_error_line(printable(f"warning: {problem.summary}: {problem.cause}; {problem.command}"))
 
 
 class _CrashLogs:

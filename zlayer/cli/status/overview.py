@@ -28,7 +28,7 @@ _GOOD_STATES = ("ready", "stopped")
 _CHANGING_STATES = ("pending", "deploying", "deleting")
 _GOOD_NODE_STATES = ("ready", "joined")
 _GOOD_CERTIFICATE_STATES = ("ok", "issuing", "self-signed")
-_ADVICE_KINDS = ("no-backup", "no-volume", "target-images")
+_ADVICE_KINDS = ("downtime", "no-backup", "no-volume", "target-images")
 _MIN_ERROR_SHARE = 0.01  # share of a service's requests; fewer errors are not reported
 _MIN_ERROR_COUNT = 5
 
@@ -55,7 +55,7 @@ class Finding(msgspec.Struct, frozen=True):
     is_in_progress: bool = False
     command: str = ""  # shows more about the problem
     is_listed: bool = False  # by the server: `state` is the severity, and `text` names the subject
-    is_advice: bool = False  # nothing fails, but a precaution is missing
+    is_advice: bool = False  # nothing fails now
 
 
 def render_overview(before: ClusterState, now: ClusterState) -> str:

@@ -161,7 +161,8 @@ def _without_new_default(service: Service, current: Service) -> Service:
     if current.health.restarts_late is None:
         health = msgspec.structs.replace(health, restarts_late=None)
     earlier = msgspec.structs.replace(service, health=health)
-    return earlier if msgspec.structs.replace(earlier, secrets=current.secrets) == current else service
+    compared = msgspec.structs.replace(earlier, secrets=current.secrets, live_passwords=current.live_passwords)
+    return earlier if compared == current else service
 
 
 def check_scale(service: Service, wanted: int, deployment: str) -> None:

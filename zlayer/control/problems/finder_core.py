@@ -29,6 +29,7 @@ FINDERS: Sequence[Callable[[ClusterStatus, float], Iterable[Finding]]] = (
     nodes_core.find_lost_nodes,
     nodes_core.find_full_disks,
     nodes_core.find_failed_checks,
+    nodes_core.find_downtime,
     services_core.find_failed_deploys,
     services_core.find_unready_services,
     services_core.find_failing_requests,

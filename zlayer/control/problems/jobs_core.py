@@ -26,6 +26,23 @@ def find_failed_jobs(status: ClusterStatus, now: float) -> Iterator[Finding]:
             if has_runs(service) and not observed.record.deleting:
                 runs = [run for run in observed.runs.get(service.name, ()) if run.command is None]
                 yield from _judge_job(observed.record, service, observed.jobs.get(service.name), runs, now)
+                yield from _find_abandoned(observed.record, runs)
+
+
+def _find_abandoned(record: DeploymentRecord, runs: Sequence[RunRecord]) -> Iterator[Problem]:
+    """Yield the runs of a deploy that was taken back. They continue: half a migration may do more harm."""
+    for run in runs if record.restores is not None else ():
+        if (run.state, run.trigger) == ("running", "deploy") and run.revision < record.revision:
+            name = f"{record.spec.name}/{run.service}/{run.run}"
+            yield Problem(
+                kind="run",
+                subject=name,
+                summary=f"the run {name} continues, although revision {run.revision} was taken back",
+                cause="it may hold locks in a database, and the next deploy waits for it",
+                command=f"wait for it, or: zlayer job cancel {name}",
+                deployment=record.spec.name,
+                services=tuple(f"{record.spec.name}/{service}" for service in record.spec.services),
+            )
 
 
 def _judge_job(

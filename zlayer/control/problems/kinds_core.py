@@ -18,7 +18,7 @@ _MAX_CAUSE = 300
 class Kind(msgspec.Struct, frozen=True):
     """How messages treat one kind of problem. Times are names of fields of `NoticeLimits`; empty: none."""
 
-    solved: str = "the problem with {} is solved"  # gets the subject
+    solved: str = "the problem with {} is solved"  # gets the subject; empty: the end is no message
     delay: str = ""  # how long a problem lasts before a message
     absent: str = ""  # how long it is absent before it counts as solved
     has_good: bool = False  # its finder yields `Good` for each subject, so any other subject was removed or stopped
@@ -49,6 +49,8 @@ KINDS: Mapping[str, Kind] = {
     "images": Kind("{} has all uploaded images"),
     "lost-image": Kind("{} no longer lacks its image"),
     "target-images": Kind("the backup target {} needs no attention any more", "backup_after_s", is_repeated=False),
+    "downtime": Kind("", is_repeated=False),
+    "run": Kind("the run {} has ended"),
     "key": Kind("the key {} needs no attention any more", is_repeated=False),
 }
 

@@ -9,7 +9,7 @@ from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
 from zlayer.model.api import ServiceDetails
 from zlayer.model.machine import MachineUsage
 from zlayer.model.node import NodeCheck, NodeStats
-from zlayer.model.problems import ERROR_CHECKS
+from zlayer.model.problems import DOWNTIME, ERROR_CHECKS
 
 DISK_FULL_PERCENT = 90
 DISK_GOOD_PERCENT = 85  # a disk that was full has enough space below this
@@ -61,10 +61,17 @@ def find_full_disks(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             severity="error" if is_full else "warning",
             summary=_describe_disk(node.name, machine, is_full=bool(full_disk)),
             cause="; ".join(filter(None, (full_disk, largest and f"the largest users: {largest}"))),
-            command=f"zlayer images prune --node {node.name}",
+            command=_advise_on_disk(node.name, machine),
             occurrence="full" if is_full else "",
             services=tuple(sorted(users.get(node.name, ()))) if is_full else (),
         )
+
+
+def _advise_on_disk(node: str, machine: MachineUsage | None) -> str:
+    largest = machine.disk_users[0][0] if machine is not None and machine.disk_users else ""
+    if "/" in largest:
+        return f"delete files of {largest}; `zlayer restart {largest}` deletes those outside its volumes"
+    return f"zlayer images prune --node {node}"
 
 
 def _describe_disk(node: str, machine: MachineUsage | None, *, is_full: bool) -> str:
@@ -95,6 +102,8 @@ def find_failed_checks(status: ClusterStatus, _now: float) -> Iterator[Finding]:
     for node in status.nodes:
         stats = status.stats.get(node.id)
         for check in (*stats.checks, *_checks_by_servers(status, stats)) if stats is not None else ():
+            if check.name == DOWNTIME:
+                continue
             cause, _, command = check.text.partition("; try: ")
             yield Problem(
                 kind="check",
@@ -105,6 +114,15 @@ def find_failed_checks(status: ClusterStatus, _now: float) -> Iterator[Finding]:
                 command=command,
                 services=check.services,
             )
+
+
+def find_downtime(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield that all servers were off: none of them could report it then."""
+    servers = [status.stats[node.id] for node in status.nodes if node.role == "server" and node.id in status.stats]
+    times = [(stats.shown, check.text) for stats in servers for check in stats.checks if check.name == DOWNTIME]
+    if times and len(times) == len(servers):
+        name, text = min(times)
+        yield Problem(kind=DOWNTIME, subject=name, summary=f"{name} was down {text}", command="journalctl -b -1 -e")
 
 
 def _checks_by_servers(status: ClusterStatus, stats: NodeStats) -> Iterator[NodeCheck]:

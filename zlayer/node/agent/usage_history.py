@@ -1,5 +1,6 @@
 """What the machine and the services used in each minute, for the charts of a week (base/series_file.py)."""
 
+import contextlib
 import logging
 import math
 from collections import Counter
@@ -41,6 +42,9 @@ class MachineRecorder:
         self._meter = meter
         self._clock = clock
         self._has_started = False
+        self.earlier_at: float | None = None  # when an earlier process last wrote, at most a minute before its end
+        with contextlib.suppress(OSError):
+            self.earlier_at = path.stat().st_mtime
 
     async def turn(self) -> None:
         """Wait for the end of the minute, and write its values. The first turn does not wait, so that a new node has

@@ -59,6 +59,7 @@ class DataPlane:
         self._is_checked = False  # whether executable and limits of the running processes were compared with ours
         self._upgraded = asyncio.Event()  # our own upgrade replaced the processes: no process crashed
         self._reply: Reply | None = None
+        self.was_down = False  # no data plane ran before `start`
         self._descriptor = -1
         self._counters: Counters | None = None
         self._traffic = TrafficReader()
@@ -69,6 +70,7 @@ class DataPlane:
     async def start(self) -> None:
         """Connect to the running supervisor, or start one. Raises DataPlaneError, MissingToolError."""
         async with self._lock:
+            self.was_down = not await asyncio.to_thread(supervisor.is_listening, self._folder)
             await self._connect()
 
     async def watch(self) -> None:

@@ -66,6 +66,15 @@ async def find_or_start(folder: Path, limits: ProxyLimits) -> tuple[Reply, int]:
             return answer
 
 
+def is_listening(folder: Path) -> bool:
+    """Return whether a supervisor answers in this folder. Blocks."""
+    try:
+        os.close(control.hello(folder, timeout_s=HELLO_TIMEOUT_S)[1])
+    except DataPlaneError:
+        return False
+    return True
+
+
 def _start(folder: Path, limits: ProxyLimits) -> subprocess.Popen[bytes]:
     argv = [str(binary_path()), "keeper", "--run", str(folder), "--log", str(folder / "keeper.log")]
     argv += ["--max-connections", str(limits.max_connections)]

@@ -67,7 +67,9 @@ def create_message(
             f"{held_back} changes were held back, because there were too many messages. This is the present state."
         )
     if is_last:
-        paragraphs.append("There were many messages within an hour: the next ones are collected for up to an hour.")
+        paragraphs.append(
+            "There were many messages within an hour: all but new errors are collected for up to an hour."
+        )
     return Message(
         title=_without_mentions(_title(notes)),
         text=_without_mentions("\n\n".join(paragraphs)) + f"\n\nSent by {node}",

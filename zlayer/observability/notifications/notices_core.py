@@ -42,7 +42,9 @@ def update_problems(
         after: OpenProblem | None
         if problem is not None and not problem.is_silent:
             after = _update_present(before, problem, now, limits)
-        elif before is None or before.severity == "notice":  # the end of a notice is no news
+        elif (
+            before is None or before.severity == "notice" or not kind_of(before.real_kind).solved
+        ):  # the end is no news
             after = None
         elif problem is not None or key in observation.undecided or before.resolved_at is not None:
             after = before if before.notified or before.resolved_at is not None else _while_unknown(before, now)
@@ -161,9 +163,22 @@ def find_due(
     if delivery.failures:
         at = max(at, retry_at(delivery, now, limits))
     recent = _recent(delivery, now, limits)
-    if len(recent) >= limits.max_messages:
+    if len(recent) >= limits.max_messages and not _find_urgent(news, delivery, problems, now, limits):
         at = max(at, recent[-limits.max_messages] + limits.window_s)
     return Due(tuple(news), at)
+
+
+def _find_urgent(
+    news: Iterable[News], delivery: DeliveryRecord, problems: Problems, now: float, limits: NoticeLimits
+) -> list[str]:
+    """Return the IDs of new errors, which the limit of messages does not hold back: each once within its window."""
+    errors = (item.id for item in news if item.state == "new" and item.id in problems)
+    told = _recent_urgent(delivery, now, limits)
+    return [key for key in errors if problems[key].severity == "error" and key not in told]
+
+
+def _recent_urgent(delivery: DeliveryRecord, now: float, limits: NoticeLimits) -> dict[str, float]:
+    return {key: at for key, at in delivery.urgent.items() if now - limits.window_s < at <= now}
 
 
 def _with_notices(
@@ -223,7 +238,7 @@ def _knows(target: str, problem: OpenProblem) -> bool:
 
 def note_sent(
     target: str,
-    news: Iterable[News],
+    news: Sequence[News],
     created_at: float,
     delivery: DeliveryRecord,
     problems: Problems,
@@ -239,7 +254,10 @@ def note_sent(
             notified = {**problem.notified, target: Notified(at=created_at, is_resolved=item.state == "resolved")}
             updated[item.id] = msgspec.structs.replace(problem, notified=notified)
     sent = (*_recent(delivery, now, limits), now)
-    return DeliveryRecord(sent=sent, sent_at=now, tried_at=now, updates_at=updates_at), updated
+    urgent = _recent_urgent(delivery, now, limits)
+    if len(sent) > limits.max_messages:
+        urgent |= dict.fromkeys(_find_urgent(news, delivery, problems, now, limits), now)
+    return DeliveryRecord(sent=sent, sent_at=now, tried_at=now, updates_at=updates_at, urgent=urgent), updated
 
 
 def note_failed(delivery: DeliveryRecord, problem: str, now: float) -> DeliveryRecord:

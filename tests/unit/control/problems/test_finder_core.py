@@ -25,6 +25,7 @@ from zlayer.model.api import (
 from zlayer.model.deployment import Deployment, Health, ImageSpec, Service
 from zlayer.model.edge.results import FailingEndpoint
 from zlayer.model.ids import AllocationId, NodeId
+from zlayer.model.jobs import RunRecord
 from zlayer.model.machine import MachineUsage
 from zlayer.model.node import NodeCheck, NodeRecord, NodeStats, OutageRecord
 from zlayer.model.records import DeploymentRecord
@@ -328,3 +329,19 @@ def test_problems_of_previews_are_silent_whoever_finds_them() -> None:
         ClusterStatus(deployments=[preview], unprotected=["shop/web"]), NOW, further
     ).problems.values()
     assert (problem.is_silent, problem.deployment) == (True, "shop")
+
+
+def test_a_downtime_is_reported_if_no_other_server_has_seen_it() -> None:
+    facts = reported(checks=(NodeCheck("downtime", "from 03:10 to 03:14"),))
+    assert find(**facts).problems[f"downtime/{NODE.name}"].summary == f"{NODE.name} was down from 03:10 to 03:14"
+    other = changed(NODE, id="n2", name="other")
+    stats = facts["stats"] | {"n2": NodeStats(node=other.id, at=NOW)}
+    assert not [key for key in find(nodes=[NODE, other], stats=stats).problems if "downtime" in key]
+
+
+@pytest.mark.parametrize(("restores", "is_listed"), [(1, True), (None, False)])
+def test_a_run_of_a_revision_that_was_taken_back_is_named(restores, is_listed) -> None:
+    observed = records(rtype="job")["shop"]
+    run = RunRecord(deployment="shop", service="web", run=4, revision=2, trigger="deploy", state="running")
+    observed = changed(observed, record=changed(observed.record, restores=restores), runs={"web": [run]})
+    assert ("run/shop/web/4" in find(records={"shop": observed}).problems) == is_listed

@@ -278,3 +278,5 @@ def test_a_file_that_an_earlier_release_deployed_is_unchanged_until_it_is_edited
     assert fingerprint(stored.services["web"]) == fingerprint(spec.services["web"])
     assert carry_over(spec, stored) == stored
     assert carry_over(read(WEB, "env: {A: b}"), stored).services["web"].health.first_request
+    database = msgspec.structs.replace(stored.services["web"], live_passwords=("shop/web",))
+    assert carry_over(spec, msgspec.structs.replace(stored, services={"web": database})) == stored

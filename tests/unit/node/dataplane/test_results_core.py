@@ -2,7 +2,15 @@
 
 import pytest
 
-from zlayer.node.dataplane.results_core import Counts, Streak, add_sample, is_outage, may_be_long_polling
+from zlayer.node.dataplane.results_core import (
+    Counts,
+    Streak,
+    add_own_result,
+    add_sample,
+    is_outage,
+    may_be_long_polling,
+    must_ask,
+)
 
 GOOD, BAD, QUIET, ONE = [Counts(answered=50)], [Counts(answered=2, errors=50)], [Counts()], [Counts(errors=1)]
 
@@ -35,6 +43,29 @@ def after(samples: list[Counts]) -> Streak | None:
 def test_an_outage(samples: list[Counts], expected: bool) -> None:
     streak = after(samples)
     assert (streak is not None and is_outage(streak, 60.0)) == expected
+
+
+@pytest.mark.parametrize(
+    ("samples", "own", "expected"),
+    [
+        pytest.param(ONE + QUIET * 12, "error", True, id="one visitor of a broken site"),
+        pytest.param([Counts(unanswered=1)] + QUIET * 12, "unanswered", True, id="one visitor of a hanging site"),
+        pytest.param((ONE + QUIET * 3) * 99, "answered", False, id="a crawler at one broken page"),
+        pytest.param(BAD * 12, "answered", True, id="only the start page works"),
+        pytest.param([Counts(unanswered=3)] * 99, "answered", False, id="long polling"),
+        pytest.param([Counts(unanswered=3)] * 99, "unknown", False, id="long polling by HTTP/2"),
+        pytest.param((ONE + QUIET * 11) * 2 + ONE, "unknown", True, id="a monitor behind a failing sign-in"),
+    ],
+)
+def test_the_own_request_decides_when_visitors_are_few(samples, own, expected) -> None:
+    streak, is_reported = None, False
+    for number, counts in enumerate(samples, 1):
+        now = 5.0 * number
+        streak = add_sample(streak, counts, now - 5.0, now, 60.0)
+        if streak is not None and must_ask(streak, now, 60.0):
+            streak = add_own_result(streak, own, now, 60.0)
+        is_reported |= streak is not None and is_outage(streak, 60.0)
+    assert is_reported == expected
 
 
 def test_only_unanswered_requests_may_be_long_polling() -> None:

@@ -171,7 +171,7 @@ def test_a_target_gets_ten_messages_an_hour_and_then_a_summary(world: World) -> 
         world.fail("shop", occurrence=str(revision))
         world.run(60)
     assert len(world.messages) == 10
-    assert "the next ones are collected" in world.text
+    assert "all but new errors are collected" in world.text
     world.run(3600)
     assert "changes were held back" in world.text
     assert world.messages[-1][2] == {"deploy/shop": "new"}
@@ -193,6 +193,28 @@ def test_a_receiver_that_was_down_gets_everything_later(world: World) -> None:
 def add(world: World, kind: str, subject: str, **fields: Any) -> None:
     problem = Problem(kind=kind, subject=subject, summary=f"{kind} of {subject}", **fields)
     world.present[problem.id] = problem
+
+
+def test_the_limit_of_messages_does_not_hide_a_new_outage() -> None:
+    world = World()
+    for _ in range(8):
+        add(world, "job", "shop/cron", severity="error")
+        world.run(60)
+        world.present.clear()
+        world.run(60)
+    assert len(world.messages) == LIMITS.max_messages + 1
+    add(world, "requests", "shop/web", severity="error", is_due=True)
+    world.run(60)
+    assert world.messages[-1][2]["requests/shop/web"] == "new"
+
+
+def test_the_end_of_a_report_about_a_downtime_is_no_message() -> None:
+    world = World()
+    add(world, "downtime", "box-1")
+    world.run(600)
+    world.present.clear()
+    world.run(600)
+    assert [title for _, title, _ in world.messages] == ["downtime of box-1"]
 
 
 def test_notices_are_one_message_a_week_and_their_end_is_none() -> None:

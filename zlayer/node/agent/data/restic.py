@@ -66,6 +66,7 @@ _UNREACHABLE = re.compile(r"\bdial (tcp|udp)\b|no such host|x509|unable to start
 # restic repeats a failed upload for 15 minutes, even when the target is full
 _RETRIED = re.compile(r"returned error, retrying after [^:]+: (.+)")
 _TEMPORARY = "restic-temp-"  # name of the files that restic writes before it uploads them
+_CACHE = "/backup-cache/"  # Paths.backup_cache
 _FULL = re.compile(
     r"no space left|(bucket|disk) quota|QuotaExceeded|cap exceeded|minimum free drive|\b507\b|insufficient storage",
     re.IGNORECASE,
@@ -345,7 +346,7 @@ class ResticProcess:
         printed = self._printed()
         failed = _RETRIED.findall(printed)
         if full := next((line for line in (*reversed(failed), _reason(printed)) if _FULL.search(line)), ""):
-            place = "the node's disk" if _TEMPORARY in full else "the target"
+            place = "the node's disk" if _TEMPORARY in full or _CACHE in full else "the target"
             return BackupTargetError(f"{place} is full", why=full, fix="free space there; the next backup tries again")
         if self._is_full:
             why = f"no space left for a file of {PACK_BYTES >> 20} MiB"

@@ -168,9 +168,10 @@ async def _ask(request: Request, endpoint: Endpoint, patience_s: float) -> Respo
         await cancel_and_wait(*tasks)
 
 
-async def is_answered(request: Request, timeout_s: float) -> bool:
-    """Return whether a replica answers the request in time, with any status."""
-    return not isinstance(await _send(request, timeout_s, is_upgrade=False), str)
+async def request_once(request: Request, timeout_s: float) -> Response | None:
+    """Return the replica's answer; None: it gives none in time."""
+    answer = await _send(request, timeout_s, is_upgrade=False)
+    return None if isinstance(answer, str) else answer
 
 
 async def _send(request: Request, timeout_s: float, *, is_upgrade: bool) -> Response | str:

@@ -137,11 +137,15 @@ def is_server_error(status: int) -> bool:
 
 
 def is_broken_site(endpoint: Endpoint, status: int, headers: Mapping[str, str]) -> bool:
-    """Return whether visitors get a server error that the app does not intend. A server without GET answers 501, and a
+    """Return whether visitors get a server error that the app does not intend."""
+    return endpoint.is_public and is_unintended_error(status, headers)
+
+
+def is_unintended_error(status: int, headers: Mapping[str, str]) -> bool:
+    """Return whether the answer is a server error that the app does not intend. A server without GET answers 501, and a
     maintenance page 503 with Retry-After (RFC 9110 sections 15.6.2 and 15.6.4)."""
     is_maintenance = status == HTTPStatus.SERVICE_UNAVAILABLE and "retry-after" in headers
-    is_intended = is_maintenance or status == HTTPStatus.NOT_IMPLEMENTED
-    return endpoint.is_public and is_server_error(status) and not is_intended
+    return is_server_error(status) and not (is_maintenance or status == HTTPStatus.NOT_IMPLEMENTED)
 
 
 def missing_answer(before: Answer | None, endpoint: Endpoint, text: str) -> Answer | None:
