@@ -86,6 +86,13 @@ class UpgradeNotConfirmedError(ConflictError):
     code = "upgrade-not-confirmed"
 
 
+class LossNotConfirmedError(ConflictError):
+    """The request would destroy data, or start a service without its data, and does not confirm that. Nothing was
+    changed."""
+
+    code = "loss-not-confirmed"
+
+
 class UpgradeFailedError(ConflictError):
     """The data of a PostgreSQL service could not be changed to another major version. The message states which version
     the service has."""

@@ -43,6 +43,7 @@ class DeployRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     error_pages: dict[str, dict[str, str]] = {}  # by folder that the file names: HTML by status, such as `404` or `5xx`
     note: Annotated[str, msgspec.Meta(max_length=200)] = ""  # shown in the history of revisions, such as a git commit
     upgrades_data: bool = False  # confirms that PostgreSQL is stopped for a dump if its image has a new major version
+    accepts_losses: bool = False  # confirms all `losses` of the plan, such as an empty database, and upgrades
     environment: str = ""  # the entry of the file's `environments` to deploy; empty: the file itself
     images_from: str = ""  # an environment: deploy the digests that it runs. `note` must name the same git commit
     branch: Annotated[str, msgspec.Meta(max_length=255)] = ""  # with the environment `preview`: what it previews
