@@ -80,6 +80,7 @@ class Client:
         *,
         timeout_s: float | None = None,
         upgrades_data: bool = False,
+        accepts_losses: bool = False,
         environment: str = "",
     ) -> "DeploymentProgress":
         """Deploy a file, given by its path or as its content in bytes, and wait until the revision works.
@@ -89,8 +90,12 @@ class Client:
         TimedOutError; ApiError with one line per mistake of the file in `details`; OSError.
 
         `upgrades_data` confirms that PostgreSQL is stopped for a dump if its image has a new major version; `timeout_s`
-        counts from the end of that. `environment`: an entry of the file's `environments`.
+        counts from the end of that. `accepts_losses` confirms that, too, and all that destroys data or starts a
+        service without its data; else ApiError names the loss, and nothing changes. `environment`: an entry of the
+        file's `environments`.
         """
+        from msgspec.structs import replace
+
         from zlayer.client.deploy import deploy_request, submit, wait_until_ready
 
         if isinstance(file, bytes):
@@ -101,7 +106,7 @@ class Client:
         request = deploy_request(
             content, source=source, folder=str(folder), is_remote=self._api.is_remote, environment=environment
         )
-        accepted = submit(self._api, request, upgrades_data=upgrades_data)
+        accepted = submit(self._api, replace(request, upgrades_data=upgrades_data, accepts_losses=accepts_losses))
         return wait_until_ready(self._api, accepted.name, accepted.revision, timeout_s=timeout_s)
 
     def status(self, deployment: str) -> "DeploymentProgress":

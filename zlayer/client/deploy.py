@@ -4,8 +4,6 @@ import contextlib
 import time
 from collections.abc import Callable, Iterator
 
-import msgspec
-
 from zlayer.base.files import decode_text
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.error_pages import read_error_pages
@@ -44,22 +42,15 @@ def deploy_request(
     )
 
 
-def submit(
-    client: ApiClient, request: DeployRequest, *, if_revision: int | None = None, upgrades_data: bool = False
-) -> DeploymentDetails:
+def submit(client: ApiClient, request: DeployRequest, *, if_revision: int | None = None) -> DeploymentDetails:
     """Send the file. Returns when the node has accepted it; raises ApiError with all mistakes in `details`.
 
-    `if_revision`: refuse the file unless the deployment is at this revision. `upgrades_data`: confirm a new major
-    version of PostgreSQL, and wait until the data is upgraded.
+    `if_revision`: refuse the file unless the deployment is at this revision.
     """
-    if request.branch and not upgrades_data:  # the first preview waits for its seed
+    # The answer comes after an upgrade of the data, and after the seed of a first preview
+    if request.branch or request.upgrades_data or request.accepts_losses:
         return client.send(
             "POST", "/api/v1/deployments", request, DeploymentDetails, if_match=if_revision, timeout_s=None
-        )
-    if upgrades_data:
-        confirmed = msgspec.structs.replace(request, upgrades_data=True)
-        return client.send(
-            "POST", "/api/v1/deployments", confirmed, DeploymentDetails, if_match=if_revision, timeout_s=None
         )
     return client.send("POST", "/api/v1/deployments", request, DeploymentDetails, if_match=if_revision)
 

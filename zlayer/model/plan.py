@@ -26,12 +26,20 @@ class ReplicaChange(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Loss(msgspec.Struct, frozen=True, kw_only=True):
-    """A service that would be removed, or a volume that no service would use any more. `what` is a description for
-    users."""
+    """Something that a deploy or an undo loses, risks or exposes, such as a removed service, an empty database in the
+    place of one with data, or a public database. `what` is a description for users."""
 
-    kind: Literal["service", "volume"]
+    kind: Literal["service", "volume"]  # what `name` is; clients of earlier releases know no other values
     name: str
     what: str
+    fix: str = ""  # how to avoid it
+    # The field of the request without which the server refuses it; empty: none. `accepts_losses` confirms both kinds.
+    confirmed_by: Literal["", "upgrades_data", "accepts_losses"] = ""
+
+    @property
+    def line(self) -> str:
+        """The description with its fix."""
+        return f"{self.what}; {self.fix}" if self.fix else self.what
 
 
 class PlanView(msgspec.Struct, frozen=True, kw_only=True):

@@ -29,6 +29,7 @@ from zlayer.api.problems import problems
 from zlayer.api.response_cache import ResponseCache
 from zlayer.api.routes.caller_limits import check_caller
 from zlayer.api.routes.image_digests import resolve_current_images, resolve_images
+from zlayer.api.routes.losses import describe_as_warnings, find_losses, needs_upgrade, require_confirmation
 from zlayer.api.routes.major_upgrades import check_restart, upgrade_data
 from zlayer.api.routes.preconditions import etag, if_match
 from zlayer.api.routes.promotions import find_promotion, name_images
@@ -106,6 +107,8 @@ class DeploymentRoutes(Controller):
 
         If an image has a newer major version of PostgreSQL than the service's data, the answer is 409 with the code
         `upgrade-not-confirmed`. With `upgrades_data`, the data is upgraded first, and the answer comes after that.
+        If the deploy would destroy data, or start a service without its data, the code is `loss-not-confirmed`;
+        `accepts_losses` confirms both. The plan lists these cases in `losses`.
 
         `environment` deploys an entry of the file's `environments`; `preview` needs `branch`. `images_from` takes the
         digests that another environment runs; 409 if that is not ready, or has another commit or another `build`.
@@ -121,7 +124,13 @@ class DeploymentRoutes(Controller):
         await deps.certificates.zones.check_auto_hosts(deployment)
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
         revision, upgrading = if_match(request), Author(note=data.note, restores=None, **author)
-        upgrades = await upgrade_data(deps, deployment, revision, upgrading, is_confirmed=data.upgrades_data)
+        losses = await find_losses(deps, deployment)
+        if any(loss.confirmed_by for loss in losses):
+            await deps.admission.preview(deployment, if_revision=revision)  # a file that is refused changes nothing
+        require_confirmation(
+            losses, accepts_losses=data.accepts_losses, upgrades_data=data.upgrades_data, is_undo=False
+        )
+        upgrades = await upgrade_data(deps, deployment, upgrading) if needs_upgrade(losses) else ()
         revision = None if upgrades else revision  # each upgrade has made a revision
         async with (
             deps.data.previews.deploying(deployment) if deployment.branch and data.built else contextlib.nullcontext(),
@@ -137,10 +146,9 @@ class DeploymentRoutes(Controller):
             )
         admitted = msgspec.structs.replace(admitted, is_changed=admitted.is_changed or bool(upgrades))
         _log_admitted(request, admitted)
-        removal_warnings = tuple(f"service {service} is removed" for service in admitted.removed)
         details = msgspec.structs.replace(
             deps.deployments.get(admitted.record.spec.name),
-            warnings=warnings + image_warnings + removal_warnings + copied.warnings,
+            warnings=warnings + image_warnings + describe_as_warnings(losses) + copied.warnings,
             is_changed=admitted.is_changed,
             upgrades=upgrades,
             taken=promotion.summary,

@@ -1,80 +1,40 @@
 """What deploys, restarts and undos do first when they change the major version of a PostgreSQL service."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 
 import msgspec
 
 from zlayer.api.deps import ServerDeps
 from zlayer.control import CallerLimits
-from zlayer.data import Author, describe_upgrade
-from zlayer.errors import ConflictError, UpgradeNotConfirmedError
+from zlayer.data import Author
+from zlayer.errors import ConflictError
 from zlayer.model.deployment import Deployment
 from zlayer.model.storage.data import RestoreRecord
 
 
-async def describe_upgrades(deps: ServerDeps, asked: Deployment, unbuilt: Collection[str]) -> tuple[str, ...]:
-    """Return a line for each upgrade that a deploy needs. Raises ConflictError if one is not possible."""
-    changes = await deps.data.upgrades.plan(asked, unbuilt)
-    return tuple(map(describe_upgrade, changes))
-
-
-async def upgrade_data(
-    deps: ServerDeps, asked: Deployment, if_revision: int | None, author: Author, *, is_confirmed: bool
-) -> tuple[str, ...]:
+async def upgrade_data(deps: ServerDeps, asked: Deployment, author: Author) -> tuple[str, ...]:
     """Upgrade the data of each service whose new image needs that, by one revision each. Return a report for each.
 
-    Raises UpgradeNotConfirmedError, UpgradeFailedError, ConflictError, and what a deploy of `asked` raises.
+    Raises UpgradeFailedError, ConflictError.
     """
-    if not (changes := await deps.data.upgrades.plan(asked)):
-        return ()
-    await deps.admission.preview(asked, if_revision=if_revision)  # a file that is refused changes nothing
-    if not is_confirmed:
-        raise UpgradeNotConfirmedError(
-            ". ".join(map(describe_upgrade, changes)),
-            fix='confirm it: zlayer deploy --yes, with a client of this release; in the API: "upgrades_data": true',
-        )
+    changes = await deps.data.upgrades.plan(asked)
     return tuple([await deps.data.upgrades.upgrade(change, author) for change in changes])
 
 
-async def undo_upgrades(
-    deps: ServerDeps,
-    name: str,
-    to: int,
-    if_revision: int | None,
-    author: Author,
-    *,
-    limits: CallerLimits,
-    is_confirmed: bool,
-) -> tuple[int, tuple[str, ...]]:
-    """Give each service its former data if the earlier revision `to` has its former major version.
+async def undo_upgrades(deps: ServerDeps, spec: Deployment, author: Author) -> tuple[str, ...]:
+    """Give each service its former data if `spec`, that of an earlier revision, has its former major version.
 
-    Return the number of that revision, and a report for each service. Raises UpgradeNotConfirmedError,
-    UpgradeFailedError, and what an undo raises.
+    Return a report for each service. Raises UpgradeFailedError, ConflictError.
     """
-    planned = deps.admission.preview_undo(name, to=to, if_revision=if_revision, limits=limits)
-    if not planned.is_changed:
-        return to, ()
-    spec, restores = planned.record.spec, planned.record.restores
     undone = await deps.data.upgrades.plan_undo(spec)
-    if not undone:  # the data from before an upgrade has the passwords of that time
-        await _check_passwords(deps, spec)
-    if undone and not is_confirmed:
-        raise UpgradeNotConfirmedError(
-            ". ".join(
-                f"{change.name} goes back to PostgreSQL {change.after.major}, and to its data from before the upgrade"
-                for change, _ in undone
-            ),
-            fix=f"zlayer rollout undo {spec.name}, with a client of this release; in the API: ?restores_data=true",
-        )
-    author = msgspec.structs.replace(author, restores=restores)
     reports = [
         await deps.data.upgrades.undo(spec.name, change.after.spec.name, kept, author, change.after.spec)
         for change, kept in undone
     ]
-    return (restores or to if reports else to), tuple(reports)
+    return tuple(reports)
 
 
-async def _check_passwords(deps: ServerDeps, earlier: Deployment) -> None:
+async def check_passwords(deps: ServerDeps, earlier: Deployment) -> None:
     """Raise ConflictError if a revision has a value of a secret that its database no longer accepts."""
     present = deps.deployments.record(earlier.name).spec.services
     changed = {

@@ -11,7 +11,7 @@ from zlayer.api.problems import problems
 from zlayer.api.routes.caller_limits import check_caller
 from zlayer.api.routes.deployments import parse_request
 from zlayer.api.routes.image_digests import resolve_images
-from zlayer.api.routes.major_upgrades import describe_upgrades
+from zlayer.api.routes.losses import find_losses
 from zlayer.api.routes.preconditions import if_match
 from zlayer.api.routes.promotions import find_promotion
 from zlayer.model.api import DeployRequest
@@ -44,11 +44,13 @@ async def make_plan(
     await deps.secrets.check_logins(deployment)
     await deps.certificates.zones.check_auto_hosts(deployment)
     plan = await deps.admission.preview(deployment, if_revision=if_match(request))
-    upgrades = await describe_upgrades(deps, deployment, unbuilt=data.built)
+    losses = await find_losses(deps, deployment, unbuilt=data.built)
+    upgrades = (loss.what for loss in losses if loss.confirmed_by == "upgrades_data")
     taken = (f"takes {promotion.summary}",) if promotion.summary else ()
     copied = await deps.data.seeds.describe(deployment, unbuilt=data.built)
     return msgspec.structs.replace(
         plan,
+        losses=losses,
         notes=(*taken, *upgrades, *(f"copies {report}" for report in copied.reports), *plan.notes),
         warnings=warnings + image_warnings + copied.warnings,
         waits_for=copied.waits_for,

@@ -12,7 +12,8 @@ from zlayer.api.auth.authorization import limits_of
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, ServerDeps
 from zlayer.api.problems import problems
-from zlayer.api.routes.major_upgrades import undo_upgrades
+from zlayer.api.routes.losses import describe_as_warnings, find_losses, needs_upgrade, require_confirmation
+from zlayer.api.routes.major_upgrades import check_passwords, undo_upgrades
 from zlayer.api.routes.preconditions import if_match
 from zlayer.control import CallerLimits, before_current, describe_revisions, describe_undo
 from zlayer.data import Author
@@ -51,7 +52,9 @@ async def plan_undo(
     """Preview an undo: the revision that it would deploy again (`restores`), and the fields that would change."""
     planned = deps.admission.preview_undo(name, to=to, limits=CallerLimits(limits_of(request)))
     await _require_images(deps, name, planned.record.restores or 0)
-    return await asyncio.to_thread(describe_undo, deps.deployments.record(name), planned.record)
+    plan = await asyncio.to_thread(describe_undo, deps.deployments.record(name), planned.record)
+    losses = await find_losses(deps, planned.record.spec, is_undo=True) if planned.is_changed else ()
+    return msgspec.structs.replace(plan, losses=losses)
 
 
 @post(
@@ -67,26 +70,34 @@ async def undo_revision(
     deps: Deps,
     request: Caller,
     restores_data: FromQuery[bool] = False,
+    accepts_losses: FromQuery[bool] = False,
 ) -> DeploymentDetails:
     """Deploy an earlier revision again, as a new revision.
 
     `is_changed` is false when it is already deployed. If that revision is from before an upgrade of PostgreSQL, the
     service needs its data of that time, too: without `restores_data`, the answer is 409 `upgrade-not-confirmed`.
+    Other `losses` of the plan may need `accepts_losses`: 409 `loss-not-confirmed`. `warnings` has the rest.
     409 also if no server has an uploaded image of that revision any more.
     """
     author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
-    revision, undoing = if_match(request), Author(restores=None, **author)
-    limits = CallerLimits(limits_of(request))
-    await _require_images(deps, name, data.to)
-    to, upgrades = await undo_upgrades(
-        deps, name, data.to, revision, undoing, limits=limits, is_confirmed=restores_data
-    )
-    admitted = await deps.admission.undo(
-        name, to=to, if_revision=None if upgrades else revision, limits=limits, **author
-    )
+    revision, limits, to = if_match(request), CallerLimits(limits_of(request)), data.to
+    await _require_images(deps, name, to)
+    planned = deps.admission.preview_undo(name, to=to, if_revision=revision, limits=limits)
+    spec, restores = planned.record.spec, planned.record.restores
+    losses = await find_losses(deps, spec, is_undo=True) if planned.is_changed else ()
+    if planned.is_changed and not needs_upgrade(losses):  # data from before an upgrade has the passwords of that time
+        await check_passwords(deps, spec)
+    require_confirmation(losses, accepts_losses=accepts_losses, upgrades_data=restores_data, is_undo=True)
+    upgrades = await undo_upgrades(deps, spec, Author(restores=restores, **author)) if needs_upgrade(losses) else ()
+    if upgrades:  # each has made a revision
+        to, revision = restores or to, None
+    admitted = await deps.admission.undo(name, to=to, if_revision=revision, limits=limits, **author)
     log_write(request, "undo", admitted.record.spec.name, revision=admitted.record.revision)
     return msgspec.structs.replace(
-        deps.deployments.get(name), is_changed=admitted.is_changed or bool(upgrades), upgrades=upgrades
+        deps.deployments.get(name),
+        is_changed=admitted.is_changed or bool(upgrades),
+        upgrades=upgrades,
+        warnings=describe_as_warnings(losses),
     )
 
 

@@ -1,7 +1,6 @@
 """`zlayer deploy FILE`: sends the file and waits until every replica is ready, or explains why it is not."""
 
 import re
-import sys
 import textwrap
 import time
 from collections.abc import Callable, Iterable
@@ -11,13 +10,12 @@ from pathlib import Path
 import click
 
 from zlayer.cli.app.certificate_warnings import warn_of_certificates
+from zlayer.cli.app.consent import YES, Consent
 from zlayer.cli.app.deploy_request import print_mistakes, read_request
 from zlayer.cli.app.dns_warnings import warn_of_dns_records
-from zlayer.cli.app.plan import PLAN_FORMAT, print_plan, request_plan
+from zlayer.cli.app.plan import PLAN_FORMAT, print_plan
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
-from zlayer.cli.app.upgrade_question import submit_with_upgrades
 from zlayer.cli.colours import has_colours
-from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.output import format_table, is_terminal, printable, slashed_name
 from zlayer.cli.parameters import DURATION, environment_option
@@ -25,7 +23,7 @@ from zlayer.cli.public_address import public_address, public_addresses
 from zlayer.client.api_client import ApiClient, service_path
 from zlayer.client.deploy import replica_to_check, service_of, wait_for_replicas, wait_for_verdict
 from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
-from zlayer.model.api import DeploymentDetails, DeploymentProgress, DeployRequest, ReplicaView, ServiceDetails
+from zlayer.model.api import DeploymentDetails, DeploymentProgress, ReplicaView, ServiceDetails
 from zlayer.model.decision import Decision
 
 LOG_LINES = 20
@@ -50,9 +48,7 @@ print_error_line = partial(click.echo, err=True)
 @click.option("--detach", is_flag=True, help="Do not wait; print name and revision.")
 @click.option("--dry-run", is_flag=True, help="Only show what the deploy would do, as `zlayer plan` does.")
 @PLAN_FORMAT
-@click.option(
-    "-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask before a removal or an upgrade."
-)
+@YES
 def deploy(
     file: Path, environment: str, timeout: float | None, detach: bool, dry_run: bool, output: str, yes: bool
 ) -> int:
@@ -63,8 +59,8 @@ def deploy(
       zlayer deploy shop.yaml
       zlayer deploy shop.yaml --env staging --timeout 2m
 
-    At a terminal it asks before it removes a service, or leaves a volume without a service that uses it. A new
-    major version of PostgreSQL always needs a confirmation: its data is upgraded first.
+    At a terminal it asks about each loss that `zlayer plan` marks with `!`, such as a removed service. Elsewhere, only
+    these need --yes: an upgrade of data, and what destroys data or starts a service without its data.
 
     Exits 0 when ready, 1 when the deployment failed or was rolled back, 124 on --timeout, or when for longer than
     healthy_deadline no replica gets ready and none fails; 130 when interrupted (the deployment continues).
@@ -77,9 +73,10 @@ def deploy(
     request = read_request(file, client, environment, is_preview=dry_run)
     if dry_run:
         return print_plan(client, request, output)
-    revision = None if yes or not sys.stdin.isatty() else confirm_losses(client, request)
+    consent = Consent(client, yes=yes)
+    consent.review(request)
     with print_mistakes(request):
-        accepted = submit_with_upgrades(client, request, if_revision=revision, yes=yes)
+        accepted = consent.deploy(request)
     for warning in accepted.warnings:
         click.echo(f"warning: {printable(warning)}", err=True)
     if detach:
@@ -89,18 +86,6 @@ def deploy(
         click.echo(f"{accepted.name} is unchanged at revision {accepted.revision}", err=True)
     follow_deploy(client, accepted, timeout_s=timeout)
     return 0
-
-
-def confirm_losses(client: ApiClient, request: DeployRequest) -> int | None:
-    """Ask whether to deploy a file that removes something. Return the revision that the user compared
-    it with; None when nothing is removed."""
-    plan = request_plan(client, request)
-    if not plan.losses:
-        return None
-    for loss in plan.losses:
-        click.echo(printable(loss.what), err=True)
-    confirm(f"Deploy {plan.deployment} anyway?", yes=False)
-    return plan.revision
 
 
 def follow_deploy(client: ApiClient, accepted: DeploymentDetails, *, timeout_s: float | None = None) -> None:

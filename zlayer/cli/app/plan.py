@@ -45,7 +45,7 @@ def plan(file: Path, environment: str, output: str) -> int:
       zlayer plan shop.yaml
       zlayer plan shop.yaml --format json
 
-    `+` is added, `~` is changed or replaced, `-` is removed. Passwords are not shown.
+    `+` is added, `~` is changed or replaced, `-` is removed, `!` is lost or exposed. Passwords are not shown.
 
     Exits 0 when there is nothing to do, 3 when there is, 1 when the file would be refused.
     """
@@ -92,7 +92,7 @@ def _lines(plan: PlanView) -> Iterator[str]:
         yield f"{plan.deployment}: revision {plan.revision} → {plan.next_revision}"
     else:
         yield f"{plan.deployment} is new"
-    yield from plan.notes
+    yield from (note for note in plan.notes if all(note != loss.what for loss in plan.losses))
     if plan.fields:
         yield ""
         yield from map(field_line, plan.fields)
@@ -107,7 +107,7 @@ def _lines(plan: PlanView) -> Iterator[str]:
         yield "no replica is replaced: the change applies to running replicas"
     if plan.losses:
         yield ""
-        yield from (f"! {loss.what}" for loss in plan.losses)
+        yield from (f"! {loss.line}" for loss in plan.losses)
 
 
 def sign_of(kind: ChangeKind) -> str:

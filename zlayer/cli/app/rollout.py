@@ -5,11 +5,11 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import click
 
+from zlayer.cli.app.consent import YES, Consent
 from zlayer.cli.app.deploy import follow_deploy
 from zlayer.cli.app.plan import short_digests, sign_of
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
 from zlayer.cli.app.restart import SAME_IMAGE, print_changed_images, restart_action
-from zlayer.cli.app.upgrade_question import send_undo
 from zlayer.cli.connection import connect, read_response
 from zlayer.cli.families import see_also
 from zlayer.cli.lazy import AliasGroup
@@ -179,7 +179,10 @@ def _change_text(change: FieldChange, image: str) -> str:
 @click.option("--if-revision", type=click.IntRange(0), default=None, help="Only when the deployment is at this one.")
 @WAIT
 @TIMEOUT
-def undo(deployment: str, to: int | None, if_revision: int | None, wait: bool, timeout: float | None) -> None:
+@YES
+def undo(
+    deployment: str, to: int | None, if_revision: int | None, wait: bool, timeout: float | None, yes: bool
+) -> None:
     """Roll back: deploy an earlier revision again, as the next revision. Replica counts set by `zlayer scale` stay.
 
     \b
@@ -191,7 +194,9 @@ def undo(deployment: str, to: int | None, if_revision: int | None, wait: bool, t
     deploy and did not recover.
     """
     client = connect()
-    accepted = send_undo(client, deployment, to or 0, if_revision)
+    accepted = Consent(client, yes=yes).undo(deployment, to or 0, if_revision)
+    for warning in accepted.warnings:
+        click.echo(f"warning: {printable(warning)}", err=True)
     if not accepted.is_changed:
         click.echo(f"{accepted.name} is the same as revision {to} already, at revision {accepted.revision}", err=True)
     elif not wait:

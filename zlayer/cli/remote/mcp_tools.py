@@ -56,10 +56,11 @@ class AgentTools:
         a file that builds images, call `ship` with --dry-run."""
         return await self._run(["plan", *_option("env", env)], self._inside(file), good=(0, 3))
 
-    async def ship(self, path: str = ".", options: list[str] | None = None) -> str:
+    async def ship(self, path: str = ".", options: list[str] | None = None, accepts_losses: bool = False) -> str:
         """Build the project, deploy it, wait until it is ready, and return its URLs. `path`: its folder or file.
-        `options`: words of the command line, such as ["--preview"] or ["--env", "staging"]."""
-        words = list(options or ())
+        `options`: words of the command line, such as ["--preview"] or ["--env", "staging"].
+        `accepts_losses`: confirm a loss of data for which an earlier call was refused; ask the user first."""
+        words = [*["--yes"] * accepts_losses, *(options or ())]
         try:
             given, rest, _ = ship.make_parser(click.Context(ship)).parse_args([*words])
         except click.UsageError as exc:
@@ -68,9 +69,11 @@ class AgentTools:
             raise InvalidError("`options` has a word that is no option", fix="give the folder or file as `path`")
         return await self._run(["ship", *words], self._inside(path), within_s=DEPLOY_S)
 
-    async def undo(self, deployment: str, revision: int = 0) -> str:
-        """Roll back to `revision`, or else to the last different one that worked. Data stays as it is."""
-        return await self._run(["rollout", "undo", *_option("to", revision)], deployment, within_s=DEPLOY_S)
+    async def undo(self, deployment: str, revision: int = 0, accepts_losses: bool = False) -> str:
+        """Roll back to `revision`, or else to the last different one that worked. Data stays as it is.
+        `accepts_losses`: as for `ship`."""
+        words = ["rollout", "undo", *_option("to", revision), *["--yes"] * accepts_losses]
+        return await self._run(words, deployment, within_s=DEPLOY_S)
 
     def _inside(self, path: str) -> str:
         if "\0" in path or not (self._folder / path).resolve().is_relative_to(self._folder):

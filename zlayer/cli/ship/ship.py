@@ -11,10 +11,9 @@ import click
 import msgspec
 
 from zlayer.base.files import write_atomically
-from zlayer.cli.app.deploy import confirm_losses
+from zlayer.cli.app.consent import YES, Consent
 from zlayer.cli.app.deploy_request import print_mistakes
 from zlayer.cli.app.plan import print_plan, request_plan
-from zlayer.cli.app.upgrade_question import submit_with_upgrades
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.output import printable
@@ -72,9 +71,7 @@ NO_SECRETS = (
     help="Only show what would be built and changed.",
 )
 @click.option("--detach", is_flag=True, help="Do not wait until it is ready; print name and revision.")
-@click.option(
-    "-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask before a removal or an upgrade."
-)
+@YES
 def ship(
     file: Path | None,
     environment: str,
@@ -149,7 +146,8 @@ def ship(
                 click.echo(f"wrote {source.path}. Before the first deploy:\n{steps}  zlayer ship", err=True)
                 return 1
             request = _make_request(client, source, sites.names)
-            revision = _check(client, request, yes=yes)
+            consent = Consent(client, yes=yes)
+            consent.review(request, is_plan_needed=True)  # before the images are built
             with _reported_interrupt():
                 private = list_secret_files(
                     source.path, source.parse(), source.made_from if source.has_secrets else None
@@ -160,11 +158,11 @@ def ship(
             started_at = time.monotonic()
             has_new_secret = secrets.update_existing()
             if has_new_secret:
-                revision = None  # a changed secret makes a revision
+                consent.revision = None  # a changed secret makes a revision
             for seed in request_plan(client, request).waits_for if branch else ():
                 click.echo(f"waiting   for {printable(seed)}", err=True)
             with print_mistakes(request):
-                accepted = submit_with_upgrades(client, request, if_revision=revision, yes=yes)
+                accepted = consent.deploy(request)
     accepted = msgspec.structs.replace(accepted, is_changed=accepted.is_changed or has_new_secret)
     try:
         _report(client, accepted, started_at, sites.without_page, detach=detach)
@@ -180,10 +178,11 @@ def _promote(client: ApiClient, source: Source, images_from: str, *, dry_run: bo
     if dry_run:
         print_plan(client, request)
         return 0
-    revision = confirm_losses(client, request) if not yes and sys.stdin.isatty() else None
+    consent = Consent(client, yes=yes)
+    consent.review(request)
     started_at = time.monotonic()
     with print_mistakes(request):
-        accepted = submit_with_upgrades(client, request, if_revision=revision, yes=yes)
+        accepted = consent.deploy(request)
     click.echo(f"taken     {printable(accepted.taken)}; nothing is built", err=True)
     _report(client, accepted, started_at, detach=detach)
     return 0
@@ -257,17 +256,6 @@ def _read(
     for remark in source.remarks:
         click.echo(remark, err=True)
     return source
-
-
-def _check(client: ApiClient, request: DeployRequest, *, yes: bool) -> int | None:
-    """Let the node check the file before the images are built. Raises ApiError.
-
-    At a terminal, ask before something is removed, and return the revision that the file was compared with.
-    """
-    if not yes and sys.stdin.isatty():
-        return confirm_losses(client, request)
-    request_plan(client, request)
-    return None
 
 
 def _check_options(source: Source, host: str | None, port: int | None) -> None:

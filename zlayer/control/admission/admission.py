@@ -28,6 +28,7 @@ from zlayer.control.admission.caller_limits_core import (
     shared_host_warnings,
 )
 from zlayer.control.admission.generated_secrets import Generate
+from zlayer.control.admission.losses_core import find_spec_losses
 from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.control.admission.preview import preview_deploy
 from zlayer.control.admission.previews_core import as_preview, policy_of
@@ -38,7 +39,7 @@ from zlayer.model.deployment import Deployment, Service
 from zlayer.model.edge.cache import PurgeRequest
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.ids import NodeId
-from zlayer.model.plan import PlanView
+from zlayer.model.plan import Loss, PlanView
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.records import DeploymentRecord, PauseRecord, RevisionRecord, ScaleRecord
 from zlayer.store import CLUSTER, Compare, Operation, Record, Store, Tables, WatchCache
@@ -95,6 +96,18 @@ class Admission:
         return await asyncio.to_thread(
             preview_deploy, frozen, asked, if_revision
         )  # runs in a thread, because it may take long
+
+    def find_record(self, deployment: str) -> DeploymentRecord | None:
+        """Return the record of the deployment with this key; None: there is none."""
+        stored = self._changes.read()
+        return stored.find(stored.tables.deployments, deployment).value
+
+    def find_losses(self, asked: Deployment) -> tuple[Loss, ...]:
+        """Return what the records show that `asked` would lose or expose."""
+        stored, before = self._changes.read(), self.find_record(asked.key)
+        volumes = stored.cache.snapshot(stored.tables.volumes).items()
+        names = {key[1] for key, record in volumes if key[0] == asked.key and record.value.node is not None}
+        return find_spec_losses(before.spec if before is not None else None, asked, names)
 
     def check_limits(self, asked: Deployment, limits: CallerLimits) -> None:
         """Raise ForbiddenError if `asked` names something outside the caller's deployments that it may not add."""

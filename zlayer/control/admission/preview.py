@@ -15,7 +15,7 @@ from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import replica_name
 from zlayer.model.jobs import JobRecord
-from zlayer.model.plan import Loss, PlanView, ReplicaChange
+from zlayer.model.plan import PlanView, ReplicaChange
 from zlayer.model.records import DEPLOYED, DeploymentRecord, RevisionRecord
 from zlayer.model.workload import fingerprint
 from zlayer.spec import differences
@@ -23,7 +23,7 @@ from zlayer.store import service_key, views_of
 
 
 def preview_deploy(stored: StoredState, asked: Deployment, if_revision: int | None = None) -> PlanView:
-    """Return what admitting `asked` would do now. Raises what admitting it would raise."""
+    """Return what admitting `asked` would do now, without `losses`. Raises what admitting it would raise."""
     proposal = propose_revision(stored, asked, if_revision, generate="plan")
     accept_proposal(stored, proposal, by="")  # raises TooLargeError
     before = proposal.existing.record
@@ -46,7 +46,6 @@ def preview_deploy(stored: StoredState, asked: Deployment, if_revision: int | No
                 else ()
             ),
         ),
-        losses=_find_losses(spec, proposal.spec) if spec is not None else (),
         notes=(
             *_new_secrets(stored, asked),
             *_other_reasons(proposal),
@@ -56,7 +55,7 @@ def preview_deploy(stored: StoredState, asked: Deployment, if_revision: int | No
 
 
 def describe_undo(before: DeploymentRecord, after: DeploymentRecord) -> PlanView:
-    """Return the fields that an undo changes, and what it removes. `after` is `before` if it changes nothing."""
+    """Return the fields that an undo changes. `after` is `before` if it changes nothing."""
     is_changed = after.revision != before.revision
     return PlanView(
         deployment=before.spec.name,
@@ -64,7 +63,6 @@ def describe_undo(before: DeploymentRecord, after: DeploymentRecord) -> PlanView
         next_revision=after.revision,
         is_changed=is_changed,
         fields=differences(before.spec, after.spec),
-        losses=_find_losses(before.spec, after.spec),
         restores=after.restores if is_changed else None,
     )
 
@@ -151,29 +149,3 @@ def _service_states(stored: StoredState, proposal: Proposal) -> Sequence[Service
             )
         )
     return states
-
-
-def _find_losses(before: Deployment, after: Deployment) -> tuple[Loss, ...]:
-    """Return the services that the deploy would remove, and the volumes that no service would use any more. The data of
-    a volume stays on its node."""
-    losses = [
-        Loss(kind="service", name=name, what=f"service {name} is removed")
-        for name in sorted(before.services.keys() - after.services.keys())
-    ]
-    remaining = _named_volumes(after)
-    losses += [
-        Loss(kind="volume", name=name, what=f"volume {name} is no longer used by any service ({service} was the last)")
-        for name, service in sorted(_named_volumes(before).items())
-        if name not in remaining
-    ]
-    return tuple(losses)
-
-
-def _named_volumes(spec: Deployment) -> dict[str, str]:
-    """Return the named volumes, each with the last service that mounts it."""
-    return {
-        volume.name: name
-        for name, service in sorted(spec.services.items())
-        for volume in service.volumes
-        if volume.name is not None
-    }

@@ -136,7 +136,8 @@ export function rollBack(live, name, to = 0) {
       const commit = commitOf(revisions, number);
       return commit ? `revision ${number} (commit ${commit})` : `revision ${number}`;
     };
-    const run = () => send("POST", route, { to: plan.restores }, { "If-Match": `"${plan.revision}"` });
+    const query = plan.losses.some((one) => one.confirmed_by === "accepts_losses") ? "?accepts_losses=true" : "";
+    const run = () => send("POST", route + query, { to: plan.restores }, { "If-Match": `"${plan.revision}"` });
     return {
       title: `Roll ${name} back to revision ${plan.restores}?`,
       text: `From ${describe(plan.revision)} to ${describe(plan.restores)}. The data in volumes stays as it is.`,

@@ -114,7 +114,9 @@ const check = (redraw) =>
 async function deploy(redraw) {
   const { deployment, revision } = plan;
   const unchanged = revision ? { "If-Match": `"${revision}"` } : { "If-None-Match": "*" };
-  const run = () => send("POST", path("deployments"), { spec: text, source: FILE }, unchanged);
+  // The user has seen the plan's losses above the button
+  const accepts_losses = plan.losses.some((one) => one.confirmed_by === "accepts_losses") || undefined;
+  const run = () => send("POST", path("deployments"), { spec: text, source: FILE, accepts_losses }, unchanged);
   const lost = `The connection was lost, so ${deployment} may or may not have been deployed. Show the changes again.`;
   await attempt(redraw, async () => {
     try {
@@ -161,7 +163,7 @@ function changes(found) {
   const about = found.revision ? `revision ${found.revision} → ${found.next_revision}` : "new";
   return section(
     `Changes of ${found.deployment}: ${about}`,
-    found.losses.map((one) => h("p", { class: "notice wrong", key: one.what }, one.what)),
+    found.losses.map((one) => h("p", { class: "notice wrong", key: one.what }, one.what, one.fix && `; ${one.fix}`)),
     found.warnings.map((one) => h("p", { class: "notice", key: one }, one)),
     changeList(found.fields),
   );

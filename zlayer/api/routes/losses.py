@@ -1,0 +1,93 @@
+"""The one list of what a deploy or an undo loses or exposes, and the refusal of what the request does not confirm.
+
+Plans, deploys and undos all use `find_losses`. For another kind of loss, add a function to `_FINDERS`.
+"""
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+
+import msgspec
+
+from zlayer.api.deps import ServerDeps
+from zlayer.data import describe_upgrade
+from zlayer.errors import LossNotConfirmedError, UpgradeNotConfirmedError
+from zlayer.model.deployment import Deployment
+from zlayer.model.plan import Loss
+from zlayer.model.records import DeploymentRecord
+
+
+class Transition(msgspec.Struct, frozen=True, kw_only=True):
+    """A request to replace the spec of a deployment."""
+
+    before: DeploymentRecord | None  # None: it is not deployed
+    after: Deployment
+    unbuilt: Collection[str] = ()  # services whose images do not exist yet: `ship` asks for a plan before it builds
+    is_undo: bool = False
+
+
+async def find_losses(
+    deps: ServerDeps, after: Deployment, *, unbuilt: Collection[str] = (), is_undo: bool = False
+) -> tuple[Loss, ...]:
+    """Return what making `after` the spec of its deployment loses or exposes. Changes nothing. Raises ConflictError
+    for what no confirmation makes possible."""
+    transition = Transition(before=deps.admission.find_record(after.key), after=after, unbuilt=unbuilt, is_undo=is_undo)
+    return tuple([loss for find in _FINDERS for loss in await find(deps, transition)])
+
+
+def require_confirmation(losses: Sequence[Loss], *, accepts_losses: bool, upgrades_data: bool, is_undo: bool) -> None:
+    """Raise LossNotConfirmedError or UpgradeNotConfirmedError unless the request confirms all `losses` that need it."""
+    confirmed = ("", "upgrades_data") if upgrades_data else ("",)
+    missing = [loss for loss in losses if loss.confirmed_by not in confirmed and not accepts_losses]
+    if not missing:
+        return
+    is_upgrade = all(loss.confirmed_by == "upgrades_data" for loss in missing)
+    field = "accepts_losses" if not is_upgrade else "restores_data" if is_undo else "upgrades_data"
+    command, in_api = ("rollout undo", f"?{field}=true") if is_undo else ("deploy", f'"{field}": true')
+    confirmation = f"to confirm it: zlayer {command} --yes, with a client of this release; in the API: {in_api}"
+    error = UpgradeNotConfirmedError if is_upgrade else LossNotConfirmedError
+    fixes = [loss.fix for loss in missing if loss.fix]
+    raise error(". ".join(loss.what for loss in missing), fix="; ".join((*fixes, confirmation)))
+
+
+def needs_upgrade(losses: Sequence[Loss]) -> bool:
+    """Return whether the data of a service has to change its version before the revision is stored."""
+    return any(loss.confirmed_by == "upgrades_data" for loss in losses)
+
+
+def describe_as_warnings(losses: Sequence[Loss]) -> tuple[str, ...]:
+    """Return the lines for the answer to an accepted request. The caller knows the losses that it has confirmed."""
+    return tuple(loss.line for loss in losses if not loss.confirmed_by)
+
+
+async def _find_in_specs(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
+    return deps.admission.find_losses(transition.after)
+
+
+async def _find_upgrades(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
+    if transition.is_undo:
+        return ()
+    return [
+        Loss(kind="volume", name=change.data.volume[1], what=describe_upgrade(change), confirmed_by="upgrades_data")
+        for change in await deps.data.upgrades.plan(transition.after, transition.unbuilt)
+    ]
+
+
+async def _find_undone_upgrades(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
+    if not transition.is_undo:
+        return ()
+    return [
+        Loss(
+            kind="volume",
+            name=change.data.volume[1],
+            what=f"{change.name} goes back to PostgreSQL {change.after.major}, and to its data from before the upgrade",
+            confirmed_by="upgrades_data",
+        )
+        for change, _ in await deps.data.upgrades.plan_undo(transition.after)
+    ]
+
+
+# Each runs for every plan, deploy and undo, so it must ask no node unless the transition concerns it
+_FINDERS: Sequence[Callable[[ServerDeps, Transition], Awaitable[Sequence[Loss]]]] = (
+    _find_in_specs,
+    _find_upgrades,
+    _find_undone_upgrades,
+)

@@ -1,0 +1,106 @@
+"""Gets the user's consent to what a deploy or an undo loses, and sends the request with it.
+
+The server decides what is a loss, and refuses those that need a confirmation. A user at a terminal is also asked about
+the others.
+"""
+
+import sys
+from collections.abc import Callable
+from urllib.parse import urlencode
+
+import click
+import msgspec
+
+from zlayer.cli.app.plan import request_plan
+from zlayer.cli.app.progress import continues_after_interrupt
+from zlayer.cli.confirm import confirm
+from zlayer.cli.output import printable
+from zlayer.client.api_client import ApiClient, ApiError, deployment_path
+from zlayer.client.deploy import submit
+from zlayer.errors import LossNotConfirmedError, UpgradeNotConfirmedError
+from zlayer.model.api import DeploymentDetails, DeployRequest
+from zlayer.model.plan import UndoRequest
+
+_FIELDS = {UpgradeNotConfirmedError.code: "upgrades_data", LossNotConfirmedError.code: "accepts_losses"}
+
+YES = click.option(
+    "-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Confirm removals, upgrades and losses of data."
+)
+
+
+class Consent:
+    """What the user of one command has agreed to. `yes`: everything."""
+
+    def __init__(self, client: ApiClient, *, yes: bool) -> None:
+        self._client = client
+        self._yes = yes
+        self._can_ask = not yes and sys.stdin.isatty()
+        self._fields: set[str] = set()  # of the request; servers of earlier releases refuse those that they do not know
+        self.revision: int | None = None  # with which the user has compared the file
+
+    def review(self, request: DeployRequest, *, is_plan_needed: bool = False) -> None:
+        """Ask about the losses in the server's plan. Without a question to ask, the plan is only requested if
+        `is_plan_needed`: then a file that the server would refuse ends the command now. Raises ApiError."""
+        if not (self._can_ask or is_plan_needed):
+            return
+        plan = request_plan(self._client, request)
+        losses = [loss for loss in plan.losses if self._can_ask or loss.confirmed_by]
+        if self._yes or not losses:
+            return
+        for loss in losses:
+            click.echo(printable(loss.line), err=True)
+        confirm(f"Deploy {plan.deployment} anyway?", yes=False)
+        self._fields |= {loss.confirmed_by for loss in losses if loss.confirmed_by}
+        self.revision = plan.revision
+
+    def deploy(self, request: DeployRequest) -> DeploymentDetails:
+        """Send the file, as `submit` does."""
+
+        def send() -> DeploymentDetails:
+            confirmed = msgspec.structs.replace(request, **dict.fromkeys(self._fields, True))
+            return submit(self._client, confirmed, if_revision=self.revision)
+
+        return self._send(send)
+
+    def undo(self, deployment: str, to: int, if_revision: int | None) -> DeploymentDetails:
+        """Deploy an earlier revision again."""
+        path, request = deployment_path(deployment, "/undo"), UndoRequest(to=to)
+
+        def send() -> DeploymentDetails:
+            if not self._fields:
+                return self._client.send("POST", path, request, DeploymentDetails, if_match=if_revision)
+            names = ("restores_data" if field == "upgrades_data" else field for field in self._fields)
+            confirmed = f"{path}?{urlencode(dict.fromkeys(names, 'true'))}"
+            return self._client.send(
+                "POST", confirmed, request, DeploymentDetails, if_match=if_revision, timeout_s=None
+            )
+
+        # The undo of an upgrade keeps the newer data, and scripts have always got it without --yes
+        return self._send(send, implied="" if self._can_ask else "upgrades_data")
+
+    def _send(self, send: Callable[[], DeploymentDetails], implied: str = "") -> DeploymentDetails:
+        """Call `send` until the server misses no confirmation. `implied`: the field that needs no question."""
+        while True:
+            try:
+                if not self._fields:
+                    return send()
+                with continues_after_interrupt("the change", "zlayer events"):
+                    accepted = send()
+            except ApiError as refusal:
+                field = _FIELDS.get(refusal.problem_type.rpartition(":")[2])
+                if field is None or field in self._fields:
+                    raise
+                _ask(refusal, yes=self._yes or field == implied)
+                self._fields.add(field)
+            else:
+                for report in accepted.upgrades:
+                    click.echo(printable(report), err=True)
+                return accepted
+
+
+def _ask(refusal: ApiError, *, yes: bool) -> None:
+    """Ask the question that the server's refusal contains, with its other ways out."""
+    if yes:
+        click.echo(printable(refusal.what), err=True)
+    other_ways = refusal.fix.rpartition("; to confirm it: ")[0]
+    confirm(printable(f"{refusal.what}{'; ' if other_ways else ''}{other_ways}. Continue?"), yes=yes)

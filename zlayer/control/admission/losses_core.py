@@ -1,0 +1,136 @@
+"""Finds the losses and exposures that follow from two specs of a deployment. Pure.
+
+zlayer/api/routes/losses.py has the whole list, with those for which nodes have to be asked.
+"""
+
+from collections.abc import Collection, Iterator
+
+from zlayer.control.admission.outside_names_core import repository_of
+from zlayer.model.deployment import Deployment, Service, Volume
+from zlayer.model.plan import Loss
+from zlayer.model.storage.stored_passwords import DATABASE_FOLDERS
+from zlayer.model.storage.volumes import IMAGE_VOLUMES
+
+_DATABASE_PORTS = {5432: "PostgreSQL", 3306: "MySQL", 6379: "Redis", 27017: "MongoDB"}
+
+
+def find_spec_losses(before: Deployment | None, after: Deployment, stored: Collection[str]) -> tuple[Loss, ...]:
+    """Return what replacing `before` by `after` loses or exposes. `stored`: the names in the keys of the deployment's
+    volumes that have data."""
+    exposures = tuple(_find_public_databases(before, after))
+    if before is None:
+        return exposures
+    empty = () if after.branch else _find_empty_starts(before, after, stored)  # a preview's data is disposable
+    return (*_find_removals(before, after), *empty, *exposures)
+
+
+def _find_removals(before: Deployment, after: Deployment) -> Iterator[Loss]:
+    """Yield the removed services, and the volumes that no service would use any more, whose data stays on its node."""
+    for name in sorted(before.services.keys() - after.services.keys()):
+        yield Loss(kind="service", name=name, what=f"service {name} is removed")
+    remaining = _named_volumes(after)
+    for name, service in sorted(_named_volumes(before).items()):
+        if name not in remaining:
+            what = f"volume {name} is no longer used by any service ({service} was the last)"
+            yield Loss(kind="volume", name=name, what=what)
+
+
+def _find_empty_starts(before: Deployment, after: Deployment, stored: Collection[str]) -> Iterator[Loss]:
+    """Yield the services that would start without the data that they have now, under their present or a new name."""
+    remaining = _named_volumes(after)
+    added = [service for name, service in sorted(after.services.items()) if name not in before.services]
+    for name, old in sorted(before.services.items()):
+        same = after.services.get(name)
+        successors = [same] if same is not None else [new for new in added if _may_replace(old, new)]
+        successors = [new for new in successors if new.rtype == "service"]
+        for volume in old.volumes:
+            if volume.name not in stored or volume.name in remaining or volume.read_only:
+                continue
+            for new in successors:
+                if _starts_empty(old, new, volume, stored):
+                    yield _describe_empty_start(after.name, new, volume)
+        if same is None and f"{IMAGE_VOLUMES}{name}" in stored:
+            for new in (new for new in successors if _has_same_program(old, new) and not _has_data(new, stored)):
+                yield Loss(
+                    kind="volume",
+                    name=name,
+                    what=f"{after.name}/{new.name} would start empty, without the data that {name} has in the volume "
+                    "of its image",
+                    fix=f"to keep the data, keep the name {name}",
+                    confirmed_by="accepts_losses",
+                )
+
+
+def _starts_empty(old: Service, new: Service, volume: Volume, stored: Collection[str]) -> bool:
+    """Return whether `new` has no data where `old` has `volume`. What a host folder contains is not known."""
+    mounts = [mount for mount in new.volumes if _folder_of(mount) == _folder_of(volume)]
+    if not mounts:
+        return _folder_of(volume) in DATABASE_FOLDERS and _has_same_program(old, new) and not _has_data(new, stored)
+    return all(mount.host is None and mount.name not in stored for mount in mounts)
+
+
+def _describe_empty_start(deployment: str, new: Service, volume: Volume) -> Loss:
+    options = ", per_replica: true" if volume.per_replica else ""
+    line = f"volumes: [{{name: {volume.name}, target: {volume.target}{options}}}]"
+    return Loss(
+        kind="volume",
+        name=volume.name or "",
+        what=f"{deployment}/{new.name} would start empty, without the data in the volume {volume.name}",
+        fix=f"to keep the data, write in {new.name}: `{line}`",
+        confirmed_by="accepts_losses",
+    )
+
+
+def _may_replace(old: Service, new: Service) -> bool:
+    """Return whether a new service may be a removed one under another name. Unrelated programs also share folders such
+    as /data, so a port must be the same, too."""
+    folders = set(map(_folder_of, old.volumes)) & set(map(_folder_of, new.volumes))
+    ports = {endpoint.port for endpoint in old.endpoints} & {endpoint.port for endpoint in new.endpoints}
+    return _has_same_program(old, new) or bool(folders and ports) or not folders.isdisjoint(DATABASE_FOLDERS)
+
+
+def _has_same_program(old: Service, new: Service) -> bool:
+    has_same_digest = bool(old.image.digest) and old.image.digest == new.image.digest
+    return has_same_digest or repository_of(old.image.name) == repository_of(new.image.name)
+
+
+def _has_data(service: Service, stored: Collection[str]) -> bool:
+    return service.writes_to_host or any(volume.name in stored for volume in service.volumes)
+
+
+def _folder_of(volume: Volume) -> str:
+    """Return the mount's target. Those of a database's versions count as one."""
+    target = volume.target.rstrip("/")
+    return next((folder for folder in DATABASE_FOLDERS if f"{target}/".startswith(f"{folder}/")), target)
+
+
+def _find_public_databases(before: Deployment | None, after: Deployment) -> Iterator[Loss]:
+    known = _open_ports(before) if before is not None else set()
+    for name, port in sorted(_open_ports(after) - known):
+        yield Loss(
+            kind="service",
+            name=name,
+            what=f"port {port} of {name} ({_DATABASE_PORTS[port]}) becomes public, for clients with any address",
+            fix=f"add `allow` to the endpoint, or remove it and use: zlayer port-forward {after.name}/{name} {port}",
+        )
+
+
+def _open_ports(spec: Deployment) -> set[tuple[str, int]]:
+    """Return service and port of each endpoint of a database that admits all clients."""
+    return {
+        (name, endpoint.port)
+        for name, service in spec.services.items()
+        for endpoint in service.endpoints
+        if endpoint.port in _DATABASE_PORTS and endpoint.is_public and endpoint.protocol == "tcp"
+        if not (endpoint.allow or endpoint.listen_address)
+    }
+
+
+def _named_volumes(spec: Deployment) -> dict[str, str]:
+    """Return the named volumes, each with the last service that mounts it."""
+    return {
+        volume.name: name
+        for name, service in sorted(spec.services.items())
+        for volume in service.volumes
+        if volume.name is not None
+    }
