@@ -170,6 +170,8 @@ class RolloutRecord(msgspec.Struct, frozen=True, kw_only=True):
     message: str = ""
     canary: CanaryRecord | None = None
     paused_at: float | None = None  # when an operator paused the rollout; no old replica is replaced meanwhile
+    # The newest revision in which a replica with data was ready, and so may have converted the data; 0: none
+    data_revision: int = 0
 
 
 class VirtualAddress(msgspec.Struct, frozen=True, kw_only=True):
