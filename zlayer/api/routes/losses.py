@@ -71,23 +71,25 @@ async def _find_upgrades(deps: ServerDeps, transition: Transition) -> Sequence[L
     ]
 
 
-async def _find_undone_upgrades(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
+async def _find_undo_risks(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
     if not transition.is_undo:
         return ()
-    return [
+    undone = {change.after.spec.name: change for change, _ in await deps.data.upgrades.plan_undo(transition.after)}
+    losses = [
         Loss(
             kind="volume",
             name=change.data.volume[1],
             what=f"{change.name} goes back to PostgreSQL {change.after.major}, and to its data from before the upgrade",
             confirmed_by="upgrades_data",
         )
-        for change, _ in await deps.data.upgrades.plan_undo(transition.after)
+        for change in undone.values()
     ]
+    return [*losses, *(risk for risk in deps.admission.find_undo_risks(transition.after) if risk.name not in undone)]
 
 
 # Each runs for every plan, deploy and undo, so it must ask no node unless the transition concerns it
 _FINDERS: Sequence[Callable[[ServerDeps, Transition], Awaitable[Sequence[Loss]]]] = (
     _find_in_specs,
     _find_upgrades,
-    _find_undone_upgrades,
+    _find_undo_risks,
 )

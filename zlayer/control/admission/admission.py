@@ -13,7 +13,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import Config
-from zlayer.control.admission import operator_actions, revisions, upgraded_services
+from zlayer.control.admission import kept_services, operator_actions, revisions, upgraded_services
 from zlayer.control.admission.admission_core import (
     auth_service_warnings,
     client_address_warnings,
@@ -35,6 +35,7 @@ from zlayer.control.admission.previews_core import as_preview, policy_of
 from zlayer.control.admission.revisions import AdmissionResult
 from zlayer.control.changes import ANY_REVISION, ChangeWriter
 from zlayer.control.rollout.images_core import ReferencedImages, referenced_images
+from zlayer.errors import ConflictError
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.edge.cache import PurgeRequest
 from zlayer.model.edge.http_rules import Maintenance
@@ -42,6 +43,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.plan import Loss, PlanView
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.records import DeploymentRecord, PauseRecord, RevisionRecord, ScaleRecord
+from zlayer.model.workload import fingerprint
 from zlayer.store import CLUSTER, Compare, Operation, Record, Store, Tables, WatchCache
 
 __all__ = ["ANY_REVISION", "Admission", "AdmissionResult"]
@@ -108,6 +110,11 @@ class Admission:
         volumes = stored.cache.snapshot(stored.tables.volumes).items()
         names = {key[1] for key, record in volumes if key[0] == asked.key and record.value.node is not None}
         return find_spec_losses(before.spec if before is not None else None, asked, names)
+
+    def find_undo_risks(self, earlier: Deployment) -> tuple[Loss, ...]:
+        """Return the services whose image in `earlier` may be unable to read their present data."""
+        stored = self._changes.read()
+        return tuple(kept_services.find_undo_risks(stored, stored.deployment(earlier.key).value, earlier))
 
     def check_limits(self, asked: Deployment, limits: CallerLimits) -> None:
         """Raise ForbiddenError if `asked` names something outside the caller's deployments that it may not add."""
@@ -255,15 +262,22 @@ class Admission:
         good: RevisionRecord,
         why: str,
         more: Sequence[Compare | Operation] = (),
+        culprit: str = "",
     ) -> bool:
         """Create a revision with the spec of `good`, with `more` in the same transaction. Returns False when another
-        writer was first.
+        writer was first. Services whose data another image has written stay as they are.
 
-        Raises ConflictError when another deployment has claimed an endpoint of `good` since.
+        Raises ConflictError when another deployment has claimed an endpoint of `good` since, or when `culprit`, the
+        service that has failed, would stay.
         """
         stored = self._changes.read()
-        kept = upgraded_services.keep_upgraded(stored, good)
-        change = revisions.roll_back_revision(stored, record.value, kept, why, more)
+        spec, kept = record.value.spec, kept_services.find_kept(stored, record.value, good)
+        if culprit in kept and fingerprint(kept[culprit]) == fingerprint(spec.services[culprit]):
+            raise ConflictError(
+                f"{kept_services.describe_kept(kept)}. To go back all the same: zlayer rollout undo {spec.name}"
+            )
+        good, why = kept_services.with_kept(good, kept, spec), kept_services.add_kept(why, kept)
+        change = revisions.roll_back_revision(stored, record.value, good, why, more)
         return change.answer and await self._changes.write(change)
 
     async def delete(self, deployment: str, *, if_revision: int | None = None, why: str = "") -> DeploymentRecord:

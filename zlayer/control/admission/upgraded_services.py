@@ -8,7 +8,7 @@ from zlayer.control.admission.admission_core import plan_admission
 from zlayer.control.admission.revisions import AdmissionResult, accept_proposal, propose_revision
 from zlayer.control.changes import Change, StoredState, require_service
 from zlayer.model.deployment import Deployment, Service
-from zlayer.model.records import DEPLOYED, RevisionRecord
+from zlayer.model.records import DEPLOYED
 from zlayer.model.storage.stored_passwords import stored_passwords
 from zlayer.store import Compare, Operation
 
@@ -43,22 +43,6 @@ def switch_service(
     )
     why = DEPLOYED if restores is None else f"{service.name} and its data back to revision {restores}"
     return accept_proposal(stored, proposal, by, traceparent, note, why)
-
-
-def keep_upgraded(stored: StoredState, good: RevisionRecord) -> RevisionRecord:
-    """Return the revision for a roll-back. A service whose data has changed its major version since keeps the
-    definition that fits that data: only a user may give up the rows that were written since."""
-    spec = good.spec
-    records = stored.cache.snapshot(stored.tables.data_restores).values()
-    for record in sorted(records, key=lambda record: record.value.at):
-        version = record.value.version
-        if record.key[0] != spec.key or version is None or record.key[1] not in spec.services:
-            continue
-        changed = stored.find(stored.tables.deployments, spec.key).value
-        # A deployment of the same name may have been deleted after its upgrade
-        if version.revision > good.revision and changed is not None and record.value.at >= changed.created_at:
-            spec = with_service(spec, version.given_spec)
-    return msgspec.structs.replace(good, spec=spec)
 
 
 def with_service(spec: Deployment, service: Service) -> Deployment:

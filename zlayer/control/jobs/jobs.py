@@ -199,6 +199,9 @@ class JobController:
 
     async def _advance_run(self, job: _Job, stored: Record[RunRecord]) -> float | None:
         run, others = stored.value, [one.value for one in job.runs if one is not stored]
+        record, is_waiting = job.deployment.value, run.state == "waiting"
+        if is_waiting and run.trigger == "schedule" and job.spec is not None:
+            run = msgspec.structs.replace(run, revision=record.revision)  # its own may have been rolled back meanwhile
         own = job.revisions.get(run.revision)
         spec = own.spec.services.get(job.name) if own is not None else None
         if spec is None:  # the run has waited for so long that its revision was removed
@@ -206,8 +209,12 @@ class JobController:
             run = msgspec.structs.replace(run, revision=job.deployment.value.revision)
         why_unwanted, why_blocked = check_other_runs(run, others, spec)
         gate = OPEN
-        if run.state == "waiting" and not why_blocked:
-            gate = self._gates.gate_for(run.deployment, spec, run.created_at)
+        if is_waiting and not why_blocked:
+            is_automatic = run.trigger in ("deploy", "schedule")
+            ordered = self._gates.in_deploy_order(record, job.revisions, spec) if is_automatic else spec
+            gate = self._gates.gate_for(run.deployment, ordered, run.created_at)
+        if is_waiting and run.trigger == "deploy" and record.restores is not None and run.revision < record.revision:
+            why_unwanted = why_unwanted or f"revision {run.revision} was taken back"
         if job.spec is None:
             is_deleting = job.deployment.value.deleting
             why_unwanted = "the deployment is being deleted" if is_deleting else "the job is no longer declared"

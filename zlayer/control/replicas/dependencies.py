@@ -13,11 +13,13 @@ from zlayer.control.replicas.dependencies_core import (
     evaluate_gate,
     gate_of_passwords,
 )
+from zlayer.control.replicas.deploy_order_core import find_changed_with_data, find_releases, plan_order, with_order
 from zlayer.control.replicas.readiness_core import is_ready
+from zlayer.control.rollout.deployment_core import last_good
 from zlayer.model.allocation import Allocation, AllocationView
-from zlayer.model.deployment import Service
+from zlayer.model.deployment import Dependency, Service
 from zlayer.model.jobs import has_runs
-from zlayer.model.records import DeploymentRecord
+from zlayer.model.records import DeploymentRecord, RevisionRecord
 from zlayer.store import Tables, WatchCache, replica_views, service_key
 
 
@@ -36,10 +38,23 @@ class DependencyGates:
         record = self._cache.snapshot(self._tables.deployments).get((deployment.lower(),))
         if record is not None and not (gate := gate_of_passwords(record.value, service)).is_open:
             return gate
-        dependencies = self._dependencies_in(deployment) if service.depends else None
+        dependencies = self._dependencies_in(deployment, service.depends) if service.depends else None
         if dependencies is None:
             return OPEN
         return evaluate_gate(service.depends, dependencies, max(self._started_at, waits_since), self._clock.now())
+
+    def in_deploy_order(
+        self, record: DeploymentRecord, revisions: Mapping[int, RevisionRecord], job: Service
+    ) -> Service:
+        """Return the job or cron with the order of the deploy in its `depends`."""
+        services, key = record.spec.services, record.spec.key
+        if not find_releases(services):
+            return job
+        good, views = last_good(record, revisions), self._views_by_service(key)
+        with_image_volumes = {name for name in views for view in views[name] if view.status and view.status.keeps_data}
+        changed = find_changed_with_data(services, good.spec.services if good else {}, with_image_volumes)
+        scales = {name: self._cache.find(self._tables.scale, key, name).value for name in changed}
+        return with_order(job, plan_order(services, [name for name, scale in scales.items() if scale and scale.wanted]))
 
     def gate_for_attempt(self, allocation: Allocation, service: Service) -> Gate:
         """Return whether the next attempt of a replica may start. If another replica of the service is ready, the
@@ -52,7 +67,7 @@ class DependencyGates:
             return OPEN
         return self.gate_for(allocation.deployment, service, self._clock.now())
 
-    def _dependencies_in(self, deployment: str) -> Dependencies | None:
+    def _dependencies_in(self, deployment: str, depends: Sequence[Dependency]) -> Dependencies | None:
         tables, cache, key = self._tables, self._cache, deployment.lower()
         record = cache.snapshot(tables.deployments).get((key,))
         if record is None:
@@ -68,6 +83,7 @@ class DependencyGates:
             stats,
             self._started_at,
             progress_of_jobs(cache, tables, record.value),
+            depends,
         )
 
     def _views_by_service(self, deployment: str) -> Mapping[str, Sequence[AllocationView]]:

@@ -90,11 +90,13 @@ def dependencies_of(
     stats: tuple[NodeStats, ...],
     started_at: float,
     jobs: Mapping[str, JobProgress] | None = None,
+    more: Sequence[Dependency] = (),
 ) -> Dependencies:
     """Return what the gates of a deployment's services depend on. Mappings are by service. `started_at`: when this
-    control process started. Services that no other depends on are skipped."""
+    control process started. Services that neither another service nor `more` depends on are skipped."""
     services = record.spec.services
-    named = {dependency.service for service in services.values() for dependency in service.depends} & services.keys()
+    written = (dependency for service in services.values() for dependency in service.depends)
+    named = {dependency.service for dependency in (*written, *more)} & services.keys()
     targets = {
         name: target_of(record.spec.name, services[name], scales.get(name), views.get(name, ())) for name in named
     }

@@ -39,6 +39,7 @@ def upkeep(
     used = {view.allocation.revision for view in views} | {record.revision}
     used.add(max((number for number, revision in revisions.items() if revision.good), default=0))
     used.add(max((number for number, revision in revisions.items() if has_worked(revision)), default=0))
+    used |= {rollout.data_revision for rollout in rollouts.values()}
     newest = sorted(revisions, reverse=True)[: limits.keep_revisions]
     prune = [number for number in revisions if number not in newest and number not in used]
     marked = newly_good(record, revisions, rollouts)

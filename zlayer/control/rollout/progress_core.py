@@ -2,10 +2,10 @@
 
 import msgspec
 
-from zlayer.control.replicas.readiness_core import is_prepared, why_not_ready
+from zlayer.control.replicas.readiness_core import is_healthy, is_prepared, why_not_ready
 from zlayer.control.replicas.restart_core import is_given_up
 from zlayer.control.rollout.service_core import Groups, ServiceState, is_available, is_ready_or_frozen, must_wait
-from zlayer.control.rollout.startup_core import crash_count, has_crashed_since, is_data_changing
+from zlayer.control.rollout.startup_core import crash_count, has_crashed_since, has_data, is_data_changing
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Service
 from zlayer.model.ids import replica_name
@@ -21,8 +21,16 @@ def update_progress(state: ServiceState, groups: Groups, goal: int, now: float) 
         failed = record is not None and record.revision == state.rolled_back_from
         message = record.message if record is not None and failed else ""
         record = RolloutRecord(
-            revision=state.revision, state="rolling", started_at=now, progress_at=now, message=message
+            revision=state.revision,
+            state="rolling",
+            started_at=now,
+            progress_at=now,
+            message=message,
+            data_revision=record.data_revision if record is not None else 0,
         )
+    # Finished rollouts of earlier releases have no `data_revision`, and get it with their next revision
+    if record.state in ("rolling", "failed") and _has_worked_on_data(state, groups, now):
+        record = msgspec.structs.replace(record, data_revision=state.revision)
     available = sum(is_available(view, state, now) for view in groups.current)
     if available > record.available:
         record = msgspec.structs.replace(record, available=available, progress_at=now)
@@ -51,6 +59,15 @@ def update_progress(state: ServiceState, groups: Groups, goal: int, now: float) 
         text = f"{why}. No roll-back yet: a new replica may be changing its data"
         return (record if record.message else msgspec.structs.replace(record, message=text)), ""
     return msgspec.structs.replace(record, state="failed", message=why), why
+
+
+def _has_worked_on_data(state: ServiceState, groups: Groups, now: float) -> bool:
+    """Return whether a replica of the desired workload has data, and has shown that it works. Without a health check,
+    only time shows that."""
+    if state.spec is None or not has_data(state.spec, groups.current):
+        return False
+    has_check = state.spec.health.check is not None
+    return any(is_healthy(view) if has_check else is_available(view, state, now) for view in groups.current)
 
 
 def _why_failed(state: ServiceState, groups: Groups, goal: int, record: RolloutRecord, now: float) -> str:

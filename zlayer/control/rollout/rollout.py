@@ -20,6 +20,7 @@ from zlayer.control.admission.admission import Admission
 from zlayer.control.nodes.node_reports import Liveness, read_reports
 from zlayer.control.replicas.dependencies import progress_of_jobs
 from zlayer.control.replicas.dependencies_core import Dependencies, dependencies_of, gate_of_passwords
+from zlayer.control.replicas.deploy_order_core import Order, plan_order
 from zlayer.control.replicas.readiness_core import is_gone
 from zlayer.control.rollout.canary_core import apply_canary, canary_decision
 from zlayer.control.rollout.deployment_core import last_good, newly_good, stop_of, upkeep, wants_canary
@@ -167,11 +168,12 @@ class RolloutController:
         jobs = progress_of_jobs(self._cache, self._tables, record)
         dependencies = dependencies_of(record, scales, snapshot.views, snapshot.stats, self._started_at, jobs)
         missing = services_without_image(record, scales, rollouts, snapshot.views)
-        startups = read_startups(snapshot)
+        startups = read_startups(snapshot, self._clock.now())
+        order = {} if record.deleting else plan_order(record.spec.services)
         times: list[float | None] = []
         writes: list[_Write] = []
         for name in snapshot.names:
-            times.append(await self._step_service(snapshot, name, dependencies, missing, startups, writes))
+            times.append(await self._step_service(snapshot, name, dependencies, order, missing, startups, writes))
             if len(writes) == _CONCURRENT_WRITES:
                 await _write_together(writes)
         await _write_together(writes)
@@ -185,6 +187,7 @@ class RolloutController:
         snapshot: DeploymentSnapshot,
         name: str,
         dependencies: Dependencies,
+        order: Order,
         missing: Sequence[str],
         startups: Mapping[str, Startup],
         writes: list[_Write],
@@ -196,7 +199,7 @@ class RolloutController:
             return steady[1]
         self._steady_services.pop(key, None)
         state = state_of_service(snapshot, name, self._started_at)
-        gate = gate_of_service(state, dependencies, missing, now)
+        gate = gate_of_service(state, dependencies, missing, now, order)
         if gate.is_open and state.spec is not None:
             passwords = gate_of_passwords(snapshot.record.value, state.spec)
             gate = gate if passwords.is_open else passwords
@@ -230,7 +233,7 @@ class RolloutController:
         failed = self._tables.rollouts.op_put(key, next_step.rollout)
         try:
             extra = (guard, failed, *self._unmark_good(snapshot))
-            await self._admission.roll_back(snapshot.record, good, next_step.roll_back, extra)
+            await self._admission.roll_back(snapshot.record, good, next_step.roll_back, extra, state.service)
         except (ConflictError, AddressesExhaustedError, TooLargeError) as exc:
             log.warning("roll back not possible", extra={"deployment": snapshot.key, "why": str(exc)})
             return str(exc)

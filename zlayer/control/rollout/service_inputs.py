@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from zlayer.control.replicas.dependencies_core import OPEN, Dependencies, Gate, evaluate_gate
+from zlayer.control.replicas.deploy_order_core import Order, with_order
 from zlayer.control.rollout.deployment_core import last_good, stop_of
 from zlayer.control.rollout.deployment_snapshot import DeploymentSnapshot
 from zlayer.control.rollout.images_core import gate_of_images
@@ -59,10 +60,10 @@ def _proven_workloads(snapshot: DeploymentSnapshot, name: str) -> frozenset[str]
     return frozenset(fingerprint(service) for service in services if service is not None)
 
 
-def read_startups(snapshot: DeploymentSnapshot) -> dict[str, Startup]:
+def read_startups(snapshot: DeploymentSnapshot, now: float) -> dict[str, Startup]:
     """Return how far each declared service has started."""
     record = snapshot.record.value
-    startups = {}
+    good, startups = last_good(record, snapshot.specs), {}
     for name, service in record.spec.services.items():
         rollout, scale = snapshot.rollouts.get(name), snapshot.scales.get(name)
         startups[name] = startup_of(
@@ -72,12 +73,16 @@ def read_startups(snapshot: DeploymentSnapshot) -> dict[str, Startup]:
             scale.value.wanted if scale is not None else 0,
             record.revision,
             snapshot.stats,
+            good.revision if good is not None else 0,
+            now,
         )
     return startups
 
 
-def gate_of_service(state: ServiceState, dependencies: Dependencies, missing: Sequence[str], now: float) -> Gate:
-    """Return whether the service's dependencies and the deployment's images allow its replicas to start."""
+def gate_of_service(
+    state: ServiceState, dependencies: Dependencies, missing: Sequence[str], now: float, order: Order
+) -> Gate:
+    """Return whether the service's dependencies, the deploy's order and the images allow its replicas to start."""
     if state.spec is None:
         return OPEN
     waiting_since = [
@@ -86,9 +91,8 @@ def gate_of_service(state: ServiceState, dependencies: Dependencies, missing: Se
         if view.allocation.desired == "prepared" and view.allocation.workload == state.workload
         if view.allocation.waits_for
     ]
-    gate = evaluate_gate(
-        state.spec.depends, dependencies, max(state.watched_since, min(waiting_since, default=now)), now
-    )
+    depends = with_order(state.spec, order).depends
+    gate = evaluate_gate(depends, dependencies, max(state.watched_since, min(waiting_since, default=now)), now)
     images = gate_of_images(state.service, missing, state.views, state.workload)
     # If the service may start, the gate of its dependencies has the reason
     return images if gate.is_open and not images.is_open else gate

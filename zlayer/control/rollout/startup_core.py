@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from zlayer.control.replicas.deploy_order_core import writable_places
 from zlayer.control.replicas.readiness_core import is_healthy, is_ready
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Service
@@ -18,6 +19,7 @@ from zlayer.model.records import RolloutRecord
 from zlayer.model.workload import fingerprint
 
 CRASHES = 3  # after so many crashes in a row, an update has failed
+START_S = 30.0  # a released replica whose process does not run by then is stuck, and holds up no roll-back
 
 
 class Startup(msgspec.Struct, frozen=True):
@@ -53,11 +55,14 @@ def has_crashed_since(view: AllocationView, moment: float) -> bool:
     return crash_count(view) >= CRASHES and _started_at(view) > moment
 
 
+def has_data(service: Service, views: Sequence[AllocationView]) -> bool:
+    """Return whether the service writes to a volume or a host folder, or to a volume that its image declares."""
+    return bool(writable_places(service)) or any(view.status is not None and view.status.keeps_data for view in views)
+
+
 def is_data_changing(service: Service, current: Sequence[AllocationView], revision: int) -> bool:
     """Return whether a replica of `revision` may be changing its own data: it runs and is not healthy yet."""
-    has_volume = any(not (volume.tmpfs or volume.read_only) for volume in service.volumes)
-    has_data = has_volume or any(view.status is not None and view.status.keeps_data for view in current)
-    return has_data and any(
+    return has_data(service, current) and any(
         view.allocation.revision == revision
         and view.status is not None
         and view.status.phase == "running"
@@ -73,8 +78,11 @@ def startup_of(
     wanted: int,
     revision: int,
     stats: Sequence[NodeStats],
+    good_revision: int = 0,
+    now: float = 0.0,
 ) -> Startup:
-    """Return how far a service of `revision` has started. `views`: its replicas, or the containers of its runs."""
+    """Return how far a service of `revision` has started. `views`: its replicas, or the containers of its runs.
+    `good_revision`: the one to which a roll-back would return."""
     if has_runs(service):
         runs = [view for view in views if service.rtype == "job" and view.allocation.revision == revision]
         ended = [view.status.exit.at for view in runs if view.status is not None and view.status.exit is not None]
@@ -84,7 +92,10 @@ def startup_of(
     current = [view for view in views if _is_live(view) and view.allocation.workload == workload]
     is_finished = rollout is not None and rollout.revision == revision and rollout.state in ("done", "rolled-back")
     done_at = rollout.progress_at if rollout is not None and is_finished else 0.0
-    changing = is_data_changing(service, current, revision)
+    # A roll-back that another service causes waits until the records show whether this service has to stay
+    known = max(good_revision, rollout.data_revision if rollout is not None else 0)
+    is_undecided = any(view.allocation.revision > known and _may_write(view, now) for view in current)
+    changing = is_data_changing(service, current, revision) or (is_undecided and has_data(service, current))
     ready = [view.status.healthy_since or 0.0 for view in current if view.status is not None and is_ready(view, stats)]
     if ready or wanted == 0:
         return Startup(ready_at=min(ready, default=0.0), done_at=done_at, is_changing_data=changing)
@@ -108,6 +119,15 @@ def others_of(name: str, startups: Mapping[str, Startup]) -> Others:
         done_at=max((startup.done_at for startup in others), default=0.0),
         is_data_changing=any(startup.is_changing_data for startup in others),
     )
+
+
+def _may_write(view: AllocationView, now: float) -> bool:
+    """Return whether the replica's process runs, or its node is about to start it for the first time."""
+    allocation, status = view.allocation, view.status
+    if status is None or allocation.desired != "running":
+        return False
+    is_first_start = 0 < allocation.released_at <= now < allocation.released_at + START_S and not status.last_exit
+    return status.phase == "running" or (is_first_start and status.phase != "stopped")
 
 
 def _is_live(view: AllocationView) -> bool:

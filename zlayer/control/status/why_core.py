@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 
 from zlayer.base.units import format_duration
+from zlayer.control.admission.kept_services import find_kept_note
 from zlayer.control.status.status_core import (
     ObservedDeployment,
     culprit_of,
@@ -271,6 +272,11 @@ def _declaration_facts(record: DeploymentRecord, service: str, evidence: Evidenc
         yield WhyFact(name="declared", state="off", text=text, cause=f"{name} {text}")
         return
     text = f"revision {record.revision}, deployed {format_duration(now - record.updated_at)} ago"
+    if record.rolled_back_from is not None and (kept := find_kept_note(record.rolled_back_because, service)):
+        yield WhyFact(
+            name="declared", state="note", text=f"{text}: revision {record.rolled_back_from} failed, but {kept}"
+        )
+        return
     if record.rolled_back_from is None or is_untouched(evidence.observed, service):
         yield WhyFact(name="declared", state="ok", text=text)
         return

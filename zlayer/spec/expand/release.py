@@ -1,7 +1,20 @@
 """Expands `release: [ARGS]` to a job that the service waits for."""
 
+import json
+
+from zlayer.model.storage.stored_passwords import DATABASE_FOLDERS
 from zlayer.spec.document import Mapping, Node
-from zlayer.spec.expand.nodes import child, items_of, key_index, text_of, value_of, with_dependencies, with_entries
+from zlayer.spec.expand.databases import engine_of
+from zlayer.spec.expand.nodes import (
+    child,
+    items_of,
+    key_index,
+    maps_of,
+    text_of,
+    value_of,
+    with_dependencies,
+    with_entries,
+)
 from zlayer.spec.mistakes import Path, Report
 from zlayer.spec.scalar_shapes import SERVICE_NAME, CommandLine
 from zlayer.spec.shapes import INVALID
@@ -17,7 +30,8 @@ RELEASE_FIELD = Field(
     "A command that runs once before new replicas start, such as a migration. If it fails, the old replicas keep "
     "serving. It becomes the job SERVICE-release, with the service's image, `env`, `files`, `user`, `network` and "
     "`depends`, but without its volumes, and replaces `command.args` there. Restarts and roll-backs do not run it. "
-    "Other services can wait for the job by `depends`.",
+    "Services and crons with the same image wait for the job, too; others can by `depends`. The job waits for the "
+    "services with data that the deploy replaces.",
     default_text="none",
     is_short_form=True,
 )
@@ -33,6 +47,7 @@ def expand_releases(services: Mapping, report: Report) -> tuple[Mapping, dict[st
         expanded.entries[name] = (key, with_dependencies(service, {job: ("completed", index)}))
         expanded.entries |= with_entries(Mapping(index), {job: _make_job(job, service, index)}, index).entries
         owners[job] = name
+        _warn_of_volume(name, service, services, report)
     return expanded, owners
 
 
@@ -52,6 +67,33 @@ def _make_job(job: str, service: Mapping, index: int) -> Mapping:
     values["placement"] = _pick(service, "placement", "node_selector", "nodes")
     values["depends"] = [item for item in items_of(service, "depends") if text_of(item, "service") != job]
     return with_entries(Mapping(index), values, index)
+
+
+def _warn_of_volume(name: str, service: Mapping, services: Mapping, report: Report) -> None:
+    """Warn if the service may have its database in a volume, which the job does not get. The database may also be
+    outside the deployment, so this is no error."""
+    targets = [
+        text_of(volume, "target")
+        for volume in items_of(service, "volumes")
+        if all(text_of(volume, key).lower() in ("", "false") for key in ("read_only", "tmpfs"))
+    ]
+    if not targets or any(_is_database(other) for key, other in maps_of(services).items() if key != name):
+        return
+    args = value_of(RELEASE_FIELD.shape, child(service, "release"))
+    command = json.dumps(args, ensure_ascii=False, default=str)
+    report.warn(
+        key_index(service, "release"),
+        ("services", name, "release"),
+        f"release runs without the volume at {targets[0]}, so it cannot migrate a database there, such as SQLite",
+        f"for that, write instead: init: {{steps: [{{id: migrate, uses: init.run, with: {{command: {command}}}}}]}}",
+    )
+
+
+def _is_database(service: Mapping) -> bool:
+    """Return whether the service is a server that migrations change; Redis is none."""
+    folders = (*DATABASE_FOLDERS, "/data/db")  # the last one is MongoDB's
+    has_folder = any(text_of(volume, "target").startswith(folders) for volume in items_of(service, "volumes"))
+    return has_folder or engine_of(service) not in ("", "redis")
 
 
 def _pick(service: Mapping, table: str, *keys: str) -> dict[str, object]:

@@ -1,0 +1,118 @@
+"""Keeps the image of a service together with the data that it has written. Pure.
+
+Any program may convert its files at its start, so that the earlier version cannot read them. An automatic roll-back
+therefore leaves a service with data alone once it has been ready with another image. Only a user may take that back.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from zlayer.control.admission.upgraded_services import with_service
+from zlayer.control.changes import StoredState
+from zlayer.control.replicas.deploy_order_core import is_same_image, writable_places
+from zlayer.model.deployment import Deployment, Service
+from zlayer.model.plan import Loss
+from zlayer.model.records import DeploymentRecord, RevisionRecord
+from zlayer.store import revision_key
+
+_BECAUSE = "which was ready and may have converted its data"
+
+
+def find_kept(stored: StoredState, record: DeploymentRecord, good: RevisionRecord) -> dict[str, Service]:
+    """Return the definitions that a roll-back to `good` must use instead of its own, by service."""
+    kept = {}
+    for writer in _find_writers(stored, record, good.revision).values():
+        for earlier in _find_readers(writer, good.spec, record.spec):
+            if earlier.name == writer.name:  # the earlier services that this one waited for return
+                kept[earlier.name] = msgspec.structs.replace(writer, depends=earlier.depends)
+            else:  # the clients of the earlier revision know only the former name
+                kept[earlier.name] = msgspec.structs.replace(earlier, image=writer.image)
+    return kept
+
+
+def with_kept(good: RevisionRecord, kept: Mapping[str, Service], current: Deployment) -> RevisionRecord:
+    """Return the revision for a roll-back from `current`."""
+    spec = good.spec
+    for service in kept.values():
+        generated = {*spec.generated, *(service.secrets.keys() & current.generated)}
+        spec = with_service(msgspec.structs.replace(spec, generated=tuple(sorted(generated))), service)
+    return msgspec.structs.replace(good, spec=spec)
+
+
+def describe_kept(kept: Mapping[str, Service]) -> str:
+    """Return which services stay, and why."""
+    return ". ".join(f"{name} keeps {service.image.name}, {_BECAUSE}" for name, service in sorted(kept.items()))
+
+
+def add_kept(why: str, kept: Mapping[str, Service]) -> str:
+    """Return the reason for a roll-back with the services that stay. Its advice remains at the end."""
+    cause, separator, advice = why.partition(". Try: ")
+    return f"{cause.rstrip('.')}. {describe_kept(kept)}{separator}{advice}" if kept else why
+
+
+def find_kept_note(why: str, service: str) -> str:
+    """Return the sentence that `add_kept` has added for a service; empty: the roll-back has not kept the service."""
+    found = re.search(rf"(?<=\. ){re.escape(service)} keeps \S+ {_BECAUSE}", why)
+    return found[0] if found is not None else ""
+
+
+def find_undo_risks(stored: StoredState, record: DeploymentRecord, earlier: Deployment) -> Iterator[Loss]:
+    """Yield the services that an undo to `earlier` gives another image than the one that has written their data. If a
+    roll-back has just kept that image, the undo needs a confirmation."""
+    for writer in _find_writers(stored, record, 0).values():
+        for reader in _find_readers(writer, earlier, record.spec):
+            yield Loss(
+                kind="service",
+                name=reader.name,
+                what=f"{earlier.name}/{reader.name} goes back to {reader.image.name}, which may be unable to read its "
+                f"data: {writer.image.name} has run on it",
+                fix="if it does not start, deploy the newer image again, or restore a backup: "
+                f"zlayer restore {earlier.name}/{reader.name}",
+                confirmed_by="accepts_losses" if _was_kept(stored, record, reader.name) else "",
+            )
+
+
+def _was_kept(stored: StoredState, record: DeploymentRecord, name: str) -> bool:
+    if record.rolled_back_from is None or record.restores is None or name not in record.spec.services:
+        return False
+    restored = _find_service(stored, record, record.restores, name)
+    return restored is not None and not is_same_image(restored.image, record.spec.services[name].image)
+
+
+def _find_writers(stored: StoredState, record: DeploymentRecord, after: int) -> dict[str, Service]:
+    """Return by service the newest definition, in a revision later than `after`, that is known to have written its
+    data: it has been ready, or zlayer has converted the data for it."""
+    key = record.spec.key
+    found = [
+        (rollout.value.data_revision, _find_service(stored, record, rollout.value.data_revision, name[1]))
+        for name, rollout in stored.cache.snapshot(stored.tables.rollouts).items()
+        if name[0] == key and rollout.value.data_revision > after
+    ]
+    for name, restore in stored.cache.snapshot(stored.tables.data_restores).items():
+        version = restore.value.version
+        # A deployment of the same name may have been deleted after its upgrade
+        if name[0] == key and version is not None and restore.value.at >= record.created_at:
+            found += [(version.revision, version.given_spec)] if version.revision > after else []
+    return {service.name: service for _, service in sorted(found, key=lambda pair: pair[0]) if service is not None}
+
+
+def _find_readers(writer: Service, earlier: Deployment, current: Deployment) -> Iterator[Service]:
+    """Yield the services of `earlier` that would run another image on the data of `writer`: the service itself, unless
+    it had other volumes, and the service that it has replaced under another name."""
+    places = writable_places(writer)
+    for service in earlier.services.values():
+        own = writable_places(service)
+        if service.name == writer.name:
+            has_same_data = not (own and places and own.isdisjoint(places))
+        else:
+            is_renamed = writer.name not in earlier.services and service.name not in current.services
+            has_same_data = is_renamed and not own.isdisjoint(places)
+        if has_same_data and service.rtype == "service" and not is_same_image(service.image, writer.image):
+            yield service
+
+
+def _find_service(stored: StoredState, record: DeploymentRecord, revision: int, name: str) -> Service | None:
+    found = stored.find(stored.tables.revisions, *revision_key(record.spec.key, revision)).value
+    return found.spec.services.get(name) if found is not None else None
