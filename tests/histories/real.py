@@ -20,6 +20,7 @@ from rig.cluster import Cluster, Machine, cluster_of
 from rig.data.postgres import BINARIES, START, write_postgres_image
 from rig.waiting import DEADLINE_S
 
+from histories.edits import MAX_FORMAT, Parts, apply_edits
 from histories.rules import KEEP_S, PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_other
 from histories.steps import Step
 
@@ -28,10 +29,11 @@ ASKING = ("restore", "down", "volume release", "volume move", "node lost", "node
 QUIET_S = 200.0
 WRITE_S = 1.0
 # Faults that only the simulation has: all nodes here share one disk and one clock
-SIMULATED_ONLY = ("fill disk", "clock ahead")
+SIMULATED_ONLY = ("fill disk", "nearly fill disk", "clock ahead")
 _ROW = re.compile(rb"row-(-?\d+)-end")
 _TABLE = "create table if not exists orders (n text)"
 _HOME = "/var/lib/postgresql"  # previews get dumps only of servers with a volume there
+_CONVERT = f'[ "$(cat {_HOME}/format || echo 0)" -le ${{VARIANT:=0}} ] || exit 1; echo $VARIANT >{_HOME}/format; '
 
 
 class RealWorld:
@@ -44,7 +46,10 @@ class RealWorld:
         self._changes = itertools.count()
         self._server, self._folder, self._method = cluster.server, folder, method
         self._machines = {machine.name: machine for machine in cluster.machines}
-        self._image = write_postgres_image(folder / "image")
+        self._image = write_postgres_image(folder / "image", MAX_FORMAT)
+        databases = (self._image, *(f"{self._image}-{number + 1}" for number in range(MAX_FORMAT)))
+        self._parts = Parts(databases, self._image, str(folder / "shared"))
+        self._edits: list[str] = []
         self._rows = itertools.count(1)
         self._cut: set[str] = set()
         self._backups: dict[str, set[int]] = {}  # by ID: the rows of the service before the backup
@@ -69,6 +74,8 @@ class RealWorld:
         words = [*line.split(), *(["--yes"] if line.startswith(ASKING) else [])]
         if words[0] == "deploy":
             words = ["deploy", str(self._write_file(words[1])), "--timeout", "60s"]
+        elif words[0] == "edit":
+            return await self._edit(*words[1:])
         elif words[0] == "ship":
             words = ["ship", str(self._write_file("plain", words[1])), "--preview", words[1], "--detach", "--yes"]
         before = await self.read_service() if words[0] == "backup" else None
@@ -79,6 +86,16 @@ class RealWorld:
                 self._backups.setdefault(backup["id"], before or set())
         text = " ".join(done.stderr.split())
         return Answer(done.returncode == 0, text, is_refused=bool(re.search("is being |is not lost|is in use", text)))
+
+    async def _edit(self, kind: str, name: str) -> Answer:
+        file = str(self._write_file(kind, edit=name))
+        done = await asyncio.to_thread(self._server.zlayer, "deploy", file, "--detach", timeout_s=1500, check=False)
+        if done.returncode != 0:
+            return Answer(False, " ".join(done.stderr.split()), is_refused=True)
+        self._edits.append(name)
+        words = ("rollout", "status", "shop", "--timeout", f"{QUIET_S:.0f}s")
+        done = await asyncio.to_thread(self._server.zlayer, *words, timeout_s=1500, check=False)
+        return Answer(done.returncode == 0, " ".join(done.stdout.split()))
 
     async def cause(self, fault: str, argument: str = "") -> None:
         await asyncio.to_thread(self._cause, fault, argument)
@@ -144,6 +161,16 @@ class RealWorld:
                 return set(map(int, _ROW.findall(rows)))
         return None
 
+    async def read_as_app(self) -> set[int] | None:
+        """The server trusts all clients, so this checks user and database of the container, but no password."""
+        text = f"{_TABLE}; select n from orders"  # noqa: S608
+        for service in ("shop/db", "shop/database"):
+            words = ("exec", service, "--", "psql", "-qtAc", text)
+            done = await asyncio.to_thread(self._server.zlayer, *words, check=False)
+            if done.returncode == 0:
+                return set(map(int, _ROW.findall(done.stdout.encode())))
+        return None
+
     async def read_shown(self, without: Sequence[str]) -> set[int]:
         rows = set().union(*(self._backups.get(one["id"], ()) for one in await self._list("backup", "ls", "shop/db")))
         for _ in range(2):  # a folder that is renamed while it is read is found the second time
@@ -186,10 +213,10 @@ class RealWorld:
         ]
         return " ".join(" ".join(done.stdout + done.stderr for done in await asyncio.gather(*asked)).split())
 
-    def _write_file(self, kind: str, branch: str = "") -> Path:
+    def _write_file(self, kind: str, branch: str = "", edit: str = "") -> Path:
         service = {
             "image": {"name": self._image},
-            "command": {"entrypoint": ["sh", "-c", START.replace("/data/", f"{_HOME}/")]},
+            "command": {"entrypoint": ["sh", "-c", _CONVERT + START.replace("/data/", f"{_HOME}/")]},
             "env": {"POSTGRES_PASSWORD": "trusted", "PGDATA": f"{_HOME}/db"},
             "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
             "volumes": [{"name": "data", "target": _HOME}],
@@ -203,8 +230,9 @@ class RealWorld:
         policy = {"data": "production", "prepare": "mask", "allow": ["10.0.0.0/8"], "keep": f"{KEEP_S:.0f}s"}
         changed = {"db": {"placement": None, "env": {"CHANGE": str(next(self._changes))}}}
         file = {"version": "v1", "deployment": "shop", "services": {"db": service | STANDBY[kind], "mask": mask}}
-        path = self._folder / f"{branch or kind}.yaml"
-        path.write_text(json.dumps(file | {"environments": {"preview": policy | {"services": changed}}}))
+        file["environments"] = {"preview": policy | {"services": changed}}
+        path = self._folder / f"{branch or edit or kind}.yaml"
+        path.write_text(json.dumps(apply_edits(file, self._parts, self._edits, edit)))
         return path
 
     def _find_previews(self) -> list[tuple[str, int]]:

@@ -8,6 +8,8 @@
 5. Nothing done to a preview or a seed changes production's rows; rules 1 and 2 show that none is deleted.
 6. A preview has no unmasked row if a job masks them, and starts with data unless `ship` says otherwise. Previews can be
    removed, and then at most one seed is left.
+7. No automatic action, such as a roll-back, leaves a service down that ran before it.
+8. After a command with exit code 0, the app's own login reads all acknowledged rows.
 """
 
 import asyncio
@@ -49,7 +51,8 @@ class World(Protocol):
 
     async def type(self, line: str) -> Answer:
         """Run `zlayer LINE`, and answer its questions with yes. `deploy KIND` deploys the file of that kind, and
-        `ship BRANCH` a changed file as a preview."""
+        `ship BRANCH` a changed file as a preview. `edit KIND NAME` deploys the file with one more edit, confirms
+        nothing, and waits for the result. Later files have what lasts of that edit, unless it was refused."""
 
     async def cause(self, fault: str, argument: str = "") -> None:
         """Let a fault happen, or end it: `return NODE`, `target well`, `empty disks`."""
@@ -71,6 +74,9 @@ class World(Protocol):
 
     async def read_service(self) -> set[int] | None:
         """Return the rows of the service; None: it does not run."""
+
+    async def read_as_app(self) -> set[int] | None:
+        """Return the rows that the login of the present revision reads; None: it is refused, or no server runs."""
 
     async def read_shown(self, without: Sequence[str]) -> set[int]:
         """Return the rows of all volumes, copies and backups that zlayer shows, except on these nodes."""
@@ -108,6 +114,9 @@ class Run:
         self._forbidden: set[int] = set()
         self._replacing = 0  # number of commands that run and may replace the data
         self._kind = "plain"
+        self._steps = 0  # that have begun
+        self._is_editing = False
+        self._has_edits = False
         self._has_previews = False
         self._has_empty_backup = False
         self._copied: set[str] = set()  # previews that `ship` has reported to have data
@@ -126,6 +135,7 @@ class Run:
             await asyncio.gather(*self._commands, return_exceptions=True)
 
     async def _begin(self, step: Step) -> None:
+        self._steps += 1
         node = await self._find_node(step.argument)
         if step.action in ("node lost", "node rm"):
             await self._switch_off(node)  # as the command's question demands
@@ -133,6 +143,10 @@ class Run:
             case "deploy":
                 self._kind = step.argument
                 self._start(f"deploy {step.argument}")
+            case "edit":
+                if not self._is_editing:
+                    self._is_editing = self._has_edits = True
+                    self._commands.add(asyncio.create_task(self._edit(step.argument)))
             case "rollout undo" | "down":
                 self._start(f"{step.action} shop")
             case "ship preview" | "down preview" | "renew seed" | "write to previews" | "expire previews":
@@ -155,6 +169,26 @@ class Run:
                     self._start(f"node rm {node} --force")
             case _:
                 await self._cause(step, node)
+
+    async def _edit(self, name: str) -> None:
+        """Deploy an edit if the service runs. Rules 7 and 8 are checked at once if nothing else happens meanwhile;
+        otherwise rule 4 and the end of the history show a service that stays down."""
+        try:
+            steps, is_calm = self._steps, len(self._commands) == 1 and not (self._off or self._cut)
+            if (before := await self.world.read_service()) is None:
+                return
+            answer = await self._type(f"edit {self._kind} {name}")
+            if not is_calm or steps != self._steps:
+                return
+            rows = await self.world.read_as_app()
+            if answer.is_done and steps == self._steps and (rows is None or not before <= rows):
+                found = "is refused" if rows is None else f"lacks {_some(before - rows)}"
+                raise ViolationError(f"8: the deploy has succeeded, and the app's login {found}")
+            await self.world.settle()
+            if await self.world.read_service() is None and steps == self._steps:
+                raise ViolationError("7: the service ran before the deploy, and its roll-back has left it down")
+        finally:
+            self._is_editing = False
 
     async def _use_previews(self, step: Step) -> None:
         self._has_previews, ship, down = True, f"ship {step.argument}", f"down shop-preview-{step.argument}"
@@ -190,7 +224,7 @@ class Run:
                 await self.world.cause("lose folders", node)
                 await self._bring_back(node)
             case _:
-                argument = node if step.action == "fill disk" else step.argument
+                argument = node if step.action.endswith("fill disk") else step.argument
                 self.log.append(f"{step.action} {argument}")
                 await self.world.cause(step.action, argument)
 
@@ -333,8 +367,17 @@ class Run:
         await self.world.settle()
         await self._check()
         await self._follow_advice()
+        if self._has_edits and (rows := await self.world.read_service()) is not None:
+            await self._check_login(rows)
         if self._has_previews:
             await self._remove_previews()
+
+    async def _check_login(self, rows: set[int]) -> None:
+        for _ in range(5):  # a rollout may still replace the server
+            if (found := await self.world.read_as_app()) is not None and rows <= found:
+                return
+            await self.world.settle()
+        raise ViolationError("8: the service runs, and the app's login does not read its rows")
 
     async def _follow_advice(self) -> None:
         refusals, tried = "", set()

@@ -37,6 +37,7 @@ class SimulatedWorld:
         self.written_twice: list[str] = []
         self.is_masked = method != "files"
         self._method = method
+        self._edits: list[str] = []
         self._rows = itertools.count(1)
         self._clock = VirtualClock()
         self._records = Records()
@@ -60,7 +61,7 @@ class SimulatedWorld:
         self._tasks = [asyncio.create_task(self._cache.run()), asyncio.create_task(self._keep_writing())]
         await self._cache.reached(await self._store.revision())
         self._tasks += [asyncio.create_task(self._follow_orders(self._nodes[name])) for name in WORKERS]
-        self._server = Server(self._records, self._cache, self._nodes, self._method)
+        self._server = Server(self._records, self._cache, self._nodes, self._method, self._edits)
         await self._report_again()
         await self._server.targets.put("nas", TargetRequest(address="/nas"))
 
@@ -96,9 +97,11 @@ class SimulatedWorld:
                 node.folders.clear()
             case "fill disk":
                 node.is_full = True
+            case "nearly fill disk":
+                node.is_nearly_full = True
             case "empty disks":
                 for one in self._nodes.values():
-                    one.is_full = False
+                    one.is_full = one.is_nearly_full = False
             case "target":
                 self._target.state = argument
             case "clock ahead":
@@ -132,11 +135,19 @@ class SimulatedWorld:
         return commands[0] if commands else ""
 
     async def read_service(self) -> set[int] | None:
+        replica = self._find_serving()
+        return None if replica is None else set(replica.folder.rows)
+
+    async def read_as_app(self) -> set[int] | None:
+        replica = self._find_serving()
+        return None if replica is None or replica.folder.login not in ("", replica.login) else set(replica.folder.rows)
+
+    def _find_serving(self) -> Replica | None:
         for node in self._nodes.values():
             for replica in node.running("shop"):
                 stored = self._cache.find(self._tables.allocations, replica.allocation.id).value
                 if node.is_reached and stored is not None and stored.desired == "running":
-                    return None if replica.folder.is_standby else set(replica.folder.rows)
+                    return None if replica.folder.is_standby else replica
         return None
 
     async def read_shown(self, without: Sequence[str]) -> set[int]:
@@ -186,7 +197,7 @@ class SimulatedWorld:
 
     async def _restart(self, ahead_s: float = 0.0) -> None:
         await self._server.kill()
-        self._server = Server(self._records, self._cache, self._nodes, self._method, ahead_s)
+        self._server = Server(self._records, self._cache, self._nodes, self._method, self._edits, ahead_s)
         await self._report_again()
 
     async def _report_again(self) -> None:
@@ -216,8 +227,10 @@ class SimulatedWorld:
 
     async def _follow_orders(self, node: Node) -> None:
         changed = self._wakeups[node.name] = self._cache.changed(self._tables.allocations)
+        is_delayed = False  # a restart has to wait for its time
         while True:
-            await changed.wait(5.0 if any(one.status.phase == "creating" for one in node.replicas.values()) else None)
+            is_creating = any(one.status.phase == "creating" for one in node.replicas.values())
+            await changed.wait(5.0 if is_creating or is_delayed else None)
             await self.sleep(START_S)
             if not node.is_reached:
                 continue
@@ -226,7 +239,9 @@ class SimulatedWorld:
             orders = {record.value.id: record.value for record in records if record.value.node == node.name}
             node.replicas = {name: replica for name, replica in node.replicas.items() if name in orders}
             for allocation in orders.values():
-                self._obey(node, allocation)
+                if allocation.start_at <= self._clock.now() or allocation.desired == "stopped":
+                    self._obey(node, allocation)
+            is_delayed = any(one.start_at > self._clock.now() and one.desired != "stopped" for one in orders.values())
             stored = self._cache.snapshot(self._tables.status)
             statuses = [replica.status for replica in node.replicas.values()]
             await self._upstream.report_status(
@@ -241,6 +256,9 @@ class SimulatedWorld:
             replica = node.replicas[wanted.id] = Replica(wanted, service, fresh)
         if wanted.desired == "stopped":
             replica.folder, replica.status = None, msgspec.structs.replace(replica.status, phase="stopped")
+        elif wanted.service.startswith("web"):
+            if wanted.desired == "running" and replica.status.phase in ("pulling", "creating"):
+                replica.status = _run_script(replica, fresh, now)
         elif wanted.run and wanted.desired == "running" and replica.status.phase == "pulling":
             servers = list(node.running(wanted.deployment))  # the job `mask`
             for server in servers:
@@ -252,7 +270,11 @@ class SimulatedWorld:
             if folder is None or (replica.service.follows and not self._copy_primary(replica, folder)):
                 replica.status = msgspec.structs.replace(fresh, phase="creating", message="" if folder else MISSING)
                 return
-            node.initialize(folder)
+            if folder.format > replica.format:
+                ended = ExitRecord(code=1, at=now, reason="the files are of a later version")
+                replica.status = msgspec.structs.replace(fresh, phase="stopped", started_at=now, exit=ended)
+                return
+            node.initialize(folder, replica)
             running = {"health": "healthy", "healthy_since": now, "started_at": now, "address4": "10.200.1.7"}
             replica.folder, replica.status = folder, msgspec.structs.replace(fresh, phase="running", **running)
 
@@ -294,6 +316,17 @@ class SimulatedWorld:
                 self.acknowledged.add(row)
                 for standby in self._find_standbys(replica.folder) if node.is_reached else ():
                     standby.rows |= replica.folder.rows
+
+
+def _run_script(replica: Replica, fresh: AllocationStatus, now: float) -> AllocationStatus:
+    """Return the status of the app or its `release`. See `histories.edits` for their scripts."""
+    script = replica.service.command.args[-1]
+    if not script.endswith("exit 1"):
+        running = {"health": "healthy", "healthy_since": now, "started_at": now, "address4": "10.200.1.8"}
+        return msgspec.structs.replace(fresh, phase="running", **running)
+    if script.startswith("sleep") and now < replica.allocation.created_at + 12.0:
+        return msgspec.structs.replace(fresh, phase="creating")
+    return msgspec.structs.replace(fresh, phase="stopped", started_at=now, exit=ExitRecord(code=1, at=now))
 
 
 class _Crashes(logging.Handler):

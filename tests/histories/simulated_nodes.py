@@ -37,11 +37,14 @@ class Folder:
     build: str = ""  # it was copied for this standby
     is_standby: bool = False
     has_slot: bool = False
+    format: int = 0  # of the last image that ran on the files
+    login: str = ""  # user and password at their creation; empty: every login is accepted
     inode: int = dataclasses.field(default_factory=lambda: next(_numbers))
 
     def fill_from(self, other: "Folder") -> None:
         self.rows, self.system_id, self.build = set(other.rows), other.system_id, other.build
         self.is_standby, self.has_slot = other.is_standby, other.has_slot
+        self.format, self.login = other.format, other.login
 
 
 @dataclasses.dataclass
@@ -55,7 +58,16 @@ class Replica:
 
     @property
     def volume(self) -> VolumeKey:
-        return (self.allocation.deployment.lower(), "data")
+        return (self.allocation.deployment.lower(), self.service.volumes[0].name)
+
+    @property
+    def format(self) -> int:
+        return int(self.service.image.name.partition("-format")[2] or 0)
+
+    @property
+    def login(self) -> str:
+        env = self.service.env
+        return f"{env.get('POSTGRES_USER')}:{env['POSTGRES_PASSWORD']}" if "POSTGRES_PASSWORD" in env else ""
 
 
 class Target:
@@ -83,6 +95,7 @@ class Node:
         self.is_on = True
         self.is_cut = False
         self.is_full = False
+        self.is_nearly_full = False  # there is space for rows, but for no copy
         self.outages = 0
         self._target = target
         self._find_standbys = find_standbys
@@ -103,8 +116,10 @@ class Node:
         self.noted.add(volume)
         return self.folders.setdefault((volume, ""), Folder())
 
-    def initialize(self, folder: Folder) -> None:
-        folder.system_id = folder.system_id or next(_numbers)
+    def initialize(self, folder: Folder, replica: Replica) -> None:
+        if not folder.system_id:
+            folder.system_id, folder.login = next(_numbers), replica.login
+        folder.format = replica.format
 
     async def work(self, work: Any, chunks: AsyncIterator[bytes] | None) -> AsyncGenerator[bytes, None]:
         """Answer a message. The connection can break before and after the work is done."""
@@ -295,5 +310,5 @@ class Node:
                 self.noted.add(new[0])
 
     def _check_space(self) -> None:
-        if self.is_full:
+        if self.is_full or self.is_nearly_full:
             raise ConflictError("the disk is too full for the volume", fix="free space there, or choose another node")

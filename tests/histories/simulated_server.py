@@ -3,14 +3,19 @@
 import asyncio
 import contextlib
 import functools
+import json
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Mapping
 from types import SimpleNamespace
 from typing import Any
 
+import yaml
+
+from histories.edits import MAX_FORMAT, Parts, apply_edits
 from histories.memory_store import MemoryStore, Records
 from histories.rules import KEEP_S, WORKERS, Answer
 from histories.simulated_nodes import Node
 from histories.virtual_time import VirtualClock
+from zlayer.api.routes.losses import find_losses, require_confirmation
 from zlayer.base.aio import supervise
 from zlayer.config import Config, SpecLimits
 from zlayer.control import Admission, Decisions, Deployments, Secrets
@@ -26,7 +31,7 @@ from zlayer.data import (
     NodeImages,
     build_data,
 )
-from zlayer.errors import ConflictError, InvalidError, NotFoundError, UnreachableError, ZlayerError
+from zlayer.errors import ConflictError, DeployFailedError, InvalidError, NotFoundError, UnreachableError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
@@ -40,10 +45,14 @@ SERVER = NodeId("node-1")
 DATA = ("shop", "data")
 KEY = new_key(0.0)
 STANDBY = {"plain": "", "streaming": "standby: {}", "copied": "standby: {every: 1m}"}
+PARTS = Parts(("postgres:17", *(f"postgres:17-format{n + 1}" for n in range(MAX_FORMAT))), "app:1", "/srv/shared")
+DEPLOY_S = 600.0  # how long the deploy of an edit is followed
 
 
 @functools.cache
-def shop(kind: str, method: str, branch: str = "", change: int = 0) -> Deployment:
+def shop(
+    kind: str, method: str, branch: str = "", change: int = 0, edits: tuple[str, ...] = (), edit: str = ""
+) -> Deployment:
     """Return production, or a preview. With the method `files`, previews take the volume for one with plain files."""
     is_dumped = method != "files"
     text = f"""\
@@ -67,6 +76,8 @@ environments:
     keep: {KEEP_S:.0f}s
     services: {{db: {{placement: null}}}}
 """
+    if edits or edit:
+        text = json.dumps(apply_edits(yaml.safe_load(text), PARTS, edits, edit))
     environment = "preview" if branch else ""
     return parse(text, source="shop.yaml", limits=SpecLimits(), environment=environment, branch=branch).require()
 
@@ -93,12 +104,18 @@ class _StateBackups:
 
 
 class Server:
-    """One run of `zlayer serve`, until `kill`. `method`: of the service's backups."""
+    """One run of `zlayer serve`, until `kill`. `method`: of the service's backups. `edits`: those in the file."""
 
     def __init__(
-        self, records: Records, cache: WatchCache, nodes: Mapping[str, Node], method: str, ahead_s: float = 0.0
+        self,
+        records: Records,
+        cache: WatchCache,
+        nodes: Mapping[str, Node],
+        method: str,
+        edits: list[str],
+        ahead_s: float = 0.0,
     ) -> None:
-        self._nodes, self._method, self._cache = nodes, method, cache
+        self._nodes, self._method, self._cache, self._edits = nodes, method, cache, edits
         self._store = store = MemoryStore(records)
         self._clock = clock = VirtualClock(ahead_s)
         tables = Tables(store)
@@ -120,6 +137,9 @@ class Server:
         self.volumes, self.moves, self.standbys = data.volumes, data.moves, data.standbys
         self.targets, self.backups, self.restores = data.backups.targets, data.backups, data.restores
         self._seeds = data.seeds
+        self._deps = SimpleNamespace(
+            admission=admission, deployments=self.deployments, secrets=parts.secrets, data=data
+        )
         loops = data.loops(store)
         self._cluster = ClusterNodes(*state, lambda *_: "")
         decisions = Decisions(store, tables, clock, CONFIG.rollout, CONFIG.store)
@@ -185,7 +205,8 @@ class Server:
 
     def _call(self, words: list[str]) -> Coroutine[Any, Any, object]:
         calls = {
-            ("deploy",): lambda: self.admission.admit(shop(words[1], self._method)),
+            ("deploy",): lambda: self._admit(shop(words[1], self._method, edits=(*self._edits,))),
+            ("edit",): lambda: self._edit(*words[1:]),
             ("rollout", "undo"): lambda: self.admission.undo("shop"),
             ("down",): lambda: self.admission.delete(words[1]),
             ("ship",): lambda: self._ship(words[1]),
@@ -200,6 +221,22 @@ class Server:
             ("node", "rm"): lambda: self._cluster.remove(words[2], is_forced=True),
         }
         return next(call for start, call in calls.items() if tuple(words[: len(start)]) == start)()
+
+    async def _admit(self, spec: Deployment) -> int:
+        return (await self.admission.admit(spec, generate=self._deps.secrets.generate)).record.revision
+
+    async def _edit(self, kind: str, name: str) -> None:
+        spec = shop(kind, self._method, edits=(*self._edits,), edit=name)
+        losses = await find_losses(self._deps, spec)
+        require_confirmation(losses, accepts_losses=False, upgrades_data=False, is_undo=False)
+        revision, deadline = await self._admit(spec), self._clock.now() + DEPLOY_S
+        self._edits.append(name)
+        while not (state := self.deployments.get("shop")).is_settled and self._clock.now() < deadline:
+            await self._clock.sleep(2.0)
+        if (state.revision, state.status) != (revision, "ready"):
+            raise DeployFailedError(
+                f"revision {revision} is not deployed", why=state.rolled_back_because or state.message
+            )
 
     async def _ship(self, branch: str) -> str:
         deployed = self._cache.find(Tables(self._store).deployments, f"shop-preview-{branch}").value

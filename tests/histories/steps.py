@@ -4,6 +4,8 @@ import random
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from histories.edits import EDITS, MAX_FORMAT
+
 KINDS = ("plain", "streaming", "copied")  # no standby, `standby: {}`, `standby: {every: 1m}`
 
 
@@ -11,8 +13,8 @@ class Step(NamedTuple):
     """An operation or a fault. The next step follows after `wait_s`, also if a command still runs."""
 
     action: str
-    # A kind of deployment, a branch, a state of the target, or a node: `home` has the volume, `standby` its copy,
-    # `other` neither
+    # A kind of deployment, a branch, an edit, a state of the target, or a node: `home` has the volume, `standby` its
+    # copy, `other` neither
     argument: str = ""
     wait_s: float = 45.0
 
@@ -53,7 +55,7 @@ _WAITS_S = (0.0, 0.3, 1.0, 2.5, 6.0, 17.0, 45.0, 45.0, 150.0)
 
 def make_history(seed: int) -> tuple[Step, ...]:
     """Return the history of a seed: a deploy, a backup, and three to eight random steps. Every third history also
-    has a preview, and one to five further steps with previews."""
+    has a preview, and one to five further steps with previews. Another third has edits of the file."""
     chance = random.Random(seed)
     steps = [Step("deploy", chance.choice(("streaming", *KINDS))), Step("backup", "", 17.0)]
     for action, _, arguments in chance.choices(_ACTIONS, [one[1] for one in _ACTIONS], k=chance.randint(3, 8)):
@@ -65,6 +67,12 @@ def make_history(seed: int) -> tuple[Step, ...]:
         for action, _, arguments in chance.choices(_PREVIEW_ACTIONS, weights, k=chance.randint(1, 5)):
             step = Step(action, chance.choice(arguments), chance.choice(_WAITS_S))
             steps.insert(chance.randint(first + 1, len(steps)), step)
+    if seed % 3 == 2:
+        names = chance.choices([*EDITS], [edit.weight for edit in EDITS.values()], k=chance.randint(1, MAX_FORMAT))
+        more = [Step("edit", name, chance.choice((*_WAITS_S, 150.0, 150.0))) for name in names]
+        more += [Step("nearly fill disk", "home", 1.0)] if chance.random() < 0.25 else []
+        for at, step in enumerate(more):  # the first one is early, where the service probably runs
+            steps.insert(chance.randint(2, len(steps) if at else 3), step)
     return tuple(steps)
 
 

@@ -14,6 +14,7 @@ STREAMING, COPIED = Step("deploy", "streaming"), Step("deploy", "copied")
 BACKUP, RESTORE, UNDO = Step("backup", "", 17.0), Step("restore"), Step("restore --undo")
 PLAIN, SHIP = Step("deploy", "plain"), Step("ship preview", "a")
 POWER_OFF = Step("power off", "home", 17.0)
+FAILING_RELEASE, RENAME = Step("edit", "convert-beside-failing-release", 150.0), Step("edit", "rename")
 KEPT = {
     "down after a power cut": (STREAMING, POWER_OFF, Step("down")),
     "no standby after a power cut": (STREAMING, POWER_OFF, Step("deploy", "plain")),
@@ -49,6 +50,10 @@ KEPT = {
         Step("return without folder", "home", 45.0),
     ),
     "a preview without its seed's files": (PLAIN, BACKUP, SHIP, Step("return without folder", "home")),
+    "converted data beside a failing release": (PLAIN, FAILING_RELEASE),
+    "converted data beside a failing service": (PLAIN, Step("edit", "convert-beside-failing-service", 150.0)),
+    "two roll-backs in a row": (PLAIN, FAILING_RELEASE, FAILING_RELEASE),
+    "a renamed database": (PLAIN, RENAME),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
 }
 
@@ -79,6 +84,16 @@ def test_a_preview_that_harms_production_or_shows_its_rows_is_found(monkeypatch,
     assert simulate(steps)[0] == ""
     monkeypatch.setattr(owner, method, broken(getattr(owner, method)))
     assert simulate(steps)[0].startswith(rule)
+
+
+def test_a_roll_back_onto_converted_data_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zlayer.control.admission.kept_services.find_kept", lambda *_: {})
+    assert simulate((PLAIN, FAILING_RELEASE))[0].startswith("7:")
+
+
+def test_an_empty_database_after_a_rename_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zlayer.control.admission.admission.find_spec_losses", lambda *_: ())
+    assert simulate((PLAIN, RENAME))[0].startswith("8:")
 
 
 def test_a_preview_that_writes_to_the_files_of_production_is_found(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,8 +26,9 @@ START = (
 )
 
 
-def write_postgres_image(folder: Path) -> str:
-    """Write the image's OCI layout to a folder; return the image's name."""
+def write_postgres_image(folder: Path, variants: int = 0) -> str:
+    """Write the image's OCI layout to a folder; return the image's name. `variants`: further images NAME-1 and so on,
+    which have that number in the variable VARIANT."""
     assert BINARIES.exists(), "PostgreSQL is not installed: apt-get install -y --no-install-recommends postgresql"
     programs = [BINARIES / name for name in ("postgres", "initdb", "psql", "pg_isready", *DUMP_PROGRAMS)]
     files = [*programs, *(MODULES / name for name in NEEDED_MODULES)]
@@ -47,5 +48,7 @@ def write_postgres_image(folder: Path) -> str:
     }
     tar = build.write_tar(build.with_parents(entries))
     plain = build.Layer(tar, build.digest_of(tar), build.LAYER.removesuffix("+gzip"))  # compression takes seconds
-    build.write_layout(folder, [build.Image("v15", (build.base_layer(), plain), process)])
+    processes = {f"v15-{n}": process | {"Env": [*process["Env"], f"VARIANT={n}"]} for n in range(1, variants + 1)}
+    layers = (build.base_layer(), plain)
+    build.write_layout(folder, [build.Image(tag, layers, one) for tag, one in ({"v15": process} | processes).items()])
     return f"oci:{folder}:v15"
