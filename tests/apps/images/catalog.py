@@ -196,6 +196,7 @@ IMAGES = {
         folder="/app",
     ),
     "mysql:8.4": _mysql(programs.MYSQL, "mysqld"),
+    "mysql:9": _mysql(programs.MYSQL_9, "mysqld"),
     "mongo:8": Image(
         _with_setup("mongo", programs.MONGODB, programs.NODE, programs.MONGOSH, COMMON, files="mongo", script=_MONGO),
         ENTRYPOINT,

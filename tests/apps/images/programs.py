@@ -15,6 +15,7 @@ MARIADB = Layer(
     script="rm -rf /var/lib/mysql/* /etc/mysql/debian.cnf",
 )
 MYSQL = Layer("mysql", conda=("mysql-server=8", "mysql-client=8"))
+MYSQL_9 = Layer("mysql-9", conda=("mysql-server=9", "mysql-client=9"))
 MONGODB = Layer("mongodb", conda=("mongodb=8", "mongo-tools"))
 REDIS = Layer(
     "redis",

@@ -1,0 +1,65 @@
+"""The order of a deploy with `release`, and the warning for a `release` beside a volume."""
+
+from graphlib import TopologicalSorter
+
+import pytest
+
+from zlayer.config import SpecLimits
+from zlayer.control.replicas.deploy_order_core import find_changed_with_data, plan_order, with_order
+from zlayer.spec import parse
+
+APP = "image: {name: app}"
+WEB = f"web: {{{APP}, release: [migrate]}}"
+VOLUME = "volumes: [{name: data, target: /data}]"
+
+
+def read(services: str):
+    return parse(f"{{version: v1, deployment: shop, services: {{{services}}}}}", source="", limits=SpecLimits())
+
+
+def order_of(text: str, *changed: str) -> dict[str, list[str]]:
+    services = read(text).require().services
+    order = plan_order(services, changed)
+    graph = {name: [one.service for one in with_order(service, order).depends] for name, service in services.items()}
+    TopologicalSorter(graph).prepare()  # raises for a cycle
+    return {name: [dependency.service for dependency in waits] for name, waits in order.items()}
+
+
+def test_services_and_crons_with_the_image_of_a_release_wait_for_it() -> None:
+    others = (
+        f"worker: {{{APP}}}, mail: {{{APP}, rtype: cron, schedule: '0 3 * * *'}}, proxy: {{image: {{name: nginx}}}}"
+    )
+    assert order_of(f"{WEB}, {others}") == {"worker": ["web-release"], "mail": ["web-release"]}
+
+
+def test_a_release_waits_for_changed_data_that_does_not_use_its_image() -> None:
+    text = f"{WEB}, db: {{mysql: 9}}, files: {{{APP}, {VOLUME}}}"
+    assert order_of(text, "db", "files") == {"web-release": ["db"], "files": ["web-release"]}
+
+
+def test_without_a_release_nothing_waits() -> None:
+    assert order_of(f"web: {{{APP}}}, worker: {{{APP}}}, db: {{mysql: 9}}", "db") == {}
+
+
+def test_the_order_yields_to_the_files_own_dependencies() -> None:
+    assert order_of(f"web: {{{APP}, release: [migrate], depends: [{{service: api}}]}}, api: {{{APP}}}") == {}
+    assert order_of(f"{WEB}, db: {{mysql: 9, depends: [{{service: web}}]}}", "db") == {}
+    second = "b: {image: {name: other}, release: [migrate], depends: [{service: a2}]}, b2: {image: {name: other}}"
+    first = f"a: {{{APP}, release: [migrate], depends: [{{service: b2}}]}}, a2: {{{APP}}}"
+    assert order_of(f"{first}, {second}") == {"a2": ["a-release"]}
+
+
+def test_only_replaced_services_with_data_come_first() -> None:
+    before = read(f"{WEB}, db: {{mysql: 8.4}}, cache: {{redis: 7}}").require().services
+    after = read(f"{WEB}, db: {{mysql: 9}}, cache: {{redis: 7}}, new: {{postgres: 17}}").require().services
+    assert find_changed_with_data(after, before, ()) == ["db"]
+
+
+@pytest.mark.parametrize(("other", "count"), [("", 1), ("cache: {redis: 7}", 1), ("db: {postgres: 17}", 0)])
+def test_a_release_that_cannot_reach_the_volume_gets_a_warning(other: str, count: int) -> None:
+    warnings = read(f"web: {{{APP}, release: [python, migrate], {VOLUME}}}, {other}").warnings
+    fixes = [warning.fix for warning in warnings if "without the volume" in warning.text]
+    assert len(fixes) == count
+    for fix in fixes:
+        (step,) = read(f"web: {{{APP}, {fix.partition('instead: ')[2]}}}").require().services["web"].init.steps
+        assert step.action.argv == ("python", "migrate")
