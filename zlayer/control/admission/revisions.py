@@ -71,6 +71,7 @@ class AdmissionResult(msgspec.Struct, frozen=True, kw_only=True):
 
     record: DeploymentRecord
     is_changed: bool
+    removed: tuple[str, ...] = ()  # services that the spec no longer has
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
@@ -168,7 +169,9 @@ def accept_proposal(
     record = proposal.planned.record or proposal.existing.record
     if record is None:
         raise AssertionError("a deployment without a record gets one")
-    answer = AdmissionResult(record=record, is_changed=proposal.planned.record is not None)
+    before = proposal.existing.record.spec.services if proposal.existing.record is not None else {}
+    removed = tuple(sorted(before.keys() - record.spec.services.keys()))
+    answer = AdmissionResult(record=record, is_changed=proposal.planned.record is not None, removed=removed)
     if proposal.is_empty:
         return Change(answer=answer)
     text = f"revision {record.revision} accepted"
