@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 
 from zlayer import DEFAULT_SOCKET
 from zlayer.client.address import transport_for_ci, transport_to_context, transport_to_url
-from zlayer.client.api_client import ApiClient, deployment_path
+from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.contexts import read_contexts
 from zlayer.client.target import parse_target
 from zlayer.client.transport import Transport, UnixTransport
@@ -96,7 +96,7 @@ class Client:
         """
         from msgspec.structs import replace
 
-        from zlayer.client.deploy import deploy_request, submit, wait_until_ready
+        from zlayer.client.deploy import deploy_request, find_missing_confirmation, submit, wait_until_ready
 
         if isinstance(file, bytes):
             content, source, folder = file, "spec.yaml", Path.cwd()
@@ -106,7 +106,12 @@ class Client:
         request = deploy_request(
             content, source=source, folder=str(folder), is_remote=self._api.is_remote, environment=environment
         )
-        accepted = submit(self._api, replace(request, upgrades_data=upgrades_data, accepts_losses=accepts_losses))
+        try:
+            accepted = submit(self._api, replace(request, upgrades_data=upgrades_data))
+        except ApiError as refusal:
+            if not (accepts_losses and (field := find_missing_confirmation(refusal))):
+                raise
+            accepted = submit(self._api, replace(request, upgrades_data=True, accepts_losses=field == "accepts_losses"))
         return wait_until_ready(self._api, accepted.name, accepted.revision, timeout_s=timeout_s)
 
     def status(self, deployment: str) -> "DeploymentProgress":

@@ -8,7 +8,14 @@ from zlayer.base.files import decode_text
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.error_pages import read_error_pages
 from zlayer.client.watch import watch_deployment
-from zlayer.errors import DeployFailedError, TimedOutError, UnreachableError, ZlayerError
+from zlayer.errors import (
+    DeployFailedError,
+    LossNotConfirmedError,
+    TimedOutError,
+    UnreachableError,
+    UpgradeNotConfirmedError,
+    ZlayerError,
+)
 from zlayer.model.api import (
     DeploymentDetails,
     DeploymentProgress,
@@ -53,6 +60,13 @@ def submit(client: ApiClient, request: DeployRequest, *, if_revision: int | None
             "POST", "/api/v1/deployments", request, DeploymentDetails, if_match=if_revision, timeout_s=None
         )
     return client.send("POST", "/api/v1/deployments", request, DeploymentDetails, if_match=if_revision)
+
+
+def find_missing_confirmation(refusal: ApiError) -> str:
+    """Return the field of the request for which the server has refused it; empty: it has another reason. Clients set
+    such a field only on demand, because servers of earlier releases refuse those that they do not know."""
+    fields = {UpgradeNotConfirmedError.code: "upgrades_data", LossNotConfirmedError.code: "accepts_losses"}
+    return fields.get(refusal.problem_type.rpartition(":")[2], "")
 
 
 def wait_until_ready(

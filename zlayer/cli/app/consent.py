@@ -16,12 +16,9 @@ from zlayer.cli.app.progress import continues_after_interrupt
 from zlayer.cli.confirm import confirm
 from zlayer.cli.output import printable
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
-from zlayer.client.deploy import submit
-from zlayer.errors import LossNotConfirmedError, UpgradeNotConfirmedError
+from zlayer.client.deploy import find_missing_confirmation, submit
 from zlayer.model.api import DeploymentDetails, DeployRequest
 from zlayer.model.plan import UndoRequest
-
-_FIELDS = {UpgradeNotConfirmedError.code: "upgrades_data", LossNotConfirmedError.code: "accepts_losses"}
 
 YES = click.option(
     "-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Confirm removals, upgrades and losses of data."
@@ -35,7 +32,7 @@ class Consent:
         self._client = client
         self._yes = yes
         self._can_ask = not yes and sys.stdin.isatty()
-        self._fields: set[str] = set()  # of the request; servers of earlier releases refuse those that they do not know
+        self._fields: set[str] = set()  # those of the request that the user has confirmed
         self.revision: int | None = None  # with which the user has compared the file
 
     def review(self, request: DeployRequest, *, is_plan_needed: bool = False) -> None:
@@ -87,8 +84,8 @@ class Consent:
                 with continues_after_interrupt("the change", "zlayer events"):
                     accepted = send()
             except ApiError as refusal:
-                field = _FIELDS.get(refusal.problem_type.rpartition(":")[2])
-                if field is None or field in self._fields:
+                field = find_missing_confirmation(refusal)
+                if not field or field in self._fields:
                     raise
                 _ask(refusal, yes=self._yes or field == implied)
                 self._fields.add(field)
