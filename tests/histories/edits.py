@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 MAX_FORMAT = 4  # a history has at most so many edits
+SECRET = "other"  # the worlds store it before an edit
 File = dict[str, Any]
 
 
@@ -57,13 +58,12 @@ def _rename(file: File, parts: Parts) -> None:
 
 
 def _use_short_form(file: File, parts: Parts) -> None:
-    service = file["services"]["db"]
-    service["postgres"] = 17
-    service["env"].pop("POSTGRES_PASSWORD", None)
+    """The password stays, since a generated one is refused. The short form brings another user."""
+    file["services"]["db"]["postgres"] = 17
 
 
 def _change_password(file: File, parts: Parts) -> None:
-    file["services"]["db"]["env"]["POSTGRES_PASSWORD"] = "$R:other"
+    file["services"]["db"]["env"]["POSTGRES_PASSWORD"] = f"$S:{SECRET}"
 
 
 def _add_mount(service: dict[str, Any], **mount: str) -> None:
@@ -78,7 +78,10 @@ def _add_volume(file: File, parts: Parts) -> None:
 def _share_host_folder(file: File, parts: Parts) -> None:
     _add_web(file, parts, "sleep 9999", volumes=[])
     for name in ("db", "web"):
-        _add_mount(file["services"][name], host=parts.host_folder, target="/shared")
+        service = file["services"][name]
+        in_preview = file["environments"]["preview"]["services"].setdefault(name, {})
+        in_preview["volumes"] = [mount for mount in service["volumes"] if "host" not in mount]
+        _add_mount(service, host=parts.host_folder, target="/shared")
 
 
 EDITS = {

@@ -20,7 +20,7 @@ from rig.cluster import Cluster, Machine, cluster_of
 from rig.data.postgres import BINARIES, START, write_postgres_image
 from rig.waiting import DEADLINE_S
 
-from histories.edits import MAX_FORMAT, Parts, apply_edits
+from histories.edits import MAX_FORMAT, SECRET, Parts, apply_edits
 from histories.rules import KEEP_S, PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_other
 from histories.steps import Step
 
@@ -88,7 +88,8 @@ class RealWorld:
         return Answer(done.returncode == 0, text, is_refused=bool(re.search("is being |is not lost|is in use", text)))
 
     async def _edit(self, kind: str, name: str) -> Answer:
-        file = str(self._write_file(kind, edit=name))
+        file, secret = str(self._write_file(kind, edit=name)), ("secret", "set", SECRET, "--grant", "shop")
+        await asyncio.to_thread(self._server.zlayer, *secret, piped="other", check=False)
         done = await asyncio.to_thread(self._server.zlayer, "deploy", file, "--detach", timeout_s=1500, check=False)
         if done.returncode != 0:
             return Answer(False, " ".join(done.stderr.split()), is_refused=True)

@@ -321,12 +321,14 @@ class SimulatedWorld:
 def _run_script(replica: Replica, fresh: AllocationStatus, now: float) -> AllocationStatus:
     """Return the status of the app or its `release`. See `histories.edits` for their scripts."""
     script = replica.service.command.args[-1]
-    if not script.endswith("exit 1"):
+    if "exit" not in script:
         running = {"health": "healthy", "healthy_since": now, "started_at": now, "address4": "10.200.1.8"}
         return msgspec.structs.replace(fresh, phase="running", **running)
     if script.startswith("sleep") and now < replica.allocation.created_at + 12.0:
         return msgspec.structs.replace(fresh, phase="creating")
-    return msgspec.structs.replace(fresh, phase="stopped", started_at=now, exit=ExitRecord(code=1, at=now))
+    return msgspec.structs.replace(
+        fresh, phase="stopped", started_at=now, exit=ExitRecord(code=int(script[-1]), at=now)
+    )
 
 
 class _Crashes(logging.Handler):

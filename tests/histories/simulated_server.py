@@ -10,7 +10,7 @@ from typing import Any
 
 import yaml
 
-from histories.edits import MAX_FORMAT, Parts, apply_edits
+from histories.edits import MAX_FORMAT, SECRET, Parts, apply_edits
 from histories.memory_store import MemoryStore, Records
 from histories.rules import KEEP_S, WORKERS, Answer
 from histories.simulated_nodes import Node
@@ -35,6 +35,7 @@ from zlayer.errors import ConflictError, DeployFailedError, InvalidError, NotFou
 from zlayer.link import Nodes
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
+from zlayer.model.security.secrets import SecretRequest
 from zlayer.node.runtime import LogLine
 from zlayer.security.keys.seal import new_key, seal, unseal
 from zlayer.spec import parse
@@ -227,6 +228,7 @@ class Server:
 
     async def _edit(self, kind: str, name: str) -> None:
         spec = shop(kind, self._method, edits=(*self._edits,), edit=name)
+        await self._deps.secrets.put(SECRET, SecretRequest(text="other", grant=("shop",)))
         losses = await find_losses(self._deps, spec)
         require_confirmation(losses, accepts_losses=False, upgrades_data=False, is_undo=False)
         revision, deadline = await self._admit(spec), self._clock.now() + DEPLOY_S

@@ -63,8 +63,17 @@ def test_a_job_counts_as_starting_while_the_revisions_run_is_running() -> None:
 def test_a_new_replica_that_runs_on_its_own_data_may_be_changing_it() -> None:
     database = msgspec.structs.replace(WEB, volumes=(Volume(name="data", target="/data"),))
     assert startup(replica(database), service=database).is_changing_data
-    assert not startup(replica(database, healthy_since=7.0), service=database).is_changing_data
-    assert not startup(replica(database, revision=1), service=database).is_changing_data
+    assert not startup_of(database, [replica(database, revision=1)], DONE, 1, 2, STATS, 1).is_changing_data
+
+
+def test_a_roll_back_waits_until_the_records_show_whether_a_replica_has_worked_on_its_data() -> None:
+    database = msgspec.structs.replace(WEB, volumes=(Volume(name="data", target="/data"),))
+    healthy, recorded = replica(database, healthy_since=7.0), msgspec.structs.replace(DONE, data_revision=2)
+    assert startup(healthy, service=database).is_changing_data
+    assert not startup_of(database, [healthy], recorded, 1, 2, STATS).is_changing_data
+    released = [replica(database, "creating", released_at=100.0)]
+    assert startup_of(database, released, DONE, 1, 2, STATS, now=101.0).is_changing_data
+    assert not startup_of(database, released, DONE, 1, 2, STATS, now=200.0).is_changing_data
 
 
 def test_two_services_that_both_crash_do_not_wait_for_each_other() -> None:
