@@ -176,6 +176,7 @@ class Run:
         try:
             steps, is_calm = self._steps, len(self._commands) == 1 and not (self._off or self._cut)
             if (before := await self.world.read_service()) is None:
+                self.log.append(f"the service does not run, so the edit {name} is left out")
                 return
             answer = await self._type(f"edit {self._kind} {name}")
             if not is_calm or steps != self._steps:
