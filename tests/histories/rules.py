@@ -389,6 +389,9 @@ class Run:
             self.log.append(f"advice: {advice}")
             lines = ["restore shop/db" if line == "restore" else line for line in _COMMAND.findall(advice)]
             lines[:0] = ["deploy streaming"] if "deploy the service with `standby: {}`" in advice else []
+            # An undo is the user's own action. Its warning says to deploy the newer image again.
+            if "later version" in advice and "rollout undo shop: done" in self.log:
+                lines.insert(0, f"deploy {self._kind}")
             if "choose a former copy" in advice and (former := await self.world.find_former()):
                 lines.append(former)
             line = next((line for line in lines if line not in tried), None)

@@ -68,3 +68,12 @@ async def test_a_roll_back_keeps_a_ready_database_and_an_undo_names_the_risk(tmp
         await api.deployed(file_of(version="v3"))
         done = await api.zlayer("rollout", "undo", "shop")
         assert (done.code, "warning: shop/db goes back to registry.test/db:v2" in done.err) == (0, True)
+        await api.deploy(file_of(version="stuck"))
+
+        def has_started() -> bool:
+            replicas = api.deployments.service("shop", "db").instances
+            return any(replica.phase == "running" and replica.message == api.agent.message for replica in replicas)
+
+        await api.until(has_started)
+        (risk,) = (await api.get("/api/v1/deployments/shop/undo")).json["losses"]
+        assert "db:stuck has run on it" in risk["what"]

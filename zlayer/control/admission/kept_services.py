@@ -15,6 +15,7 @@ from zlayer.control.replicas.deploy_order_core import is_same_image, writable_pl
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.plan import Loss
 from zlayer.model.records import DeploymentRecord, RevisionRecord
+from zlayer.model.workload import fingerprint
 from zlayer.store import revision_key
 
 _BECAUSE = "which was ready and may have converted its data"
@@ -61,8 +62,12 @@ def find_kept_note(why: str, service: str) -> str:
 def find_undo_risks(stored: StoredState, record: DeploymentRecord, earlier: Deployment) -> Iterator[Loss]:
     """Yield the services that an undo to `earlier` gives another image than the one that has written their data. If a
     roll-back has just kept that image, the undo needs a confirmation."""
-    for writer in _find_writers(stored, record, 0).values():
+    named = set[str]()
+    for writer in (*_find_started(stored, record), *_find_writers(stored, record, 0).values()):
         for reader in _find_readers(writer, earlier, record.spec):
+            if reader.name in named:
+                continue
+            named.add(reader.name)
             yield Loss(
                 kind="service",
                 name=reader.name,
@@ -72,6 +77,20 @@ def find_undo_risks(stored: StoredState, record: DeploymentRecord, earlier: Depl
                 f"zlayer restore {earlier.name}/{reader.name}",
                 confirmed_by="accepts_losses" if _was_kept(stored, record, reader.name) else "",
             )
+
+
+def _find_started(stored: StoredState, record: DeploymentRecord) -> list[Service]:
+    """Return the services with a volume whose present definition has been started, even if it is not ready."""
+    allocations = (stored_one.value for stored_one in stored.cache.snapshot(stored.tables.allocations).values())
+    started = {
+        (allocation.service, allocation.workload)
+        for allocation in allocations
+        if allocation.deployment == record.spec.name and allocation.desired == "running"
+    }
+    services = record.spec.services.values()
+    return [
+        service for service in services if writable_places(service) and (service.name, fingerprint(service)) in started
+    ]
 
 
 def _was_kept(stored: StoredState, record: DeploymentRecord, name: str) -> bool:
