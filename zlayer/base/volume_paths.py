@@ -13,6 +13,9 @@ from pathlib import Path
 FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 FILE = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC  # a container may have replaced the file by a pipe
 NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+_OPEN_TREE, _MOUNT_SETATTR = 428, 442  # system calls; their numbers are the same on all architectures
+_OPEN_TREE_CLONE, _AT_EMPTY_PATH = 0x1, 0x1000
+_MOUNT_ATTR_NODEV, _MOUNT_ATTR_NOSYMFOLLOW = 0x4, 0x200000
 
 
 @contextlib.contextmanager
@@ -71,6 +74,25 @@ def open_file(root: int, path: bytes, flags: int) -> Iterator[int]:
     """Open a file below `root`. Raises as `open_parent`."""
     with open_parent(root, path) as (folder, name), open_entry(name, flags, folder) as file:
         yield file
+
+
+def mount_without_links(folder: int) -> int | None:
+    """Mount a folder so that the kernel follows no link and opens no device in it, for programs that work by path.
+
+    Return the descriptor of the mount, which is in no namespace and ends when the caller closes it. None: the kernel
+    cannot do this, as before Linux 5.14 (mount_setattr(2)).
+    """
+    import ctypes  # slow to import
+
+    call, word = ctypes.CDLL(None).syscall, ctypes.c_long
+    mount = int(call(word(_OPEN_TREE), word(folder), b"", word(_OPEN_TREE_CLONE | _AT_EMPTY_PATH | os.O_CLOEXEC)))
+    if mount == -1:
+        return None
+    flags = (ctypes.c_uint64 * 4)(_MOUNT_ATTR_NODEV | _MOUNT_ATTR_NOSYMFOLLOW)  # struct mount_attr
+    if call(word(_MOUNT_SETATTR), word(mount), b"", word(_AT_EMPTY_PATH), flags, word(ctypes.sizeof(flags))) == -1:
+        os.close(mount)
+        return None
+    return mount
 
 
 def remove_entry(name: str, folder: int) -> None:

@@ -358,9 +358,38 @@ class FindSecret(Call[str], frozen=True, kw_only=True):
 
 
 class CheckFolder(Call[None], frozen=True, kw_only=True):
-    """Check that a restore can replace a host folder."""
+    """Does nothing. Servers of zlayer 0.2.0 send it before they restore a host folder."""
 
     volume: VolumeKey
+
+
+class FindFillable(Call[tuple[VolumeKey, ...]], frozen=True, kw_only=True):
+    """Find the host folders that a restore may fill. `overwrites`: also those that have files."""
+
+    volumes: tuple[VolumeKey, ...]
+    overwrites: bool = False
+
+
+class StageFolder(Call[None], frozen=True, kw_only=True):
+    """Restore files of a backup into a hidden subfolder of a host folder."""
+
+    volume: VolumeKey
+    repository: Repository
+    part: DataPart
+
+
+class StageLoaded(Call[None], frozen=True, kw_only=True):
+    """Copy a volume into which a dump was loaded to a hidden subfolder of a host folder."""
+
+    volume: VolumeKey
+    source: VolumeKey
+
+
+class FinishFolder(Call[bool], frozen=True, kw_only=True):
+    """Move the staged files of a host folder to their places. Answered by whether they have replaced any."""
+
+    volume: VolumeKey
+    former: str = ""  # the subfolder that gets the replaced files; empty: remove the staged files instead
 
 
 class CheckOrders(Call[None], frozen=True, kw_only=True):

@@ -25,7 +25,9 @@ _NEEDS_ORDERS = (
     w.CheckOrders,
     w.CopyVolume,
     w.ExchangeVolumes,
+    w.FindFillable,
     w.FinishCopy,
+    w.FinishFolder,
     w.ReadChanges,
     w.RemoveVolume,
     w.ShiftFormer,
@@ -164,9 +166,15 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._data.exchange(one, other, keeps_settings=keeps_settings)
             case w.IdentifyVolume(volume=volume):
                 yield msgspec.json.encode(await self._data.identify(volume))
-            case w.CheckFolder(volume=volume):
-                await self._data.check_folder(volume)
-            case w.CheckOrders():
+            case w.FindFillable(volumes=volumes, overwrites=overwrites):
+                yield msgspec.json.encode(await self._data.fills.find_fillable(volumes, overwrites=overwrites))
+            case w.StageFolder(volume=volume, repository=repository, part=part):
+                await self._data.fills.stage_part(volume, repository, part)
+            case w.StageLoaded(volume=volume, source=source):
+                await self._data.fills.stage_volume(volume, source)
+            case w.FinishFolder(volume=volume, former=former):
+                yield msgspec.json.encode(await self._data.fills.finish(volume, former))
+            case w.CheckOrders() | w.CheckFolder():
                 pass  # `do` has checked it
             case w.CountOffline():
                 if self.count_offline is None:

@@ -548,6 +548,7 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     read_only: bool = False
     size_bytes: int | None = None
     per_replica: bool = False
+    backup: bool = True  # False: a host folder stays out of backups
 
     @property
     def is_shared_writable(self) -> bool:

@@ -38,6 +38,8 @@ _FIELDS = (
     "privileged",
 )
 
+# A `Volume` without `backup`, which containers do not notice
+_Mount = msgspec.defstruct("_Mount", ("name", "host", "tmpfs", "target", "read_only", "size_bytes", "per_replica"))
 
 # cache by id() of the service; an entry is deleted with its service
 _fingerprints: dict[int, tuple[weakref.ref[Service], str]] = {}
@@ -60,6 +62,7 @@ def fingerprint(service: Service) -> str:
 
 def _fingerprint(service: Service) -> str:
     parts: dict[str, object] = {name: getattr(service, name) for name in _FIELDS}
+    parts["volumes"] = [msgspec.convert(volume, _Mount, from_attributes=True) for volume in service.volumes]
     parts["image"] = service.image.name
     parts |= {"digest": service.image.digest} if service.image.digest else {}
     parts |= {"restarts": service.restarts} if service.restarts else {}

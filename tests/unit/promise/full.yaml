@@ -107,7 +107,7 @@ services:
     placement: {singleton: true}
     volumes:
       - {name: data, target: /data, size: 1Gi, per_replica: true}
-      - {host: /srv, target: /srv, read_only: true}
+      - {host: /srv, target: /srv, read_only: true, backup: false}
       - {tmpfs: true, target: /tmp}
     backup: {schedule: daily, to: [nas], method: postgres, proof: {every: weekly, query: select 1}}
   copied:

@@ -128,7 +128,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Update": "strategy max_parallel min_healthy_time_s healthy_deadline_s auto_rollback canary",
         "Canary": "weight_percent hold_s max_error_ratio max_p99_ratio min_requests",
         "Stop": "signal grace_s drain_s",
-        "Volume": "name tmpfs target size_bytes",
+        "Volume": "name tmpfs target size_bytes backup",
         "Placement": "strategy singleton max_per_node near",
         "LogLimits": "max_size_bytes max_files",
         "ExtraHost": "name ip deployment",

@@ -19,7 +19,7 @@ from zlayer.model.node import NodeRecord
 from zlayer.model.records import ScaleRecord
 from zlayer.model.storage.backups import BackupRecord
 from zlayer.model.storage.data import WITHOUT_DATA, is_temporary
-from zlayer.model.storage.host_folders import data_folders
+from zlayer.model.storage.host_folders import saved_folders
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.store import CLUSTER, LAST_BACKUP, Operation, SqliteStore, Store, Tables, service_key
 
@@ -144,7 +144,7 @@ async def _services_without_volumes(tables: Tables, node: NodeId, volumes: Path)
 
 def _lacks_folders(service: Service) -> bool:
     """Return whether one of the service's host folders is missing on this machine, or all of them are empty."""
-    folders = [Path(volume.host or "") for volume in data_folders(service)]
+    folders = [Path(volume.host or "") for volume in saved_folders(service)]
     return not all(map(Path.is_dir, folders)) or (bool(folders) and not any(any(one.iterdir()) for one in folders))
 
 
