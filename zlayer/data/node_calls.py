@@ -5,13 +5,16 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TypeAlias
 
+import msgspec
+
 from zlayer.errors import HostError, NotServedError, UnreachableError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import CheckOrders, ContainerRef, MeasureVolumes, PullImage, RunCommand
 from zlayer.model.allocation import AllocationStatus
-from zlayer.model.deployment import ImageSpec
+from zlayer.model.deployment import ImageSpec, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.image import ImageConfig
+from zlayer.model.storage.data import ExchangedVolume
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN
 from zlayer.model.storage.volumes import VolumeKey, VolumeUse
 from zlayer.node.images import Credential, Images
@@ -47,6 +50,20 @@ async def run_command(
         errors = [line for line in lines if "error" in line.lower() or "fatal" in line.lower()]
         raise HostError("a command of PostgreSQL failed", why=(errors or lines)[-1][:300])
     return result.stdout.decode(errors="replace")
+
+
+async def with_present_sizes(nodes: Nodes, spec: Service, exchanges: Iterable[ExchangedVolume]) -> Service:
+    """Return the service with at least the present sizes of these volumes. The file may omit that of a volume with a
+    disk image, but a kill cannot interrupt an exchange only if both volumes have such an image, or none."""
+    sizes: dict[str | None, int] = {}
+    for one in exchanges:
+        use = await measure_volume(nodes, one.node, one.volume)
+        sizes[one.volume[1]] = max(use.size_bytes or 0, sizes.get(one.volume[1], 0))
+    volumes = tuple(
+        msgspec.structs.replace(volume, size_bytes=max(sizes.get(volume.name, 0), volume.size_bytes or 0) or None)
+        for volume in spec.volumes
+    )
+    return msgspec.structs.replace(spec, volumes=volumes)
 
 
 async def write_checkpoints(nodes: Nodes, replicas: Iterable[AllocationStatus]) -> None:

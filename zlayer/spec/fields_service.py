@@ -83,8 +83,8 @@ def _omit_from_service(record: msgspec.Struct, field: Field) -> bool:
 
 
 def _omit_from_volume(record: msgspec.Struct, field: Field) -> bool:
-    """Return whether `dump` omits the field: the parser rejects `tmpfs: false`."""
-    return field.name == "tmpfs" and not getattr(record, field.name)
+    """Return whether `dump` omits the field: the parser rejects `tmpfs: false`, and earlier ones `backup`."""
+    return (field.name, getattr(record, field.name, None)) in (("tmpfs", False), ("backup", True))
 
 
 COMMAND = Table(
@@ -314,6 +314,9 @@ VOLUME = Table(
             Flag(),
             "Give each replica its own volume. An update then stops each replica before its successor starts. An "
             "existing volume keeps its setting.",
+        ),
+        Field(
+            "backup", Flag(), "false: the host folder stays out of backups, and restores leave it alone. Only for host."
         ),
     ),
     hints=hints.VOLUME,

@@ -162,6 +162,10 @@ def _check_volume(volume: Draft, report: Report) -> None:
     if volume.is_written("host") and volume.is_written("size"):
         text = "the size of a directory of the node cannot be limited"
         report.error(volume.key_index("size"), (*volume.path, "size"), text, "remove size, or use a named volume")
+    if volume.get("backup") is False and not volume.is_written("host"):
+        text = "only a directory of the node can stay out of backups"
+        fix = "remove it; to back up nothing of the service, give that `backup: {schedule: never}`"
+        report.error(volume.key_index("backup"), (*volume.path, "backup"), text, fix)
     size = volume.get("size")
     if volume.is_written("name") and isinstance(size, int) and size < _MIN_VOLUME_BYTES:
         text = "too small for a file system, expected 1Mi or more"

@@ -57,12 +57,13 @@ def test_a_database_in_a_host_folder_comes_back_also_on_a_new_machine(instance: 
 
     sql("update orders set n = 8")
     (folder / "server.crt").unlink()
-    run("restore", "shop/db", "--yes")
+    assert "--overwrite-folders" in node.zlayer("restore", "shop/db", "--yes", check=False).stderr
+    inode = folder.stat().st_ino
+    assert f"{folder}/.zlayer-former-" in run("restore", "shop/db", "--yes", "--overwrite-folders")
     assert (sql("select n from orders"), (folder / "server.crt").read_text()) == ("7", "mine")
     assert sql("select count(*) from pg_stats where tablename = 'orders'") == "1"
-    print(run("volume", "ls"))
-    run("restore", "shop/db", "--undo", "--yes")
-    assert sql("select n from orders") == "8"
+    assert (folder.stat().st_ino, node.json("volume", "ls")) == (inode, [])
+    assert list(folder.glob(".zlayer-former-*/PG_VERSION"))
 
     key.write_text(run("backup", "key").split()[-1])
     node.stop_server()
@@ -105,18 +106,52 @@ def test_a_folder_that_the_node_does_not_allow_is_not_backed_up(node: Instance) 
     assert "does not allow the folder" in node.zlayer("backup", "create", "lab/echo", check=False).stderr
 
 
-def test_a_host_folder_on_another_disk_is_refused_before_the_service_stops(instance: Instance) -> None:
+def test_a_restore_takes_no_folder_away_from_another_deployment(instance: Instance) -> None:
+    node, allowed = instance, start(instance)
+    shared, scratch = allowed / "shared", allowed / "scratch"
+    shared.mkdir()
+    scratch.mkdir()
+    mounts = [{"host": str(shared), "target": "/media"}, {"host": str(scratch), "target": "/big", "backup": False}]
+    node.deploy(deployment("index", app=service(volumes=[{"name": "config", "target": "/config"}, *mounts])))
+    node.deploy(deployment("scanner", app=service(endpoints=[], volumes=mounts[:1])))
+    config, (scanner,) = node.data / "volumes/index/config/note", node.replicas("scanner/app")
+    for file in (config, shared / "1", shared / "same", scratch / "film"):
+        file.write_text("old")
+    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.zlayer("backup", "create", "index/app")
+    assert [part["name"] for part in node.json("backup", "ls", "index/app")[0]["parts"]] == ["config", "host-media"]
+    for file in (config, shared / "1", shared / "2"):
+        file.write_text("new")
+
+    def read_as_scanner() -> dict[str, str]:
+        files = Path(f"/proc/{scanner['pid']}/root/media").iterdir()
+        return {file.name: file.read_text() for file in files if file.is_file()}
+
+    assert f"unchanged host folders: {shared}, {scratch}" in node.zlayer("restore", "index/app", "--yes").stdout
+    assert (config.read_text(), read_as_scanner()) == ("old", {"1": "new", "2": "new", "same": "old"})
+    node.zlayer("restore", "index/app", "--yes", "--overwrite-folders")
+    assert read_as_scanner() == {"1": "old", "2": "new", "same": "old"}
+    assert [(file.name, file.read_text()) for file in shared.glob(".zlayer-*/*")] == [("1", "new")]
+    assert not [view for view in node.json("volume", "ls") if "shared" in view["name"]]
+
+
+def test_a_folder_that_is_larger_than_the_disk_of_the_volumes_stops_no_proof_or_restore(instance: Instance) -> None:
     node, folder = instance, start(instance)
-    node.inside("mount", "-t", "tmpfs", "tmpfs", str(folder))
-    node.deploy(deployment("lab", echo=service(volumes=[{"host": str(folder), "target": "/data"}])))
-    node.inside("sh", "-c", f"echo kept >{folder}/note")
+    (node.data / "volumes").mkdir(exist_ok=True)
+    node.inside("mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs", str(node.data / "volumes"))
+    node.inside("mount", "-t", "tmpfs", "-o", "size=200m", "tmpfs", str(folder))
+    mounts = [{"name": "config", "target": "/config"}, {"host": str(folder), "target": "/media"}]
+    node.deploy(deployment("lab", echo=service(volumes=mounts)))
+    config = node.data / "volumes/lab/config/note"
+    node.inside("sh", "-c", f"echo old >{config}; cd {folder}; yes | head -c 80M >film; ln -s film link; chmod 751 .")
     node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
     node.zlayer("backup", "create", "lab/echo")
-    (before,) = node.replicas("lab/echo")
-    assert "--beside" in node.zlayer("restore", "lab/echo", "--yes", check=False).stderr
-    assert node.replicas("lab/echo")[0]["pid"] == before["pid"]
-    node.zlayer("restore", "lab/echo", "--beside")
-    assert (node.data / "volumes/lab-restored/host-data/note").read_text() == "kept\n"
+    assert f"config, without the host folder {folder}" in node.zlayer("backup", "verify", "lab/echo").stdout
+    assert f"node's disk: {folder}" in node.zlayer("restore", "lab/echo", "--beside").stdout
+    node.inside("sh", "-c", f"echo new >{config}; cd {folder}; rm film link; chmod 755 .")
+    assert f"got its files: {folder}" in node.zlayer("restore", "lab/echo", "--yes").stdout
+    checks = f"[ $(cat {config}) = old ]; cd {folder}; [ $(stat -Lc %s link) = 83886080 ]; [ $(stat -c %a .) = 751 ]"
+    node.inside("sh", "-ec", f"{checks}; [ $(ls -A | wc -l) = 2 ]")
 
 
 def test_an_unknown_database_that_is_written_to_during_its_backup_comes_back(node: Instance, tmp_path: Path) -> None:

@@ -161,7 +161,8 @@ async def restore_data(
 
     Beside, nothing else changes: a database becomes the deployment `NAME-restored`, files become volumes of that name.
     409 while there are such from an earlier restore. In place, the service is stopped for seconds, and its former data
-    is kept for 7 days. With a `replica`, only its own volumes are replaced, and only that one is stopped.
+    is kept for 7 days. With a `replica`, only its own volumes are replaced, and only that one is stopped. Host
+    folders get files if they are missing or empty, or with `overwrites_folders`.
     """
     if data.is_beside and not visible_to(request)(copy := restored_name(deployment)):
         raise ForbiddenError(
@@ -171,7 +172,12 @@ async def restore_data(
         )
     log_write(request, "restore-data", deployment, service=service, backup=data.backup)
     restored = await deps.data.restores.restore(
-        deployment, service, data.backup, is_beside=data.is_beside, replica=data.replica
+        deployment,
+        service,
+        data.backup,
+        is_beside=data.is_beside,
+        replica=data.replica,
+        overwrites_folders=data.overwrites_folders,
     )
     refused = (
         ()

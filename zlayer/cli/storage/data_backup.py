@@ -98,6 +98,11 @@ def verify_data_backup(name: str) -> None:
 @click.option(
     "--to", metavar="DIR", default=".", type=click.Path(path_type=Path), help="With --file: the folder for it."
 )
+@click.option(
+    "--overwrite-folders",
+    is_flag=True,
+    help="Also restore files into host folders that have some. Replaced files move to a subfolder.",
+)
 @click.option("--all", "is_all", is_flag=True, help="Every service that `zlayer backup restore` left without its data.")
 @click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask.")
 def restore(
@@ -108,6 +113,7 @@ def restore(
     table: str | None,
     file: str | None,
     to: Path,
+    overwrite_folders: bool,
     is_all: bool,
     yes: bool,
 ) -> None:
@@ -115,7 +121,8 @@ def restore(
 
     The data is restored while the service runs, which is then stopped for seconds. The former data is kept for 7 days.
     With --beside, a database becomes the new deployment NAME-restored, and files become volumes of that name. With the
-    number of a replica that has its own volumes, only these are replaced.
+    number of a replica that has its own volumes, only these are replaced. Host folders get files only if they are
+    missing or empty.
 
     \b
     Examples:
@@ -131,6 +138,8 @@ def restore(
     uses them. PostgreSQL keeps its present configuration files. A dump by zlayer 0.1.0 contains no other files, so the
     present ones stay.
     """
+    if overwrite_folders and (beside or undo or table or file or is_all):
+        raise click.UsageError("--overwrite-folders is only for the restore of one service in place")
     client = connect()
     if is_all:
         if name or at or beside or undo or table or file:
@@ -164,16 +173,18 @@ def restore(
         return
     if not beside:
         confirm(f"{described} The current data of {name} is kept for 7 days.\nRestore the backup?", yes=yes)
-    request = DataRestoreRequest(backup=backup.id, is_beside=beside, replica=replica)
+    request = DataRestoreRequest(
+        backup=backup.id, is_beside=beside, replica=replica, overwrites_folders=overwrite_folders
+    )
     restored = read_response(client.raw("POST", _path(name, "restore"), body=request, timeout_s=None), DataRestored)
     if restored.found:
         click.echo(f"checked: {restored.found}")
     if not beside:
-        click.echo(f"{name} has the data of {backup.id} after {restored.took_s:.0f} s")
-        if restored.unchanged_volumes:
-            click.echo(f"unchanged, because the backup has no files of them: {', '.join(restored.unchanged_volumes)}")
-        click.echo(f"it was stopped for {restored.stopped_s:.0f} s. To undo this: zlayer restore {name} --undo")
-    elif restored.volumes:
+        _print_replaced(name, restored)
+        return
+    if restored.unchanged_folders:
+        click.echo(f"left out, for lack of room on the node's disk: {', '.join(restored.unchanged_folders)}")
+    if restored.volumes:
         volumes = " ".join(restored.volumes)
         click.echo(f"{described} Its files are in the volume {volumes}")
         click.echo(f"get them: zlayer volume backup {restored.volumes[0]}; remove them: zlayer volume rm {volumes}")
@@ -183,6 +194,22 @@ def restore(
         click.echo(f"open it: zlayer exec {copy} -- sh")
         remove = "".join(f" && zlayer volume rm {name}" for name in restored.used_volumes)
         click.echo(f"remove it: zlayer down {restored.deployment}{remove}")
+
+
+def _print_replaced(name: str, restored: DataRestored) -> None:
+    click.echo(f"{name} has the data of {restored.backup.id} after {restored.took_s:.0f} s")
+    if restored.unchanged_volumes:
+        click.echo(f"unchanged, because the backup has no files of them: {', '.join(restored.unchanged_volumes)}")
+    if restored.filled_folders:
+        click.echo(f"host folders that got its files: {', '.join(restored.filled_folders)}")
+    if restored.former_files:
+        click.echo(f"the files that these replaced stay until you delete them: {', '.join(restored.former_files)}")
+    if restored.unchanged_folders:
+        click.echo(f"unchanged host folders: {', '.join(restored.unchanged_folders)}")
+        click.echo("  to restore files into a folder that has some, and is in the backup: --overwrite-folders")
+    undone = "the restore of its volumes" if restored.filled_folders else "this"
+    undo = f" To undo {undone}: zlayer restore {name} --undo" if restored.can_undo else ""
+    click.echo(f"it was stopped for {restored.stopped_s:.0f} s.{undo}")
 
 
 def _undo(client: ApiClient, name: str, replica: int | None, former: str, *, yes: bool) -> None:

@@ -18,7 +18,7 @@ from zlayer.errors import TimedOutError
 from zlayer.model.api import DeploymentProgress, ServiceDetails
 from zlayer.model.deployment import Service
 from zlayer.model.storage.data import WITHOUT_DATA, DataRestored, DataRestoreRequest
-from zlayer.model.storage.host_folders import data_volume_names
+from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.volumes import NODE_REMOVED, VolumeView
 from zlayer.model.verdict_core import judge_service
 from zlayer.spec import parse
@@ -74,7 +74,7 @@ def _restore_deployment(client: ApiClient, deployment: str, names: list[str]) ->
     services = spec.services if spec is not None else {}
     needs = {name: [one.service for one in service.depends] for name, service in services.items()}
     order = {name: at for at, name in enumerate(TopologicalSorter(needs).static_order())}
-    readers = [name for name in names if name in services and not data_volume_names(services[name])]
+    readers = [name for name in names if name in services and not saved_volume_names(services[name])]
     restored_volumes: set[str] = set()
     for name in sorted(names, key=lambda name: (name in readers, order.get(name, 0))):
         try:
@@ -83,7 +83,7 @@ def _restore_deployment(client: ApiClient, deployment: str, names: list[str]) ->
                 yield name, "the restored volumes of other services"
             else:
                 yield name, _restore_service(client, deployment, name)
-                restored_volumes |= data_volume_names(services[name]) if name in services else set()
+                restored_volumes |= saved_volume_names(services[name]) if name in services else set()
         except ApiError as exc:
             click.echo(f"{deployment}/{name}: {exc}", err=True)
 
@@ -97,6 +97,8 @@ def _restore_service(client: ApiClient, deployment: str, name: str) -> str:
     click.echo(f"restoring {deployment}/{name}", err=True)
     path, request = service_path(deployment, name, "/restore"), DataRestoreRequest(is_beside=False)
     restored = read_response(client.raw("POST", path, body=request, timeout_s=None), DataRestored)
+    if restored.unchanged_folders:
+        click.echo(f"{deployment}/{name}: unchanged host folders: {', '.join(restored.unchanged_folders)}", err=True)
     return f"the data of {format_local_time(restored.backup.made_at)}: {restored.found or restored.backup.method}"
 
 

@@ -3,8 +3,9 @@
 import hashlib
 import itertools
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from types import MappingProxyType
 from typing import Literal
 
 import msgspec
@@ -12,7 +13,7 @@ import msgspec
 from zlayer.base.formats import FileFormat
 from zlayer.errors import InvalidError
 from zlayer.model.cron_times import next_time
-from zlayer.model.deployment import BackupKeep, BackupPolicy, Deployment, Service, Volume
+from zlayer.model.deployment import BackupKeep, BackupPolicy, Deployment, Service
 from zlayer.model.storage.data import (
     CLUSTER_REPOSITORY,
     FILE_METHODS,
@@ -22,6 +23,7 @@ from zlayer.model.storage.data import (
     QUERY_NOT_TRUE,
     BackupContent,
     DataBackup,
+    DataPart,
     DataPlan,
     ExchangedVolume,
     Proof,
@@ -29,7 +31,14 @@ from zlayer.model.storage.data import (
 )
 from zlayer.model.storage.data_summary import DataProblem
 from zlayer.model.storage.deletion_core import DataCopy, decide_deletion
-from zlayer.model.storage.host_folders import data_folders, data_volume_names, folder_key, folder_name
+from zlayer.model.storage.host_folders import (
+    data_folders,
+    folder_key,
+    folder_name,
+    folder_path,
+    saved_folders,
+    saved_volume_names,
+)
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
 from zlayer.model.workload import fingerprint
 
@@ -82,9 +91,28 @@ def why_files(newest_first: Sequence[DataBackup], definition: str) -> str:
 
 
 def find_missing_volumes(backup: DataBackup, spec: Service) -> Sequence[str]:
-    """Return the names of the service's volumes that the backup lacks. A dump of zlayer 0.1.0 names none."""
+    """Return the service's named volumes that the backup lacks. A dump of zlayer 0.1.0 names none."""
     parts = backup.parts if backup.method in FILE_METHODS else backup.files
-    return sorted(data_volume_names(spec) - {part.name for part in parts}) if parts else ()
+    names = {volume.name for volume in spec.volumes if volume.name is not None and not volume.read_only}
+    return sorted(names - {part.name for part in parts}) if parts else ()
+
+
+def folder_parts(backup: DataBackup, spec: Service) -> Sequence[DataPart]:
+    """Return the parts that have the files of the service's host folders."""
+    names = set(map(folder_name, data_folders(spec)))
+    return [part for part in (backup.parts if backup.method in FILE_METHODS else backup.files) if part.name in names]
+
+
+def without_parts(backup: DataBackup, parts: Collection[DataPart]) -> DataBackup:
+    """Return the backup without these parts."""
+    kept, files = (tuple(part for part in listed if part not in parts) for listed in (backup.parts, backup.files))
+    return msgspec.structs.replace(backup, parts=kept, files=files)
+
+
+def find_missing_folders(backup: DataBackup, spec: Service) -> Sequence[str]:
+    """Return the paths of the service's host folders of which the backup has no files."""
+    names = {part.name for part in folder_parts(backup, spec)}
+    return [volume.host or "" for volume in data_folders(spec) if folder_name(volume) not in names]
 
 
 def sort_backups(backups: Iterable[DataBackup], now: float) -> Sequence[DataBackup]:
@@ -115,18 +143,17 @@ def restored_name(deployment: str) -> str:
 
 
 def present_volumes(deployment: str, spec: Service, known: Iterable[VolumeKey], replica: int) -> tuple[VolumeKey, ...]:
-    """Return the volumes that a restore in place may replace: the writable ones of all replicas, or the own ones of
-    `replica`. `known`: the volumes that exist. Raises InvalidError when there is none."""
+    """Return the named volumes that a restore in place may replace: the writable ones of all replicas, or the own ones
+    of `replica`. `known`: the volumes that exist. Raises InvalidError when there is none, and no such host folder."""
     lengths = {
         volume.name: 3 if volume.per_replica else 2
         for volume in spec.volumes
         if volume.name is not None and not volume.read_only
     }
-    lengths |= {folder_key(deployment, volume, 1)[1]: 3 if volume.per_replica else 2 for volume in data_folders(spec)}
     volumes = sorted(key for key in known if key[0] == deployment.lower() and lengths.get(key[1]) == len(key))
     if replica:
         volumes = [key for key in volumes if key[2:] == (str(replica),)]
-    if not volumes:
+    if not volumes and not any(volume.per_replica or not replica for volume in saved_folders(spec)):
         name = f"{deployment}/{spec.name}"
         raise InvalidError(
             f"the data of {name}{f'/{replica}' if replica else ''} cannot be replaced",
@@ -138,43 +165,44 @@ def present_volumes(deployment: str, spec: Service, known: Iterable[VolumeKey], 
     return tuple(volumes)
 
 
-def replaced_folders(backup: DataBackup, spec: Service) -> Sequence[VolumeKey]:
-    """Return the keys of the host folders that a restore in place replaces. Raises InvalidError if one contains
-    another."""
-    folders = data_folders(spec)
-    for outer, inner in itertools.permutations(folders, 2):
-        if f"{inner.host}/".startswith(f"{outer.host}/"):
-            raise InvalidError(
-                f"the host folders of {backup.deployment}/{spec.name} cannot be replaced",
-                why=f"{outer.host} contains {inner.host}",
-                fix=f"zlayer restore {backup.deployment}/{spec.name} --beside",
-            )
-    replicas = {part.replica or 1 for part in (*backup.parts, *backup.files)}
-    return sorted({folder_key(backup.deployment, volume, replica) for volume in folders for replica in replicas})
+def present_folders(
+    deployment: str, spec: Service, backup: DataBackup, replica: int
+) -> Mapping[VolumeKey, tuple[str, ...]]:
+    """Return the host folders that a restore in place may fill, each with the end of its key in the backup. `replica`:
+    only the own ones of this replica; 0: all."""
+    numbers = [replica] if replica else sorted({part.replica or 1 for part in (*backup.parts, *backup.files)})
+    return {
+        (key := folder_key(deployment, volume, number)): (folder_name(volume), *key[2:])
+        for volume in saved_folders(spec)
+        for number in numbers
+        if volume.per_replica or not replica
+    }
 
 
 def restored_volumes(
-    backup: DataBackup, present: Sequence[VolumeKey], folders: Iterable[Volume] = ()
+    backup: DataBackup,
+    present: Sequence[VolumeKey],
+    folders: Mapping[VolumeKey, tuple[str, ...]] = MappingProxyType({}),
 ) -> Mapping[VolumeKey, tuple[str, ...]]:
-    """Return the `present` volumes that a backup can replace, each with the end of the key that its copy gets.
-    `folders`: the service's host folders.
+    """Return the `present` volumes and the `present_folders` for which a backup has data, each with the end of the key
+    that its copy gets.
 
     Raises InvalidError when there is none, or when a dump could replace the data of several replicas.
     """
     name = f"{backup.deployment}/{backup.service}"
-    names = {folder_key(backup.deployment, volume, 1)[1]: folder_name(volume) for volume in folders}
-    named = {key: (names.get(key[1], key[1]), *key[2:]) for key in present}
+    named = {key: key[1:] for key in present} | dict(folders)
     if backup.method in FILE_METHODS:
         ends = {part.volume for part in backup.parts}
         found = {key: end for key, end in named.items() if end in ends}
         if not found:
+            wanted = (*map(volume_name, present), *map(folder_path, folders))
             raise InvalidError(
-                f"backup {backup.id} has no files of {', '.join(map(volume_name, present))}",
+                f"backup {backup.id} has no files of {', '.join(wanted)}",
                 why=f"it has those of {', '.join('/'.join(end) for end in sorted(ends))}",
                 fix=f"choose another one: zlayer backup ls {name}",
             )
         return found
-    replicas = sorted({int(key[2]) for key in present if has_replica(key)})
+    replicas = sorted({int(key[2]) for key in named if has_replica(key)})
     if len(replicas) > 1:
         raise InvalidError(
             f"backup {backup.id} has the dump of one database, and each replica of {name} has its own",
@@ -356,5 +384,5 @@ def unprotected_services(deployment: Deployment) -> Sequence[str]:
     return [
         name
         for name, service in deployment.services.items()
-        if service.rtype == "service" and service.backup is None and data_volume_names(service)
+        if service.rtype == "service" and service.backup is None and saved_volume_names(service)
     ]

@@ -8,7 +8,7 @@ replica until the leader has repaired what a killed process or a lost node has l
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -32,15 +32,15 @@ from zlayer.errors import (
 )
 from zlayer.link import Nodes
 from zlayer.link.work import (
-    CopyFiles,
     ExchangeVolumes,
     IdentifyVolume,
 )
-from zlayer.model.deployment import BackupMethod, Service
+from zlayer.model.deployment import Service
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision
 from zlayer.model.storage.data import ExchangedVolume, RestoreRecord
 from zlayer.model.storage.deletion_core import KEPT_S, DataCopy, decide_deletion
+from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 from zlayer.store import Tables, VolumeClaims, WatchCache, node_name, replica_views, service_key
 
@@ -106,8 +106,9 @@ class DataExchanges:
         try:
             await self._claims.drop_abandoned()
             async with self._claims.hold(volumes, activity):
-                self._check_nodes(volumes)
-                await check_orders(self._nodes, map(self._volumes.node_of, volumes))
+                named = [key for key in volumes if not is_host_folder(key)]
+                self._check_nodes(named)
+                await check_orders(self._nodes, map(self._volumes.node_of, named))
                 yield
         finally:
             self._active.discard(key)
@@ -160,9 +161,9 @@ class DataExchanges:
         deployment: str,
         service: str,
         record: RestoreRecord,
+        prepare: Callable[[], Awaitable[None]],
         *,
         keeps_settings: bool,
-        keeps_files: BackupMethod | None,
     ) -> float:
         """Give a service the restored data, as `exchange` does. A service that was healthy, and does not become healthy
         with that data, gets its former data back. Raises DataBackupError then."""
@@ -170,7 +171,7 @@ class DataExchanges:
         spec = self._check_unchanged(deployment, service, record)
         healthy_s = spec.update.healthy_deadline_s if was_healthy else HEALTHY_S
         started_at = self._clock.now()
-        used = await self._exchange(deployment, service, record, keeps_settings=keeps_settings, keeps_files=keeps_files)
+        used = await self._exchange(deployment, service, record, prepare, keeps_settings=keeps_settings)
         if await self._wait_until_healthy(deployment, service, used, healthy_s) or not was_healthy:
             return self._clock.now() - started_at
         views = replica_views(self._cache, self._tables).get(service_key(deployment, service), ())
@@ -181,6 +182,14 @@ class DataExchanges:
             why=next(filter(None, messages), f"it did not become healthy in {healthy_s:g} s"),
             fix=f"zlayer logs {name}; to use the data of the backup all the same: zlayer restore {name} --undo",
         )
+
+    async def restart(self, deployment: str, service: str, fill: Callable[[], Awaitable[None]]) -> float:
+        """Start a service after `fill` has stopped it, and changed its host folders. Return the seconds for both."""
+        started_at = self._clock.now()
+        await fill()
+        await self._services.start(deployment, service)
+        await self._wait_until_healthy(deployment, service, (), HEALTHY_S)
+        return self._clock.now() - started_at
 
     async def exchange(self, deployment: str, service: str, record: RestoreRecord) -> float:
         """Stop the replicas, give them other data, and start them again. Return for how many seconds they were stopped.
@@ -222,14 +231,13 @@ class DataExchanges:
         deployment: str,
         service: str,
         record: RestoreRecord,
+        prepare: Callable[[], Awaitable[None]] | None = None,
         *,
         keeps_settings: bool = False,
-        keeps_files: BackupMethod | None = None,
     ) -> Sequence[VolumeKey]:
         """Do the exchange, start the service, and return the volumes that replicas used before.
 
-        `keeps_settings`: see `NodeData.exchange`. `keeps_files`: the restored volumes first get all files that
-        a dump by this method does not replace.
+        `keeps_settings`: see `NodeData.exchange`. `prepare` runs while the service is stopped.
         """
         self._check_unchanged(deployment, service, record)
         started_at = self._clock.now()
@@ -240,12 +248,8 @@ class DataExchanges:
             keys = [one.volume for one in record.exchanges]
             used = [key for key in keys if self._volumes.users(key)]
             await self._volumes.stop_users(keys, "its data is being replaced by `zlayer restore`")
-            if keeps_files is not None:
-                with contextlib.suppress(NotServedError):  # an older node leaves the files in the former data
-                    for one in record.exchanges:
-                        await self._nodes.ask(
-                            one.node, CopyFiles(source=one.volume, volume=one.kept, method=keeps_files)
-                        )
+            if prepare is not None:
+                await prepare()
             if record.others:
                 await self._put(deployment, service, msgspec.structs.replace(switching, is_mixed=True))
             try:

@@ -1,14 +1,9 @@
-"""Restores the data of services, beside the running service or in its place.
-
-A restore in place first restores beside, and then exchanges the two volumes. So the service is stopped only for
-seconds, and the former data is still there for `undo`.
-"""
+"""Restores the data of services: beside the running service, in its place, or as a test."""
 
 import asyncio
 import contextlib
 import logging
-import secrets
-from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
 
@@ -16,26 +11,24 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.control import Admission
-from zlayer.data.backups.copies_core import restored_deployment, started_deployment
+from zlayer.data.backups.backup_loads import BackupLoads
+from zlayer.data.backups.copies_core import started_deployment
 from zlayer.data.backups.copy_room import yielding
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_core import (
-    BACKUP_CONTENT,
     definition_of,
+    find_missing_folders,
     find_missing_volumes,
     id_at,
     is_abandoned,
-    present_volumes,
-    replaced_folders,
-    restore_record,
     restored_name,
-    restored_volumes,
 )
 from zlayer.data.backups.data_exchanges import DataExchanges
+from zlayer.data.backups.in_place_restores import InPlaceRestore, RestoreParts
 from zlayer.data.backups.proof_core import Verdict
 from zlayer.data.backups.proof_start import ProofStart
 from zlayer.data.backups.restored_copies import RestoredCopies
-from zlayer.data.node_calls import check_orders, measure_volume, write_checkpoints
+from zlayer.data.node_calls import check_orders
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import (
     BackupTargetError,
@@ -51,15 +44,9 @@ from zlayer.errors import (
 )
 from zlayer.link import Nodes
 from zlayer.link.work import (
-    AddFiles,
-    CheckFolder,
     CheckSnapshots,
     ContainerRef,
-    FindDatabases,
-    IdentifyVolume,
-    ReadBackup,
     ReadBackupFile,
-    RestoreData,
     RestoreTable,
     RestoreVolume,
 )
@@ -76,12 +63,11 @@ from zlayer.model.storage.data import (
     Proof,
     Repository,
     RestoreRecord,
-    RestoreRequest,
     TableRestored,
     is_proof,
 )
-from zlayer.model.storage.host_folders import data_folders, with_named_folders
-from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, volume_name
+from zlayer.model.storage.host_folders import with_named_folders
+from zlayer.model.storage.volumes import VolumeKey, volume_name
 from zlayer.store import Tables, WatchCache, service_key
 
 log = logging.getLogger(__name__)
@@ -113,6 +99,17 @@ class DataRestores:
         parts = (tables, cache, backups, clock, nodes, services, volumes)
         self._copies = RestoredCopies(*parts)
         self._exchanges = DataExchanges(*parts, self._copies, server)
+        self._loads = BackupLoads(tables, cache, backups, nodes, volumes, self._copies, server)
+        self._parts = RestoreParts(
+            tables=tables,
+            cache=cache,
+            clock=clock,
+            nodes=nodes,
+            volumes=volumes,
+            copies=self._copies,
+            loads=self._loads,
+            exchanges=self._exchanges,
+        )
         self._start = ProofStart(tables, cache, nodes, volumes, self._copies)
         self._proofs: set[str] = set()  # deployments in which this process tests backups
         self._running: set[asyncio.Task[Any]] = set()
@@ -128,16 +125,26 @@ class DataRestores:
         return self._copies
 
     async def restore(
-        self, deployment: str, service: str, backup_id: str = "", *, is_beside: bool, replica: int = 0
+        self,
+        deployment: str,
+        service: str,
+        backup_id: str = "",
+        *,
+        is_beside: bool,
+        replica: int = 0,
+        overwrites_folders: bool = False,
     ) -> DataRestored:
         """Restore a backup; empty `backup_id`: the newest one. Continues when the caller is cancelled.
 
-        `replica`: replace only the volumes of this one; 0: those of all. Raises NotFoundError, ConflictError when data
-        of an earlier restore is in the way, InvalidError, DataBackupError, UnreachableError.
+        `replica`: replace only the volumes of this one; 0: those of all. `overwrites_folders`: also restore into
+        host folders that have files. Raises NotFoundError, ConflictError when data of an earlier restore is in the way,
+        InvalidError, DataBackupError, UnreachableError.
         """
         if is_beside:
             return await self._complete(self._restore_beside(deployment, service, backup_id))
-        return await self._complete(self._replace(deployment, service, backup_id, replica))
+        backup = self._find_backup(deployment, service, backup_id)
+        restore = InPlaceRestore(self._parts, deployment, self._find_service(deployment, service), backup, replica)
+        return await self._complete(restore.run(overwrites_folders=overwrites_folders))
 
     async def undo(self, deployment: str, service: str, replica: int = 0, former: str = "") -> RestoreRecord:
         """Exchange the service's data and the data that the last restore replaced. Continues when the caller is
@@ -167,7 +174,7 @@ class DataRestores:
         self._proofs.add(name.lower())
         try:
             _, repository = await self._backups.targets.open(backup.target, deployment)
-            spec = present or await self._read_spec(repository, backup)
+            spec = present or await self._loads.read_spec(backup)
             found, verdict = await self._test(backup, spec, name, query)
             await self._check_snapshots(repository, backup)
             proof = Proof(at=now, found=f"{found}; {verdict.text}", is_healthy=verdict.is_healthy)
@@ -185,32 +192,38 @@ class DataRestores:
 
     async def _test(self, backup: DataBackup, spec: Service, name: str, query: str) -> tuple[str, Verdict]:
         """Restore a backup into the deployment `name`, and start the service on it. Return what was restored, and how
-        the start ended."""
+        the start ended. A host folder that does not fit, or is not in the backup, is empty in the copy."""
         if missing := find_missing_volumes(backup, spec):
             raise DataBackupError(f"the backup has no files of {', '.join(missing)}")
+        backup = await self._loads.fit(backup, spec)
+        empty = ", ".join(find_missing_folders(backup, spec))
+        without = f", without the host folder {empty}" if empty else ""
         started = started_deployment(name, spec, proven_by=self._server, source=backup.deployment)
         if backup.method not in FILE_METHODS:
-            copy = self._define_copy(backup, spec, name, proven_by=self._server)
+            copy = self._loads.define_copy(backup.deployment, spec, name, proven_by=self._server)
             sizes = dict.fromkeys(await self._copies.place(copy, spec.name), backup.loaded_bytes)
             async with self._yielding(backup, name, sizes):
-                found = await self._restore_database(backup, copy, query, is_proof=True)
-                await self._add_files(backup, backup.files, copy)
-                return found, await self._start.run(started, spec, is_dump=True)
+                found = await self._loads.restore_database(backup, copy, query, is_proof=True)
+                await self._copies.stop(name)
+                await self._loads.add_files(backup, backup.files, self._copies.volumes_of(name))
+                return found + without, await self._start.run(started, spec, is_dump=True, lacks_files=bool(empty))
+        if not backup.parts:
+            return "checked at the target", Verdict(text=f"health not tested: {empty} does not fit on the node's disk")
         copies = [
             ExchangedVolume(volume=part.volume, kept=(name.lower(), *part.volume), node=self._server)
             for part in backup.parts
         ]
         sizes = {}
         for part in backup.parts:
-            node = self._find_node((backup.deployment.lower(), *part.volume), backup)
+            node = self._loads.find_node(backup, part)
             sizes[node] = sizes.get(node, 0) + part.read_bytes
         async with (
             self._exchanges.loading(backup.deployment, backup.service, copies, backup.id, is_temporary=True),
             self._yielding(backup, name, sizes),
         ):
-            volumes = await self._restore_volumes(backup, spec, name)
-            verdict = await self._start.run(started, spec, is_dump=False)
-        return f"all files of {', '.join(volume.partition('/')[2] for volume in volumes)}", verdict
+            volumes = await self._loads.restore_volumes(backup, spec, name)
+            verdict = await self._start.run(started, spec, is_dump=False, lacks_files=bool(empty))
+        return f"all files of {', '.join(volume.partition('/')[2] for volume in volumes)}{without}", verdict
 
     def _yielding(
         self, backup: DataBackup, name: str, sizes: Mapping[NodeId, int]
@@ -299,18 +312,24 @@ class DataRestores:
         backup = self._find_backup(deployment, service, backup_id)
         self._copies.check_unused(name)
         await check_orders(self._nodes, [self._find_service_node(backup)])
-        _, repository = await self._backups.targets.open(backup.target, deployment)
-        spec = await self._read_spec(repository, backup)
+        spec = await self._loads.read_spec(backup)
+        fitting = await self._loads.fit(backup, spec)
+        fitting = fitting if fitting.parts else backup  # the node then reports how much room is missing
         volumes: tuple[str, ...] = ()
         used: tuple[str, ...] = ()
         found = ""
         if backup.method in FILE_METHODS:
-            volumes = await self._restore_volumes(backup, spec, name)
+            try:
+                volumes = await self._loads.restore_volumes(fitting, spec, name)
+            except ZlayerError:
+                await self._copies.remove(name)  # a part of the volumes would be in the way of the next attempt
+                raise
         else:
-            copy = self._define_copy(backup, spec, name)
-            found = await self._restore_database(backup, copy)
-            if parts := [part for part in backup.files if not part.is_settings]:
-                await self._add_files(backup, parts, copy)
+            copy = self._loads.define_copy(backup.deployment, spec, name)
+            found = await self._loads.restore_database(fitting, copy)
+            if parts := [part for part in fitting.files if not part.is_settings]:
+                await self._copies.stop(name)
+                await self._loads.add_files(backup, parts, self._copies.volumes_of(name))
                 await self._copies.start(copy, spec.name)
             used = tuple(volume_name(key) for key in self._copies.volumes_of(name))
         return DataRestored(
@@ -321,177 +340,16 @@ class DataRestores:
             found=found,
             volumes=volumes,
             used_volumes=used,
-        )
-
-    async def _replace(self, deployment: str, service: str, backup_id: str, replica: int) -> DataRestored:
-        backup = self._find_backup(deployment, service, backup_id)
-        # The present definition, not that of the backup: the running image has to read the new files
-        spec = self._find_service(deployment, service)
-        await self._bind_folders(backup, spec)
-        present = present_volumes(deployment, spec, self._cache.snapshot(self._tables.volumes), replica)
-        async with self._exchanges.reserved(deployment, service, present):
-            return await self._replace_reserved(deployment, spec, backup, present)
-
-    async def _replace_reserved(
-        self, deployment: str, spec: Service, backup: DataBackup, present: Sequence[VolumeKey]
-    ) -> DataRestored:
-        started_at, service = self._clock.now(), spec.name
-        copy = self._exchanges.name_copy(deployment, started_at)
-        exchanges: Sequence[ExchangedVolume] = [
-            ExchangedVolume(volume=key, kept=(copy.lower(), *end), node=self._volumes.node_of(key))
-            for key, end in restored_volumes(backup, present, data_folders(spec)).items()
-        ]
-        spec = await self._with_sizes(spec, exchanges)
-        found, is_dump = "", backup.method not in FILE_METHODS
-        async with self._exchanges.loading(deployment, service, exchanges, backup.id):
-            if is_dump:
-                found = await self._restore_files_of_database(backup, spec, copy, exchanges)
-            else:
-                await self._restore_volumes(backup, spec, copy, exchanges)
-            exchanges = await self._identify(exchanges, backup)
-        if backup.method == "postgres":
-            await write_checkpoints(self._nodes, self._volumes.user_statuses([exchanges[0].volume]))
-        record = restore_record(exchanges, backup.id, started_at)
-        # The dump of an earlier release has no files: those beside the database stay as they are
-        keeps_files = backup.method if is_dump and not backup.files else None
-        stopped_s = await self._exchanges.replace(
-            deployment, service, record, keeps_settings=backup.method == "postgres", keeps_files=keeps_files
-        )
-        exchanged = [one.volume for one in exchanges]
-        return DataRestored(
-            backup=backup,
-            deployment=deployment,
-            service=service,
-            took_s=self._clock.now() - started_at,
-            found=found,
-            stopped_s=stopped_s,
-            unchanged_volumes=tuple(volume_name(key) for key in present if key not in exchanged),
-        )
-
-    async def _bind_folders(self, backup: DataBackup, spec: Service) -> None:
-        """Give the service's host folders records as volumes have. Raises InvalidError if one cannot be replaced."""
-        for key in replaced_folders(backup, spec):
-            node = self._find_node(key, backup)
-            await self._nodes.ask(node, CheckFolder(volume=key))
-            volumes = self._tables.volumes
-            stored = self._cache.find(volumes, *key)
-            if stored.value is None or stored.value.node is None:
-                bound = volumes.op_put(key, VolumeRecord(node=node, at=self._clock.now()))
-                await self._cache.write(self._tables, (volumes.compare(stored),), (bound,))
-
-    async def _with_sizes(self, spec: Service, exchanges: Sequence[ExchangedVolume]) -> Service:
-        """Return the definition with the present sizes of the volumes. The file may omit that of a volume with a disk
-        image, but a kill cannot interrupt an exchange only if both volumes have such an image, or none."""
-        sizes: dict[str | None, int] = {}
-        for one in exchanges:
-            use = await measure_volume(self._nodes, one.node, one.volume)
-            sizes[one.volume[1]] = max(use.size_bytes or 0, sizes.get(one.volume[1], 0))
-        volumes = tuple(
-            msgspec.structs.replace(volume, size_bytes=sizes.get(volume.name) or volume.size_bytes)
-            for volume in spec.volumes
-        )
-        return msgspec.structs.replace(spec, volumes=volumes)
-
-    async def _restore_files_of_database(
-        self, backup: DataBackup, spec: Service, copy: str, exchanges: Sequence[ExchangedVolume]
-    ) -> str:
-        """Load a dump into a new server, and stop that. Its volumes have the files then. Return what they contain."""
-        for one in exchanges:
-            async with self._volumes.lock(one.kept, "is being created", one.node):
-                pass  # binds the copy to the node that has the present data
-        defined = self._define_copy(backup, spec, copy, is_temporary=True)
-        found = await self._restore_database(backup, defined)
-        if backup.method == "postgres":
-            await write_checkpoints(self._nodes, self._volumes.user_statuses([exchanges[0].kept]))
-        await self._add_files(backup, backup.files, defined)
-        return found
-
-    async def _add_files(self, backup: DataBackup, parts: Sequence[DataPart], copy: Deployment) -> None:
-        """Stop the server into which the dump was loaded, and add these files of the backup to its volumes."""
-        await self._copies.stop(copy.name)
-        _, repository = await self._backups.targets.open(backup.target, backup.deployment)
-        for key in self._copies.volumes_of(copy.name):
-            for part in (part for part in parts if part.name == key[1]):
-                call = AddFiles(repository=repository, part=part, volume=key, method=backup.method)
-                async with self._volumes.lock(key, "is being restored"):
-                    await self._nodes.ask(self._volumes.node_of(key), call)
-
-    async def _identify(self, exchanges: Sequence[ExchangedVolume], backup: DataBackup) -> Sequence[ExchangedVolume]:
-        """Return the volumes to exchange, with the identity of their restored files. After a dump, these are the
-        volumes with the database, and those whose files the backup has. Raises DataBackupError, NotServedError."""
-        try:
-            if backup.method not in FILE_METHODS:
-                search = FindDatabases(volumes=tuple(one.kept for one in exchanges))
-                databases = await self._nodes.ask(exchanges[0].node, search)
-                if not databases:
-                    raise DataBackupError(
-                        "the new database server wrote to none of the service's named volumes",
-                        fix=f"zlayer restore {backup.deployment}/{backup.service} --beside",
-                    )
-                names = {part.name for part in backup.files}
-                exchanges = [one for one in exchanges if one.kept in databases or one.kept[1] in names]
-            return [await self._identify_one(one) for one in exchanges]
-        except NotServedError:  # the node is older
-            if len(exchanges) > 1:
-                raise
-            return exchanges
-
-    async def _identify_one(self, one: ExchangedVolume) -> ExchangedVolume:
-        restored_id = await self._nodes.ask(one.node, IdentifyVolume(volume=one.kept))
-        return msgspec.structs.replace(one, restored_id=restored_id)
-
-    async def _restore_volumes(
-        self, backup: DataBackup, spec: Service, name: str, only: Sequence[ExchangedVolume] | None = None
-    ) -> tuple[str, ...]:
-        """Restore files into new volumes of the deployment `name`, each on the node of the original, and return the
-        volumes' names. `only`: the volumes to replace; None: all in the backup."""
-        _, repository = await self._backups.targets.open(backup.target, backup.deployment)
-        sizes = {volume.name: volume.size_bytes for volume in spec.volumes}
-        restored: list[VolumeKey] = []
-        for part in backup.parts:
-            key = (name.lower(), *part.volume)
-            nodes = {one.kept: one.node for one in only or ()}
-            if only is None or key in nodes:
-                node = nodes.get(key) or self._find_node((backup.deployment.lower(), *part.volume), backup)
-                call = RestoreVolume(repository=repository, part=part, volume=key, size_bytes=sizes.get(part.name))
-                async with self._volumes.lock(key, "is being restored", node):
-                    await self._nodes.ask(node, call)
-                restored.append(key)
-        return tuple(volume_name(key) for key in restored)
-
-    def _define_copy(
-        self, backup: DataBackup, spec: Service, name: str, *, proven_by: str = "", is_temporary: bool = False
-    ) -> Deployment:
-        """Return the deployment `name`, into which the dump is loaded."""
-        source, known = backup.deployment, self._cache.snapshot(self._tables.secrets).values()
-        usable = {record.value.name for record in known if record.value.lets(source.lower())}
-        password = secrets.token_urlsafe(18)
-        return restored_deployment(
-            name, spec, password, proven_by=proven_by, source=source, usable=usable, is_temporary=is_temporary
+            unchanged_folders=tuple(find_missing_folders(fitting, spec)) if fitting != backup else (),
         )
 
     async def load_dump(self, backup: DataBackup, copy: Deployment) -> None:
         """Deploy `copy`, and load the backup's dump into it. The caller removes it. Raises as `restore`."""
-        await self._restore_database(backup, copy)
+        await self._loads.restore_database(backup, copy)
 
     async def load_files(self, backup: DataBackup, part: DataPart, volume: VolumeKey, node: NodeId) -> None:
         """Restore a part with files into an empty volume that nothing uses. Raises as `restore`."""
-        _, repository = await self._backups.targets.open(backup.target, backup.deployment)
-        await self._nodes.ask(node, RestoreVolume(repository=repository, part=part, volume=volume))
-
-    async def _restore_database(
-        self, backup: DataBackup, copy: Deployment, query: str = "", *, is_proof: bool = False
-    ) -> str:
-        """Start a new server, load the dump, and return what it consists of."""
-        _, repository = await self._backups.targets.open(backup.target, backup.deployment)
-        replica = await self._copies.start(copy, backup.service)
-        request = RestoreRequest(repository=repository, backup=backup, is_proof=is_proof, query=query)
-        return await self._nodes.ask(replica.node, RestoreData(place=ContainerRef.of(replica), request=request))
-
-    async def _read_spec(self, repository: Repository, backup: DataBackup) -> Service:
-        """Return the service as it was defined at the time of the backup."""
-        encoded = await self._nodes.ask(self._nodes.own, ReadBackup(repository=repository, snapshot=backup.content))
-        return BACKUP_CONTENT.decode_file(encoded, f"backup {backup.content}").spec
+        await self._nodes.ask(node, RestoreVolume(repository=await self._loads.open(backup), part=part, volume=volume))
 
     def _find_backup(self, deployment: str, service: str, backup_id: str) -> DataBackup:
         backups = self._backups.list(deployment, service)
@@ -520,16 +378,8 @@ class DataRestores:
             )
         return spec
 
-    def _find_node(self, volume: VolumeKey, backup: DataBackup) -> NodeId:
-        """Return the volume's node, else the node with the service's data, else this server."""
-        with contextlib.suppress(NotFoundError, ConflictError):
-            return self._volumes.node_of(volume)
-        return self._find_service_node(backup)
-
     def _find_service_node(self, backup: DataBackup) -> NodeId:
-        with contextlib.suppress(NotFoundError, ConflictError):
-            return self._backups.places.find(backup.deployment, backup.service)[0].node
-        return self._server
+        return self._loads.find_service_node(backup.deployment, backup.service)
 
 
 def _folder(part: DataPart) -> str:

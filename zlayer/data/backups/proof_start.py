@@ -35,11 +35,12 @@ class ProofStart:
         self._volumes = volumes
         self._copies = copies
 
-    async def run(self, copy: Deployment, spec: Service, *, is_dump: bool) -> Verdict:
+    async def run(self, copy: Deployment, spec: Service, *, is_dump: bool, lacks_files: bool = False) -> Verdict:
         """Start the copy of the service `spec`, whose volumes have the restored data. The caller removes it.
 
         Raises DataBackupError when the copy does not become healthy, unless it needs others. That is no excuse for a
         dump, after which the database's files can be backed up instead. Raises ConflictError when no node can run it.
+        `lacks_files`: a host folder is empty in the copy, so a failure proves nothing.
         """
         if obstacle := find_start_obstacle(spec):
             return Verdict(text=f"health not tested: {obstacle}")
@@ -67,6 +68,8 @@ class ProofStart:
             if verdict is not None:
                 break
             await changed.wait(timeout_s=CHECK_EVERY_S)
+        if verdict.is_faulty and lacks_files:
+            return Verdict(text="health not tested: the service needs its host folder")
         if verdict.is_faulty:
             raise DataBackupError("the service is not healthy with the restored data", why=verdict.text)
         return verdict

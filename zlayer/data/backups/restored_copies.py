@@ -97,16 +97,20 @@ class RestoredCopies:
         try:
             with contextlib.suppress(NotFoundError):
                 await self.stop(name)
-            for key in self.volumes_of(name):
-                async with self._volumes.lock(key, "is being removed") as lock:
-                    node = self._volumes.node_of(key)
-                    if (node,) in self._cache.snapshot(self._tables.nodes):  # the data of a removed node is gone
-                        await self._nodes.ask(node, RemoveVolume(volume=key))
-                    lock.is_removed, lock.event = True, event
+            await self.remove_volumes(self.volumes_of(name), event)
         except ZlayerError as exc:
             log.warning("restored copy not removed", extra={"deployment": name, "why": str(exc)})
             return False
         return True
+
+    async def remove_volumes(self, keys: Collection[VolumeKey], event: str = "") -> None:
+        """Remove volumes of a copy that does not run. Raises ConflictError, UnreachableError."""
+        for key in keys:
+            async with self._volumes.lock(key, "is being removed") as lock:
+                node = self._volumes.node_of(key)
+                if (node,) in self._cache.snapshot(self._tables.nodes):  # the data of a removed node is gone
+                    await self._nodes.ask(node, RemoveVolume(volume=key))
+                lock.is_removed, lock.event = True, event
 
     def volumes_of(self, deployment: str) -> Sequence[VolumeKey]:
         """Return all volumes of a deployment."""

@@ -28,7 +28,7 @@ from zlayer.data.databases.major_upgrades_core import (
 )
 from zlayer.data.databases.major_versions import MajorVersions
 from zlayer.data.databases.upgrade_switches import Author, UpgradeParts, UpgradeSwitch
-from zlayer.data.node_calls import measure_volume, run_command
+from zlayer.data.node_calls import measure_volume, run_command, with_present_sizes
 from zlayer.errors import ConflictError, UpgradeFailedError, ZlayerError
 from zlayer.link.work import (
     CarryFiles,
@@ -191,7 +191,9 @@ class MajorUpgrades:
         running = self._find_ready(change.deployment, record.before.name)
         shown = await run_command(self._nodes, running, SHOW_LIBRARIES, {}, SHOW_S) if running is not None else ""
         libraries = shown.strip()
-        defined = await self._with_sizes(define_loader(change, switch.copy, password, usable, libraries), record)
+        (service,) = define_loader(change, switch.copy, password, usable, libraries).services.values()
+        sized = await with_present_sizes(self._nodes, service, record.exchanges)
+        defined = Deployment(name=switch.copy, services={sized.name: sized})
         loader = await self._start_server(defined, node, f"PostgreSQL {record.after_major}")
         if running is not None:
             await self._pipe_dumps(running, loader, is_trial=True)
@@ -317,22 +319,6 @@ class MajorUpgrades:
         if ready is None:
             raise ConflictError(f"{title} does not start", why=find_problem())
         return ready
-
-    async def _with_sizes(self, copy: Deployment, record: UpgradeRecord) -> Deployment:
-        """Return the deployment with at least the present sizes of the volumes. The file may omit that of a volume with
-        a disk image, but a kill cannot interrupt an exchange only if both volumes have such an image, or none."""
-        sizes: dict[str | None, int] = {
-            one.volume[1]: (await measure_volume(self._nodes, one.node, one.volume)).size_bytes or 0
-            for one in record.exchanges
-        }
-        (service,) = copy.services.values()
-        volumes = tuple(
-            msgspec.structs.replace(volume, size_bytes=max(sizes[volume.name], volume.size_bytes or 0))
-            if sizes.get(volume.name)
-            else volume
-            for volume in service.volumes
-        )
-        return Deployment(name=copy.name, services={service.name: msgspec.structs.replace(service, volumes=volumes)})
 
     def _find_ready(self, deployment: str, service: str) -> AllocationStatus | None:
         views = replica_views(self._cache, self._tables).get(service_key(deployment, service), ())

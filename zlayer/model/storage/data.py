@@ -244,6 +244,7 @@ class DataRestoreRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unkno
     backup: str = ""  # ID; empty: the newest one
     is_beside: bool = True  # False: replace the service's data
     replica: int = 0  # replace only the volumes of the replica with this number; 0: those of all
+    overwrites_folders: bool = False  # also restore files into host folders that have some
 
 
 class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
@@ -258,6 +259,10 @@ class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
     used_volumes: tuple[str, ...] = ()  # DEPLOYMENT/NAME of those that a restored database uses
     stopped_s: float = 0.0  # how long the service was stopped for the exchange of its data
     unchanged_volumes: tuple[str, ...] = ()  # DEPLOYMENT/NAME of the service's volumes that the backup does not contain
+    filled_folders: tuple[str, ...] = ()  # paths of the host folders that got files
+    unchanged_folders: tuple[str, ...] = ()  # those of the others; beside the service, of those that did not fit
+    former_files: tuple[str, ...] = ()  # paths of the subfolders that have the replaced files of host folders
+    can_undo: bool = True  # False: no named volume was replaced
 
 
 class TableRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -1,8 +1,8 @@
-"""Folders of a node in which services keep data. Backups treat them like named volumes.
+"""Folders of a node in which services keep data. They belong to the machine, so a restore never renames one.
 
-In a backup and in a restored copy, such a folder has the name of a volume (`folder_name`). The folder itself has a key
-that contains its path (`folder_key`). The first restore in place creates its record, which binds the service to the
-node.
+In a backup and in a restored copy, such a folder has the name of a volume (`folder_name`). In calls to its node, it has
+a key that contains its path (`folder_key`). A record with that key exists while a restore has locked the folder, and
+after a restore by zlayer 0.2.0.
 """
 
 import re
@@ -14,6 +14,7 @@ import msgspec
 from zlayer.model.deployment import PerNodeScale, Service, Volume
 
 SLASH = ":"  # stands for a slash in a key; deployment files cannot use it in a volume's name
+FORMER_FILES = ".zlayer-former-"  # starts the name of the subfolder with the files that a restore has replaced
 _KERNEL = ("/dev", "/proc", "/sys", "/var/run")
 _RUN = ("/run", "/var/run")
 
@@ -36,6 +37,11 @@ def data_folders(service: Service) -> tuple[Volume, ...]:
         for volume in service.volumes
         if volume.host is not None and not volume.read_only and not is_system_folder(volume)
     )
+
+
+def saved_folders(service: Service) -> tuple[Volume, ...]:
+    """Return the host folders that backups contain."""
+    return tuple(volume for volume in data_folders(service) if volume.backup)
 
 
 def folder_name(volume: Volume) -> str:
@@ -79,3 +85,8 @@ def data_volume_names(service: Service) -> frozenset[str]:
     """Return the names, as in backups, of the volumes and host folders that the service writes data to."""
     volumes = with_named_folders(service).volumes
     return frozenset(volume.name for volume in volumes if volume.name is not None and not volume.read_only)
+
+
+def saved_volume_names(service: Service) -> frozenset[str]:
+    """Return those of the `data_volume_names` that backups contain."""
+    return data_volume_names(service) - {folder_name(volume) for volume in data_folders(service) if not volume.backup}

@@ -5,7 +5,6 @@ from pathlib import Path
 
 from zlayer.base.paths import Paths
 from zlayer.config import NodePolicy
-from zlayer.errors import InvalidError
 from zlayer.model.storage.host_folders import folder_path, is_host_folder
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.node.agent.container.host_access import check_host_path
@@ -13,7 +12,7 @@ from zlayer.node.agent.volumes.volume_content import open_volume
 
 
 class DataFolders:
-    """The folders that backups read and restores replace. A host folder must be one that containers may write to."""
+    """The folders that backups read and restores fill. A host folder must be one that containers may write to."""
 
     def __init__(self, paths: Paths, policy: Callable[[], NodePolicy]) -> None:
         self._paths = paths
@@ -31,15 +30,3 @@ class DataFolders:
         """Return the folder, after mounting its disk image; None: it is missing. Raises ForbiddenError, HostError."""
         folder = self.find(key)
         return folder if (folder.is_dir() if is_host_folder(key) else open_volume(folder)) else None
-
-    def check_replaceable(self, key: VolumeKey) -> None:
-        """Raise InvalidError unless one rename can exchange the host folder and a volume. Raises ForbiddenError."""
-        folder = self.find(key)
-        existing = next(place for place in (folder, *folder.parents) if place.exists())
-        volumes = self._paths.volumes if self._paths.volumes.exists() else self._paths.data
-        if folder.is_mount() or existing.stat().st_dev != volumes.stat().st_dev:
-            raise InvalidError(
-                f"the host folder {folder} cannot be replaced in one step",
-                why=f"it is on another disk than {self._paths.volumes}",
-                fix="repeat this with --beside, stop the service, and copy the files of the restored volume there",
-            )

@@ -34,6 +34,7 @@ from zlayer.model.storage.volumes import VolumeKey
 from zlayer.node.agent.data.data_folders import DataFolders
 from zlayer.node.agent.data.dump_load import DumpLoad
 from zlayer.node.agent.data.dumps_core import has_database
+from zlayer.node.agent.data.folder_fills import FolderFills
 from zlayer.node.agent.data.local_copy import COPY, copy_to_new_volume, find_secret, survey_volume
 from zlayer.node.agent.data.replica_save import NOT_SAVED, ReplicaSave
 from zlayer.node.agent.data.restic import NO_REPOSITORY, Restic
@@ -79,6 +80,7 @@ class NodeData:
         self._held = held
         self._guard = guard or DiskGuard(paths.data)
         self._runtime = runtime
+        self.fills = FolderFills(paths, self._folders, self._guard)
         self._busy: set[tuple[str, str]] = set()
         self._creating = asyncio.Lock()
         self._cleanup: asyncio.Future[None] | None = None
@@ -264,7 +266,7 @@ class NodeData:
                 exchange_volumes(*folders)
                 remember_volume(folders[0], self._paths)
                 return
-            exchange_paths(*folders)
+            exchange_paths(*folders)  # only for a former copy that zlayer 0.2.0 made by the same rename
             for folder in folders:
                 sync_folder(folder.parent)
 
@@ -272,10 +274,6 @@ class NodeData:
             await run_in_volume_thread(exchange)
         except OSError as exc:
             raise HostError("the data was not exchanged", where=str(exc.filename or ""), why=str(exc)) from exc
-
-    async def check_folder(self, volume: VolumeKey) -> None:
-        """Raise InvalidError or ForbiddenError unless a restore can replace this host folder."""
-        await run_in_volume_thread(self._folders.check_replaceable, volume)
 
     async def identify(self, volume: VolumeKey) -> str:
         """Return device and inode of the volume's folder or disk image, which an exchange moves. Raises HostError."""

@@ -16,7 +16,7 @@ from zlayer.base.paths import Paths
 from zlayer.errors import InvalidError, NotFoundError
 from zlayer.model.deployment import BackupMethod
 from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataPart, SaveRequest
-from zlayer.model.storage.host_folders import data_folders, data_volume_names, folder_key, folder_name
+from zlayer.model.storage.host_folders import FORMER_FILES, data_volume_names, folder_key, folder_name, saved_folders
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_keys
 from zlayer.node.agent.data.container_command import (
     CommandFailedError,
@@ -48,7 +48,7 @@ from zlayer.node.agent.volumes.node_volumes import PauseReplicas, disk_errors
 from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
 from zlayer.node.runtime import Runtime
 
-NOT_SAVED = (TEMPORARY, "lost+found")
+NOT_SAVED = (TEMPORARY, "lost+found", f"{FORMER_FILES}*")
 STARTING_S = 60.0  # the first backup of a service may find a server that still creates its files
 
 
@@ -176,7 +176,7 @@ class ReplicaSave:
     async def _open_volumes(self) -> Sequence[_Folder]:
         request, deployment = self._request, self._request.backup.deployment
         names = {key: key[1] for key in volume_keys(request.spec, deployment, request.replica)}
-        names |= {folder_key(deployment, one, request.replica): folder_name(one) for one in data_folders(request.spec)}
+        names |= {folder_key(deployment, one, request.replica): folder_name(one) for one in saved_folders(request.spec)}
         folders = []
         for key, name in names.items():
             if request.earlier and not has_replica(key):  # the first replica has stored the shared volumes

@@ -45,7 +45,7 @@ def read_layout(volume: Path, method: BackupMethod) -> VolumeLayout:
 
 
 def _search(folder: int, path: tuple[str, ...], method: BackupMethod, layout: VolumeLayout) -> None:
-    is_folder = _scan(folder)
+    is_folder = scan_folder(folder)
     folders = [name for name in is_folder if is_folder[name] and name not in (TEMPORARY, "lost+found")]
     storage = find_storage(method, path, is_folder, folders, partial(_list_subfolder, folder))
     if storage is not None:
@@ -79,7 +79,7 @@ def walk_volume(volume: Path, leave_out: Sequence[str]) -> Iterator[Entry]:
 
 
 def _walk_entries(folder: int, path: tuple[str, ...], patterns: Sequence[Sequence[str]]) -> Iterator[Entry]:
-    for name in sorted(_scan(folder)):
+    for name in sorted(scan_folder(folder)):
         matching = [pattern[1:] for pattern in patterns if fnmatchcase(name, pattern[0])]
         if not all(matching):
             continue
@@ -204,8 +204,8 @@ def merge_staged(volume: Path, name: str, storage: Sequence[Storage]) -> None:
 
 
 def _merge(source: int, target: int, path: tuple[str, ...], storage: Mapping[tuple[str, ...], Storage]) -> None:
-    status, present = os.fstat(source), _scan(target)
-    for name, is_folder in _scan(source).items():
+    status, present = os.fstat(source), scan_folder(target)
+    for name, is_folder in scan_folder(source).items():
         if path in storage and name in storage[path].databases:
             if is_folder:
                 _add_missing(source, target, name)
@@ -226,7 +226,7 @@ def _merge(source: int, target: int, path: tuple[str, ...], storage: Mapping[tup
 def _add_missing(source: int, target: int, name: str) -> None:
     """Move the entries of a subfolder that the target's subfolder of that name lacks."""
     with open_entry(name, FOLDER, source) as inner_source, open_entry(name, FOLDER, target) as inner_target:
-        for entry in _scan(inner_source).keys() - _scan(inner_target).keys():
+        for entry in scan_folder(inner_source).keys() - scan_folder(inner_target).keys():
             os.rename(entry, entry, src_dir_fd=inner_source, dst_dir_fd=inner_target)
 
 
@@ -274,7 +274,7 @@ def _open_data_folder(volume: Path) -> Iterator[int | None]:
 def _walk(folder: int, depth: int) -> Generator[tuple[int, set[str]], None, None]:
     """Yield the descriptor and the entries of `folder`, and of its subfolders down to `depth` levels. A descriptor is
     valid until the next one is requested."""
-    is_folder = _scan(folder)
+    is_folder = scan_folder(folder)
     yield folder, set(is_folder)
     for name in sorted(name for name in is_folder if is_folder[name] and depth > 0):
         # A container may have removed or replaced the folder meanwhile
@@ -282,7 +282,7 @@ def _walk(folder: int, depth: int) -> Generator[tuple[int, set[str]], None, None
             yield from _walk(inner, depth - 1)
 
 
-def _scan(folder: int) -> dict[str, bool]:
+def scan_folder(folder: int) -> dict[str, bool]:
     """Return for each entry of a folder whether it is a folder."""
     with os.scandir(folder) as entries:
         return {entry.name: entry.is_dir(follow_symlinks=False) for entry in entries}
@@ -290,7 +290,7 @@ def _scan(folder: int) -> dict[str, bool]:
 
 def _list_subfolder(folder: int, name: str) -> dict[str, bool]:
     with contextlib.suppress(FileNotFoundError, NotADirectoryError), open_entry(name, FOLDER, folder) as inner:
-        return _scan(inner)
+        return scan_folder(inner)
     return {}
 
 

@@ -1,0 +1,231 @@
+"""Replaces the data of a service by that of a backup.
+
+The backup is first restored beside the service, and then the volumes are exchanged. So the service is stopped only for
+seconds, and the former data is still there for an undo.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+
+import msgspec
+
+from zlayer.base.clock import Clock
+from zlayer.data.backups.backup_loads import BackupLoads
+from zlayer.data.backups.data_core import (
+    folder_parts,
+    present_folders,
+    present_volumes,
+    restore_record,
+    restored_volumes,
+    without_parts,
+)
+from zlayer.data.backups.data_exchanges import DataExchanges
+from zlayer.data.backups.folder_restores import FolderRestore
+from zlayer.data.backups.restored_copies import RestoredCopies
+from zlayer.data.node_calls import with_present_sizes, write_checkpoints
+from zlayer.data.volumes.volumes import Volumes
+from zlayer.errors import ConflictError, DataBackupError, NotServedError
+from zlayer.link import Nodes
+from zlayer.link.work import FindDatabases, IdentifyVolume
+from zlayer.model.deployment import Service
+from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataRestored, ExchangedVolume
+from zlayer.model.storage.host_folders import FORMER_FILES, data_folders, folder_path, is_host_folder
+from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
+from zlayer.store import Tables, WatchCache
+
+
+class RestoreParts(msgspec.Struct, frozen=True, kw_only=True):
+    """What a restore in place needs of the server."""
+
+    tables: Tables
+    cache: WatchCache
+    clock: Clock
+    nodes: Nodes
+    volumes: Volumes
+    copies: RestoredCopies
+    loads: BackupLoads
+    exchanges: DataExchanges
+
+
+class InPlaceRestore:
+    """One restore. `spec`: the present definition, not that of the backup: the running image has to read the files."""
+
+    def __init__(self, parts: RestoreParts, deployment: str, spec: Service, backup: DataBackup, replica: int) -> None:
+        """`replica`: replace only the data of this one; 0: that of all. Raises InvalidError."""
+        self._parts = parts
+        self._nodes = parts.nodes
+        self._deployment = deployment
+        self._spec = spec
+        self._backup = backup
+        self._name = f"{deployment}/{spec.name}"
+        self._is_dump = backup.method not in FILE_METHODS
+        self._present = present_volumes(deployment, spec, parts.cache.snapshot(parts.tables.volumes), replica)
+        self._folder_ends = present_folders(deployment, spec, backup, replica)
+        homes = {
+            key: parts.loads.find_service_node(deployment, spec.name, int(key[2]) if has_replica(key) else None)
+            for key in self._folder_ends
+        }
+        self._folders = FolderRestore(parts.nodes, parts.volumes, homes)
+
+    async def run(self, *, overwrites_folders: bool) -> DataRestored:
+        """Restore the backup, and wait until the service runs. Raises as `DataRestores.restore`."""
+        async with self._parts.exchanges.reserved(
+            self._deployment, self._spec.name, [*self._present, *self._folder_ends]
+        ):
+            await self._folders.find_fillable(overwrites=overwrites_folders)
+            try:
+                return await self._replace()
+            finally:
+                await asyncio.shield(self._folders.drop_staged())
+
+    async def _replace(self) -> DataRestored:
+        parts, backup, folders = self._parts, self._backup, self._folders
+        deployment, service, started_at = self._deployment, self._spec.name, parts.clock.now()
+        copy = parts.exchanges.name_copy(deployment, started_at).lower()
+        loaded = self._plan(copy)
+        exchanges = [one for one in loaded if not is_host_folder(one.volume)]
+        spec, found = await with_present_sizes(self._nodes, self._spec, exchanges), ""
+        async with parts.exchanges.loading(deployment, service, loaded, backup.id, is_temporary=not exchanges):
+            if self._is_dump:
+                found, exchanges = await self._load_dump(spec, copy, loaded)
+            else:
+                await parts.loads.restore_volumes(backup, spec, copy, {one.kept: one.node for one in exchanges})
+                await self._stage_parts(folders.fillable)
+            if not exchanges and not folders.has_staged:
+                raise next(iter(folders.failures.values()), self._unchanged_error())
+            exchanges = await self._identify(exchanges)
+            await parts.copies.remove_volumes({*parts.copies.volumes_of(copy)} - {one.kept for one in exchanges})
+        if backup.method == "postgres" and exchanges:
+            await write_checkpoints(self._nodes, parts.volumes.user_statuses([exchanges[0].volume]))
+        stopped_s = await self._switch(exchanges, copy, started_at)
+        for key, failure in folders.failures.items():
+            raise DataBackupError(
+                f"{self._name} has the data of {backup.id}, except in the host folder {folder_path(key)}",
+                why=failure.summary,
+                fix=failure.fix or "repeat this",
+            )
+        exchanged = [one.volume for one in exchanges]
+        return DataRestored(
+            backup=backup,
+            deployment=deployment,
+            service=service,
+            took_s=parts.clock.now() - started_at,
+            found=found,
+            stopped_s=stopped_s,
+            unchanged_volumes=tuple(volume_name(key) for key in self._present if key not in exchanged),
+            filled_folders=tuple(map(folder_path, folders.filled)),
+            unchanged_folders=self._list_unchanged_folders(),
+            former_files=tuple(folders.former_files),
+            can_undo=bool(exchanges),
+        )
+
+    def _plan(self, copy: str) -> Sequence[ExchangedVolume]:
+        """Return the volumes and host folders, each with the volume of the copy that stands for it. Raises
+        InvalidError, and ConflictError if the restore would change nothing."""
+        folders, node_of = self._folders, self._parts.volumes.node_of
+        ends = restored_volumes(self._backup, self._present, self._folder_ends)
+        if all(is_host_folder(key) and key not in folders.fillable for key in ends):
+            raise self._unchanged_error()
+        return [
+            ExchangedVolume(volume=key, kept=(copy, *end), node=folders.homes.get(key) or node_of(key))
+            for key, end in ends.items()
+        ]
+
+    async def _load_dump(
+        self, spec: Service, copy: str, loaded: Sequence[ExchangedVolume]
+    ) -> tuple[str, list[ExchangedVolume]]:
+        """Load the dump into a new server, stop that, and add the backup's files. Return what the dump contains, and
+        the volumes to exchange: those with the database, and those whose files the backup has."""
+        parts, backup = self._parts, self._backup
+        for one in loaded:
+            async with parts.volumes.lock(one.kept, "is being created", one.node):
+                pass  # binds the copy to the node that has the present data
+        defined = parts.loads.define_copy(self._deployment, spec, copy, is_temporary=True)
+        found = await parts.loads.restore_database(without_parts(backup, folder_parts(backup, spec)), defined)
+        if backup.method == "postgres":
+            await write_checkpoints(self._nodes, parts.volumes.user_statuses([loaded[0].kept]))
+        await parts.copies.stop(copy)
+        databases = await self._find_databases(loaded)
+        in_folders = [one for one in databases if is_host_folder(one.volume)]
+        if any(one.volume not in self._folders.fillable for one in in_folders):
+            raise self._unchanged_error()
+        names = {part.name for part in backup.files}
+        exchanges = [
+            one for one in loaded if not is_host_folder(one.volume) and (one in databases or one.kept[1] in names)
+        ]
+        await parts.loads.add_files(backup, backup.files, [one.kept for one in (*exchanges, *in_folders)])
+        for one in in_folders:
+            if not backup.files:
+                await parts.loads.copy_present_files(one, backup.method)
+            await self._folders.stage_loaded(one.volume, one.kept)
+        staged = {one.volume for one in in_folders}
+        await self._stage_parts([key for key in self._folders.fillable if key not in staged])
+        return found, exchanges
+
+    async def _find_databases(self, loaded: Sequence[ExchangedVolume]) -> Sequence[ExchangedVolume]:
+        """Return the volumes into which the new server has written. Raises DataBackupError, NotServedError."""
+        try:
+            found = await self._nodes.ask(loaded[0].node, FindDatabases(volumes=tuple(one.kept for one in loaded)))
+        except NotServedError:  # the node is older
+            if len(loaded) > 1:
+                raise
+            return loaded
+        if not found:
+            raise DataBackupError(
+                "the new database server wrote to none of the service's named volumes",
+                fix=f"zlayer restore {self._name} --beside",
+            )
+        return [one for one in loaded if one.kept in found]
+
+    async def _stage_parts(self, keys: Sequence[VolumeKey]) -> None:
+        parts = {part.volume: part for part in folder_parts(self._backup, self._spec)}
+        for key in keys:
+            if (part := parts.get(self._folder_ends[key])) is not None:
+                await self._folders.stage_part(key, await self._parts.loads.open(self._backup), part)
+
+    async def _identify(self, exchanges: list[ExchangedVolume]) -> list[ExchangedVolume]:
+        """Return the volumes with the identity of their restored files. Raises NotServedError."""
+        try:
+            ids = [await self._nodes.ask(one.node, IdentifyVolume(volume=one.kept)) for one in exchanges]
+        except NotServedError:  # the node is older
+            if len(exchanges) > 1:
+                raise
+            return exchanges
+        return [msgspec.structs.replace(one, restored_id=found) for one, found in zip(exchanges, ids, strict=True)]
+
+    async def _switch(self, exchanges: Sequence[ExchangedVolume], copy: str, at: float) -> float:
+        """Give the service the restored data. Return for how many seconds it was stopped."""
+        parts, backup, service = self._parts, self._backup, self._spec.name
+
+        async def fill_folders() -> None:
+            records = parts.cache.snapshot(parts.tables.data_restores).values()
+            # The former copy of a folder, which an earlier release made, needs the folder's record
+            bound = {one.volume for stored in records if not stored.value.is_loading for one in stored.value.exchanges}
+            await self._folders.fill(f"{FORMER_FILES}{copy.rpartition('-')[2]}", bound)
+
+        async def prepare() -> None:
+            # The dump of an earlier release has no files: those beside the database stay as they are
+            for one in exchanges if self._is_dump and not backup.files else ():
+                with contextlib.suppress(NotServedError):  # an older node leaves the files in the former data
+                    await parts.loads.copy_present_files(one, backup.method)
+            await fill_folders()
+
+        if not exchanges:
+            return await parts.exchanges.restart(self._deployment, service, fill_folders)
+        record = restore_record(exchanges, backup.id, at)
+        return await parts.exchanges.replace(
+            self._deployment, service, record, prepare, keeps_settings=backup.method == "postgres"
+        )
+
+    def _list_unchanged_folders(self) -> tuple[str, ...]:
+        left_out = (volume.host or "" for volume in data_folders(self._spec) if not volume.backup)
+        return (*(folder_path(key) for key in self._folder_ends if key not in self._folders.filled), *left_out)
+
+    def _unchanged_error(self) -> ConflictError:
+        folders = ", ".join(self._list_unchanged_folders())
+        return ConflictError(
+            f"{self._name} was not restored: its data is in the host folder {folders}",
+            why="a restore fills only host folders that are missing or empty, since other programs may use them",
+            fix=f"zlayer restore {self._name} --at {self._backup.id} --overwrite-folders",
+        )
