@@ -120,7 +120,9 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
     images = (uploads, parts.target_images) if parts.target_images is not None else None
     state_uploads = StateUploads(tables, cache, state_backups, targets, nodes, clock, nodes.own, images)
     backups = DataBackups(tables, cache, targets, clock, nodes, state_uploads.copy)
-    restores = DataRestores(tables, cache, backups, clock, nodes, admission, volumes, nodes.own)
+    restores = DataRestores(
+        tables, cache, backups, clock, nodes, admission, volumes, nodes.own, parts.secrets.read_values
+    )
     upgrade_parts = UpgradeParts(
         tables=tables,
         cache=cache,

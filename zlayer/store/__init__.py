@@ -52,7 +52,7 @@ from zlayer.store.tables import (
     service_key,
     version_key,
 )
-from zlayer.store.volume_claims import VolumeClaims, check_unclaimed
+from zlayer.store.volume_claims import VolumeClaims, check_ended, check_unclaimed, current_claim, find_operation
 
 __all__ = [
     "ADMISSION",
@@ -96,10 +96,13 @@ __all__ = [
     "WatchCache",
     "absent",
     "allocation_spec",
+    "check_ended",
     "check_unclaimed",
     "create_store_file",
+    "current_claim",
     "decision_key",
     "exists",
+    "find_operation",
     "join_key",
     "lock_file",
     "node_name",

@@ -78,18 +78,18 @@ async def start_restore(browser: Browser, backup: str) -> None:
 # The control process hangs in a restore while the file `hang` names the step, so that the test can kill it there.
 HANGING = """
 import asyncio, pathlib
-from zlayer.data.backups.data_exchanges import DataExchanges
+from zlayer.data.backups.restore_switches import RestoreSwitch
 
 def hang_after(name):
-    step, flag = getattr(DataExchanges, name), pathlib.Path({folder!r}, "hang")
+    step, flag = getattr(RestoreSwitch, name), pathlib.Path({folder!r}, "hang")
     async def hanging(*given, **named):
         await step(*given, **named)
         while flag.exists() and flag.read_text() == name:
             flag.with_name("hangs").touch()
             await asyncio.sleep(0.1)
-    setattr(DataExchanges, name, hanging)
+    setattr(RestoreSwitch, name, hanging)
 
-hang_after("_put")
+hang_after("_store")
 hang_after("_give")
 """
 
@@ -134,7 +134,7 @@ async def test_the_page_shows_how_a_restore_ended_after_a_reload_or_a_kill(node:
             await picture(browser, "unproven")
             await browser.run("location.hash = '#/service/shop/db'")
 
-            await restore_until("_put")
+            await restore_until("_store")
             await kill_and_start()
             await notice(f"the restore of {backup} did not finish, and the data was not replaced")
             assert count_orders() == "0"
@@ -158,7 +158,7 @@ async def test_the_page_shows_how_a_restore_ended_after_a_reload_or_a_kill(node:
             await notice(f"the restore of backup {backup} was undone")
             assert count_orders() == "0"
 
-            await restore_until("_put")
+            await restore_until("_store")
             await browser.run("window.isOld = true")
             await browser.call("Page.reload")
             await browser.until("!window.isOld")

@@ -15,9 +15,19 @@ from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.records import decided
-from zlayer.model.storage.major_upgrades import UPGRADING
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, bound_volumes
-from zlayer.store import Compare, Found, Put, Record, Store, Tables, WatchCache, allocation_spec, unchanged
+from zlayer.store import (
+    Compare,
+    Found,
+    Put,
+    Record,
+    Store,
+    Tables,
+    WatchCache,
+    allocation_spec,
+    find_operation,
+    unchanged,
+)
 
 log = logging.getLogger(__name__)
 
@@ -107,15 +117,8 @@ class Scheduler:
         pending.sort(key=lambda replica: bool(replica.service.placement.near or replica.service.network.share))
         records, now = self._cache.snapshot(self._tables.volumes), self._clock.now()
         volumes = {key: record.value.node for key, record in records.items() if record.value.node is not None}
-        busy = {key: record.value.busy for key, record in records.items() if record.value.is_busy(now)}
-        for restore in self._cache.snapshot(self._tables.data_restores).values():
-            if restore.value.is_mixed:  # a replica must not start with data of different times
-                busy |= {one.volume: "is being restored" for one in restore.value.exchanges}
-        for upgrade in self._cache.snapshot(self._tables.data_upgrades).values():
-            if upgrade.value.is_closed:  # unless a standby has taken over on another node
-                busy |= {
-                    one.volume: UPGRADING for one in upgrade.value.exchanges if volumes.get(one.volume) == one.node
-                }
+        operations = {key: find_operation(self._cache, self._tables, key, now) for key in records}
+        busy = {key: one.closed_by for key, one in operations.items() if one is not None and one.closed_by}
         results = place_on(self._occupancy.update(), pending, volumes, busy)
         return [
             PlacementDecision(waiting[replica.id], replica.service, result)

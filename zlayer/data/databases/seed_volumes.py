@@ -162,7 +162,7 @@ class SeedVolumes:
         volumes, nodes = self._parts.volumes, self._parts.nodes
         keys = sorted(self._list_marks().keys() & keys)
         async with self._claims.hold(keys, _REMOVING):
-            await volumes.unlock(keys, _REMOVING)  # of a killed process
+            await volumes.unlock_dead(keys, _REMOVING)  # of a killed process
             for key in keys:
                 async with volumes.lock(key, _REMOVING, nodes.own) as lock:
                     if (lock.node,) in self._cache.snapshot(self._tables.nodes):  # the data of a removed node is gone
