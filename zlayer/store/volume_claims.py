@@ -2,55 +2,91 @@
 
 An operation claims its volumes from its start to its end. Replicas keep running meanwhile; `VolumeRecord.busy` is what
 keeps them away, for the seconds in which files are exchanged. A move and a takeover outlive the process that began
-them, so their own records continue the claim.
+them, so their own records continue the claim. The holder of any other lock or record is dead when its claim has ended.
 """
 
 import asyncio
 import contextlib
 import logging
 import secrets
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import AsyncIterator, Container, Iterable, Mapping, Sequence
+from contextvars import ContextVar
 
 import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.errors import ConflictError, StoreError
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.major_upgrades import UPGRADING
-from zlayer.model.storage.volumes import LASTING, ClaimRecord, VolumeKey, volume_name
+from zlayer.model.storage.operations_core import VolumeFacts, VolumeOperation, operation_on
+from zlayer.model.storage.volumes import CLAIM_S, ClaimRecord, VolumeKey, volume_name
 from zlayer.store.cache import WatchCache
 from zlayer.store.tables import Tables
 
 log = logging.getLogger(__name__)
 
-CLAIM_S = 60.0  # a claim that is not renewed for so long is void: its holder was killed
-_WAIT = "wait until this has finished"
 _MAX_TRIES = 5
+_current: ContextVar[str] = ContextVar("claim", default="")
+
+
+def current_claim() -> str:
+    """Return the ID of the innermost claim that this task holds; empty: none."""
+    return _current.get()
+
+
+def find_operation(cache: WatchCache, tables: Tables, key: VolumeKey, now: float) -> VolumeOperation | None:
+    """Return the operation that works on a volume."""
+    return operation_on(_read_facts(cache, tables, key), now)
 
 
 def check_unclaimed(cache: WatchCache, tables: Tables, keys: Iterable[VolumeKey], now: float, own: str = "") -> None:
     """Raise ConflictError, which names the operation, if one works on any of the volumes. `own`: the caller's claim."""
-    moves = [move.value for move in cache.snapshot(tables.volume_moves).values()]
-    upgraded = [one for upgrade in cache.snapshot(tables.data_upgrades).values() for one in upgrade.value.exchanges]
     for key in keys:
-        name = volume_name(key)
-        claim = cache.find(tables.volume_claims, *key).value
-        # A claim that ends far in the future was written with a wrong clock
-        if claim is not None and claim.id != own and now < claim.until < now + 10 * CLAIM_S:
-            raise ConflictError(f"volume {name} {claim.activity}", fix=_WAIT)
-        for move in moves:
-            if key in move.volumes and move.state in ("copying", "switching"):
-                target = cache.find(tables.nodes, move.target).value
-                raise ConflictError(
-                    f"volume {name} is being moved to {target.name if target is not None else move.target}",
-                    fix=f"wait, or cancel it: zlayer volume move --cancel {volume_name(move.volumes[0])}",
-                )
-        # The leader ends an interrupted upgrade, except while its node is lost
-        if not own and any(one.volume == key and (one.node,) in cache.snapshot(tables.stats) for one in upgraded):
-            raise ConflictError(f"volume {name} {UPGRADING}", fix=_WAIT)
-        record = cache.find(tables.volumes, *key).value
-        if record is not None and record.busy in LASTING:
-            raise ConflictError(f"volume {name} {record.busy}", fix=f"{_WAIT}; zlayer status names what it waits for")
+        operation = operation_on(_read_facts(cache, tables, key), now, own)
+        if operation is not None and operation.refuses_others:
+            raise ConflictError(f"volume {volume_name(key)} {operation.activity}", fix=operation.fix)
+
+
+def check_ended(
+    cache: WatchCache, tables: Tables, keys: Iterable[VolumeKey], now: float, kinds: Container[str]
+) -> None:
+    """For a task that has claimed the volumes: raise ConflictError while an operation of these kinds has not ended."""
+    for key in keys:
+        operation = operation_on(_read_facts(cache, tables, key), now, current_claim())
+        if operation is not None and operation.kind in kinds:
+            raise ConflictError(f"volume {volume_name(key)} {operation.activity}", fix=operation.fix)
+
+
+def _read_facts(cache: WatchCache, tables: Tables, key: VolumeKey) -> VolumeFacts:
+    lasting = (tables.volume_moves, tables.data_restores, tables.data_upgrades)
+    facts = cache.memoize("operations on volumes", lasting, lambda _: _index_records(cache, tables)).get(key)
+    facts = facts or VolumeFacts()
+    target = facts.move and cache.find(tables.nodes, facts.move.target).value
+    upgraded_on = facts.upgrade.exchanges[0].node if facts.upgrade else ""
+    return msgspec.structs.replace(
+        facts,
+        record=cache.find(tables.volumes, *key).value,
+        claim=cache.find(tables.volume_claims, *key).value,
+        target=target.name if target else facts.move.target if facts.move else "",
+        is_upgrade_reached=(upgraded_on,) in cache.snapshot(tables.stats),
+    )
+
+
+def _index_records(cache: WatchCache, tables: Tables) -> Mapping[VolumeKey, VolumeFacts]:
+    """Return the moves, restores and upgrades that have not ended, by volume."""
+    found: defaultdict[VolumeKey, VolumeFacts] = defaultdict(VolumeFacts)
+    for move in cache.snapshot(tables.volume_moves).values():
+        for key in () if move.value.has_ended else move.value.volumes:
+            if found[key].move is None or move.value.state != "starting":
+                found[key] = VolumeFacts(move=move.value)
+    for restore in cache.snapshot(tables.data_restores).values():
+        for one in restore.value.exchanges if restore.value.is_switching else ():
+            if found[one.volume].restore is None or restore.value.is_mixed:
+                found[one.volume] = msgspec.structs.replace(found[one.volume], restore=restore.value)
+    for upgrade in cache.snapshot(tables.data_upgrades).values():
+        for one in upgrade.value.exchanges:
+            found[one.volume] = msgspec.structs.replace(found[one.volume], upgrade=upgrade.value)
+    return dict(found)
 
 
 class VolumeClaims:
@@ -71,16 +107,28 @@ class VolumeClaims:
         claim = ClaimRecord(id=secrets.token_hex(8), activity=activity, server=self._server, until=0.0)
         self._held.add(claim.id)
         renewing: asyncio.Task[None] | None = None
+        outer = current_claim()
         try:
             await self._take(keys, claim)
+            _current.set(claim.id)
             renewing = asyncio.create_task(self._keep_renewing(keys, claim), name="claim of volumes")
             yield
         finally:
+            _current.set(outer)
             self._held.discard(claim.id)
             if renewing is not None:
                 renewing.cancel()
                 await asyncio.gather(renewing, return_exceptions=True)
             await asyncio.shield(self._drop(keys, claim.id))
+
+    def hold_copy(self, name: str, activity: str) -> contextlib.AbstractAsyncContextManager[None]:
+        """Like `hold`, for a temporary deployment. The key is that of no volume, so the deployment can be deleted."""
+        return self.hold([(name.lower(), "*")], activity)
+
+    def is_held(self, copy: str, keys: Iterable[VolumeKey] = ()) -> bool:
+        """Return whether an operation works on the temporary deployment `copy`, or on any of these volumes."""
+        claims = (self._cache.find(self._tables.volume_claims, *key).value for key in ((copy.lower(), "*"), *keys))
+        return any(claim and (claim.id in self._held or claim.is_alive(self._clock.now())) for claim in claims)
 
     async def drop_abandoned(self) -> None:
         """End the claims of an earlier process of this server, and delete those that are void."""

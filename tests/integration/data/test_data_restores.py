@@ -320,6 +320,32 @@ async def test_a_killed_restore_gets_one_true_event(tmp_path: Path, steps: int, 
         await asyncio.gather(restoring, return_exceptions=True)
 
 
+async def test_a_restore_that_is_completed_after_a_kill_starts_the_service_and_sets_its_passwords(
+    tmp_path: Path,
+) -> None:
+    async with serving(tmp_path) as plane:
+        disk = Disk()
+        restores = await restores_of(plane, disk)
+        await plane.admission.stop("shop", "web")
+        disk.steps_left = 3
+        restoring = asyncio.create_task(restores.restore("shop", "web", is_beside=False))
+        await asyncio.wait_for(disk.killed.wait(), DEADLINE_S)
+        restarted, ready = await restores_of(plane, disk, ""), []
+
+        async def set_passwords(*_: object) -> tuple[str, ...]:
+            ready.append(plane.deployments.service("shop", "web").replicas)
+            return ()
+
+        restarted._read_values, restarted._backups.restore_passwords = set_passwords, set_passwords
+        await restarted.turn()
+        await plane.until(lambda: plane.deployments.service("shop", "web").replicas == 1)
+        await restarted.turn()
+        await restarted.turn()
+        assert (disk.volumes[DATA], ready) == ("backup", [1])
+        restoring.cancel()
+        await asyncio.gather(restoring, return_exceptions=True)
+
+
 async def test_a_failed_exchange_is_not_reported_as_done(tmp_path: Path) -> None:
     async with serving(tmp_path) as plane:
         disk = Disk()

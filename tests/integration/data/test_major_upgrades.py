@@ -222,3 +222,23 @@ async def test_a_fault_at_any_step_leaves_one_version_with_all_rows(tmp_path: Pa
         for task in (*killed, *abandoned):
             task.cancel()
         await asyncio.gather(*killed, *abandoned, return_exceptions=True)
+
+
+async def test_an_image_that_converts_its_files_gets_a_copy_and_the_original_is_kept(tmp_path: Path) -> None:
+    async with with_database(tmp_path) as (plane, node):
+
+        async def answer(call: w.Work) -> object:
+            if not isinstance(call, w.CopyVolume):
+                return await node.answer(call)
+            assert node.running() == []
+            node.volumes[call.volume] = ("17", node.volumes[call.source][1])
+            return None
+
+        plane.answer = answer
+        after = parse(shop(17), source="shop.yaml", limits=SpecLimits()).deployment.services["db"]
+        report = await plane.deps().data.upgrades.upgrade_on_copy("shop", after, "MySQL", ("16", "17"), Author())
+        assert "shop/db runs MySQL 17" in report
+        assert (image_of(plane), node.volumes[DATA]) == ("postgres:17", ("17", "rows"))
+        undone = await plane.request("POST", "/api/v1/deployments/shop/services/db/restore/undo", {})
+        assert undone.json["version"]["engine"] == "MySQL"
+        assert (image_of(plane), node.volumes[DATA]) == ("postgres:16", ("16", "rows"))

@@ -13,7 +13,7 @@ from zlayer.api.routes.major_upgrades import undo_last_upgrade
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
 from zlayer.control import CallerLimits
 from zlayer.data import restored_name
-from zlayer.errors import DataBackupError, ForbiddenError
+from zlayer.errors import ForbiddenError
 from zlayer.model.storage.data import (
     BackupRequest,
     BackupTarget,
@@ -171,7 +171,7 @@ async def restore_data(
             fix=f"use one that was created with --deployment {deployment} --deployment {copy}",
         )
     log_write(request, "restore-data", deployment, service=service, backup=data.backup)
-    restored = await deps.data.restores.restore(
+    return await deps.data.restores.restore(
         deployment,
         service,
         data.backup,
@@ -179,19 +179,6 @@ async def restore_data(
         replica=data.replica,
         overwrites_folders=data.overwrites_folders,
     )
-    refused = (
-        ()
-        if data.is_beside
-        else await deps.data.backups.restore_passwords(deployment, service, deps.secrets.read_values)
-    )
-    if refused:
-        raise DataBackupError(
-            f"{deployment}/{service} has the data of {restored.backup.id}, but refuses the password in {refused[0]}",
-            why="the backup has an earlier password, which zlayer could not replace",
-            fix=f"store the password of that time: zlayer secret set {refused[0]}; or go back: "
-            f"zlayer restore {deployment}/{service} --undo",
-        )
-    return restored
 
 
 @post(
@@ -258,7 +245,8 @@ async def undo_restore(
     log_write(request, "undo-restore", deployment, service=service)
     limits = CallerLimits(limits_of(request))
     undone = await undo_last_upgrade(deps, deployment, service, caller_name(request), former, limits=limits)
-    undone = undone or await deps.data.restores.undo(deployment, service, replica, former)
+    if undone is None:
+        return await deps.data.restores.undo(deployment, service, replica, former)
     await deps.data.backups.restore_passwords(deployment, service, deps.secrets.read_values)
     return undone
 

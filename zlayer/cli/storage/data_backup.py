@@ -224,7 +224,7 @@ def _undo(client: ApiClient, name: str, replica: int | None, former: str, *, yes
     is_former = record.is_former or not record.restored_id  # an older server does not report it
     data = "its former data" if is_former or former else f"the data of {record.backup}"
     if record.version is not None:
-        data = f"the image and the data of PostgreSQL {record.version.given_major}"
+        data = f"the image and the data of {record.version.engine} {record.version.given_major}"
     click.echo(f"{name} has {data} again. The same command changes back.")
 
 

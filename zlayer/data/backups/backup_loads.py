@@ -15,10 +15,9 @@ from zlayer.link.work import AddFiles, CheckRoom, ContainerRef, CopyFiles, ReadB
 from zlayer.model.deployment import BackupMethod, Deployment, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataPart, ExchangedVolume, Repository, RestoreRequest
+from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 from zlayer.store import Tables, WatchCache
-
-RESTORING = "is being restored"  # what claimed and locked volumes are reported to do
 
 
 class BackupLoads:

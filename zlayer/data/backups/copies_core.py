@@ -52,7 +52,7 @@ def restored_deployment(
     It has its own volumes and no endpoints. Of the `usable` secrets, it gets the names of users and databases; a
     temporary copy also gets the database's passwords, and files. `password` replaces all others, so that an application
     in the same image cannot act as the original. A temporary copy reaches nothing. A proof is temporary, has limited
-    resources, and has a label with the server `proven_by`, which removes it.
+    resources, and has a label with the value `proven_by`.
     """
     is_temporary, spec = is_temporary or bool(proven_by), with_named_folders(spec)
 

@@ -46,7 +46,8 @@ BACKUP_CONTENT = FileFormat(BackupContent)
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 RESTORED = "-restored"
 FUTURE_S = 300.0  # a backup that is dated later than now by more was made with a wrong clock
-PROOF_MAX_S = 86400.0  # a proof by another server that is older was interrupted
+CLAIMED = "claimed"  # the label of a proof that has a claim; earlier releases wrote their server there
+UNCLAIMED_S = 86400.0  # a restore or proof that another server began so long ago without a claim was interrupted
 PROOF_EVERY_S = 7 * 86400.0
 UNPROVEN_S = 14 * 86400.0  # without a successful proof for so long, there is a problem
 DAY_S = 86400.0
@@ -131,10 +132,10 @@ def due_targets(line: str, targets: Sequence[str], backups: Iterable[DataBackup]
 
 
 def is_abandoned(copy: Deployment, server: str, now: float) -> bool:
-    """Return whether nothing works on a proof any more, as far as `server` knows, which works on other ones."""
-    started_at = int(copy.name.rpartition("-")[2], len(_DIGITS))  # see `id_at`
-    is_own = any(service.labels.get(PROOF_LABEL) == server for service in copy.services.values())
-    return is_own or now > started_at + PROOF_MAX_S
+    """Return whether nothing works on a proof that no claim holds. `server`: this server."""
+    if any(service.labels.get(PROOF_LABEL) in (CLAIMED, server) for service in copy.services.values()):
+        return True
+    return now > int(copy.name.rpartition("-")[2], len(_DIGITS)) + UNCLAIMED_S  # see `id_at`
 
 
 def restored_name(deployment: str) -> str:

@@ -1,9 +1,4 @@
-"""Exchanges the data of services with restored data, and back.
-
-The replicas are stopped for that, since their volumes are locked. A service with several volumes must never run with
-data of different times: `RestoreRecord.is_mixed` is stored before the first exchange, and the scheduler starts no
-replica until the leader has repaired what a killed process or a lost node has left.
-"""
+"""Starts the switches of restores and of their undos. The leader ends interrupted ones, and removes former data."""
 
 import asyncio
 import contextlib
@@ -13,77 +8,54 @@ from functools import partial
 
 import msgspec
 
-from zlayer.base.clock import Clock
-from zlayer.control import Admission
-from zlayer.data.backups.data_backups import DataBackups
-from zlayer.data.backups.data_core import id_at, restore_record, restored_name
-from zlayer.data.backups.restored_copies import RestoredCopies
+from zlayer.data.backups.data_core import UNCLAIMED_S, id_at, restore_record, restored_name
+from zlayer.data.backups.restore_switches import HEALTHY_S, RestoreSwitch, RestoreSwitchParts
 from zlayer.data.node_calls import check_orders
 from zlayer.data.volumes.former_copies import RunningTime, read_original
-from zlayer.data.volumes.volumes import Volumes
+from zlayer.data.volumes.running_services import Expected
 from zlayer.errors import (
     ConflictError,
     DataBackupError,
     HostError,
     NotFoundError,
     NotServedError,
-    TimedOutError,
     ZlayerError,
 )
-from zlayer.link import Nodes
 from zlayer.link.work import (
-    ExchangeVolumes,
     IdentifyVolume,
 )
 from zlayer.model.deployment import Service
 from zlayer.model.ids import NodeId
-from zlayer.model.records import Decision
 from zlayer.model.storage.data import ExchangedVolume, RestoreRecord
 from zlayer.model.storage.deletion_core import KEPT_S, DataCopy, decide_deletion
 from zlayer.model.storage.host_folders import is_host_folder
+from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import VolumeKey, volume_name
-from zlayer.store import Tables, VolumeClaims, WatchCache, node_name, replica_views, service_key
+from zlayer.store import VolumeClaims, node_name, service_key
 
 log = logging.getLogger(__name__)
 
-HEALTHY_S = 60.0  # time for a service to become healthy after the exchange of its data
-ABANDONED_S = 120.0  # an exchange by another server whose locks have ended was interrupted
-LOADING_S = 86400.0  # a restore that another server began so long ago was interrupted
 RETRY_S = 5.0  # pause between two attempts to repair an exchange, for example until a node answers
 TIDY_S = 600.0
-RESTORING = "is being restored"  # what locked volumes are reported to do
 
 
 class DataExchanges:
     """Replaces the data of services, and undoes that."""
 
-    def __init__(
-        self,
-        tables: Tables,
-        cache: WatchCache,
-        backups: DataBackups,
-        clock: Clock,
-        nodes: Nodes,
-        services: Admission,
-        volumes: Volumes,
-        copies: RestoredCopies,
-        server: NodeId,
-    ) -> None:
+    def __init__(self, parts: RestoreSwitchParts, server: NodeId) -> None:
         """`server`: this server."""
-        self._tables = tables
-        self._cache = cache
+        self._parts = parts
+        self._tables = tables = parts.tables
+        self._cache = cache = parts.cache
         self._name_of = partial(node_name, cache, tables)
-        self._backups = backups
-        self._clock = clock
-        self._nodes = nodes
-        self._services = services
-        self._volumes = volumes
-        self._copies = copies
+        self._clock = parts.clock
+        self._nodes = parts.nodes
+        self._volumes = parts.volumes
         self._server = server
-        self._claims = VolumeClaims(tables, cache, clock, server)
-        self._running = RunningTime(clock)
+        self._claims = VolumeClaims(tables, cache, parts.clock, server)
+        self._running = RunningTime(parts.clock)
         self._active: set[tuple[str, ...]] = set()  # services whose data this process replaces
-        self._loading: set[str] = set()  # copies into which this process restores backups
+        self._resumed: dict[tuple[str, ...], RestoreSwitch] = {}  # by record: interrupted ones whose service starts
         self._changed = cache.changed(tables.data_restores)
 
     @property
@@ -115,8 +87,8 @@ class DataExchanges:
 
     def name_copy(self, deployment: str, now: float) -> str:
         """Return an unused name for the deployment with the `kept` volumes."""
-        while (name := f"{restored_name(deployment)}-{id_at(now)}").lower() in self._loading or (
-            self._copies.volumes_of(name)
+        while self._claims.is_held(name := f"{restored_name(deployment)}-{id_at(now)}") or (
+            self._parts.copies.volumes_of(name)
         ):
             now += 1.0  # an ID stands for a second
         return name
@@ -133,21 +105,23 @@ class DataExchanges:
     ) -> AsyncIterator[None]:
         """Record that a backup is restored into the `kept` volumes. After an error, and always if `is_temporary`, they
         are removed at the end; after a kill, `turn` does it."""
-        record = restore_record(exchanges, backup, self._clock.now())
-        record = msgspec.structs.replace(record, is_loading=True, server=self._server)
-        copy, is_removed, cause = record.kept[0], True, ""
-        self._loading.add(copy)
-        try:
-            await self._put(deployment, service, record)
-            yield
-            is_removed = is_temporary
-        except ZlayerError as exc:
-            cause = exc.what
-            raise
-        finally:
-            if is_removed:
-                await asyncio.shield(self._give_up(deployment, service, record, cause))
-            self._loading.discard(copy)
+        switch = self._create_switch(deployment, service, restore_record(exchanges, backup, self._clock.now()))
+        async with contextlib.AsyncExitStack() as stack:
+            if not self._claims.is_held(switch.copy):  # a proof has claimed it
+                await stack.enter_async_context(self._claims.hold_copy(switch.copy, RESTORING))
+            try:
+                await switch.advance("preparing")
+                yield
+            except BaseException as exc:
+                with contextlib.suppress(ZlayerError):  # `turn` tries it again
+                    await asyncio.shield(switch.settle(exc.what if isinstance(exc, ZlayerError) else ""))
+                raise
+            if is_temporary:
+                await asyncio.shield(switch.remove_copy())
+
+    def _create_switch(self, deployment: str, service: str, record: RestoreRecord) -> RestoreSwitch:
+        own = msgspec.structs.replace(record, server=self._server, is_claimed=True)
+        return RestoreSwitch(self._parts, deployment, service, own)
 
     def _check_nodes(self, volumes: Iterable[VolumeKey]) -> None:
         for key in volumes:
@@ -159,117 +133,50 @@ class DataExchanges:
     async def replace(
         self,
         deployment: str,
-        service: str,
+        spec: Service,
         record: RestoreRecord,
         prepare: Callable[[], Awaitable[None]],
         *,
         keeps_settings: bool,
     ) -> float:
-        """Give a service the restored data, as `exchange` does. A service that was healthy, and does not become healthy
-        with that data, gets its former data back. Raises DataBackupError then."""
-        name, was_healthy = f"{deployment}/{service}", self._is_healthy(deployment, service)
-        spec = self._check_unchanged(deployment, service, record)
-        healthy_s = spec.update.healthy_deadline_s if was_healthy else HEALTHY_S
-        started_at = self._clock.now()
-        used = await self._exchange(deployment, service, record, prepare, keeps_settings=keeps_settings)
-        if await self._wait_until_healthy(deployment, service, used, healthy_s) or not was_healthy:
-            return self._clock.now() - started_at
-        views = replica_views(self._cache, self._tables).get(service_key(deployment, service), ())
-        messages = [view.status.message for view in views if view.status and view.allocation.desired != "stopped"]
-        await self.exchange(deployment, service, msgspec.structs.replace(record, is_former=True))
-        raise DataBackupError(
-            f"{name} has its former data again: it was not healthy with that of {record.backup}",
-            why=next(filter(None, messages), f"it did not become healthy in {healthy_s:g} s"),
-            fix=f"zlayer logs {name}; to use the data of the backup all the same: zlayer restore {name} --undo",
-        )
+        """Give a service the restored data, and return for how many seconds it was stopped. `prepare` runs meanwhile.
 
-    async def restart(self, deployment: str, service: str, fill: Callable[[], Awaitable[None]]) -> float:
-        """Start a service after `fill` has stopped it, and changed its host folders. Return the seconds for both."""
+        Raises DataBackupError if the database refuses a password, or if a service that ran before does not run with
+        that data: it has its former data again then.
+        """
+        name, started_at = f"{deployment}/{spec.name}", self._clock.now()
+        switch = self._create_switch(deployment, spec.name, record)
+        switch.keeps_settings = keeps_settings
+        if self._volumes.running.is_serving(deployment, spec.name):
+            switch.trial_s = spec.update.healthy_deadline_s
+        async with switch.closed():
+            await prepare()
+        await switch.settle()
+        if switch.record.is_former:
+            raise DataBackupError(
+                f"{name} has its former data again: it was not healthy with that of {record.backup}",
+                why=switch.problem,
+                fix=f"zlayer logs {name}; to use the data of the backup all the same: zlayer restore {name} --undo",
+            )
+        _check_passwords(name, record.backup, switch.refused)
+        return switch.ready_at - started_at
+
+    async def restart(self, deployment: str, service: str, backup: str, fill: Callable[[], Awaitable[None]]) -> float:
+        """Like `replace`, for a service whose data is only in host folders: `fill` stops it, and changes them."""
         started_at = self._clock.now()
         await fill()
-        await self._services.start(deployment, service)
-        await self._wait_until_healthy(deployment, service, (), HEALTHY_S)
-        return self._clock.now() - started_at
-
-    async def exchange(self, deployment: str, service: str, record: RestoreRecord) -> float:
-        """Stop the replicas, give them other data, and start them again. Return for how many seconds they were stopped.
-
-        `record.is_former`: whether they get the former data or that of the backup. After an error, all volumes have the
-        same data as before.
-        """
-        started_at = self._clock.now()
-        used = await self._exchange(deployment, service, record)
-        await self._wait_until_healthy(deployment, service, used, HEALTHY_S)  # an undo stands, healthy or not
-        return self._clock.now() - started_at
-
-    def _check_unchanged(self, deployment: str, service: str, record: RestoreRecord) -> Service:
-        """Return the service. Raises ConflictError if it was removed, or a volume has left the node of the record."""
-        deployed = self._cache.find(self._tables.deployments, deployment.lower()).value
-        spec = deployed.spec.services.get(service) if deployed is not None and not deployed.deleting else None
-        what = f"the data of {deployment}/{service} was not replaced"
-        if spec is None:
-            raise ConflictError(what, why="the service is not deployed any more", fix="deploy it, and repeat this")
-        if len(self._present(record)) < len(record.exchanges):
-            raise ConflictError(what, why="a volume has left its node meanwhile", fix="repeat this")
-        return spec
-
-    async def _wait_until_healthy(
-        self, deployment: str, service: str, used: Sequence[VolumeKey], timeout_s: float
-    ) -> bool:
-        """Return whether the service has become healthy, with replicas on all `used` volumes."""
-        with contextlib.suppress(TimeoutError, TimedOutError):
-            async with asyncio.timeout(timeout_s):
-                await self._copies.wait(
-                    lambda: all(map(self._volumes.users, used)) and self._is_healthy(deployment, service),
-                    f"{deployment}/{service}",
-                )
-            return True
-        return False
-
-    async def _exchange(
-        self,
-        deployment: str,
-        service: str,
-        record: RestoreRecord,
-        prepare: Callable[[], Awaitable[None]] | None = None,
-        *,
-        keeps_settings: bool = False,
-    ) -> Sequence[VolumeKey]:
-        """Do the exchange, start the service, and return the volumes that replicas used before.
-
-        `keeps_settings`: see `NodeData.exchange`. `prepare` runs while the service is stopped.
-        """
-        self._check_unchanged(deployment, service, record)
-        started_at = self._clock.now()
-        switching = msgspec.structs.replace(record, is_switching=True, at=started_at, server=self._server)
-        await self._put(deployment, service, switching)
-        async with self._locked(switching, may_be_used=True):
-            self._check_unchanged(deployment, service, record)
-            keys = [one.volume for one in record.exchanges]
-            used = [key for key in keys if self._volumes.users(key)]
-            await self._volumes.stop_users(keys, "its data is being replaced by `zlayer restore`")
-            if prepare is not None:
-                await prepare()
-            if record.others:
-                await self._put(deployment, service, msgspec.structs.replace(switching, is_mixed=True))
-            try:
-                for one in record.exchanges:
-                    await self._give(one, is_former=record.is_former, keeps_settings=keeps_settings)
-            except ZlayerError as exc:
-                if record.others:
-                    await self._take_back(deployment, service, switching, exc)
-                raise
-            await self._put(deployment, service, switching)
-        # Not before the locks have ended: after a kill, `turn` ends the locks of unsettled restores
-        settled = msgspec.structs.replace(record, at=started_at, kept_s=0.0)
-        await self._put(deployment, service, settled, *self._describe_exchange(record))
-        await self._services.start(deployment, service)
-        return used
+        await self._parts.services.start(deployment, service)
+        await self._volumes.running.wait(
+            Expected(deployment=deployment, service=service, is_confirmed=False), HEALTHY_S
+        )
+        stopped_s = self._clock.now() - started_at
+        _check_passwords(f"{deployment}/{service}", backup, await self._parts.restore_passwords(deployment, service))
+        return stopped_s
 
     async def undo(self, deployment: str, service: str, replica: int = 0, former: str = "") -> RestoreRecord:
         """Exchange the service's data and the data that the last restore replaced. `replica`: the last restore that
-        concerned this one; 0: any. `former`: the ID of an earlier restore. Raises NotFoundError, ConflictError, and as
-        `exchange`."""
+        concerned this one; 0: any. `former`: the ID of an earlier restore. Raises NotFoundError, ConflictError, and
+        what the node raises."""
         name = f"{deployment}/{service}{f'/{replica}' if replica else ''}"
         key = service_key(deployment, service)
         records = [record for stored, record in self._records().items() if stored[:2] == key and not record.is_loading]
@@ -296,14 +203,21 @@ class DataExchanges:
                     why=f"volume {volume_name(one.volume)} was moved after the restore",
                     fix=f"move it back first: zlayer volume move {volume_name(one.volume)} {self._name_of(one.node)}",
                 )
-        is_former = record.is_switching or not record.is_former  # an interrupted switch is undone, too
-        wanted = msgspec.structs.replace(record, is_switching=False, is_mixed=False, is_former=is_former)
         async with self.reserved(deployment, service, [one.volume for one in record.exchanges]):
+            record = self._records().get((*key, record.kept[0]), record)  # the leader may have ended its switch
+            if record.is_loading:
+                raise NotFoundError(f"there is no former data of {name}", why="the restore did not finish")
+            # An interrupted switch is undone, too
+            wanted = msgspec.structs.replace(record, is_former=record.is_switching or not record.is_former)
             if not record.is_switching:
                 await self._check_not_empty(name, record)
                 wanted = msgspec.structs.replace(await self._identify_again(wanted), has_served=True)
-            await asyncio.shield(self.exchange(deployment, service, wanted))
-        return wanted
+            switch = self._create_switch(deployment, service, wanted)
+            await self._unlock(record)
+            async with switch.closed():
+                pass
+            await switch.settle()  # an undo stands, whether the service runs or not
+        return switch.record
 
     async def _check_not_empty(self, name: str, record: RestoreRecord) -> None:
         """Raise NotFoundError if the kept volumes are empty, as after a restore on a new machine."""
@@ -326,44 +240,53 @@ class DataExchanges:
         """One turn of the leader's loop: repair and tidy up, then wait."""
         await self._cache.reached(1)
         await self.turn()
-        is_waiting = any(record.is_switching or record.is_loading for record in self._records().values())
+        is_waiting = any(_is_unfinished(record) for record in self._records().values())
         await self._changed.wait(timeout_s=RETRY_S if is_waiting else TIDY_S)
 
     async def turn(self) -> None:
         """End interrupted restores, and remove former data after some days."""
         await self._claims.drop_abandoned()
         passed_s = self._running.take()
-        for (deployment, service, _), record in self._records().items():
+        self._resumed = {key: switch for key, switch in self._resumed.items() if switch.step and switch.is_current()}
+        for key in self._records():
             try:
-                await self._tidy_up(deployment, service, record, passed_s)
+                if (record := self._records().get(key)) is not None and not self._is_held(record):
+                    await (self._resume(key, record) if _is_unfinished(record) else self._expire(key, record, passed_s))
             except ZlayerError as exc:  # for example, the service was deleted, or its node does not answer
-                log.warning("restore not tidied up", extra={"service": f"{deployment}/{service}", "why": str(exc)})
+                log.warning("restore not tidied up", extra={"service": "/".join(key[:2]), "why": str(exc)})
 
-    async def _tidy_up(self, deployment: str, service: str, record: RestoreRecord, passed_s: float) -> None:
-        now, is_own = self._clock.now(), record.server == self._server
-        if (deployment, service) in self._active or record.kept[0] in self._loading:
-            return
-        if is_own and (record.is_loading or record.is_switching):  # else locks last for a minute after a kill
-            await self._volumes.unlock([one.kept for one in record.exchanges], "is being")
-        if is_own and record.is_switching:
-            await self._volumes.unlock([one.volume for one in record.exchanges], RESTORING)
-        if record.is_loading:
-            if is_own or now > record.at + LOADING_S:
-                await self._give_up(deployment, service, record)
-        elif record.is_switching:
-            if is_own or now > record.at + ABANDONED_S:
-                await self._repair(deployment, service, record)
-        elif await self._may_delete(record):
-            event = f"former data of {deployment}/{service} was removed"
-            await self._remove_copy(deployment, service, record, event)
-        elif passed_s:
-            key, restores = (*service_key(deployment, service), record.kept[0]), self._tables.data_restores
-            stored, counted = (
-                self._cache.find(restores, *key),
-                msgspec.structs.replace(record, kept_s=record.kept_s + passed_s),
-            )
-            if stored.value == record:
-                await self._cache.write(self._tables, (restores.compare(stored),), (restores.op_put(key, counted),))
+    def _is_held(self, record: RestoreRecord) -> bool:
+        """Return whether a process works on the record: its claim has not ended."""
+        is_older = record.is_loading and not record.is_claimed and record.server != self._server
+        return self._claims.is_held(record.kept[0], [one.volume for one in record.exchanges]) or (
+            is_older and self._clock.now() < record.at + UNCLAIMED_S
+        )
+
+    async def _resume(self, key: tuple[str, ...], record: RestoreRecord) -> None:
+        """Continue an interrupted switch. It does not wait for the service, so that it holds up no other one."""
+        if key not in self._resumed:
+            log.warning("interrupted restore", extra={"service": "/".join(key[:2])})
+        switch = self._resumed.setdefault(key, RestoreSwitch(self._parts, key[0], key[1], record))
+        async with self._claims.hold_copy(switch.copy, RESTORING):
+            await self._unlock(record)
+            await switch.settle(waits=False)
+
+    async def _unlock(self, record: RestoreRecord) -> None:
+        """End the locks of a killed process."""
+        await self._volumes.unlock_dead([one.volume for one in record.exchanges], RESTORING)
+        await self._volumes.unlock_dead(
+            self._parts.copies.volumes_of(record.kept[0]), "" if record.is_claimed else "is being"
+        )
+
+    async def _expire(self, key: tuple[str, ...], record: RestoreRecord, passed_s: float) -> None:
+        """Remove former data whose time is over, or count the time."""
+        switch, restores = RestoreSwitch(self._parts, key[0], key[1], record), self._tables.data_restores
+        if await self._may_delete(record):
+            if switch.is_current() and not self._is_held(record):
+                await switch.remove_copy(f"former data of {key[0]}/{key[1]} was removed")
+        elif passed_s and (stored := self._cache.find(restores, *key)).value == record:
+            counted = msgspec.structs.replace(record, kept_s=record.kept_s + passed_s)
+            await self._cache.write(self._tables, (restores.compare(stored),), (restores.op_put(key, counted),))
 
     async def _may_delete(self, record: RestoreRecord) -> bool:
         copy = DataCopy(kind="former", original="has data", kept_s=record.kept_s)
@@ -373,128 +296,22 @@ class DataExchanges:
                 copy = msgspec.structs.replace(copy, original=original)
         return decide_deletion(copy) == "delete"
 
-    async def _repair(self, deployment: str, service: str, record: RestoreRecord) -> None:
-        """End an interrupted exchange: all volumes get data of the same time."""
-        log.warning("interrupted restore", extra={"service": f"{deployment}/{service}"})
-        if record.is_mixed:
-            async with self._locked(record):
-                if len({await self._has_former(one, record) for one in self._present(record)}) > 1:
-                    for one in self._present(record):
-                        await self._give(one, is_former=not record.is_former)
-                record = msgspec.structs.replace(record, is_mixed=False)
-                await self._put(deployment, service, record)
-        present = self._present(record)
-        has_former = await self._has_former(present[0], record) if present else record.is_former
-        settled = msgspec.structs.replace(record, is_switching=False, is_former=has_former)
-        if has_former and not record.is_former and not record.has_served:
-            unused = msgspec.structs.replace(settled, is_loading=True)  # after another kill, `turn` removes the copy
-            await self._put(deployment, service, unused)
-            event = f"the data of a failed restore of {deployment}/{service} was removed"
-            await self._give_up(deployment, service, unused, event=event)
-        elif has_former == record.is_former:
-            await self._put(deployment, service, settled, *self._describe_exchange(record))
-        else:
-            await self._put(deployment, service, settled, self._describe_failure(deployment, service, "the undo", ""))
-
-    def _describe_exchange(self, record: RestoreRecord) -> Sequence[Decision]:
-        """Return the events of a completed exchange."""
-        now = self._clock.now()
-        return [
-            Decision(
-                at=now,
-                kind="volume",
-                deployment=one.volume[0],
-                message=f"volume {volume_name(one.volume)} got other data by `zlayer restore`",
-            )
-            for one in self._present(record)
-        ]
-
-    def _describe_failure(self, deployment: str, service: str, action: str, cause: str) -> Decision:
-        """Return the event of a restore or an undo that has changed no data."""
-        message = f"{action} did not finish, and the data was not replaced{f': {cause}' if cause else ''}"
-        now = self._clock.now()
-        return Decision(
-            at=now, kind="not-restored", deployment=deployment, service=service, message=message, level="warning"
-        )
-
-    async def _give_up(
-        self, deployment: str, service: str, record: RestoreRecord, cause: str = "", event: str = ""
-    ) -> None:
-        """Remove restored data that the service never got. Unless it was for a proof, record that the restore failed.
-        If the removal fails, `turn` tries it again."""
-        if await self._copies.remove(record.kept[0], event):
-            delete = self._tables.data_restores.op_delete((*service_key(deployment, service), record.kept[0]))
-            failure = self._describe_failure(deployment, service, f"the restore of {record.backup}", cause)
-            is_restore = record.kept[0] == f"{restored_name(deployment)}-{record.id}".lower()
-            events = (self._tables.op_put_decision(failure),) if is_restore else ()
-            await self._cache.write(self._tables, (), (delete, *events))
-
-    async def _take_back(self, deployment: str, service: str, record: RestoreRecord, cause: ZlayerError) -> None:
-        """Give all volumes the data that they had before a failed exchange. If that fails, `turn` tries it again."""
-        try:
-            for one in record.exchanges:
-                await self._give(one, is_former=not record.is_former)
-            await self._put(deployment, service, record)
-        except ZlayerError as exc:
-            log.warning("exchange not taken back", extra={"service": f"{deployment}/{service}", "why": str(exc)})
-            raise ConflictError(
-                f"the data of {deployment}/{service} was not replaced: {cause.what}",
-                why=f"{exc.what}; until that works, the service stays stopped, and then gets its present data back",
-                fix=f"zlayer why {deployment}/{service}",
-            ) from cause
-
-    async def _give(self, one: ExchangedVolume, *, is_former: bool, keeps_settings: bool = False) -> None:
-        """Exchange the data of a volume, unless the service already has the wanted one."""
-        if not one.restored_id or await self._has_backup(one) == is_former:
-            await self._nodes.ask(
-                one.node, ExchangeVolumes(one=one.volume, other=one.kept, keeps_settings=keeps_settings)
-            )
-
-    async def _has_backup(self, one: ExchangedVolume) -> bool:
-        """Return whether the service has the data of the backup. After an interrupted exchange, only the node knows."""
-        return await self._nodes.ask(one.node, IdentifyVolume(volume=one.kept)) != one.restored_id
-
-    async def _has_former(self, one: ExchangedVolume, record: RestoreRecord) -> bool:
-        return not await self._has_backup(one) if one.restored_id else record.is_former
-
-    @contextlib.asynccontextmanager
-    async def _locked(self, record: RestoreRecord, *, may_be_used: bool = False) -> AsyncIterator[None]:
-        """Lock all volumes of a restore."""
-        async with contextlib.AsyncExitStack() as stack:
-            for one in self._present(record):
-                await stack.enter_async_context(
-                    self._volumes.lock(one.volume, RESTORING, may_be_used=may_be_used, replaces=True)
-                )
-                await stack.enter_async_context(self._volumes.lock(one.kept, RESTORING))
-            yield
-
-    def _present(self, record: RestoreRecord) -> Sequence[ExchangedVolume]:
-        """Return the volumes that are still on the node of the restore: an operator may have removed or moved some."""
-        volumes, nodes = self._cache.snapshot(self._tables.volumes), self._cache.snapshot(self._tables.nodes)
-        return [
-            one
-            for one in record.exchanges
-            if one.volume in volumes and volumes[one.volume].value.node == one.node and (one.node,) in nodes
-        ]
-
-    async def _remove_copy(self, deployment: str, service: str, record: RestoreRecord, event: str) -> None:
-        """Remove the other data. If that fails, `turn` tries it again."""
-        if await self._copies.remove(record.kept[0], event):
-            await self._tables.data_restores.delete((*service_key(deployment, service), record.kept[0]))
-
-    def _is_healthy(self, deployment: str, service: str) -> bool:
-        """Return whether the service's health check passes; True if it has none."""
-        with contextlib.suppress(ConflictError):
-            return self._backups.find_replica(deployment, service)[0].health in ("healthy", "unknown")
-        return False
-
     def _records(self) -> Mapping[tuple[str, ...], RestoreRecord]:
         return {key: record.value for key, record in self._cache.snapshot(self._tables.data_restores).items()}
 
-    async def _put(self, deployment: str, service: str, record: RestoreRecord, *events: Decision) -> None:
-        key = (*service_key(deployment, service), record.kept[0])
-        writes = (self._tables.data_restores.op_put(key, record), *map(self._tables.op_put_decision, events))
-        await self._cache.write(self._tables, (), writes)
+
+def _is_unfinished(record: RestoreRecord) -> bool:
+    return record.is_loading or record.is_switching or record.is_starting
+
+
+def _check_passwords(name: str, backup: str, refused: Sequence[str]) -> None:
+    if refused:
+        raise DataBackupError(
+            f"{name} has the data of {backup}, but refuses the password in {refused[0]}",
+            why="the backup has an earlier password, which zlayer could not replace",
+            fix=f"store the password of that time: zlayer secret set {refused[0]}; or go back: "
+            f"zlayer restore {name} --undo",
+        )
 
 
 def _concerns(record: RestoreRecord, replica: int) -> bool:

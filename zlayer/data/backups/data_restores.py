@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncGenerator, Coroutine, Mapping
+from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
 
@@ -16,6 +16,7 @@ from zlayer.data.backups.copies_core import started_deployment
 from zlayer.data.backups.copy_room import yielding
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_core import (
+    CLAIMED,
     definition_of,
     find_missing_folders,
     find_missing_volumes,
@@ -27,7 +28,9 @@ from zlayer.data.backups.data_exchanges import DataExchanges
 from zlayer.data.backups.in_place_restores import InPlaceRestore, RestoreParts
 from zlayer.data.backups.proof_core import Verdict
 from zlayer.data.backups.proof_start import ProofStart
+from zlayer.data.backups.restore_switches import RestoreSwitchParts
 from zlayer.data.backups.restored_copies import RestoredCopies
+from zlayer.data.databases.passwords import ReadValues
 from zlayer.data.node_calls import check_orders
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import (
@@ -87,8 +90,9 @@ class DataRestores:
         services: Admission,
         volumes: Volumes,
         server: NodeId,
+        read_values: ReadValues | None = None,
     ) -> None:
-        """`server`: this server."""
+        """`server`: this server. `read_values`: of secrets; None: restored databases keep their passwords."""
         self._tables = tables
         self._cache = cache
         self._backups = backups
@@ -96,9 +100,19 @@ class DataRestores:
         self._nodes = nodes
         self._volumes = volumes
         self._server = server
-        parts = (tables, cache, backups, clock, nodes, services, volumes)
-        self._copies = RestoredCopies(*parts)
-        self._exchanges = DataExchanges(*parts, self._copies, server)
+        self._read_values = read_values
+        self._copies = RestoredCopies(tables, cache, backups, clock, nodes, services, volumes)
+        switch_parts = RestoreSwitchParts(
+            tables=tables,
+            cache=cache,
+            clock=clock,
+            nodes=nodes,
+            volumes=volumes,
+            services=services,
+            copies=self._copies,
+            restore_passwords=self._restore_passwords,
+        )
+        self._exchanges = DataExchanges(switch_parts, server)
         self._loads = BackupLoads(tables, cache, backups, nodes, volumes, self._copies, server)
         self._parts = RestoreParts(
             tables=tables,
@@ -151,6 +165,10 @@ class DataRestores:
         cancelled. Raises as `DataExchanges.undo`."""
         return await self._complete(self._exchanges.undo(deployment, service, replica, former))
 
+    async def _restore_passwords(self, deployment: str, service: str) -> Sequence[str]:
+        read_values = self._read_values
+        return await self._backups.restore_passwords(deployment, service, read_values) if read_values else ()
+
     async def _complete(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run `work` to its end, even if the caller is cancelled because its client has disconnected."""
         task = asyncio.create_task(work, name="restore")
@@ -168,11 +186,14 @@ class DataRestores:
         await check_orders(self._nodes, [self._find_service_node(backup)])
         present = self._backups.places.find_service(deployment, service)  # a restore would run this definition
         name = f"{deployment[:40]}-proof-{id_at(now)}"
-        while name.lower() in self._proofs:  # of another service
+        while name.lower() in self._proofs or self._exchanges.claims.is_held(name):  # of another service
             now += 1.0
             name = f"{deployment[:40]}-proof-{id_at(now)}"
         self._proofs.add(name.lower())
+        claim = contextlib.AsyncExitStack()
         try:
+            await claim.enter_async_context(self._exchanges.claims.hold_copy(name, "is being tested"))
+            claim.push_async_callback(lambda: asyncio.shield(self._copies.remove(name)))
             _, repository = await self._backups.targets.open(backup.target, deployment)
             spec = present or await self._loads.read_spec(backup)
             found, verdict = await self._test(backup, spec, name, query)
@@ -185,8 +206,8 @@ class DataRestores:
             is_of_node = isinstance(exc, ConflictError | HostError | UnreachableError | StoreError)
             proof = Proof(at=now, problem=f"{NOT_TESTED}: {exc.summary}" if is_of_node else exc.summary)
         finally:
-            await asyncio.shield(self._copies.remove(name))
             self._proofs.discard(name.lower())
+            await claim.aclose()
         definition = definition_of(present) if present is not None else backup.definition
         return await self._backups.note_proof(backup, msgspec.structs.replace(proof, definition=definition))
 
@@ -198,9 +219,9 @@ class DataRestores:
         backup = await self._loads.fit(backup, spec)
         empty = ", ".join(find_missing_folders(backup, spec))
         without = f", without the host folder {empty}" if empty else ""
-        started = started_deployment(name, spec, proven_by=self._server, source=backup.deployment)
+        started = started_deployment(name, spec, proven_by=CLAIMED, source=backup.deployment)
         if backup.method not in FILE_METHODS:
-            copy = self._loads.define_copy(backup.deployment, spec, name, proven_by=self._server)
+            copy = self._loads.define_copy(backup.deployment, spec, name, proven_by=CLAIMED)
             sizes = dict.fromkeys(await self._copies.place(copy, spec.name), backup.loaded_bytes)
             async with self._yielding(backup, name, sizes):
                 found = await self._loads.restore_database(backup, copy, query, is_proof=True)
@@ -302,9 +323,11 @@ class DataRestores:
 
     async def remove_proofs(self) -> None:
         """Remove the copies of interrupted proofs."""
+        claims = self._exchanges.claims
+        await claims.drop_abandoned()
         for (name,), deployed in self._cache.snapshot(self._tables.deployments).items():
             copy = deployed.value.spec
-            if name not in self._proofs and is_proof(copy) and is_abandoned(copy, self._server, self._clock.now()):
+            if is_proof(copy) and not claims.is_held(name) and is_abandoned(copy, self._server, self._clock.now()):
                 await self._copies.remove(copy.name)
 
     async def _restore_beside(self, deployment: str, service: str, backup_id: str) -> DataRestored:

@@ -8,7 +8,6 @@ import contextlib
 import logging
 from collections.abc import Collection, Mapping
 
-from zlayer.data.backups.backup_loads import RESTORING
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import NotServedError, ZlayerError
 from zlayer.link import Nodes
@@ -16,6 +15,7 @@ from zlayer.link.work import FindFillable, FinishFolder, StageFolder, StageLoade
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import DataPart, Repository
 from zlayer.model.storage.host_folders import folder_path
+from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import VolumeKey
 
 log = logging.getLogger(__name__)
@@ -43,7 +43,8 @@ class FolderRestore:
         """Ask the nodes which folders get files. Raises UnreachableError; NotServedError only if `overwrites`."""
         for key, node in self.homes.items():
             try:
-                self.fillable += await self._nodes.ask(node, FindFillable(volumes=(key,), overwrites=overwrites))
+                found = await self._nodes.ask(node, FindFillable(volumes=(key,), overwrites=overwrites))
+                self.fillable += found
             except NotServedError:  # the node is older
                 if overwrites:
                     raise

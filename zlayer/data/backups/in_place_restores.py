@@ -212,10 +212,10 @@ class InPlaceRestore:
             await fill_folders()
 
         if not exchanges:
-            return await parts.exchanges.restart(self._deployment, service, fill_folders)
+            return await parts.exchanges.restart(self._deployment, service, backup.id, fill_folders)
         record = restore_record(exchanges, backup.id, at)
         return await parts.exchanges.replace(
-            self._deployment, service, record, prepare, keeps_settings=backup.method == "postgres"
+            self._deployment, self._spec, record, prepare, keeps_settings=backup.method == "postgres"
         )
 
     def _list_unchanged_folders(self) -> tuple[str, ...]:

@@ -8,7 +8,6 @@
 """
 
 import asyncio
-import contextlib
 import logging
 import secrets
 from collections.abc import Collection, Coroutine, Sequence
@@ -17,6 +16,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from zlayer.data.backups.data_backups import DataBackups
+from zlayer.data.backups.data_core import present_volumes
 from zlayer.data.backups.data_exchanges import DataExchanges
 from zlayer.data.databases.major_upgrades_core import (
     SHOW_LIBRARIES,
@@ -29,6 +29,7 @@ from zlayer.data.databases.major_upgrades_core import (
 from zlayer.data.databases.major_versions import MajorVersions
 from zlayer.data.databases.upgrade_switches import Author, UpgradeParts, UpgradeSwitch
 from zlayer.data.node_calls import measure_volume, run_command, with_present_sizes
+from zlayer.data.volumes.running_services import Expected
 from zlayer.errors import ConflictError, UpgradeFailedError, ZlayerError
 from zlayer.link.work import (
     CarryFiles,
@@ -102,6 +103,13 @@ class MajorUpgrades:
         UpgradeFailedError; the service then runs as before.
         """
         return await self._complete(change.deployment, change.after.spec.name, self._upgrade(change, author))
+
+    async def upgrade_on_copy(
+        self, deployment: str, after: Service, engine: str, versions: tuple[str, str], author: Author
+    ) -> str:
+        """Like `upgrade`, for an image that converts its files itself: the service gets a copy of its stopped volumes.
+        `engine`: for messages, such as MySQL. `versions`: that of the data, and that of `after`."""
+        return await self._complete(deployment, after.name, self._copy(deployment, after, engine, versions, author))
 
     async def undo(
         self, deployment: str, service: str, kept: RestoreRecord, author: Author, spec: Service | None
@@ -179,6 +187,36 @@ class MajorUpgrades:
             f"rows. The data of version {change.data.major} is kept for {KEPT}: zlayer restore {change.name} --undo"
         )
 
+    async def _copy(
+        self, deployment: str, after: Service, engine: str, versions: tuple[str, str], author: Author
+    ) -> str:
+        revision, before = self._find_deployed(deployment, after.name)
+        known, now = self._cache.snapshot(self._tables.volumes), self._parts.clock.now()
+        keys = present_volumes(deployment, before, known, 0)
+        if not keys:
+            raise ConflictError(f"{deployment}/{after.name} has no named volume that could be copied")
+        async with self._exchanges.reserved(deployment, after.name, keys, UPGRADING):
+            copy, node_of = self._exchanges.name_copy(deployment, now).lower(), self._parts.volumes.node_of
+            record = UpgradeRecord(
+                at=now,
+                deployment=deployment,
+                exchanges=tuple(ExchangedVolume(volume=key, kept=(copy, *key[1:]), node=node_of(key)) for key in keys),
+                before=before,
+                before_major=versions[0],
+                after=after,
+                after_major=versions[1],
+                revision=revision,
+                engine=engine,
+            )
+            for node in {one.node for one in record.exchanges}:
+                await self._parts.images.pull_config(node, after.image)
+            switch = UpgradeSwitch(self._parts, record)
+            await self._carry_out(switch, switch.give_copy(author))
+        return (
+            f"{switch.name} runs {switch.title}. The data of version {versions[0]} is kept for {KEPT}: "
+            f"zlayer restore {switch.name} --undo"
+        )
+
     async def _transfer(self, change: VersionChange, switch: UpgradeSwitch, author: Author) -> Transferred:
         assert change.before is not None  # noqa: S101 - `plan` has checked it
         record, copies = switch.record, self._parts.copies
@@ -235,7 +273,7 @@ class MajorUpgrades:
             for one in kept.exchanges:
                 if self._parts.volumes.node_of(one.volume) != self._parts.volumes.node_of(one.kept):
                     raise ConflictError(
-                        f"the data of PostgreSQL {version.major} is on another node",
+                        f"the data of {version.engine} {version.major} is on another node",
                         why=f"volume {volume_name(one.volume)} was moved after the upgrade",
                         fix="move it back first: zlayer volume ls, zlayer volume move",
                     )
@@ -250,52 +288,37 @@ class MajorUpgrades:
                 after_major=version.major,
                 is_undo=True,
                 revision=revision,
+                engine=version.engine,
             )
             await self._parts.images.pull_config(kept.node, record.after.image)
             switch = UpgradeSwitch(self._parts, record)
             restores = author.restores or version.kept_revision
             await self._carry_out(switch, switch.undo(msgspec.structs.replace(author, restores=restores)))
         return (
-            f"{name} runs PostgreSQL {version.major} again, with the data that it last had in that version. The data "
+            f"{name} runs {switch.title} again, with the data that it last had in that version. The data "
             f"of version {record.before_major}, with all later changes, is kept for {KEPT}: "
             f"zlayer restore {name} --undo"
         )
 
     async def _carry_out(self, switch: UpgradeSwitch, steps: Coroutine[Any, Any, Result]) -> Result:
-        """Run the steps up to the service's start, and wait until it runs. Raises UpgradeFailedError."""
-        name, had, wanted = switch.name, switch.record.before_major, switch.record.after_major
-        what = f"{name} was not changed to PostgreSQL {wanted}, and keeps version {had} with its data"
+        """Run the steps up to the exchange, and wait until the service runs. Raises UpgradeFailedError."""
+        record, title = switch.record, switch.title
+        what = f"{switch.name} was not changed to {title}, and keeps version {record.before_major} with its data"
         try:
             result = await steps
         except ZlayerError as exc:
             switch.reload()
-            if switch.record.step in ("switched", "starting"):
+            if switch.step in ("switched", "starting"):
                 raise  # the leader continues
-            await switch.take_back(exc.summary)
-            await self._wait_until_ready(switch.record)
+            await switch.settle(exc.summary)
+            expected = Expected(deployment=record.deployment, service=record.before.name, is_confirmed=False)
+            await self._parts.volumes.running.wait(expected, READY_S)  # so that the command reports a finished state
             raise UpgradeFailedError(what, why=exc.summary, fix=exc.fix) from exc
-        is_undo = switch.record.is_undo
-        if problem := await self._conclude(switch):
-            what = f"{name} has the data of PostgreSQL {wanted}, but does not run" if is_undo else what
-            raise UpgradeFailedError(what, why=problem, fix=f"zlayer events {switch.record.deployment}")
+        await switch.settle()
+        if switch.problem:
+            what = f"{switch.name} has the data of {title}, but does not run" if record.is_undo else what
+            raise UpgradeFailedError(what, why=switch.problem, fix=f"zlayer events {record.deployment}")
         return result
-
-    async def _conclude(self, switch: UpgradeSwitch) -> str:
-        """Wait until the service runs, and end the upgrade. A new version that fails is undone; return why it did."""
-        problem = await switch.wait_until_running()
-        if problem and not switch.record.is_undo and switch.is_at_home():
-            await switch.reverse(problem)
-            await switch.wait_until_running()
-        await switch.finish("" if problem else f"runs PostgreSQL {switch.record.after_major}")
-        return problem
-
-    async def _wait_until_ready(self, record: UpgradeRecord) -> None:
-        """Give the service some time to run again, so that a failed command reports a finished state."""
-        key = service_key(record.deployment, record.before.name)
-        scale = self._cache.find(self._tables.scale, *key).value
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(READY_S if scale is not None and scale.wanted else 0):
-                await self._parts.copies.wait(lambda: self._find_ready(*key) is not None, "/".join(key))
 
     async def _start_server(self, copy: Deployment, node: NodeId, title: str) -> AllocationStatus:
         """Deploy a temporary server on the node, and wait until it accepts logins. Raises ConflictError."""
@@ -353,21 +376,20 @@ class MajorUpgrades:
 
     def resume(self) -> Sequence[asyncio.Task[None]]:
         """Start a task for each upgrade whose process was killed, which its missing claim shows."""
-        tasks, now = [], self._parts.clock.now()
+        tasks = []
         for key, stored in self._cache.snapshot(self._tables.data_upgrades).items():
             switch, first = UpgradeSwitch(self._parts, stored.value, is_stored=True), stored.value.exchanges[0]
-            claim = self._cache.find(self._tables.volume_claims, *first.volume).value
-            is_waiting = switch.is_at_home() and (first.node,) not in self._cache.snapshot(self._tables.stats)
-            if key not in self._running and (claim is None or claim.until < now) and not is_waiting:
+            is_waiting = switch.present() and (first.node,) not in self._cache.snapshot(self._tables.stats)
+            if not (key in self._running or self._exchanges.claims.is_held(switch.copy, [first.volume]) or is_waiting):
                 tasks.append(self._start(key, self._resume(switch)))
         return tasks
 
     async def _resume(self, switch: UpgradeSwitch) -> None:
         log.warning("interrupted upgrade", extra={"service": switch.name, "step": switch.record.step})
         try:
-            if switch.record.step in ("switched", "starting"):
-                await self._conclude(switch)
-            else:
-                await switch.take_back("the upgrade was interrupted; deploy again")
+            async with self._exchanges.claims.hold_copy(switch.copy, UPGRADING):
+                await switch.unlock()
+                await switch.settle("the upgrade was interrupted; deploy again")
         except ZlayerError as exc:
             log.warning("upgrade not ended", extra={"service": switch.name, "why": str(exc)})
+            await self._parts.clock.sleep(RETRY_S)  # the end of the claim wakes the loop

@@ -6,28 +6,27 @@ and what is interrupted after it continues.
 """
 
 import contextlib
+import re
 from collections.abc import AsyncIterator, Sequence
 
 import msgspec
 
-from zlayer.base.clock import Clock
 from zlayer.control import Admission
 from zlayer.data.backups.data_core import restore_record
 from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.databases.major_upgrades_core import READER
-from zlayer.data.node_calls import NodeImages, write_checkpoints
-from zlayer.data.volumes.volumes import Volumes
-from zlayer.errors import ConflictError, NotFoundError
-from zlayer.link import Nodes
+from zlayer.data.node_calls import NodeImages, measure_volume, write_checkpoints
+from zlayer.data.volumes.switch import Switch, SwitchParts
+from zlayer.errors import NotFoundError
 from zlayer.link.work import (
-    ExchangeVolumes,
+    CopyVolume,
     IdentifyVolume,
 )
 from zlayer.model.records import Decision, Level
-from zlayer.model.storage.data import ExchangedVolume, KeptVersion
+from zlayer.model.storage.data import KeptVersion
 from zlayer.model.storage.major_upgrades import UPGRADING, UpgradeRecord, UpgradeStep
 from zlayer.model.workload import fingerprint
-from zlayer.store import Compare, Operation, Tables, WatchCache, replica_views, service_key
+from zlayer.store import Compare, Operation, replica_views, service_key
 
 MARGIN_S = 5.0  # the rollout's own deadline comes first: it knows the reason
 
@@ -41,29 +40,26 @@ class Author(msgspec.Struct, frozen=True, kw_only=True):
     restores: int | None = None
 
 
-class UpgradeParts(msgspec.Struct, frozen=True, kw_only=True):
+class UpgradeParts(SwitchParts, frozen=True, kw_only=True):
     """What upgrades need of the server."""
 
-    tables: Tables
-    cache: WatchCache
-    clock: Clock
-    nodes: Nodes
     images: NodeImages
     services: Admission
-    volumes: Volumes
     copies: RestoredCopies
 
 
-class UpgradeSwitch:
-    """One upgrade, or the undo of one. Each step raises ConflictError if another process has changed the record."""
+class UpgradeSwitch(Switch[UpgradeRecord]):
+    """One upgrade, or the undo of one."""
+
+    changes_image = True
+    activity = UPGRADING
 
     def __init__(self, parts: UpgradeParts, record: UpgradeRecord, *, is_stored: bool = False) -> None:
+        key = service_key(record.deployment, record.after.name)
+        super().__init__(parts, parts.tables.data_upgrades, key, record, record if is_stored else None)
         self._parts = parts
-        self._tables = parts.tables
-        self._cache = parts.cache
-        self._key = service_key(record.deployment, record.after.name)
-        self._stored = record if is_stored else None
-        self.record = record
+        self._author = Author()
+        self.step = record.step
 
     @property
     def name(self) -> str:
@@ -71,45 +67,75 @@ class UpgradeSwitch:
         return f"{self.record.deployment}/{self.record.after.name}"
 
     @property
-    def copy(self) -> str:
-        """The deployment with the kept volumes."""
-        return self.record.exchanges[0].kept[0]
+    def title(self) -> str:
+        """The version that the service gets, such as PostgreSQL 17."""
+        return f"{self.record.engine} {self.record.after_major}"
 
-    async def advance(self, step: UpgradeStep, event: str = "", level: Level = "info", **fields: object) -> None:
+    async def advance(self, step: UpgradeStep, event: str = "", level: Level = "info") -> None:
         """Store the next step. `event`: for `zlayer events`."""
-        record = msgspec.structs.replace(self.record, step=step, at=self._parts.clock.now(), **fields)
-        await self._write(self._tables.data_upgrades.op_put(self._key, record), *self._events(event, level))
-        self.record = self._stored = record
+        record = msgspec.structs.replace(self.record, step=step, at=self._clock.now())
+        await self._store(record, *self._events(event, level))
+        self.step = step
 
     @contextlib.asynccontextmanager
     async def closed(self, author: Author) -> AsyncIterator[None]:
-        """Stop the service. When the block ends without an error, exchange the volumes, store the revision, and let the
-        service start. After an error, call `take_back`."""
-        volumes, keys = self._parts.volumes, [one.volume for one in self.record.exchanges]
-        await write_checkpoints(self._parts.nodes, volumes.user_statuses(keys[:1]))
-        async with contextlib.AsyncExitStack() as stack:
-            for key in keys:
-                await stack.enter_async_context(volumes.lock(key, UPGRADING, may_be_used=True))
-            await self.advance("closed", f"stops, to change to PostgreSQL {self.record.after_major}")
-            await volumes.stop_users(keys, f"it changes to PostgreSQL {self.record.after_major}")
+        """Stop the service. The block fills the kept volumes. When it ends without an error, exchange the volumes and
+        store the revision. Then call `settle`, also after an error."""
+        self._author = author
+        if self.record.engine == "PostgreSQL":
+            await write_checkpoints(self._nodes, self._volumes.user_statuses([self.record.exchanges[0].volume]))
+        async with self._closed(f"stops, to change to {self.title}", f"it changes to {self.title}"):
             yield
-            await self._switch(author)
-            await self._let_start()
+            identified = [
+                msgspec.structs.replace(
+                    one, restored_id=await self._nodes.ask(one.node, IdentifyVolume(volume=one.kept))
+                )
+                for one in self.record.exchanges
+            ]
+            self.record = msgspec.structs.replace(self.record, exchanges=tuple(identified))
 
-    async def _switch(self, author: Author) -> None:
-        nodes = self._parts.nodes
-        exchanges = [
-            msgspec.structs.replace(one, restored_id=await nodes.ask(one.node, IdentifyVolume(volume=one.kept)))
-            for one in self.record.exchanges
-        ]
-        await self.advance("switching", "its volumes are exchanged", exchanges=tuple(exchanges))
-        for one in exchanges:
-            await self._give(one, is_given=True)
-        now, switched = self._parts.clock.now(), self.record
+    async def undo(self, author: Author) -> None:
+        """Give the service the kept data."""
+        async with self.closed(author):
+            pass
+
+    async def give_copy(self, author: Author) -> None:
+        """Give the service a copy of its files, for an image that converts them itself. The original is kept."""
+        await self.advance("preparing")
+        async with self.closed(author):
+            for one in self.record.exchanges:
+                size_bytes = (await measure_volume(self._nodes, one.node, one.volume)).size_bytes
+                async with self._volumes.lock(one.kept, "is being created", one.node):
+                    await self._nodes.ask(
+                        one.node, CopyVolume(source=one.volume, volume=one.kept, size_bytes=size_bytes)
+                    )
+
+    def reload(self) -> None:
+        """Continue from the stored record: after an error of the store, the last write may have succeeded."""
+        self._stored = self._cache.find(self._table, *self._key).value
+        self.record = self._stored or self.record
+        self.step = self._stored.step if self._stored is not None else None
+
+    async def unlock(self) -> None:
+        """End the locks of a killed process."""
+        copies = self._parts.copies
+        await self._volumes.unlock_dead([one.volume for one in self.record.exchanges], UPGRADING)
+        await self._volumes.unlock_dead(
+            [*copies.volumes_of(self.copy), *copies.volumes_of(self.copy + READER)], "is being"
+        )
+
+    def _start_timeout_s(self) -> float:
+        return self.record.after.update.healthy_deadline_s + MARGIN_S
+
+    def _may_reverse(self) -> bool:
+        return not self.record.is_undo and bool(self.present())
+
+    async def _commit(self) -> None:
+        now, record = self._clock.now(), self.record
+        switched = record
 
         def store_step(revision: int) -> Sequence[Compare | Operation]:
             nonlocal switched
-            record = self.record
             switched = msgspec.structs.replace(record, step="switched", at=now, revision=revision)
             version = KeptVersion(
                 major=record.before_major,
@@ -117,22 +143,25 @@ class UpgradeSwitch:
                 given_major=record.after_major,
                 services=msgspec.json.encode([record.before, record.after]).decode(),
                 revision=revision,
+                engine=record.engine,
             )
+            newer = max(record.after_major, record.before_major, key=_order_of)
             kept = msgspec.structs.replace(
-                restore_record(exchanges, f"PostgreSQL {max(record.before_major, record.after_major, key=float)}", now),
-                is_former=float(record.after_major) < float(record.before_major),
+                restore_record(record.exchanges, f"{record.engine} {newer}", now),
+                is_former=newer != record.after_major,
                 version=version,
             )
             return (
                 self._guard(),
-                self._tables.data_upgrades.op_put(self._key, switched),
+                self._table.op_put(self._key, switched),
                 self._tables.data_restores.op_put((*self._key, self.copy), kept),
             )
 
         await self._parts.services.switch_service(
-            self.record.deployment, self.record.after, store_step, **msgspec.structs.asdict(author)
+            record.deployment, record.after, store_step, **msgspec.structs.asdict(self._author)
         )
         self.record = self._stored = switched
+        self.step = "switched"
 
     async def _let_start(self) -> None:
         """Give up the replicas of the former revision that wait for the volumes: they must not get the new data."""
@@ -140,124 +169,53 @@ class UpgradeSwitch:
         while outdated := self._find_outdated():
             stored = self._cache.find(allocations, outdated[0])
             if stored.value is not None:
-                stopped = msgspec.structs.replace(stored.value, desired="stopped", stopped_at=self._parts.clock.now())
+                stopped = msgspec.structs.replace(stored.value, desired="stopped", stopped_at=self._clock.now())
                 writes = (allocations.op_put(stopped.id, stopped),)
                 await self._cache.write(self._tables, (allocations.compare(stored),), writes)
-        await self.advance("starting", f"starts with PostgreSQL {self.record.after_major}")
+        await self.advance("starting", f"starts with {self.title}")
 
     def _find_outdated(self) -> Sequence[str]:
         deployed = self._cache.find(self._tables.deployments, self._key[0]).value
         spec = deployed.spec.services.get(self._key[1]) if deployed is not None else None
         return [
             view.allocation.id
-            for view in replica_views(self._cache, self._tables).get(self._key, ())
+            for view in replica_views(self._cache, self._tables).get(service_key(*self._key), ())
             if view.allocation.desired != "stopped" and (spec is None or view.allocation.workload != fingerprint(spec))
         ]
 
-    async def wait_until_running(self) -> str:
-        """Continue after `switched`, and wait for the service's rollout. Return why it failed; empty: it did not."""
-        if self.record.step == "switched":
-            await self._let_start()
-        await self._unlock()
-        changed = self._cache.changed(self._tables.rollouts, self._tables.deployments)
-        timeout_s = self.record.after.update.healthy_deadline_s + MARGIN_S
-        deadline = self._parts.clock.now() + timeout_s
-        while self._cache.find(self._tables.deployments, self._key[0]).value is not None:
-            rollout = self._cache.find(self._tables.rollouts, *self._key).value
-            if rollout is not None and rollout.revision >= self.record.revision and rollout.state != "rolling":
-                return rollout.message or "its rollout failed" if rollout.state == "failed" else ""
-            left_s = deadline - self._parts.clock.now()
-            if left_s <= 0:
-                return f"it was not healthy in {timeout_s:g} s"
-            await changed.wait(timeout_s=left_s)
-        return ""
-
-    async def reverse(self, why: str) -> None:
-        """After the new version has failed, give the service its former image and data."""
-        record = self.record
+    async def _reverse(self) -> None:
+        record, failure = self.record, f"{self.title} has failed"
         kept = self._cache.find(self._tables.data_restores, *self._key, self.copy).value
         restores = kept.version.kept_revision if kept is not None and kept.version is not None else None
-        await self.advance(
-            "preparing",
-            f"PostgreSQL {record.after_major} has failed: {why}",
-            "warning",
+        self.record = msgspec.structs.replace(
+            record,
             before=record.after,
             before_major=record.after_major,
             after=record.before,
             after_major=record.before_major,
             is_undo=True,
         )
-        await self.undo(Author(note=f"PostgreSQL {record.after_major} has failed", restores=restores))
+        await self.advance("preparing", f"{failure}: {self.problem}", "warning")
+        await self.undo(Author(note=failure, restores=restores))
 
-    async def undo(self, author: Author) -> None:
-        """Give the service the kept data."""
-        async with self.closed(author):
-            pass
+    async def _finish(self) -> None:
+        await self._store(None, *self._events("" if self.problem else f"runs {self.title}", "info"))
 
-    async def take_back(self, why: str) -> None:
-        """End an upgrade before `switched`: the service runs as before, and the new data is removed. If that fails,
-        the record stays for the leader."""
-        if self._stored is None:
-            return
-        copies, reader = self._parts.copies, f"{self.copy}{READER}"
-        if self.record.step != "failed":
-            if self.is_at_home():
-                with contextlib.suppress(NotFoundError):
-                    await copies.stop(reader)
-                for one in self.record.exchanges if self.record.step == "switching" else ():
-                    await self._give(one, is_given=False)
-            await self.advance("failed", f"stays at PostgreSQL {self.record.before_major}: {why}", "warning")
-        await self._unlock()
-        if await copies.remove(reader) and (self.record.is_undo or await copies.remove(self.copy)):
-            await self.finish()
+    async def _abandon(self, why: str) -> None:
+        with contextlib.suppress(NotFoundError):
+            if self.present():
+                await self._parts.copies.stop(self.copy + READER)
+        await self.advance("failed", f"stays at {self.record.engine} {self.record.before_major}: {why}", "warning")
 
-    def is_at_home(self) -> bool:
-        """Return whether the volumes still belong to the node of the upgrade. A standby may have taken over."""
-        one = self.record.exchanges[0]
-        volume = self._cache.find(self._tables.volumes, *one.volume).value
-        is_known = (one.node,) in self._cache.snapshot(self._tables.nodes)
-        return is_known and volume is not None and volume.node == one.node
-
-    async def finish(self, event: str = "") -> None:
-        """Delete the record."""
-        await self._write(self._tables.data_upgrades.op_delete(self._key), *self._events(event, "info"))
-        self._stored = None
-
-    def reload(self) -> None:
-        """Continue from the stored record: after an error of the store, the last write may have succeeded."""
-        self._stored = self._cache.find(self._tables.data_upgrades, *self._key).value
-        self.record = self._stored or self.record
-
-    async def _unlock(self) -> None:
-        """End the locks of a killed process, which otherwise last for a minute."""
-        volumes, copies = self._parts.volumes, self._parts.copies
-        await volumes.unlock([one.volume for one in self.record.exchanges], UPGRADING)
-        await volumes.unlock([*copies.volumes_of(self.copy), *copies.volumes_of(f"{self.copy}{READER}")], "is being")
-
-    async def _give(self, one: ExchangedVolume, *, is_given: bool) -> None:
-        """Exchange the data of a volume, unless the service already has the wanted one. Only the node knows that."""
-        nodes = self._parts.nodes
-        if (await nodes.ask(one.node, IdentifyVolume(volume=one.kept)) == one.restored_id) == is_given:
-            await nodes.ask(one.node, ExchangeVolumes(one=one.volume, other=one.kept, keeps_settings=False))
-
-    async def _write(self, *writes: Operation) -> None:
-        if not await self._cache.write(self._tables, (self._guard(),), writes):
-            raise self._conflict_error()
-
-    def _guard(self) -> Compare:
-        stored = self._cache.find(self._tables.data_upgrades, *self._key)
-        if stored.value != self._stored:
-            raise self._conflict_error()
-        return self._tables.data_upgrades.compare(stored)
-
-    def _conflict_error(self) -> ConflictError:
-        return ConflictError(
-            f"another server has ended the upgrade of {self.name}", fix=f"zlayer events {self.record.deployment}"
-        )
+    async def _discard(self, why: str) -> None:
+        del why  # `_abandon` has reported it
+        copies = self._parts.copies
+        if await copies.remove(self.copy + READER) and (self.record.is_undo or await copies.remove(self.copy)):
+            await self._store(None)
 
     def _events(self, text: str, level: Level) -> Sequence[Operation]:
         event = Decision(
-            at=self._parts.clock.now(),
+            at=self._clock.now(),
             kind="upgrade",
             deployment=self.record.deployment,
             service=self.record.after.name,
@@ -265,3 +223,7 @@ class UpgradeSwitch:
             level=level,
         )
         return (self._tables.op_put_decision(event),) if text else ()
+
+
+def _order_of(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)]

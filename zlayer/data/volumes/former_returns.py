@@ -90,7 +90,7 @@ class FormerReturns:
             call = ShiftFormer(volume=former.volume, former=_folder_id(former), step="use")
             await self._nodes.ask(former.node, call)
         home = self._cache.snapshot(tables.volumes)[former.volume]
-        free = msgspec.structs.replace(home.value, busy="", busy_until=0.0)
+        free = home.value.unlocked()
         writes = (tables.volume_formers.op_delete(stored.key), tables.volumes.op_put(former.volume, free))
         await self._cache.write(tables, (tables.volume_formers.compare(stored), tables.volumes.compare(home)), writes)
 

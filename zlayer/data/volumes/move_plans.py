@@ -14,7 +14,7 @@ from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import ConflictError, InvalidError
 from zlayer.model.deployment import PerNodeScale, Service
 from zlayer.model.ids import AllocationId, NodeId
-from zlayer.model.storage.volumes import IMAGE_VOLUMES, VolumeKey, volume_name
+from zlayer.model.storage.volumes import IMAGE_VOLUMES, MOVE, VolumeKey, volume_name
 from zlayer.store import Tables, WatchCache, node_name, run_views, views_of
 
 
@@ -80,7 +80,7 @@ class MovePlans:
         known = [key for key in volumes if key in self._cache.snapshot(self._tables.volumes)]
         for key in known:
             record = self._cache.snapshot(self._tables.volumes)[key].value
-            if record.is_busy(self._clock.now()) and not record.busy.startswith("is being moved"):
+            if record.is_busy(self._clock.now()) and record.holder != MOVE:
                 raise ConflictError(f"volume {volume_name(key)} {record.busy}", fix="wait until this has finished")
         if source != target:
             self._check_placement(volume[0], replicas, known, target)

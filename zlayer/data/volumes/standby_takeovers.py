@@ -24,7 +24,7 @@ from zlayer.model.storage.former_data import FormerRecord, former_id
 from zlayer.model.storage.volume_copies import CopyRecord
 from zlayer.model.storage.volume_moves import MoveRecord
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, volume_name
-from zlayer.store import Compare, Operation, Tables, WatchCache, absent, node_name, unchanged
+from zlayer.store import Compare, Operation, Tables, WatchCache, absent, check_ended, node_name, unchanged
 
 
 class StandbyTakeovers:
@@ -69,9 +69,7 @@ class StandbyTakeovers:
         check_stopped(self._cache, self._tables, self._volumes, plan)
         if missing := {*plan.volumes} - {*stored.value.volumes}:
             raise ConflictError(f"the copy lacks volume {volume_name(min(missing))}", why="it is newer than the copy")
-        moves = self._cache.snapshot(self._tables.volume_moves).values()
-        if any({*plan.volumes} & {*move.value.volumes} for move in moves if not move.value.has_ended):
-            raise ConflictError(f"volume {name} is being moved", fix=f"zlayer volume move --cancel {name}")
+        check_ended(self._cache, self._tables, plan.volumes, self._clock.now(), ("move",))
         await FormerCopies(self._tables, self._cache, self._clock, self._nodes).clear(node, stored.value.volumes)
         taken = msgspec.structs.replace(stored.value, is_taken=True)
         revision = await self._cache.write(

@@ -19,6 +19,7 @@ from zlayer.data.node_calls import Pull, check_orders
 from zlayer.data.volumes.former_copies import FormerCopies
 from zlayer.data.volumes.former_returns import FormerReturns
 from zlayer.data.volumes.move_plans import MovePlan, MovePlans
+from zlayer.data.volumes.running_services import Expected
 from zlayer.data.volumes.standby_takeovers import StandbyTakeovers
 from zlayer.data.volumes.transfer import Transfer, measure_volumes, prepare_copies
 from zlayer.data.volumes.volume_moves_core import formers_of_earlier_release, is_forgotten, steps_to_drop_copy
@@ -26,7 +27,6 @@ from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import (
     ConflictError,
     NotFoundError,
-    TimedOutError,
     ZlayerError,
 )
 from zlayer.link import Nodes
@@ -38,8 +38,17 @@ from zlayer.model.records import Decision, Level, PauseRecord
 from zlayer.model.storage.deletion_core import KEPT_S
 from zlayer.model.storage.former_data import FormerRecord, former_id
 from zlayer.model.storage.volume_moves import CopyPass, MoveRecord, MoveView
-from zlayer.model.storage.volumes import VolumeKey, volume_name
-from zlayer.store import Operation, Record, Tables, WatchCache, absent, node_name, replica_views, service_key
+from zlayer.model.storage.volumes import MOVE, VolumeKey, volume_name
+from zlayer.store import (
+    Operation,
+    Record,
+    Tables,
+    WatchCache,
+    absent,
+    check_ended,
+    node_name,
+    service_key,
+)
 
 log = logging.getLogger(__name__)
 
@@ -101,16 +110,7 @@ class VolumeMoves:
             return await self._start(volume, node, self._plans.find(volume, node))
 
     async def _start(self, volume: VolumeKey, node: NodeId, plan: MovePlan) -> MoveView:
-        for key in plan.volumes:
-            other = next((record.value for record in self._records().values() if key in record.value.volumes), None)
-            if other is not None and not other.has_ended:
-                raise ConflictError(
-                    f"volume {volume_name(key)} is being moved to {self._name_of(other.target)}",
-                    fix=f"wait, or cancel it: zlayer volume move --cancel {volume_name(other.volumes[0])}",
-                )
-        for (deployment, service, _), restore in self._cache.snapshot(self._tables.data_restores).items():
-            if restore.value.is_switching and any(one.volume in plan.volumes for one in restore.value.exchanges):
-                raise ConflictError(f"{deployment}/{service} is being restored", fix="wait until this has finished")
+        check_ended(self._cache, self._tables, plan.volumes, self._clock.now(), ("move", "restore"))
         await check_orders(self._nodes, (plan.source, node))
         stored = self._cache.find(self._tables.volume_moves, *volume)
         if stored.value is not None:
@@ -206,7 +206,7 @@ class VolumeMoves:
         """Copy the volumes, and bind them to the new node."""
         record = self._find(key).value
         if record.state == "switching":  # the former leader was killed: start the services again, then continue
-            await self._volumes.unlock(record.volumes, "is being moved")
+            await self._volumes.unlock_moved(record.volumes)
             await self._forward_requests(record)
             for volume in record.volumes:
                 await self._nodes.ask(record.target, FinishCopy(volume=volume, step="disown"))
@@ -251,7 +251,7 @@ class VolumeMoves:
         activity = f"is being moved to {self._name_of(record.target)}"
         async with contextlib.AsyncExitStack() as stack:
             locks = [
-                await stack.enter_async_context(self._volumes.lock(volume, activity, may_be_used=True))
+                await stack.enter_async_context(self._volumes.lock(volume, activity, may_be_used=True, claim=MOVE))
                 for volume in record.volumes
             ]
             stopped_at = self._clock.now() if any(map(self._volumes.users, record.volumes)) else 0.0
@@ -307,12 +307,7 @@ class VolumeMoves:
     async def _complete(self, key: VolumeKey) -> None:
         """Wait until the services run on the new node."""
         record = await self._note_formers(key, self._find(key).value)
-        problem = fix = ""
-        if record.stopped_at:
-            try:
-                await self._wait_until_running(record, replica=int(key[2]) if len(key) > 2 else None)
-            except TimedOutError as exc:
-                problem, fix = exc.what, exc.fix
+        problem, fix = await self._wait_until_running(record, replica=int(key[2]) if len(key) > 2 else None)
         await self._forward_requests(record)
         now = self._clock.now()
         stopped_s = now - record.stopped_at if record.stopped_at else 0.0
@@ -321,27 +316,20 @@ class VolumeMoves:
         text = f"volume {volume_name(key)} is on {self._name_of(record.target)}{stopped}"
         await self._write((self._event(record, text),))
 
-    async def _wait_until_running(self, record: MoveRecord, replica: int | None) -> None:
-        """`replica`: the only one that moved. Raises TimedOutError."""
-        changed = self._cache.changed(self._tables.allocations, self._tables.status, self._tables.scale)
-        deadline = self._clock.now() + WAIT_S
-        while waiting := [name for name in record.services if not self._is_running(name, record.target, replica)]:
-            left_s = deadline - self._clock.now()
-            if left_s <= 0 or not await changed.wait(timeout_s=left_s):
-                raise TimedOutError(f"{waiting[0]} is not ready on its new node", fix=f"zlayer why {waiting[0]}")
-
-    def _is_running(self, name: str, node: NodeId, replica: int | None) -> bool:
-        """Return whether a service has a ready replica on the node, or is to have none."""
-        deployment, _, service = name.partition("/")
-        key = service_key(deployment, service)
-        scale = self._cache.find(self._tables.scale, *key).value
-        views = replica_views(self._cache, self._tables).get(key, ())
-        is_ready = any(
-            view.allocation.node == node and view.status is not None and view.status.is_ready
-            for view in views
-            if replica in (None, view.allocation.replica)
-        )
-        return is_ready or scale is None or scale.wanted == 0
+    async def _wait_until_running(self, record: MoveRecord, replica: int | None) -> tuple[str, str]:
+        """Return why a service does not run, and what to type; both are empty if all run. `replica`: the only one that
+        moved. Requests wait meanwhile, so a first answer is enough."""
+        changed, deadline = self._cache.changed(self._tables.volume_formers), self._clock.now() + WAIT_S
+        formers = partial(self._cache.snapshot, self._tables.volume_formers)
+        while any(one.value.is_returning and one.value.volume in record.volumes for one in formers().values()):
+            if not await changed.wait(timeout_s=max(0.0, deadline - self._clock.now())):
+                return f"{self._name_of(record.target)} has not put the former copy in place yet", "zlayer volume ls"
+        for name in record.services if record.stopped_at else ():
+            deployment, _, service = name.partition("/")
+            expected = Expected(deployment=deployment, service=service, replica=replica, is_confirmed=False)
+            if (await self._volumes.running.wait(expected, deadline - self._clock.now())).state != "good":
+                return f"{name} is not ready on its new node", f"zlayer why {name}"
+        return "", ""
 
     async def _abandon(self, key: VolumeKey, problem: str, fix: str, *, is_cancelled: bool = False) -> None:
         """Record the failure and remove the copy; the services run where they were. Problems are only logged."""

@@ -26,6 +26,7 @@ from zlayer.store import (
     Tables,
     WatchCache,
     allocation_spec,
+    find_operation,
     views_of,
 )
 
@@ -132,21 +133,8 @@ class VolumeViews:
 
     def _describe_activity(self, key: VolumeKey) -> str:
         """Return the operation that has claimed the volume. An interrupted restore counts until it is repaired."""
-        claim = self._cache.find(self._tables.volume_claims, *key).value
-        if claim is not None and self._clock.now() < claim.until:
-            return claim.activity
-        restores = self._tables.data_restores
-        switching = self._cache.memoize(
-            "switching volumes",
-            (restores,),
-            lambda _: {
-                one.volume
-                for restore in self._cache.snapshot(restores).values()
-                if restore.value.is_switching
-                for one in restore.value.exchanges
-            },
-        )
-        return "is being restored" if key in switching else ""
+        operation = find_operation(self._cache, self._tables, key, self._clock.now())
+        return operation.activity if operation is not None and operation.kind in ("claim", "restore") else ""
 
     def copies(self) -> Sequence[CopyRecord]:
         """Return the records of the regular copies of volumes. Raises StoreUnavailableError."""

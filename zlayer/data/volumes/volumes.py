@@ -9,6 +9,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.data.volumes.running_services import RunningServices
 from zlayer.data.volumes.volume_views import VolumeViews
 from zlayer.errors import ConflictError, NotFoundError, StoreError, TimedOutError
 from zlayer.model.allocation import Allocation
@@ -17,6 +18,8 @@ from zlayer.model.records import Decision, decided
 from zlayer.model.storage.former_data import FormerRecord, former_id
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.volumes import (
+    LASTING,
+    MOVE,
     VolumeKey,
     VolumeRecord,
     VolumeView,
@@ -29,6 +32,7 @@ from zlayer.store import (
     VolumeClaims,
     WatchCache,
     allocation_spec,
+    current_claim,
     unchanged,
 )
 
@@ -60,6 +64,7 @@ class Volumes(VolumeViews):
         super().__init__(tables, cache, clock)
         self._config = config
         self.claims = VolumeClaims(tables, cache, clock)
+        self.running = RunningServices(tables, cache, clock, config)
 
     @contextlib.asynccontextmanager
     async def lock(
@@ -70,24 +75,28 @@ class Volumes(VolumeViews):
         *,
         may_be_used: bool = False,
         replaces: bool = False,
+        claim: str = "",
     ) -> AsyncIterator[VolumeLock]:
         """Let no replica that uses the volume be placed until the context ends. `activity`: "is being removed".
 
         With a `node`, a volume that does not exist or was released is created there; it stays when the context ends
         without an error. `may_be_used`: replicas that use the volume now may stop later; call `rebind` at the end.
-        `replaces`: the volume may get other data, so that its standby is outdated.
+        `replaces`: the volume may get other data, so that its standby is outdated. `claim`: the lock's holder; empty:
+        the claim of this task.
         Raises NotFoundError, and ConflictError while a replica or another operation uses the volume.
         Also raises ConflictError at the end when a replica used the volume meanwhile: the lock lapses when the store
         does not answer for `LOCK_S`.
         """
-        before, record = await self._lock_record(key, activity, node, may_be_used=may_be_used, replaces=replaces)
+        before, record = await self._lock_record(
+            key, activity, node, may_be_used=may_be_used, replaces=replaces, claim=claim or current_claim()
+        )
         assert record.node is not None  # noqa: S101 - narrowing
         lock = VolumeLock(record.node, key, record)
         renewing = asyncio.create_task(self._keep_renewing(lock), name=f"volume {volume_name(key)}")
         final = before and msgspec.structs.replace(before, replaced_at=record.replaced_at)
         try:
             yield lock
-            final = None if lock.is_removed else msgspec.structs.replace(record, busy="", busy_until=0.0)
+            final = None if lock.is_removed else record.unlocked()
         finally:
             renewing.cancel()
             await asyncio.gather(renewing, return_exceptions=True)
@@ -118,7 +127,7 @@ class Volumes(VolumeViews):
                 if revision is None or self.users(lock.key):
                     raise _conflict_error(volume_name(lock.key))
                 guards.append(unchanged(volumes.store_key(lock.key), revision))
-                bound = msgspec.structs.replace(lock.record, node=node, at=self._clock.now(), busy="", busy_until=0.0)
+                bound = msgspec.structs.replace(lock.record.unlocked(), node=node, at=self._clock.now())
                 puts.append(volumes.op_put(lock.key, bound))
             if await self._cache.write(self._tables, guards, puts):
                 for lock in locks:
@@ -127,13 +136,32 @@ class Volumes(VolumeViews):
         raise _conflict_error(volume_name(locks[0].key))
 
     async def unlock(self, keys: Iterable[VolumeKey], activity: str) -> None:
-        """End the locks of a killed process. `activity`: the start of what it told `lock`."""
+        """End the locks whose text starts with `activity`. Only for programs that were written for zlayer 0.2.0."""
+        await self._end_locks(keys, lambda record: record.busy.startswith(activity))
+
+    async def unlock_dead(self, keys: Iterable[VolumeKey], activity: str) -> None:
+        """End the locks whose claim has ended, which otherwise last for a minute. `activity`: also end those without a
+        claim whose text starts with it, as earlier releases wrote them."""
+
+        def is_dead(record: VolumeRecord) -> bool:
+            if not record.holder:
+                return bool(activity) and record.busy.startswith(activity)
+            claims, now = self._cache.snapshot(self._tables.volume_claims).values(), self._clock.now()
+            return record.holder not in {MOVE, *(one.value.id for one in claims if now < one.value.until)}
+
+        await self._end_locks(keys, is_dead)
+
+    async def unlock_moved(self, keys: Iterable[VolumeKey]) -> None:
+        """On the leader: end the locks that a killed leader has taken for a move."""
+        await self._end_locks(keys, lambda record: record.holder == MOVE)
+
+    async def _end_locks(self, keys: Iterable[VolumeKey], is_dead: Callable[[VolumeRecord], bool]) -> None:
         volumes = self._tables.volumes
         for key in keys:
             stored = await volumes.get(*key)
-            if stored.value is not None and stored.value.busy_until and stored.value.busy.startswith(activity):
-                free = msgspec.structs.replace(stored.value, busy="", busy_until=0.0)
-                await self._cache.write(self._tables, (volumes.compare(stored),), (volumes.op_put(key, free),))
+            if (record := stored.value) and record.busy_until and record.busy not in LASTING and is_dead(record):
+                free = volumes.op_put(key, record.unlocked())
+                await self._cache.write(self._tables, (volumes.compare(stored),), (free,))
 
     async def stop_users(self, keys: Sequence[VolumeKey], why: str) -> None:
         """Stop the replicas that use locked volumes, and wait until they have stopped. When the locks end, the
@@ -169,7 +197,7 @@ class Volumes(VolumeViews):
         await self._cache.write(self._tables, (self._tables.allocations.compare(record),), writes)
 
     async def _lock_record(
-        self, key: VolumeKey, activity: str, node: NodeId | None, *, may_be_used: bool, replaces: bool
+        self, key: VolumeKey, activity: str, node: NodeId | None, *, may_be_used: bool, replaces: bool, claim: str
     ) -> tuple[VolumeRecord | None, VolumeRecord]:
         """Lock the volume's record; return the record as it was, and as it is now."""
         volumes = self._tables.volumes
@@ -186,7 +214,11 @@ class Volumes(VolumeViews):
                 raise ConflictError(f"volume {volume_name(key)} is bound to no node", fix="name the node: --node NAME")
             now = self._clock.now()
             record = msgspec.structs.replace(
-                before or VolumeRecord(node=home, at=now), node=home, busy=activity, busy_until=now + LOCK_S
+                before or VolumeRecord(node=home, at=now),
+                node=home,
+                busy=activity,
+                busy_until=now + LOCK_S,
+                claim=claim,
             )
             if replaces:
                 record = msgspec.structs.replace(record, replaced_at=now)
@@ -255,7 +287,7 @@ class Volumes(VolumeViews):
             return False
         users = self.users(lock.key)
         if users:
-            final = msgspec.structs.replace(lock.record, busy="", busy_until=0.0)
+            final = lock.record.unlocked()
         await self._put_record(lock.key, final, revision, lock.event)
         return not users
 

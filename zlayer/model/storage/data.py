@@ -291,7 +291,7 @@ class ExchangedVolume(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KeptVersion(msgspec.Struct, frozen=True, kw_only=True):
-    """Of an exchange that changed PostgreSQL's major version: which service can read the kept data, and which the given
+    """Of an exchange that changed a database's version: which service can read the kept data, and which the given
     one."""
 
     major: str
@@ -299,6 +299,7 @@ class KeptVersion(msgspec.Struct, frozen=True, kw_only=True):
     given_major: str
     revision: int  # the first revision with `given_spec`
     services: str = ""  # both definitions as JSON, which is no part of the API: its answers leave this empty
+    engine: str = "PostgreSQL"
 
     @property
     def spec(self) -> Service:
@@ -332,6 +333,8 @@ class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True):
     version: KeptVersion | None = None  # None: the same image reads both
     kept_s: float = 0.0  # the leaders' running time since the last exchange
     has_served: bool = False  # the service has run on the data of the backup, which may thus have later changes
+    is_starting: bool = False  # the service has the data, but does not run with its present passwords yet
+    is_claimed: bool = False  # False: by an earlier release, which may work on it without a claim
 
     @property
     def id(self) -> str:

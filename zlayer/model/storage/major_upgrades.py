@@ -32,6 +32,7 @@ class UpgradeRecord(msgspec.Struct, frozen=True, kw_only=True):
     after_major: str
     is_undo: bool = False  # the kept volumes have their data already, and stay if the exchange fails
     revision: int = 0  # the deployment's revision; from the step `switched`, the revision that contains `after`
+    engine: str = "PostgreSQL"  # for messages
 
     @property
     def is_closed(self) -> bool:

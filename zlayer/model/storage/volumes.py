@@ -32,6 +32,8 @@ CopyStep = Literal[
 TAKEN_OVER = "is taken over by the standby"  # `VolumeRecord.busy` until the volume has the standby's data
 RETURNING = "gets former data back"  # the same until a former copy has become the volume
 LASTING = (TAKEN_OVER, RETURNING)  # these last without a leader, too
+MOVE = "move"  # `VolumeRecord.claim` of a lock that the record of a move holds
+CLAIM_S = 60.0  # a claim that is not renewed for so long has ended: its holder was killed
 NODE_REMOVED = "its node was removed"  # a `VolumeView.problem`
 IMAGE_VOLUMES = "@"  # prefix in keys of `image_volume_key`; deployment files cannot use it in a volume's name
 
@@ -60,6 +62,16 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     busy_until: float = 0.0
     replaced_at: float = 0.0  # when it last got other data, by a restore, a release or a takeover
     seed: SeedMark | None = None
+    claim: str = ""  # the ID of the claim whose operation has the lock, or MOVE; `busy` is only shown
+
+    @property
+    def holder(self) -> str:
+        """The lock's claim. Earlier releases stored none, and the text shows their moves."""
+        return self.claim or (MOVE if self.busy.startswith("is being moved") else "")
+
+    def unlocked(self) -> "VolumeRecord":
+        """Return the record without its lock."""
+        return msgspec.structs.replace(self, busy="", busy_until=0.0, claim="")
 
     @property
     def is_for_preview(self) -> bool:
@@ -78,6 +90,10 @@ class ClaimRecord(msgspec.Struct, frozen=True, kw_only=True):
     activity: str  # completes "volume shop/data …"
     server: NodeId = NodeId("")
     until: float  # Unix seconds; extended while the operation runs
+
+    def is_alive(self, now: float) -> bool:
+        """Return whether its operation runs. A claim that ends far in the future was written with a wrong clock."""
+        return now < self.until < now + 10 * CLAIM_S
 
 
 class VolumeUse(msgspec.Struct, frozen=True, kw_only=True):
