@@ -15,7 +15,7 @@ from zlayer.model.deployment import BackupMethod, ImageSpec
 from zlayer.model.ids import AllocationId
 from zlayer.model.image import ImageConfig
 from zlayer.model.past_logs import LogRange, PastLine
-from zlayer.model.storage.data import DataBackup, DataPart, Repository, RestoreRequest, SaveRequest
+from zlayer.model.storage.data import DataBackup, DataPart, Repository, RestoreRequest, SaveRequest, SourceLogin
 from zlayer.model.storage.former_data import FormerStep
 from zlayer.model.storage.major_upgrades import DataFolders, Transferred
 from zlayer.model.storage.volume_moves import FolderSummary
@@ -282,6 +282,14 @@ class RestoreData(Call[str], frozen=True, kw_only=True):
 
     place: ContainerRef
     request: RestoreRequest
+
+
+class RestoreOtherData(Call[str], frozen=True, kw_only=True):
+    """Like RestoreData, for the dump of another service: the server keeps the login of its own variables."""
+
+    place: ContainerRef
+    request: RestoreRequest
+    source: SourceLogin
 
 
 class RestoreTable(Call[int], frozen=True, kw_only=True):

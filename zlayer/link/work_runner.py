@@ -156,6 +156,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self._data.save(ref.container, request))
             case w.RestoreData(place=ref, request=request):
                 yield msgspec.json.encode(await self._data.restore(ref.container, request))
+            case w.RestoreOtherData(place=ref, request=request, source=login):
+                yield msgspec.json.encode(await self._data.restore(ref.container, request, login))
             case w.RestoreVolume(repository=repository, part=part, volume=volume, size_bytes=size_bytes):
                 await self._data.restore_volume(repository, part, volume, size_bytes)
             case w.AddFiles(repository=repository, part=part, volume=volume, method=method):
