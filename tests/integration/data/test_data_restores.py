@@ -5,6 +5,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from rig.api.remote import reached
 from rig.control.control_plane import NODE, ControlPlane, serving, shop
 from rig.waiting import DEADLINE_S
 
@@ -355,3 +356,13 @@ async def test_a_failed_exchange_is_not_reported_as_done(tmp_path: Path) -> None
             await restores.restore("shop", "web", is_beside=False)
         await restores.turn()
         assert await events_of(plane) == ["the restore of abc123 did not finish, and the data was not replaced"]
+
+
+async def test_the_backup_of_another_service_needs_rights_on_both(tmp_path: Path) -> None:
+    async with serving(tmp_path) as plane, reached(plane) as remote:
+        await plane.deployed(SPEC)
+        path, request = "/api/v1/deployments/shop/services/web/restore", {"is_beside": False, "source": "blog/db"}
+        for allowed, status in ((["shop"], 403), (["blog"], 403), (["shop", "blog"], 404)):
+            key = {"name": "-".join(allowed), "role": "operator", "deployments": allowed}
+            made = await plane.request("POST", "/api/v1/access/keys", key)
+            assert (await remote.request("POST", path, request, token=made.json["key"])).status == status

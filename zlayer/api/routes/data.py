@@ -5,7 +5,7 @@ from typing import Any
 from litestar import Request, Response, delete, get, post, put
 from litestar.params import FromPath, FromQuery, JSONBody
 
-from zlayer.api.auth.authorization import limits_of, visible_to
+from zlayer.api.auth.authorization import check_deployment, limits_of, visible_to
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps
 from zlayer.api.problems import problems
@@ -13,7 +13,7 @@ from zlayer.api.routes.major_upgrades import undo_last_upgrade
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
 from zlayer.control import CallerLimits
 from zlayer.data import restored_name
-from zlayer.errors import ForbiddenError
+from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.storage.data import (
     BackupRequest,
     BackupTarget,
@@ -163,7 +163,17 @@ async def restore_data(
     409 while there are such from an earlier restore. In place, the service is stopped for seconds, and its former data
     is kept for 7 days. With a `replica`, only its own volumes are replaced, and only that one is stopped. Host
     folders get files if they are missing or empty, or with `overwrites_folders`.
+
+    With a `source`, the backup is that of another service, which the caller must be allowed to operate, too. A database
+    keeps its own user, database name and password. 403 if the receiver is a preview.
     """
+    if data.source:
+        other, _, name = data.source.partition("/")
+        if data.is_beside or not other or not name:
+            raise InvalidError("`source` must be DEPLOYMENT/SERVICE, and needs `is_beside: false`")
+        check_deployment(request, other)
+        log_write(request, "restore-data", deployment, service=service, backup=data.backup, source=data.source)
+        return await deps.data.restores.restore_from(deployment, service, data)
     if data.is_beside and not visible_to(request)(copy := restored_name(deployment)):
         raise ForbiddenError(
             f"this token or key may not create the deployment {copy}",

@@ -85,6 +85,13 @@ def verify_data_backup(name: str) -> None:
     metavar="WHEN",
     help="A backup's ID, or a time: the last backup before it. 2h, yesterday, 2026-12-21. [default: the newest]",
 )
+@click.option(
+    "--from",
+    "source",
+    default="",
+    metavar=SERVICE,
+    help="Use a backup of this other service, even of a removed one. A database keeps its own login.",
+)
 @click.option("--beside", is_flag=True, help="Restore into a new deployment or volume, and change nothing else.")
 @click.option(
     "--undo",
@@ -108,6 +115,7 @@ def verify_data_backup(name: str) -> None:
 def restore(
     name: str | None,
     at: str,
+    source: str,
     beside: bool,
     undo: bool,
     table: str | None,
@@ -128,6 +136,7 @@ def restore(
     Examples:
       zlayer restore shop/db --at yesterday
       zlayer restore shop/db --undo
+      zlayer restore shop-staging/db --from shop/db
       zlayer restore shop/search/2
       zlayer restore shop/db --beside
       zlayer exec shop-restored/db -- psql -U postgres
@@ -138,8 +147,10 @@ def restore(
     uses them. PostgreSQL keeps its present configuration files. A dump by zlayer 0.1.0 contains no other files, so the
     present ones stay.
     """
-    if overwrite_folders and (beside or undo or table or file or is_all):
-        raise click.UsageError("--overwrite-folders is only for the restore of one service in place")
+    if (source or overwrite_folders) and (beside or undo or table or file or is_all):
+        raise click.UsageError(
+            f"{'--from' if source else '--overwrite-folders'} is only for the restore of one service in place"
+        )
     client = connect()
     if is_all:
         if name or at or beside or undo or table or file:
@@ -159,7 +170,12 @@ def restore(
             raise click.UsageError("--undo brings back former data; it takes no other option than --at")
         _undo(client, name, replica, at, yes=yes)
         return
-    backup = select_backup(_list_for_restore(client, name, at), at, time.time(), name)
+    if source:
+        other = parse_target(source)
+        if not other.service or other.replica:
+            raise click.UsageError(f"--from {source!r} names no service; write {SERVICE}")
+        source = f"{other.deployment}/{other.service}"
+    backup = select_backup(_list_for_restore(client, source or name, at), at, time.time(), source or name)
     is_proven = backup.proof is not None and not backup.proof.problem
     described = (
         f"Backup {backup.id} of {format_local_time(backup.made_at)} is {format_age(backup.made_at)} old"
@@ -174,7 +190,7 @@ def restore(
     if not beside:
         confirm(f"{described} The current data of {name} is kept for 7 days.\nRestore the backup?", yes=yes)
     request = DataRestoreRequest(
-        backup=backup.id, is_beside=beside, replica=replica, overwrites_folders=overwrite_folders
+        backup=backup.id, is_beside=beside, replica=replica, overwrites_folders=overwrite_folders, source=source
     )
     restored = read_response(client.raw("POST", _path(name, "restore"), body=request, timeout_s=None), DataRestored)
     if restored.found:

@@ -11,10 +11,27 @@ from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import ConflictError, NotFoundError, NotServedError
 from zlayer.link import Nodes
-from zlayer.link.work import AddFiles, CheckRoom, ContainerRef, CopyFiles, ReadBackup, RestoreData, RestoreVolume
+from zlayer.link.work import (
+    AddFiles,
+    CheckRoom,
+    ContainerRef,
+    CopyFiles,
+    ReadBackup,
+    RestoreData,
+    RestoreOtherData,
+    RestoreVolume,
+)
 from zlayer.model.deployment import BackupMethod, Deployment, Service
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataPart, ExchangedVolume, Repository, RestoreRequest
+from zlayer.model.storage.data import (
+    FILE_METHODS,
+    DataBackup,
+    DataPart,
+    ExchangedVolume,
+    Repository,
+    RestoreRequest,
+    SourceLogin,
+)
 from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 from zlayer.store import Tables, WatchCache
@@ -95,13 +112,23 @@ class BackupLoads:
         )
 
     async def restore_database(
-        self, backup: DataBackup, copy: Deployment, query: str = "", *, is_proof: bool = False
+        self,
+        backup: DataBackup,
+        copy: Deployment,
+        query: str = "",
+        *,
+        is_proof: bool = False,
+        source: SourceLogin | None = None,
     ) -> str:
-        """Start a new server, load the dump, and return what it consists of."""
+        """Start a new server, load the dump, and return what it consists of. `source`: the dump is of another service,
+        which had this login."""
         repository = await self.open(backup)
-        replica = await self._copies.start(copy, backup.service)
+        replica = await self._copies.start(copy, next(iter(copy.services)))
         request = RestoreRequest(repository=repository, backup=backup, is_proof=is_proof, query=query)
-        return await self._nodes.ask(replica.node, RestoreData(place=ContainerRef.of(replica), request=request))
+        place = ContainerRef.of(replica)
+        if source is not None:
+            return await self._nodes.ask(replica.node, RestoreOtherData(place=place, request=request, source=source))
+        return await self._nodes.ask(replica.node, RestoreData(place=place, request=request))
 
     async def add_files(self, backup: DataBackup, parts: Collection[DataPart], keys: Sequence[VolumeKey]) -> None:
         """Add these files of the backup to volumes into which its dump was loaded, and which nothing uses now."""

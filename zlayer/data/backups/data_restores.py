@@ -26,6 +26,7 @@ from zlayer.data.backups.data_core import (
 )
 from zlayer.data.backups.data_exchanges import DataExchanges
 from zlayer.data.backups.in_place_restores import InPlaceRestore, RestoreParts
+from zlayer.data.backups.other_source_core import check_receiver
 from zlayer.data.backups.proof_core import Verdict
 from zlayer.data.backups.proof_start import ProofStart
 from zlayer.data.backups.restore_switches import RestoreSwitchParts
@@ -62,6 +63,7 @@ from zlayer.model.storage.data import (
     DataBackup,
     DataPart,
     DataRestored,
+    DataRestoreRequest,
     ExchangedVolume,
     Proof,
     Repository,
@@ -159,6 +161,17 @@ class DataRestores:
         backup = self._find_backup(deployment, service, backup_id)
         restore = InPlaceRestore(self._parts, deployment, self._find_service(deployment, service), backup, replica)
         return await self._complete(restore.run(overwrites_folders=overwrites_folders))
+
+    async def restore_from(self, deployment: str, service: str, request: DataRestoreRequest) -> DataRestored:
+        """Replace the data of a service by a backup of `request.source`, which need not be deployed any more. A
+        database keeps its own login. Raises as `restore`, and ForbiddenError for a preview."""
+        spec = self._find_service(deployment, service)
+        check_receiver(self._cache.snapshot(self._tables.deployments)[deployment.lower(),].value.spec)
+        other, _, name = request.source.partition("/")
+        backup = self._find_backup(other, name, request.backup)
+        source = await self._loads.read_spec(backup)
+        restore = InPlaceRestore(self._parts, deployment, spec, backup, request.replica, source)
+        return await self._complete(restore.run(overwrites_folders=request.overwrites_folders))
 
     async def undo(self, deployment: str, service: str, replica: int = 0, former: str = "") -> RestoreRecord:
         """Exchange the service's data and the data that the last restore replaced. Continues when the caller is

@@ -22,10 +22,11 @@ from zlayer.data.backups.data_core import (
 )
 from zlayer.data.backups.data_exchanges import DataExchanges
 from zlayer.data.backups.folder_restores import FolderRestore
+from zlayer.data.backups.other_source_core import find_source_login, fit_backup, has_same_login
 from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.node_calls import with_present_sizes, write_checkpoints
 from zlayer.data.volumes.volumes import Volumes
-from zlayer.errors import ConflictError, DataBackupError, NotServedError
+from zlayer.errors import ConflictError, DataBackupError, InvalidError, NotServedError
 from zlayer.link import Nodes
 from zlayer.link.work import FindDatabases, IdentifyVolume
 from zlayer.model.deployment import Service
@@ -51,8 +52,20 @@ class RestoreParts(msgspec.Struct, frozen=True, kw_only=True):
 class InPlaceRestore:
     """One restore. `spec`: the present definition, not that of the backup: the running image has to read the files."""
 
-    def __init__(self, parts: RestoreParts, deployment: str, spec: Service, backup: DataBackup, replica: int) -> None:
-        """`replica`: replace only the data of this one; 0: that of all. Raises InvalidError."""
+    def __init__(
+        self,
+        parts: RestoreParts,
+        deployment: str,
+        spec: Service,
+        backup: DataBackup,
+        replica: int,
+        source: Service | None = None,
+    ) -> None:
+        """`replica`: replace only the data of this one; 0: that of all. `source`: the backup is of this other service.
+        Raises InvalidError."""
+        self._source = source
+        self._options = f" --from {backup.deployment}/{backup.service}" if source is not None else ""
+        backup = fit_backup(backup, source, spec) if source is not None else backup
         self._parts = parts
         self._nodes = parts.nodes
         self._deployment = deployment
@@ -91,6 +104,7 @@ class InPlaceRestore:
                 found, exchanges = await self._load_dump(spec, copy, loaded)
             else:
                 await parts.loads.restore_volumes(backup, spec, copy, {one.kept: one.node for one in exchanges})
+                await self._check_login(exchanges)
                 await self._stage_parts(folders.fillable)
             if not exchanges and not folders.has_staged:
                 raise next(iter(folders.failures.values()), self._unchanged_error())
@@ -142,7 +156,9 @@ class InPlaceRestore:
             async with parts.volumes.lock(one.kept, "is being created", one.node):
                 pass  # binds the copy to the node that has the present data
         defined = parts.loads.define_copy(self._deployment, spec, copy, is_temporary=True)
-        found = await parts.loads.restore_database(without_parts(backup, folder_parts(backup, spec)), defined)
+        login = find_source_login(backup, self._source) if self._source is not None else None
+        dump = without_parts(backup, folder_parts(backup, spec))
+        found = await parts.loads.restore_database(dump, defined, source=login)
         if backup.method == "postgres":
             await write_checkpoints(self._nodes, parts.volumes.user_statuses([loaded[0].kept]))
         await parts.copies.stop(copy)
@@ -177,6 +193,19 @@ class InPlaceRestore:
                 fix=f"zlayer restore {self._name} --beside",
             )
         return [one for one in loaded if one.kept in found]
+
+    async def _check_login(self, exchanges: Sequence[ExchangedVolume]) -> None:
+        """Raise InvalidError if the restored files are those of a database that has another service's login."""
+        if self._source is None or has_same_login(self._source, self._spec):
+            return
+        for one in exchanges:
+            if await self._nodes.ask(one.node, FindDatabases(volumes=(one.kept,))):
+                source = f"{self._backup.deployment}/{self._backup.service}"
+                raise InvalidError(
+                    f"{self._name} could not log in to the data of backup {self._backup.id}",
+                    why="it has the files of a database instead of a dump, and these keep their users and passwords",
+                    fix=f"choose a dump (zlayer backup ls {source}), or give {self._name} the variables of {source}",
+                )
 
     async def _stage_parts(self, keys: Sequence[VolumeKey]) -> None:
         parts = {part.volume: part for part in folder_parts(self._backup, self._spec)}
@@ -227,5 +256,5 @@ class InPlaceRestore:
         return ConflictError(
             f"{self._name} was not restored: its data is in the host folder {folders}",
             why="a restore fills only host folders that are missing or empty, since other programs may use them",
-            fix=f"zlayer restore {self._name} --at {self._backup.id} --overwrite-folders",
+            fix=f"zlayer restore {self._name}{self._options} --at {self._backup.id} --overwrite-folders",
         )

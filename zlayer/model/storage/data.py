@@ -226,6 +226,13 @@ class RestoreRequest(msgspec.Struct, frozen=True, kw_only=True):
     query: str = ""  # must return true
 
 
+class SourceLogin(msgspec.Struct, frozen=True, kw_only=True):
+    """The application's login in the dump of another service. Empty: not known."""
+
+    user: str = ""
+    database: str = ""
+
+
 class BackupRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Back up a service now."""
 
@@ -245,6 +252,7 @@ class DataRestoreRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unkno
     is_beside: bool = True  # False: replace the service's data
     replica: int = 0  # replace only the volumes of the replica with this number; 0: those of all
     overwrites_folders: bool = False  # also restore files into host folders that have some
+    source: str = ""  # DEPLOYMENT/SERVICE whose backup replaces the data; empty: the service itself
 
 
 class DataRestored(msgspec.Struct, frozen=True, kw_only=True):

@@ -5,10 +5,11 @@ import contextlib
 import re
 import secrets
 import time
+from collections.abc import Sequence
 
 from zlayer.errors import DataBackupError
 from zlayer.model.deployment import BackupMethod
-from zlayer.model.storage.data import QUERY_FAILED, QUERY_NOT_TRUE, DataPart, RestoreRequest
+from zlayer.model.storage.data import QUERY_FAILED, QUERY_NOT_TRUE, DataPart, RestoreRequest, SourceLogin
 from zlayer.node.agent.data.container_command import (
     CommandFailedError,
     CommandMissingError,
@@ -29,6 +30,7 @@ from zlayer.node.agent.data.dumps_core import (
     update_statistics,
     user_query,
 )
+from zlayer.node.agent.data.own_login_core import own_login_commands
 from zlayer.node.agent.data.restic import Restic
 from zlayer.node.runtime import Runtime
 
@@ -46,9 +48,9 @@ class DumpLoad:
         self._container = container
         self._password = f"Aa1-{secrets.token_hex(16)}"  # passes the password rules of MySQL and MariaDB
 
-    async def restore(self, request: RestoreRequest) -> str:
+    async def restore(self, request: RestoreRequest, source: SourceLogin | None = None) -> str:
         """Load a backup into a new server, check it, and return what it consists of. Raises DataBackupError, also when
-        tables are missing."""
+        tables are missing. `source`: the backup is of another service, which had this login."""
         backup = request.backup
         if problem := await wait_for_server(self._runtime, self._container, backup.method, READY_S):
             raise DataBackupError("the new database server did not start in time", why=problem)
@@ -58,7 +60,10 @@ class DumpLoad:
         if not request.is_proof and (command := update_statistics(backup.method)):
             with contextlib.suppress(CommandFailedError):  # autovacuum does it later
                 await self._run(command, "the tables were not analyzed")
-        for load in last_commands(backup.method, backup.parts, self._password):
+        last: Sequence[Load] = last_commands(backup.method, backup.parts, self._password)
+        if source is not None:
+            last = own_login_commands(backup.method, backup.parts, source, self._password)
+        for load in last:
             await self._load(load)
         return found
 

@@ -28,6 +28,7 @@ from zlayer.model.storage.data import (
     Repository,
     RestoreRequest,
     SaveRequest,
+    SourceLogin,
 )
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.volumes import VolumeKey
@@ -132,7 +133,7 @@ class NodeData:
             await reading.finish()
         return content
 
-    async def restore(self, container: str, request: RestoreRequest) -> str:
+    async def restore(self, container: str, request: RestoreRequest, source: SourceLogin | None = None) -> str:
         """Load a backup into a new database server, check it, and return what it consists of.
 
         Raises DataBackupError, also when tables are missing, MissingToolError, ConflictError without space.
@@ -140,7 +141,7 @@ class NodeData:
         async with self._restoring(request.backup.loaded_bytes):
             restic = self._restic(request.repository)
             await restic.prepare()
-            return await DumpLoad(self._runtime, restic, container).restore(request)
+            return await DumpLoad(self._runtime, restic, container).restore(request, source)
 
     def _restoring(self, size_bytes: int) -> contextlib.AbstractAsyncContextManager[None]:
         """Guard a step of a restore. It may use the reserve: for a proof or a seed, `NodeRoom` stops it earlier."""

@@ -1,0 +1,96 @@
+"""Which commands give a server the login of its own variables, after it has loaded the dump of another service. Pure.
+
+The application's database gets the name that the server's variables have. The other service's user remains, since views
+and grants may name it, but can no longer log in.
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from zlayer.model.deployment import BackupMethod
+from zlayer.model.storage.data import GLOBALS, DataPart, SourceLogin
+from zlayer.model.storage.database_logins import POSTGRES_LOGIN, SETTING
+from zlayer.node.agent.data.dumps_core import CHECKER, MAX_PACKET, Load, last_commands
+
+# $1, $2: the other service's user and database. The rest: all databases of the dump
+_POSTGRES = f"""\
+{POSTGRES_LOGIN}set -e
+old=$1 from=$2 to=${{PGDATABASE:-$(setting POSTGRES_DB)}} is_dumped=false
+to=${{to:-$PGUSER}}
+shift 2
+sql() {{
+  PGDATABASE=$1 psql --no-psqlrc -q -v ON_ERROR_STOP=1 -v old="$old" -v from="$from" -v to="$to" -v is_dumped=$is_dumped
+}}
+for name; do
+  [ "$name" != "$to" ] || is_dumped=true
+  sql "$name" <<'end'
+select format('reassign owned by %I to current_user', rolname) from pg_roles
+where rolname = :'old' and rolname <> current_user \\gexec
+select format('alter role current_user in database %I set search_path = "$user", %I, public', current_database(), nspname)
+from pg_namespace where nspname = :'old' and nspname <> current_user \\gexec
+end
+done
+sql template1 <<'end'
+select format('alter role %I nologin password null', rolname) from pg_roles
+where rolname = :'old' and rolname <> current_user \\gexec
+end
+[ -z "$from" ] || [ "$from" = "$to" ] || sql template1 <<'end'
+select case when :is_dumped then format('alter database %I rename to %I', datname, datname || '_of_source')
+else format('drop database %I', datname) end from pg_database where datname = :'to' \\gexec
+alter database :"from" rename to :"to";
+select 'create database postgres template template0'
+where not exists (select from pg_database where datname = 'postgres') \\gexec
+end
+"""  # noqa: S608, E501 - only constants are inserted
+# $1, $2: the same. $3: the password of CHECKER, which may change accounts, but grant nothing
+_MYSQL = f"""\
+{SETTING}set -e
+read_variable() {{ found=$(setting "MARIADB_$1"); printf %s "${{found:-$(setting "MYSQL_$1")}}"; }}
+text() {{ printf "'%s'" "$(printf %s "$1" | sed "s/'/''/g")"; }}
+name() {{ printf '`%s`' "$(printf %s "$1" | sed 's/`/``/g')"; }}
+client=$(command -v mariadb || echo mysql) dump=$(command -v mariadb-dump || echo mysqldump)
+sql() {{ {{ echo "set sql_mode = 'NO_BACKSLASH_ESCAPES';"; cat; }} | "$client" --user="${{1:-root}}" --binary-mode -N; }}
+old=$1 from=$2 user=$(read_variable USER) to=$(read_variable DATABASE) root=${{MYSQL_PWD:-$(read_variable ROOT_PASSWORD)}}
+remote="alter user if exists root@'%' identified by $(text "$root")"
+[ -n "$root" ] || remote="drop user if exists root@'%'"
+export MYSQL_PWD="$3"
+sql {CHECKER} <<end
+alter user root@localhost identified by $(text "$root"); $remote;
+end
+export MYSQL_PWD="$root"
+if [ -n "$to" ] && [ -n "$from" ] && [ "$from" != "$to" ]; then
+  collation=$("$client" --user=root -Ne 'select @@collation_database' "$from")
+  printf '%s\\n' "create database if not exists $(name "$to"); alter database $(name "$to") collate $collation;" | sql
+  {{ "$dump" --user=root --routines --events --triggers --hex-blob --max-allowed-packet={MAX_PACKET} "$from" || kill $$; }} |
+    "$client" --user=root --max-allowed-packet={MAX_PACKET} "$to"
+  printf '%s\\n' "drop database $(name "$from");" | sql
+fi
+for account in "$old" "$user"; do
+  [ -n "$account" ] || continue
+  state="account lock"
+  [ "$account" != "$user" ] || state="identified by $(text "$(read_variable PASSWORD)")"
+  sql <<end
+create user if not exists $(text "$account")@'%' $state; alter user $(text "$account")@'%' $state;
+end
+  [ -z "$to" ] || printf '%s\\n' "grant all on $(name "$to").* to $(text "$account")@'%';" | sql
+done
+echo "drop user {CHECKER}@localhost;" | sql
+"""  # noqa: E501
+
+
+def own_login_commands(
+    method: BackupMethod, parts: Sequence[DataPart], source: SourceLogin, password: str
+) -> Sequence[Load]:
+    """Return the commands that replace `last_commands` after the dump of another service. `password`: of CHECKER."""
+    match method:
+        case "postgres":
+            names = (part.name for part in parts if part.file != GLOBALS)
+            return [Load(None, ("sh", "-c", _POSTGRES, "sh", source.user, source.database, *names))]
+        case "mysql":
+            return [Load(None, ("sh", "-c", _MYSQL, "sh", source.user, source.database, password))]
+        case _:  # MongoDB adds the users of the dump, and keeps those that it has
+            return [
+                msgspec.structs.replace(load, argv=tuple(word for word in load.argv if word != "--drop"))
+                for load in last_commands(method, parts, password)
+            ]
