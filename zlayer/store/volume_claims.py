@@ -62,13 +62,12 @@ def _read_facts(cache: WatchCache, tables: Tables, key: VolumeKey) -> VolumeFact
     facts = cache.memoize("operations on volumes", lasting, lambda _: _index_records(cache, tables)).get(key)
     facts = facts or VolumeFacts()
     target = facts.move and cache.find(tables.nodes, facts.move.target).value
-    upgraded_on = facts.upgrade.exchanges[0].node if facts.upgrade else ""
     return msgspec.structs.replace(
         facts,
         record=cache.find(tables.volumes, *key).value,
         claim=cache.find(tables.volume_claims, *key).value,
         target=target.name if target else facts.move.target if facts.move else "",
-        is_upgrade_reached=(upgraded_on,) in cache.snapshot(tables.stats),
+        is_upgrade_reached=(facts.upgraded_on,) in cache.snapshot(tables.stats),
     )
 
 
@@ -85,7 +84,7 @@ def _index_records(cache: WatchCache, tables: Tables) -> Mapping[VolumeKey, Volu
                 found[one.volume] = msgspec.structs.replace(found[one.volume], restore=restore.value)
     for upgrade in cache.snapshot(tables.data_upgrades).values():
         for one in upgrade.value.exchanges:
-            found[one.volume] = msgspec.structs.replace(found[one.volume], upgrade=upgrade.value)
+            found[one.volume] = msgspec.structs.replace(found[one.volume], upgrade=upgrade.value, upgraded_on=one.node)
     return dict(found)
 
 

@@ -10,10 +10,10 @@ from rig.specs import deployment
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1200)]
 
 POSTGRES = (
-    'PGPASSWORD=$POSTGRES_PASSWORD psql -h "$(hostname -i | cut -d" " -f1)" -U $POSTGRES_USER $POSTGRES_DB -qAtc "$1"'  # noqa: E501
+    'PGPASSWORD=$POSTGRES_PASSWORD psql -h "$(hostname -i | cut -d" " -f1)" -U $POSTGRES_USER $POSTGRES_DB -qAtc "$1"'
 )
 MYSQL = (
-    'MYSQL_PWD=$MYSQL_PASSWORD $(command -v mariadb || echo mysql) -h 127.0.0.1 -u $MYSQL_USER $MYSQL_DATABASE -Ne "$1"'  # noqa: E501
+    'MYSQL_PWD=$MYSQL_PASSWORD $(command -v mariadb || echo mysql) -h 127.0.0.1 -u $MYSQL_USER $MYSQL_DATABASE -Ne "$1"'
 )
 
 

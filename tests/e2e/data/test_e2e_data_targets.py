@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from apps.images.layers import build, unpack
 from apps.images.programs import RESTIC
+from apps.images.publish import write_layout
 from rig.cli.sshd import NAME, Sshd
 from rig.data.rest_target import PASSWORD, USER, rest_server
 from rig.data.s3_target import KEY, SECRET, S3Server
@@ -236,6 +237,35 @@ def test_a_restore_after_which_the_service_is_not_healthy_is_undone(node: Instan
     assert (failed.returncode, "has its former data again" in failed.stderr) == (1, True)
     assert not broken.exists()
     node.wait(lambda: node.try_get("/") == 200, "the proxy")
+
+
+def test_a_restore_after_which_the_service_answers_500_is_undone(node: Instance, tmp_path: Path) -> None:
+    write_layout(tmp_path / "image", ["python:3.13"])
+    program = """
+import http.server, os
+class Page(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(500 if os.path.exists("/files/broken") else 200)
+        self.end_headers()
+http.server.HTTPServer(("", 8080), Page).serve_forever()
+"""
+    web = {
+        "image": {"name": f"oci:{tmp_path}/image"},
+        "command": {"args": ["python3", "-c", program]},
+        "endpoints": [{"name": "http", "protocol": "http", "port": 8080, "expose": "public"}],
+        "volumes": [{"name": "files", "target": "/files"}],
+        "update": {"min_healthy_time": "0s", "healthy_deadline": "30s"},
+        "stop": {"grace": "1s"},
+    }
+    node.zlayer("deploy", str(node.spec_file(deployment("lab", web=web))), timeout_s=400)
+    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    broken = node.data / "volumes/lab/files/broken"
+    broken.touch()
+    node.zlayer("backup", "create", "lab/web")
+    broken.unlink()
+    failed = node.zlayer("restore", "lab/web", "--yes", check=False, timeout_s=400)
+    assert (failed.returncode, "has its former data again" in failed.stderr) == (1, True)
+    assert not broken.exists()
 
 
 def test_the_second_target_alone_brings_a_server_back_with_the_newest_restic(

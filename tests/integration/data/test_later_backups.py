@@ -90,3 +90,14 @@ async def test_refresh_returns_the_number_of_added_backups(tmp_path: Path) -> No
         _, targets, nodes = later_backups(plane, tmp_path / "mark")
         await targets.put("one", TargetRequest(address="/one"))
         assert await DataBackups(plane.tables, plane.cache, targets, WallClock(), nodes).refresh("shop") == 1
+
+
+async def test_a_target_that_is_added_under_another_name_gets_its_backups_back(tmp_path: Path) -> None:
+    async with serving(tmp_path) as plane:
+        later, targets, _ = later_backups(plane, None)
+        await targets.put("old", TargetRequest(address="/nas"))
+        await later.search("shop")
+        await targets.remove("old")
+        await targets.put("new", TargetRequest(address="/nas"))
+        await later._backups.search_orphans()
+        assert [(backup.id, backup.target) for backup in later._backups.list("shop", "web")] == [("nas", "new")]

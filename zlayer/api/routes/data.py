@@ -56,7 +56,9 @@ async def list_targets(deps: Deps) -> list[BackupTarget]:
 async def put_target(name: FromPath[str], data: JSONBody[TargetRequest], deps: Deps, request: Caller) -> BackupTarget:
     """Add a target or change it. It is stored only if a test file can be written, read and removed there."""
     log_write(request, "put-backup-target", "", target=name, address=data.address)
-    return await deps.data.backups.targets.put(name, data)
+    target = await deps.data.backups.targets.put(name, data)
+    await deps.data.backups.search_orphans()
+    return target
 
 
 @delete(

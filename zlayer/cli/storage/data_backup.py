@@ -226,6 +226,18 @@ def _print_replaced(name: str, restored: DataRestored) -> None:
     undone = "the restore of its volumes" if restored.filled_folders else "this"
     undo = f" To undo {undone}: zlayer restore {name} --undo" if restored.can_undo else ""
     click.echo(f"it was stopped for {restored.stopped_s:.0f} s.{undo}")
+    print_later_releases(restored)
+
+
+def print_later_releases(restored: DataRestored) -> None:
+    """Warn if the application may expect a newer schema than the restored data has."""
+    for job in restored.later_releases:
+        click.echo(
+            f"warning: {job} has run since this backup, so the data may lack a migration\n"
+            f"  migrate it again: zlayer job run {job}\n"
+            f"  or go back to an earlier version of the app: zlayer rollout undo {restored.deployment}",
+            err=True,
+        )
 
 
 def _undo(client: ApiClient, name: str, replica: int | None, former: str, *, yes: bool) -> None:

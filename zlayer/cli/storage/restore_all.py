@@ -11,12 +11,14 @@ import click
 
 from zlayer.cli.connection import read_response
 from zlayer.cli.output import format_local_time, printable
+from zlayer.cli.storage.data_backup import print_later_releases
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path, service_path
 from zlayer.client.watch import watch_deployment
 from zlayer.config import SpecLimits
 from zlayer.errors import TimedOutError
 from zlayer.model.api import DeploymentProgress, ServiceDetails
 from zlayer.model.deployment import Service
+from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.data import WITHOUT_DATA, DataRestored, DataRestoreRequest
 from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.volumes import NODE_REMOVED, VolumeView
@@ -26,15 +28,21 @@ from zlayer.spec import parse
 
 def restore_all(client: ApiClient) -> bool:
     """Restore the newest backup of each service that waits for its data. Return whether all of them are ready."""
-    waiting = {
-        deployment.name: names
-        for deployment in client.deployments()
-        if (names := _find_waiting(client, deployment.name))
-    }
+    waiting, previews = {}, set()
+    for listed in client.deployments():
+        if listed.environment == PREVIEW:
+            previews.add(listed.name)
+        if (names := _find_waiting(client, listed.name)) and listed.name not in previews:
+            waiting[listed.name] = names
+        elif names:
+            fix = f"zlayer down {listed.name}, and then: zlayer ship --preview"
+            click.echo(f"{listed.name} is a preview, and has no backups. To make it again: {fix}", err=True)
     known = {f"{deployment}/{name}" for deployment, names in waiting.items() for name in names}
     failed = 0
     for view in client.get("/api/v1/volumes", list[VolumeView]):
         for name in set(view.services) - known if view.problem == NODE_REMOVED else ():
+            if name.partition("/")[0] in previews:
+                continue
             failed += 1
             fix = f"zlayer volume release {view.name}, and when the service runs: zlayer restore {name}"
             click.echo(f"{name} is not restored: the node of its volume was removed. Type: {fix}", err=True)
@@ -97,6 +105,7 @@ def _restore_service(client: ApiClient, deployment: str, name: str) -> str:
     click.echo(f"restoring {deployment}/{name}", err=True)
     path, request = service_path(deployment, name, "/restore"), DataRestoreRequest(is_beside=False)
     restored = read_response(client.raw("POST", path, body=request, timeout_s=None), DataRestored)
+    print_later_releases(restored)
     if restored.unchanged_folders:
         click.echo(f"{deployment}/{name}: unchanged host folders: {', '.join(restored.unchanged_folders)}", err=True)
     return f"the data of {format_local_time(restored.backup.made_at)}: {restored.found or restored.backup.method}"

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -47,7 +47,7 @@ from zlayer.model.storage.data import (
     SaveRequest,
     TargetRecord,
 )
-from zlayer.store import Found, Tables, WatchCache, replica_views, service_key
+from zlayer.store import Found, Record, Tables, WatchCache, replica_views, service_key
 
 log = logging.getLogger(__name__)
 
@@ -102,7 +102,8 @@ class DataBackups:
         Return their number, and an error for each target that was not read. Raises DataBackupError, MissingToolError,
         if all targets fail."""
         records, count = self._tables.data_backups, 0
-        known = tuple(key[2] for key in self._cache.snapshot(records) if key[0] == deployment.lower())
+        stored, orphans = self._cache.snapshot(records), self._find_orphans()
+        known = tuple(key[2] for key in stored if key[0] == deployment.lower() and key not in orphans)
         errors: list[ZlayerError] = []
         absent: list[ZlayerError] = []
         for view in self.targets.list():
@@ -117,13 +118,26 @@ class DataBackups:
                 absent.append(absence)
             for backup in listed:
                 key = (*service_key(deployment, backup.service), backup.id)
-                found = msgspec.structs.replace(backup, target=view.name)
+                orphan = orphans.get(key)
+                found = msgspec.structs.replace(orphan.value if orphan else backup, target=view.name)
                 # A record that was written meanwhile stays: it may have a proof
-                is_unknown = records.compare(Found(key, None, 0))
-                count += bool(await self._cache.write(self._tables, (is_unknown,), (records.op_put(key, found),)))
+                is_same = records.compare(orphan or Found(key, None, 0))
+                count += bool(await self._cache.write(self._tables, (is_same,), (records.op_put(key, found),)))
         if errors and len(errors) == len(self.targets.list()):
             raise errors[0]
         return count, (*errors, *absent)
+
+    async def search_orphans(self) -> None:
+        """Look for the backups of removed targets at the present ones, which may be the same under another name.
+        Problems are only logged."""
+        for deployment in sorted({key[0] for key in self._find_orphans()}):
+            with contextlib.suppress(ZlayerError):
+                await self.search_targets(deployment)
+
+    def _find_orphans(self) -> Mapping[tuple[str, ...], Record[DataBackup]]:
+        """Return the backups whose target was removed."""
+        names, records = {view.name for view in self.targets.list()}, self._cache.snapshot(self._tables.data_backups)
+        return {key: record for key, record in records.items() if record.value.target not in names}
 
     async def find_absence(self, target: str) -> ZlayerError | None:
         """Return an error if a target lacks the repository that it got when it was added. A folder that is not mounted
@@ -176,6 +190,8 @@ class DataBackups:
             try:
                 made.append(await self._make_in_turn(deployment, service, target))
             except ZlayerError as exc:
+                if self.places.find_switch(deployment, service):  # the backup stays due
+                    return made
                 problems.append(f"target {target}: {exc.summary}" if has_several else exc.summary)
         await self._note_result(deployment, service, started_at, "; ".join(problems))
         return made
@@ -215,11 +231,8 @@ class DataBackups:
 
     async def _make(self, deployment: str, service: str, target: str, now: float) -> DataBackup:
         self._check_service(deployment, service)
-        for key, restore in self._cache.snapshot(self._tables.data_restores).items():
-            if key[:2] == service_key(deployment, service) and restore.value.is_switching:
-                raise ConflictError(f"{deployment}/{service} is being restored", fix="wait until this has finished")
-        if service_key(deployment, service) in self._cache.snapshot(self._tables.data_upgrades):
-            raise ConflictError(f"{deployment}/{service} is being upgraded", fix="wait until this has finished")
+        if activity := self.places.find_switch(deployment, service):
+            raise ConflictError(f"{deployment}/{service} {activity}", fix="wait until this has finished")
         scale = self._cache.find(self._tables.scale, *service_key(deployment, service)).value
         if scale is not None and scale.reason == WITHOUT_DATA:
             raise ConflictError(f"{deployment}/{service} waits for its data", fix="zlayer restore --all")

@@ -14,6 +14,7 @@ from zlayer.base.formats import FileFormat
 from zlayer.errors import InvalidError
 from zlayer.model.cron_times import next_time
 from zlayer.model.deployment import BackupKeep, BackupPolicy, Deployment, Service
+from zlayer.model.jobs import RunRecord
 from zlayer.model.storage.data import (
     CLUSTER_REPOSITORY,
     FILE_METHODS,
@@ -211,6 +212,24 @@ def restored_volumes(
             fix=f"name the replica that gets the data: zlayer restore {name}/{replicas[0]}",
         )
     return {key: (end[0], "1") if has_replica(key) else end for key, end in named.items()}
+
+
+def find_later_releases(
+    deployment: Deployment, service: str, backup: DataBackup, runs: Iterable[RunRecord]
+) -> tuple[str, ...]:
+    """Return the `release` jobs that have run since the backup, and may have migrated the service's data: for a dump,
+    all of the deployment, since a URL that was written by hand shows no dependency."""
+    ran = {
+        run.service
+        for run in runs
+        if run.deployment.lower() == deployment.key and run.code is not None and (run.ended_at or 0.0) > backup.made_at
+    }
+    return tuple(
+        f"{deployment.name}/{name}"
+        for name, job in deployment.services.items()
+        if name in ran and name.endswith("-release") and job.rtype == "job"
+        if backup.method not in FILE_METHODS or any(one.service == service for one in job.depends)
+    )
 
 
 def restore_record(exchanges: Sequence[ExchangedVolume], backup: str, at: float) -> RestoreRecord:

@@ -102,7 +102,7 @@ class DataExchanges:
         backup: str,
         *,
         is_temporary: bool = False,
-    ) -> AsyncIterator[None]:
+    ) -> AsyncIterator[RestoreSwitch]:
         """Record that a backup is restored into the `kept` volumes. After an error, and always if `is_temporary`, they
         are removed at the end; after a kill, `turn` does it."""
         switch = self._create_switch(deployment, service, restore_record(exchanges, backup, self._clock.now()))
@@ -111,7 +111,7 @@ class DataExchanges:
                 await stack.enter_async_context(self._claims.hold_copy(switch.copy, RESTORING))
             try:
                 await switch.advance("preparing")
-                yield
+                yield switch
             except BaseException as exc:
                 with contextlib.suppress(ZlayerError):  # `turn` tries it again
                     await asyncio.shield(switch.settle(exc.what if isinstance(exc, ZlayerError) else ""))

@@ -10,6 +10,8 @@ from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.storage.data import WITHOUT_DATA
 from zlayer.model.storage.host_folders import data_folders, folder_keys
+from zlayer.model.storage.major_upgrades import UPGRADING
+from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_keys
 from zlayer.model.workload import fingerprint
 from zlayer.store import Tables, WatchCache, allocation_spec, replica_views, service_key, views_of
@@ -89,6 +91,28 @@ class DataPlaces:
             and (not must_be_ready or (spec and view.status.is_ready and view.allocation.workload == fingerprint(spec)))
             for view in views
         )
+
+    def find_switch(self, deployment: str, service: str) -> str:
+        """Return what keeps the service from being backed up, such as "is being upgraded"; empty: nothing does."""
+        key = service_key(deployment, service)
+        if key in self._cache.snapshot(self._tables.data_upgrades):
+            return UPGRADING
+        restores = self._cache.snapshot(self._tables.data_restores).items()
+        return RESTORING if any(stored[:2] == key and one.value.is_switching for stored, one in restores) else ""
+
+    def is_starting(self, deployment: str, service: str, now: float) -> bool:
+        """Return whether no replica is ready yet, and one is within its `start_grace`: a new database is then still
+        creating its files."""
+        spec, views = self.find_service(deployment, service), self._views(deployment, service)
+        live = [view for view in views if view.allocation.desired == "running"]
+        if spec is None or any(view.status is not None and view.status.is_ready for view in live):
+            return False
+        # After a restart, the time counts from the first attempt, so that a crashing service gets its backup, too
+        starts = (
+            view.status.started_at if view.status and view.allocation.attempt == 1 else view.allocation.created_at
+            for view in live
+        )
+        return any(at is None or at <= now < at + spec.health.start_grace_s for at in starts)
 
     def is_unused(self, deployment: str, service: str) -> bool:
         """Return whether the service is stopped, and no node has data of it."""

@@ -62,10 +62,11 @@ class DataSchedule:
         plans = await self._update_plans(policies, now)
         changed_at = self._backups.targets.changed_at
         due_at = {key: next_attempt(plans[key], target_changed_at=changed_at, now=now) for key in policies}
-        due = {key for key, at in due_at.items() if at <= now and self._backups.places.is_settled(*key)}
+        due = {key for key, at in due_at.items() if at <= now and self._can_begin(key, now)}
         changed = [key for key in policies if self._is_untested(key, plans[key], policies[key])]
         untested = {key for key in changed if self._backups.places.is_settled(*key, must_be_ready=True)}
         untested -= {key for key in untested if time.monotonic() < self._next_test.get(key, 0.0)}
+        untested -= {key for key in untested if self._backups.places.find_switch(*key)}
         if not due and not untested:
             # A service that is due but still starts may be ready at any time
             waits = [MAX_WAIT_S, *(max(at - now, START_S) for at in due_at.values()), *(START_S for _ in changed)]
@@ -77,6 +78,12 @@ class DataSchedule:
             for deployment in {key[0] for key in due | untested}:
                 services = {key: policies[key] for key in policies if key in due | untested and key[0] == deployment}
                 group.create_task(self._run(services, due, limit), name=f"backups of {deployment}")
+
+    def _can_begin(self, key: ServiceKey, now: float) -> bool:
+        """Return whether a due backup begins. Otherwise it waits, and does not count as failed."""
+        places, (deployment, service) = self._backups.places, key
+        is_busy = places.find_switch(deployment, service) or places.is_starting(deployment, service, now)
+        return places.is_settled(deployment, service) and not is_busy
 
     def _is_untested(self, key: ServiceKey, plan: DataPlan, policy: BackupPolicy) -> bool:
         """Return whether the service has a backup, and none was tested with the service as it is defined now."""

@@ -13,6 +13,7 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.data.backups.backup_loads import BackupLoads
 from zlayer.data.backups.data_core import (
+    find_later_releases,
     folder_parts,
     present_folders,
     present_volumes,
@@ -30,10 +31,10 @@ from zlayer.errors import ConflictError, DataBackupError, InvalidError, NotServe
 from zlayer.link import Nodes
 from zlayer.link.work import FindDatabases, IdentifyVolume
 from zlayer.model.deployment import Service
-from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataRestored, ExchangedVolume
+from zlayer.model.storage.data import FILE_METHODS, WITHOUT_DATA, DataBackup, DataRestored, ExchangedVolume
 from zlayer.model.storage.host_folders import FORMER_FILES, data_folders, folder_path, is_host_folder
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
-from zlayer.store import Tables, WatchCache
+from zlayer.store import Tables, WatchCache, service_key
 
 
 class RestoreParts(msgspec.Struct, frozen=True, kw_only=True):
@@ -96,10 +97,11 @@ class InPlaceRestore:
         parts, backup, folders = self._parts, self._backup, self._folders
         deployment, service, started_at = self._deployment, self._spec.name, parts.clock.now()
         copy = parts.exchanges.name_copy(deployment, started_at).lower()
-        loaded = self._plan(copy)
+        if not (loaded := self._plan(copy)):
+            return await self._start_unchanged()
         exchanges = [one for one in loaded if not is_host_folder(one.volume)]
         spec, found = await with_present_sizes(self._nodes, self._spec, exchanges), ""
-        async with parts.exchanges.loading(deployment, service, loaded, backup.id, is_temporary=not exchanges):
+        async with parts.exchanges.loading(deployment, service, loaded, backup.id) as loading:
             if self._is_dump:
                 found, exchanges = await self._load_dump(spec, copy, loaded)
             else:
@@ -110,6 +112,8 @@ class InPlaceRestore:
                 raise next(iter(folders.failures.values()), self._unchanged_error())
             exchanges = await self._identify(exchanges)
             await parts.copies.remove_volumes({*parts.copies.volumes_of(copy)} - {one.kept for one in exchanges})
+            if not exchanges:
+                await loading.remove_copy()
         if backup.method == "postgres" and exchanges:
             await write_checkpoints(self._nodes, parts.volumes.user_statuses([exchanges[0].volume]))
         stopped_s = await self._switch(exchanges, copy, started_at)
@@ -120,6 +124,8 @@ class InPlaceRestore:
                 fix=failure.fix or "repeat this",
             )
         exchanged = [one.volume for one in exchanges]
+        deployed = parts.cache.find(parts.tables.deployments, deployment.lower()).value
+        runs = (stored.value for stored in parts.cache.snapshot(parts.tables.runs).values())
         return DataRestored(
             backup=backup,
             deployment=deployment,
@@ -132,15 +138,33 @@ class InPlaceRestore:
             unchanged_folders=self._list_unchanged_folders(),
             former_files=tuple(folders.former_files),
             can_undo=bool(exchanges),
+            later_releases=find_later_releases(deployed.spec, service, backup, runs) if deployed is not None else (),
+        )
+
+    async def _start_unchanged(self) -> DataRestored:
+        """Start a service that waits for its data, and whose folders have got files meanwhile, as by the restore of
+        another service that shares them. Raises ConflictError for any other service."""
+        parts, service = self._parts, self._spec.name
+        scale = parts.cache.find(parts.tables.scale, *service_key(self._deployment, service)).value
+        if scale is None or scale.reason != WITHOUT_DATA:
+            raise self._unchanged_error()
+        took_s = await self._switch((), "", 0.0)
+        return DataRestored(
+            backup=self._backup,
+            deployment=self._deployment,
+            service=service,
+            took_s=took_s,
+            unchanged_folders=self._list_unchanged_folders(),
+            can_undo=False,
         )
 
     def _plan(self, copy: str) -> Sequence[ExchangedVolume]:
-        """Return the volumes and host folders, each with the volume of the copy that stands for it. Raises
-        InvalidError, and ConflictError if the restore would change nothing."""
+        """Return the volumes and host folders, each with the volume of the copy that stands for it; none if the
+        restore would change nothing. Raises InvalidError."""
         folders, node_of = self._folders, self._parts.volumes.node_of
         ends = restored_volumes(self._backup, self._present, self._folder_ends)
         if all(is_host_folder(key) and key not in folders.fillable for key in ends):
-            raise self._unchanged_error()
+            return []
         return [
             ExchangedVolume(volume=key, kept=(copy, *end), node=folders.homes.get(key) or node_of(key))
             for key, end in ends.items()
@@ -165,7 +189,8 @@ class InPlaceRestore:
         databases = await self._find_databases(loaded)
         in_folders = [one for one in databases if is_host_folder(one.volume)]
         if any(one.volume not in self._folders.fillable for one in in_folders):
-            raise self._unchanged_error()
+            # The database stays as it is, with all its volumes
+            found, loaded, databases, in_folders = "", [one for one in loaded if one not in databases], [], []
         names = {part.name for part in backup.files}
         exchanges = [
             one for one in loaded if not is_host_folder(one.volume) and (one in databases or one.kept[1] in names)
@@ -175,8 +200,8 @@ class InPlaceRestore:
             if not backup.files:
                 await parts.loads.copy_present_files(one, backup.method)
             await self._folders.stage_loaded(one.volume, one.kept)
-        staged = {one.volume for one in in_folders}
-        await self._stage_parts([key for key in self._folders.fillable if key not in staged])
+        others = {one.volume for one in loaded if one not in in_folders}
+        await self._stage_parts([key for key in self._folders.fillable if key in others])
         return found, exchanges
 
     async def _find_databases(self, loaded: Sequence[ExchangedVolume]) -> Sequence[ExchangedVolume]:

@@ -159,7 +159,7 @@ class DataTargets:
     def _find(self, name: str) -> Record[TargetRecord]:
         targets = self._sorted()
         if not targets:
-            fix = ADD_TARGET.replace("NAME", name or "NAME")  # a backup finds its target by name
+            fix = ADD_TARGET.replace("NAME", name or "NAME")
             raise NotFoundError("there is no target for backups of data yet", fix=fix)
         for record in targets:
             if name in ("", record.key[0]):

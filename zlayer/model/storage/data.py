@@ -271,6 +271,7 @@ class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
     unchanged_folders: tuple[str, ...] = ()  # those of the others; beside the service, of those that did not fit
     former_files: tuple[str, ...] = ()  # paths of the subfolders that have the replaced files of host folders
     can_undo: bool = True  # False: no named volume was replaced
+    later_releases: tuple[str, ...] = ()  # DEPLOYMENT/JOB of each `release` that has run since the backup
 
 
 class TableRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

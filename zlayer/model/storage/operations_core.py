@@ -23,7 +23,8 @@ class VolumeFacts(msgspec.Struct, frozen=True, kw_only=True):
     target: str = ""  # the name of that move's node
     restore: RestoreRecord | None = None  # that exchanges the data, or was interrupted at that
     upgrade: UpgradeRecord | None = None
-    is_upgrade_reached: bool = False  # the node of that upgrade reports
+    upgraded_on: str = ""  # the node on which that upgrade has the volume
+    is_upgrade_reached: bool = False  # that node reports
 
 
 class VolumeOperation(msgspec.Struct, frozen=True, kw_only=True):
@@ -57,7 +58,7 @@ def _find_operations(volume: VolumeFacts, now: float, own: str) -> Iterator[Volu
             refuses_others=move.state in ("copying", "switching"),
         )
     if upgrade is not None:
-        is_at_home = record is not None and record.node == upgrade.exchanges[0].node  # else a standby has taken over
+        is_at_home = record is not None and record.node == volume.upgraded_on  # else a standby has taken over
         yield VolumeOperation(
             kind="upgrade",
             activity=UPGRADING,

@@ -1,0 +1,53 @@
+"""When a scheduled backup waits, and what a restore reports about later migrations."""
+
+from pathlib import Path
+
+import msgspec
+from rig.control.control_plane import NODE, serving, shop
+
+from zlayer.config import SpecLimits
+from zlayer.data.backups.data_core import find_later_releases
+from zlayer.model.deployment import BackupPolicy
+from zlayer.model.jobs import RunRecord
+from zlayer.model.storage.data import DataBackup, ExchangedVolume, TargetRecord
+from zlayer.model.storage.major_upgrades import UpgradeRecord
+from zlayer.spec import parse
+
+KEY = ("shop", "web")
+SPEC = shop(replicas=1) + "    volumes: [{name: data, target: /data}]\n"
+
+
+async def test_a_backup_that_is_due_during_an_upgrade_waits_and_does_not_fail(tmp_path: Path) -> None:
+    async with serving(tmp_path) as plane:
+        await plane.deployed(SPEC)
+        data, spec, now = plane.deps().data, plane.deployments.record("shop").spec.services["web"], plane.clock.now()
+        await data.schedule._update_plans({KEY: BackupPolicy()}, now)
+        assert data.schedule._can_begin(KEY, now)
+        volume = ExchangedVolume(volume=("shop", "data"), kept=("copy", "data"), node=NODE)
+        upgrade = UpgradeRecord(
+            at=now, deployment="shop", exchanges=(volume,), before=spec, before_major="1", after=spec, after_major="2"
+        )
+        target = plane.tables.data_targets.op_put(("nas",), TargetRecord(address="/nas", added_at=now))
+        await plane.cache.write(plane.tables, (), (plane.tables.data_upgrades.op_put(KEY, upgrade), target))
+        assert not data.schedule._can_begin(KEY, now)
+        assert not await data.backups.make_due(*KEY)
+        assert (data.schedule.plans()[KEY].failures, data.schedule.plans()[KEY].good_at) == (0, 0.0)
+
+
+async def test_a_backup_waits_for_a_new_replica_until_its_start_grace_ends(tmp_path: Path) -> None:
+    async with serving(tmp_path) as plane:
+        await plane.deployed(SPEC + "    health: {start_grace: 2m}\n")
+        schedule, (stored,) = plane.deps().data.schedule, plane.cache.snapshot(plane.tables.status).values()
+        now = plane.clock.now()
+        starting = msgspec.structs.replace(stored.value, health="starting", started_at=now)
+        await plane.cache.write(plane.tables, (), (plane.tables.status.op_put(stored.key, starting),))
+        assert [schedule._can_begin(KEY, now + after_s) for after_s in (1, 121)] == [False, True]
+
+
+def test_only_a_release_that_ran_after_the_backup_is_named() -> None:
+    text = "{version: v1, deployment: shop, services: {db: {postgres: 17}, web: {image: {name: a}, release: [m]}}}"
+    spec = parse(text, source="shop.yaml", limits=SpecLimits()).require()
+    backup = DataBackup(id="a", deployment="shop", service="db", method="postgres", made_at=10.0)
+    run = RunRecord(deployment="shop", service="web-release", run=1, revision=1, trigger="deploy", code=0)
+    found = [find_later_releases(spec, "db", backup, [msgspec.structs.replace(run, ended_at=at)]) for at in (9, 11)]
+    assert found == [(), ("shop/web-release",)]
