@@ -149,6 +149,7 @@ class DataExchanges:
         switch.keeps_settings = keeps_settings
         if self._volumes.running.is_serving(deployment, spec.name):
             switch.trial_s = spec.update.healthy_deadline_s
+            switch.had_no_error = not self._volumes.running.has_server_error(deployment, spec.name)
         async with switch.closed():
             await prepare()
         await switch.settle()

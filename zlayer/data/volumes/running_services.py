@@ -21,6 +21,8 @@ class Expected(msgspec.Struct, frozen=True, kw_only=True):
     replica: int | None = None  # None: all
     is_rollout: bool = False  # the operation has stored a revision, so the result of its rollout counts
     is_confirmed: bool = True  # False: the first answer of a replica is enough
+    # Its replicas answered without a 5xx before. Nodes compare only revisions, and a restore keeps the revision
+    had_no_error: bool = False
 
 
 class RunningServices:
@@ -36,6 +38,11 @@ class RunningServices:
         expected = Expected(deployment=deployment, service=service, is_confirmed=False)
         details = self._describe(expected)
         return details is not None and details.replicas > 0 and _judge(details, expected).state == "good"
+
+    def has_server_error(self, deployment: str, service: str) -> bool:
+        """Return whether a replica answers its first request with a 5xx."""
+        details = self._describe(Expected(deployment=deployment, service=service))
+        return details is not None and any(one.server_error for one in details.instances)
 
     async def wait(self, expected: Expected, timeout_s: float) -> Verdict:
         """Return the verdict once it is good or has failed; after the timeout, the one that still waits."""
@@ -71,6 +78,9 @@ def _judge(details: ServiceDetails, expected: Expected) -> Verdict:
     is_ready = are_ready and (details.status == "degraded" or not expected.is_rollout)
     status = "ready" if is_ready else details.status
     verdict = judge_service(msgspec.structs.replace(details, status=status, instances=replicas, scale=None))
+    error = next((one.server_error for one in replicas if one.server_error and expected.had_no_error), "")
+    if error and verdict.state != "failed":
+        return Verdict(state="waiting", cause=error)  # the node repeats the request with each probe
     # Some programs exit once, after they have repaired restored files
     is_final = any(one.answer_error for one in replicas) or (expected.is_rollout and status == "failed")
     return verdict if verdict.state != "failed" or is_final else msgspec.structs.replace(verdict, state="waiting")

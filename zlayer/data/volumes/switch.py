@@ -58,6 +58,7 @@ class Switch(abc.ABC, Generic[Stored]):
         self._deadline = 0.0  # monotonic: until when the service may take to run; 0: the wait has not begun
         self.record: Stored = record
         self.step: SwitchStep | None = "preparing"  # None: the switch has ended
+        self.had_no_error = False  # see `Expected`
         self.problem = ""  # why the service did not run with the other data
         self.ready_at = 0.0  # when the service answered again
 
@@ -121,7 +122,11 @@ class Switch(abc.ABC, Generic[Stored]):
         self._deadline = self._deadline or now() + self._start_timeout_s()
         for is_confirmed in (False, True):
             expected = Expected(
-                deployment=self._key[0], service=self._key[1], is_rollout=self.changes_image, is_confirmed=is_confirmed
+                deployment=self._key[0],
+                service=self._key[1],
+                is_rollout=self.changes_image,
+                is_confirmed=is_confirmed,
+                had_no_error=self.had_no_error and self._may_reverse(),
             )
             verdict = await self._volumes.running.wait(expected, self._deadline - now() if waits else 0.0)
             if not is_confirmed:
