@@ -276,6 +276,10 @@ class NodeData:
         except OSError as exc:
             raise HostError("the data was not exchanged", where=str(exc.filename or ""), why=str(exc)) from exc
 
+    async def check_folder(self, volume: VolumeKey) -> None:
+        """Raise ForbiddenError unless containers may write to this host folder."""
+        await run_in_volume_thread(self._folders.find, volume)
+
     async def identify(self, volume: VolumeKey) -> str:
         """Return device and inode of the volume's folder or disk image, which an exchange moves. Raises HostError."""
         folder = self._paths.volumes.joinpath(*volume)
