@@ -366,7 +366,7 @@ class FindSecret(Call[str], frozen=True, kw_only=True):
 
 
 class CheckFolder(Call[None], frozen=True, kw_only=True):
-    """Does nothing. Servers of zlayer 0.2.0 send it before they restore a host folder."""
+    """Check that containers may write to a host folder. Only servers of zlayer 0.2.0 send it."""
 
     volume: VolumeKey
 

@@ -176,7 +176,9 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._data.fills.stage_volume(volume, source)
             case w.FinishFolder(volume=volume, former=former):
                 yield msgspec.json.encode(await self._data.fills.finish(volume, former))
-            case w.CheckOrders() | w.CheckFolder():
+            case w.CheckFolder(volume=volume):
+                await self._data.check_folder(volume)
+            case w.CheckOrders():
                 pass  # `do` has checked it
             case w.CountOffline():
                 if self.count_offline is None:
