@@ -366,3 +366,25 @@ async def test_the_backup_of_another_service_needs_rights_on_both(tmp_path: Path
             key = {"name": "-".join(allowed), "role": "operator", "deployments": allowed}
             made = await plane.request("POST", "/api/v1/access/keys", key)
             assert (await remote.request("POST", path, request, token=made.json["key"])).status == status
+
+
+async def test_half_a_restore_of_an_earlier_release_is_taken_back(tmp_path: Path) -> None:
+    async with serving(tmp_path) as plane:
+        disk, backup = Disk(DATA, LOGS), msgspec.structs.replace(BACKUP, parts=FILES_OF_TWO)
+        restores = await restores_of(plane, disk, TWO_VOLUMES, backup)
+        disk.steps_left = 5
+        restoring = asyncio.create_task(restores.restore("shop", "web", is_beside=False))
+        await asyncio.wait_for(disk.killed.wait(), DEADLINE_S)
+        assert disk.volumes[DATA] != disk.volumes[LOGS]
+        for table, older in (
+            (plane.tables.volumes, {"claim": ""}),
+            (plane.tables.data_restores, {"is_claimed": False}),
+        ):
+            records = plane.cache.snapshot(table).values()
+            writes = [table.op_put(one.key, msgspec.structs.replace(one.value, **older)) for one in records]
+            await plane.cache.write(plane.tables, (), writes)
+        await (await restores_of(plane, disk, "", backup)).turn()
+        assert disk.volumes == {DATA: "former", LOGS: "former"}
+        await plane.until(lambda: plane.deployments.get("shop").status == "ready")
+        restoring.cancel()
+        await asyncio.gather(restoring, return_exceptions=True)
