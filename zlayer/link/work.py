@@ -15,7 +15,7 @@ from zlayer.model.deployment import BackupMethod, ImageSpec
 from zlayer.model.ids import AllocationId
 from zlayer.model.image import ImageConfig
 from zlayer.model.past_logs import LogRange, PastLine
-from zlayer.model.storage.data import DataBackup, DataPart, Repository, RestoreRequest, SaveRequest
+from zlayer.model.storage.data import DataBackup, DataPart, Repository, RestoreRequest, SaveRequest, SourceLogin
 from zlayer.model.storage.former_data import FormerStep
 from zlayer.model.storage.major_upgrades import DataFolders, Transferred
 from zlayer.model.storage.volume_moves import FolderSummary
@@ -284,6 +284,14 @@ class RestoreData(Call[str], frozen=True, kw_only=True):
     request: RestoreRequest
 
 
+class RestoreOtherData(Call[str], frozen=True, kw_only=True):
+    """Like RestoreData, for the dump of another service: the server keeps the login of its own variables."""
+
+    place: ContainerRef
+    request: RestoreRequest
+    source: SourceLogin
+
+
 class RestoreTable(Call[int], frozen=True, kw_only=True):
     """Load one table of a backup into a separate database of the replica. Answered by its number of rows."""
 
@@ -358,9 +366,38 @@ class FindSecret(Call[str], frozen=True, kw_only=True):
 
 
 class CheckFolder(Call[None], frozen=True, kw_only=True):
-    """Check that a restore can replace a host folder."""
+    """Check that containers may write to a host folder. Only servers of zlayer 0.2.0 send it."""
 
     volume: VolumeKey
+
+
+class FindFillable(Call[tuple[VolumeKey, ...]], frozen=True, kw_only=True):
+    """Find the host folders that a restore may fill. `overwrites`: also those that have files."""
+
+    volumes: tuple[VolumeKey, ...]
+    overwrites: bool = False
+
+
+class StageFolder(Call[None], frozen=True, kw_only=True):
+    """Restore files of a backup into a hidden subfolder of a host folder."""
+
+    volume: VolumeKey
+    repository: Repository
+    part: DataPart
+
+
+class StageLoaded(Call[None], frozen=True, kw_only=True):
+    """Copy a volume into which a dump was loaded to a hidden subfolder of a host folder."""
+
+    volume: VolumeKey
+    source: VolumeKey
+
+
+class FinishFolder(Call[bool], frozen=True, kw_only=True):
+    """Move the staged files of a host folder to their places. Answered by whether they have replaced any."""
+
+    volume: VolumeKey
+    former: str = ""  # the subfolder that gets the replaced files; empty: remove the staged files instead
 
 
 class CheckOrders(Call[None], frozen=True, kw_only=True):

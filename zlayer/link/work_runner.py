@@ -25,7 +25,9 @@ _NEEDS_ORDERS = (
     w.CheckOrders,
     w.CopyVolume,
     w.ExchangeVolumes,
+    w.FindFillable,
     w.FinishCopy,
+    w.FinishFolder,
     w.ReadChanges,
     w.RemoveVolume,
     w.ShiftFormer,
@@ -154,6 +156,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self._data.save(ref.container, request))
             case w.RestoreData(place=ref, request=request):
                 yield msgspec.json.encode(await self._data.restore(ref.container, request))
+            case w.RestoreOtherData(place=ref, request=request, source=login):
+                yield msgspec.json.encode(await self._data.restore(ref.container, request, login))
             case w.RestoreVolume(repository=repository, part=part, volume=volume, size_bytes=size_bytes):
                 await self._data.restore_volume(repository, part, volume, size_bytes)
             case w.AddFiles(repository=repository, part=part, volume=volume, method=method):
@@ -164,6 +168,14 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._data.exchange(one, other, keeps_settings=keeps_settings)
             case w.IdentifyVolume(volume=volume):
                 yield msgspec.json.encode(await self._data.identify(volume))
+            case w.FindFillable(volumes=volumes, overwrites=overwrites):
+                yield msgspec.json.encode(await self._data.fills.find_fillable(volumes, overwrites=overwrites))
+            case w.StageFolder(volume=volume, repository=repository, part=part):
+                await self._data.fills.stage_part(volume, repository, part)
+            case w.StageLoaded(volume=volume, source=source):
+                await self._data.fills.stage_volume(volume, source)
+            case w.FinishFolder(volume=volume, former=former):
+                yield msgspec.json.encode(await self._data.fills.finish(volume, former))
             case w.CheckFolder(volume=volume):
                 await self._data.check_folder(volume)
             case w.CheckOrders():
