@@ -21,3 +21,13 @@ PGPASSWORD=${{PGPASSWORD:-$(setting POSTGRES_PASSWORD)}}
 PGPORT=${{PGPORT:-$(sed -n 4p "$PGDATA/postmaster.pid" 2>/dev/null)}}
 export PGUSER="${{PGUSER:-postgres}}" PGPASSWORD PGPORT
 """
+
+# Like POSTGRES_LOGIN, but PGUSER becomes a superuser that the data has, whatever the variables name. The socket needs
+# no password by default, and global/1260 is the table of roles. `admin` is empty if no superuser can log in.
+POSTGRES_ADMIN = f"""\
+{POSTGRES_LOGIN}admin=
+is_admin() {{ [ "$(psql -XqAtw -U "$1" -d postgres -c 'show is_superuser' 2>/dev/null)" = on ] && admin=$1; }}
+roles() {{ tr '\\0' '\\n' <"$PGDATA/global/1260" | LC_ALL=C grep -aE '^[A-Za-z_][A-Za-z0-9_-]+$' | grep -v ^pg_; }}
+is_admin "$PGUSER" || for role in $(roles 2>/dev/null | head -n 30); do is_admin "$role" && break; done
+PGUSER=${{admin:-$PGUSER}}
+"""

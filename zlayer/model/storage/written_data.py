@@ -1,0 +1,159 @@
+"""What wrote the data in a volume, and what a service's definition expects of that data.
+
+The official images read their variables only when they create the data. So a login belongs to the volume: it stays when
+the service gets another name or other variables, and when the deployment is removed.
+"""
+
+import hashlib
+import re
+from collections.abc import Iterable, Mapping
+from pathlib import PurePosixPath
+from typing import Literal
+
+import msgspec
+
+from zlayer.model.deployment import Deployment, Service, Volume, env_source
+from zlayer.model.records import DeploymentRecord
+from zlayer.model.storage.volumes import VolumeRecord
+
+Engine = Literal["postgres", "mysql", "mongodb", "redis"]  # MariaDB has the folder and the variables of MySQL
+
+PRODUCTS: Mapping[Engine, str] = {"postgres": "PostgreSQL", "mysql": "MySQL", "mongodb": "MongoDB", "redis": "Redis"}
+_FOLDERS: Mapping[Engine, str] = {"postgres": "/var/lib/postgresql", "mysql": "/var/lib/mysql", "mongodb": "/data/db"}
+_POSTGRES_IMAGE = re.compile(r"postgres(ql)?|postgis|pgvector|timescaledb")
+# The variables of an engine: user, database, and passwords, of which the last is that of applications
+VARIABLES: Mapping[Engine, tuple[str, str, tuple[str, ...]]] = {
+    "postgres": ("POSTGRES_USER", "POSTGRES_DB", ("POSTGRES_PASSWORD",)),
+    "mysql": ("MYSQL_USER", "MYSQL_DATABASE", ("MYSQL_ROOT_PASSWORD", "MYSQL_PASSWORD")),
+    "mongodb": ("MONGO_INITDB_ROOT_USERNAME", "", ("MONGO_INITDB_ROOT_PASSWORD",)),
+    "redis": ("", "", ()),  # it reads its password at each start
+}
+_WHOLE_SECRET = re.compile(r"\$\{S:([^{}]+)\}")
+
+
+class Login(msgspec.Struct, frozen=True, kw_only=True):
+    """How clients log in. Names are as in `env`; empty: there is none."""
+
+    user: str = ""
+    database: str = ""
+    passwords: dict[str, str] = {}  # by variable: `$S:NAME`, or a hash of any other text
+
+
+class WrittenRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """`data/written/D/NAME`: the database server that last ran on a volume."""
+
+    engine: Engine
+    product: str = ""  # as the server calls itself, such as MariaDB; this and the next two are empty if not known
+    version: str = ""
+    sort_order: str = ""  # of PostgreSQL: the locale and the version of its library
+    login: Login = Login()
+    image: str = ""  # the digest or name of the image from which the facts were read
+    replaced_at: float = 0.0  # `VolumeRecord.replaced_at` of this data
+
+    def describes(self, volume: VolumeRecord | None) -> bool:
+        """Return whether the volume still has the data of this record."""
+        return volume is not None and volume.replaced_at == self.replaced_at
+
+
+class Database(msgspec.Struct, frozen=True, kw_only=True):
+    """A service that runs a database server."""
+
+    service: Service
+    engine: Engine
+    volume: str  # with the data; empty: that is in no named volume, or each replica has its own
+
+    def find_variable(self, variable: str) -> str:
+        """Return a variable as in `env`, also from its other forms; empty: it is not set."""
+        env = self.service.env
+        for name in (variable.replace("MYSQL_", "MARIADB_"), variable) if variable else ():
+            if value := env.get(name):
+                return f"$S:{whole[1]}" if (whole := _WHOLE_SECRET.fullmatch(value)) else value
+            for file in self.service.files:
+                if file.target == env.get(f"{name}_FILE"):
+                    return f"$S:{file.secret}" if file.secret else (file.content or "").rstrip("\n")
+        return ""
+
+    @property
+    def passwords(self) -> dict[str, str]:
+        """The passwords as in `env`, by variable."""
+        return {name: value for name in VARIABLES[self.engine][2] if (value := self.find_variable(name))}
+
+    @property
+    def login(self) -> Login:
+        """The login that the image creates in an empty volume."""
+        user, database = map(self.find_variable, VARIABLES[self.engine][:2])
+        if self.engine == "postgres":
+            user = user or "postgres"
+            database = database or user
+        passwords = {
+            name: value if secret_in(value) else hashlib.sha256(value.encode()).hexdigest()[:16]
+            for name, value in self.passwords.items()
+        }
+        return Login(user=user, database=database, passwords=passwords)
+
+
+def secret_in(value: str) -> str:
+    """Return the secret that a value in `env` names; empty: none."""
+    kind, name = env_source(value)
+    return name if kind == "secret" else ""
+
+
+def find_database(service: Service) -> Database | None:
+    """Return the service as a database server, by its mounts and its image's name. Copies and standbys are none."""
+    if service.rtype != "service" or service.follows or service.copy_of:
+        return None
+    mounts = [volume for volume in service.volumes if not (volume.read_only or volume.tmpfs)]
+    if own := _find_mount(mounts, service.env.get("PGDATA", "")):
+        return _database(service, "postgres", own)
+    for engine, folder in _FOLDERS.items():
+        inner = [volume for volume in mounts if PurePosixPath(volume.target).is_relative_to(folder)]
+        if inner:
+            return _database(service, engine, min(inner, key=lambda one: (not one.target.endswith("data"), one.target)))
+    image = service.image.name.partition("@")[0].rpartition("/")[2].partition(":")[0]
+    is_redis = image == "redis" or "redis-server" in " ".join(service.command.entrypoint or ())
+    if is_redis and (own := _find_mount(mounts, "/data")):
+        return _database(service, "redis", own)
+    return _database(service, "postgres", None) if _POSTGRES_IMAGE.fullmatch(image) else None
+
+
+def find_databases(spec: Deployment) -> dict[str, Database]:
+    """Return the deployment's databases by their named volumes. Of several services, one with passwords counts."""
+    found = filter(None, (find_database(service) for service in spec.services.values() if service.volumes))
+    return {one.volume: one for one in sorted(found, key=lambda one: bool(one.passwords)) if one.volume}
+
+
+def is_used_by_clients(spec: Deployment, database: Database, variable: str) -> bool:
+    """Return whether clients log in with this variable's secret. Any other variable may be outdated, because the
+    password was changed in the database only."""
+    secret = secret_in(database.passwords[variable])
+    others = (service for service in spec.services.values() if service.name != database.service.name)
+    return bool(secret) and (secret in spec.generated or any(secret in one.secret_places for one in others))
+
+
+def plan_unset_logins(
+    spec: Deployment, before: DeploymentRecord | None, written: Mapping[str, WrittenRecord | None]
+) -> dict[str, str]:
+    """Return `DeploymentRecord.unset_logins` for the revision after `before`. `written`: by existing volume."""
+    deployed, unset = find_databases(before.spec) if before is not None else {}, {}
+    for volume, database in find_databases(spec).items():
+        if before is not None and volume in deployed:
+            is_unset = deployed[volume].login != database.login or deployed[volume].service.name in before.unset_logins
+        elif volume in written:
+            record = written[volume]
+            is_unset = record is not None and record.login != database.login
+            is_unset = is_unset or any(is_used_by_clients(spec, database, name) for name in database.passwords)
+        else:
+            continue
+        if is_unset and database.passwords:
+            unset[database.service.name] = ""
+    return unset
+
+
+def _database(service: Service, engine: Engine, mount: Volume | None) -> Database:
+    is_shared = mount is not None and not mount.per_replica
+    return Database(service=service, engine=engine, volume=(mount.name or "") if mount and is_shared else "")
+
+
+def _find_mount(mounts: Iterable[Volume], folder: str) -> Volume | None:
+    outer = (volume for volume in mounts if folder and PurePosixPath(folder).is_relative_to(volume.target))
+    return max(outer, key=lambda volume: len(volume.target), default=None)
