@@ -52,6 +52,9 @@ class DeploymentRecord(msgspec.Struct, frozen=True, kw_only=True):
     users_since: dict[str, dict[str, float]] = {}
     # Generated secrets whose value in `spec` the database has yet to get. New replicas of their other users wait.
     unset_passwords: tuple[str, ...] = ()
+    # Databases whose data may have another login than `spec`, each with why it has refused; empty: it has not yet. New
+    # replicas of their clients wait.
+    unset_logins: dict[str, str] = {}
 
     def expires_at(self, production: "DeploymentRecord | None") -> float:
         """Return when this preview is removed. `production`: the record of its app, if that exists."""

@@ -53,6 +53,7 @@ from zlayer.store.tables import (
     version_key,
 )
 from zlayer.store.volume_claims import VolumeClaims, check_unclaimed
+from zlayer.store.written_data import find_written
 
 __all__ = [
     "ADMISSION",
@@ -100,6 +101,7 @@ __all__ = [
     "create_store_file",
     "decision_key",
     "exists",
+    "find_written",
     "join_key",
     "lock_file",
     "node_name",

@@ -65,6 +65,7 @@ from zlayer.model.storage.standbys import StandbyRecord
 from zlayer.model.storage.volume_copies import CopyRecord
 from zlayer.model.storage.volume_moves import MoveRecord
 from zlayer.model.storage.volumes import ClaimRecord, VolumeRecord
+from zlayer.model.storage.written_data import WrittenRecord
 from zlayer.model.trace import TraceCursor
 from zlayer.store.protocol import Put, Store
 from zlayer.store.records import Records
@@ -146,6 +147,7 @@ class Tables:
         self.data_plans = Records(store, "data/plans", DataPlan)
         self.data_restores = Records(store, "data/restores", RestoreRecord)
         self.data_upgrades = Records(store, "data/upgrades", UpgradeRecord)
+        self.data_written = Records(store, "data/written", WrittenRecord)
         self.volume_moves = Records(store, "data/moves", MoveRecord)
         self.standbys = Records(store, "data/standbys", StandbyRecord)
         self.volume_copies = Records(store, "data/copies", CopyRecord)
@@ -220,6 +222,7 @@ class Tables:
             self.data_plans,
             self.data_restores,
             self.data_upgrades,
+            self.data_written,
             self.volume_moves,
             self.standbys,
             self.volume_copies,

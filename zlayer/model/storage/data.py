@@ -159,6 +159,7 @@ class DataBackup(msgspec.Struct, frozen=True, kw_only=True):
     files: tuple[DataPart, ...] = ()  # beside a dump: the volumes without the server's storage; none before 0.2.0
     definition: str = ""  # identifies the image, command, variables and secrets that the service had
     node: NodeId = NodeId("")  # which had the data; empty before 0.2.0
+    keys: int = 0  # of Redis, without those that expire; 0: none, or not counted
 
     @property
     def read_bytes(self) -> int:
