@@ -19,6 +19,7 @@ from zlayer.node.agent.health.first_request_core import choose_endpoint, missing
 from zlayer.node.agent.health.health_core import HealthProgress
 from zlayer.node.agent.health.health_tls import connect_tls
 from zlayer.node.agent.health.protocol_check import check_protocols
+from zlayer.node.agent.health.sort_order import fit_sort_order, has_sort_order
 from zlayer.node.agent.network.loopback_core import LOOPBACK
 from zlayer.node.agent.replica.state import ReplicaState
 from zlayer.node.agent.replica.tasks import wait_for_wake_or_task
@@ -102,13 +103,28 @@ class HealthWatch:
         outcome = await self._probe()
         if outcome.ok and self.progress.successes == 0:
             outcome = await check_protocols(self._address, self._endpoints, outcome, timeout_s=self._health.timeout_s)
-        if outcome.ok and self.progress.successes == 0 and endpoint is not None:
+        is_first = outcome.ok and self.progress.successes == 0
+        if is_first and has_sort_order(self._state.assignment.service) and not await self._fit_sort_order(note):
+            return
+        if is_first and endpoint is not None:
             self._first_request.send(self._state, self._services, endpoint, self._address)
             return
         self.progress = health_core.apply_probe(self.progress, outcome.ok, outcome.message, clock.now(), self._health)
         await note(self)
         if failing is not None and (task := self._first_request.task) is not None:
             await asyncio.wait({task}, timeout=SLOW_ANSWER_S)  # a slower answer is noted after the next probe
+
+    async def _fit_sort_order(self, note: NoteHealth) -> bool:
+        """Return whether PostgreSQL's indexes fit the image. Waiting for that is no failed probe."""
+
+        async def wait(message: str) -> None:
+            self.progress = health_core.keep_waiting(self.progress, message, self._services.clock.now(), self._health)
+            await note(self)
+
+        outcome = await fit_sort_order(self._state, self._services, self._container, wait)
+        if not outcome.ok:
+            await wait(outcome.message)
+        return outcome.ok
 
     def _failing_endpoint(self) -> Endpoint | None:
         """Return the endpoint that is asked with each probe, because its last answer was an error."""
