@@ -39,6 +39,7 @@ from zlayer.node.agent.replica.state import KEPT_LOGS, ReplicaState
 from zlayer.node.agent.replica.tasks import run_both, wait_for_wake_or_task
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.agent.volumes.image_volumes import suggest_volume
+from zlayer.node.agent.volumes.redis_files import adapt_redis_files
 from zlayer.node.agent.volumes.volume_mounts import make_volumes, run_in_volume_thread
 from zlayer.node.images import StoredImage
 from zlayer.node.network import mesh_address
@@ -370,6 +371,10 @@ class Replica:
 
             for target in await run_in_volume_thread(prepare_volumes):
                 record.note_event("volume", suggest_volume(assignment.service, target), "warning")
+            if spec.mounts:
+                spec, adapted = await run_in_volume_thread(adapt_redis_files, spec)
+                if adapted:
+                    record.note_event("volume", adapted)
             kept = services.states.volumes_of(record.id)
             record.keeps_data = not assignment.allocation.run and any(
                 mount.source is not None and mount.source.is_relative_to(kept) for mount in spec.mounts
