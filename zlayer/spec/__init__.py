@@ -10,6 +10,7 @@ from zlayer.spec.built import use_built_images
 from zlayer.spec.claims import ANY_HOST, Claim, claims_of, conflict_fix, find_conflicts, find_mixed_headers
 from zlayer.spec.differences import describe_variables, differences
 from zlayer.spec.dump import dump, write_plain
+from zlayer.spec.expand.databases import AUTO_UPGRADE
 from zlayer.spec.located import Located, read_located
 from zlayer.spec.mistakes import Mistake, SpecInvalidError, SpecNotServedError
 from zlayer.spec.parse import Parsed, parse
@@ -21,6 +22,7 @@ from zlayer.spec.short_form import dump_short
 
 __all__ = [
     "ANY_HOST",
+    "AUTO_UPGRADE",
     "Claim",
     "Located",
     "Mistake",

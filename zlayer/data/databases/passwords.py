@@ -14,6 +14,7 @@ from zlayer.control import Admission, Secrets
 from zlayer.control.rollout.deployment_core import last_good
 from zlayer.data.backups.data_places import DataPlaces
 from zlayer.data.databases.passwords_core import NEW_VALUE, WANTED_VALUE, Account, find_accounts, why_not_changed
+from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
 from zlayer.errors import ConflictError, ForbiddenError, HostError, ZlayerError
 from zlayer.link import Nodes
@@ -21,13 +22,14 @@ from zlayer.link.work import (
     FindDatabases,
 )
 from zlayer.model.allocation import AllocationStatus
-from zlayer.model.deployment import Service
+from zlayer.model.deployment import Deployment, Service, env_source
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision, DeploymentRecord, Level
 from zlayer.model.storage.host_folders import folder_keys
 from zlayer.model.storage.stored_passwords import unset_passwords
 from zlayer.model.storage.volumes import VolumeKey, bound_volumes, is_image_volume
-from zlayer.store import Record, Tables, WatchCache, replica_views, service_key
+from zlayer.model.storage.written_data import Database, find_database, find_databases, secret_in
+from zlayer.store import Record, Tables, WatchCache
 
 log = logging.getLogger(__name__)
 
@@ -67,7 +69,7 @@ class Passwords:
                 accounts = [] if spec.follows or spec.copy_of else list(find_accounts(spec, secret))
                 if not accounts or not await _has_database(tables, cache, self._nodes, deployment.name, spec):
                     continue
-                running = _running(tables, cache, deployment.name, spec.name)
+                running = find_running(tables, cache, deployment.name, spec, is_current=False)
                 if may_be_stopped and not any(status.is_ready for status in running):
                     continue
                 name, why = f"{deployment.name}/{spec.name}", why_not_changed(deployment, spec, secret, value, specs)
@@ -98,9 +100,11 @@ class Passwords:
     async def _change(self, record: Record[DeploymentRecord]) -> None:
         """Set the deployment's unset passwords, if their databases are healthy."""
         spec = record.value.spec
+        if record.value.unset_logins:  # the data may still have the password of another secret
+            return
         try:
             for name, secrets in unset_passwords(record.value).items():
-                replicas = _running(self._tables, self._cache, spec.name, name)
+                replicas = find_running(self._tables, self._cache, spec.name, spec.services[name], is_current=False)
                 if not replicas or any(replica.health != "healthy" for replica in replicas):
                     return
                 for replica, secret in itertools.product(replicas, secrets):
@@ -118,7 +122,7 @@ class Passwords:
         values = dict(await self._read_values(secret))
         wanted = values.pop(service.secrets[secret], None)
         for account in find_accounts(service, secret):
-            if wanted is None or not await _set_password(self._nodes, replica, account, wanted, _newest_first(values)):
+            if wanted is None or not await set_password(self._nodes, replica, account, wanted, _newest_first(values)):
                 return False
         return True
 
@@ -154,24 +158,52 @@ async def restore_passwords(
     changed secrets whose present value it still refuses."""
     record = cache.find(tables.deployments, deployment.lower()).value
     spec = record.spec.services.get(service) if record is not None else None
-    running = _running(tables, cache, deployment, service)
-    if spec is None or not running:
+    running = find_running(tables, cache, deployment, spec, is_current=False) if spec is not None else []
+    if record is None or spec is None or not running:
         return ()
-    refused = []
+    refused, database = [], find_database(spec)
     for secret, version in spec.secrets.items():
         accounts = list(find_accounts(spec, secret))
         values = await read_values(secret) if accounts else {}
-        if version in values and (version > 1 or len(values) > 1):
-            others = [value for number, value in sorted(values.items(), reverse=True) if number != version]
+        former = [
+            earlier
+            for variable, value in (database.passwords.items() if database is not None else ())
+            if database is not None and secret_in(value) == secret
+            for earlier in find_former_passwords(tables, cache, record.spec, database, variable)
+        ]
+        if version in values and (version > 1 or len(values) > 1 or former):
+            others = await read_passwords(tables, cache, record.spec, [f"$S:{secret}", *former], read_values)
             for account in accounts if await _has_database(tables, cache, nodes, deployment, spec) else ():
-                if not await _set_password(nodes, running[0], account, values[version], others):
+                if not await set_password(nodes, running[0], account, values[version], others):
                     refused.append(secret)
     return refused
 
 
-def _running(tables: Tables, cache: WatchCache, deployment: str, service: str) -> list[AllocationStatus]:
-    views = replica_views(cache, tables).get(service_key(deployment, service), ())
-    return [view.status for view in views if view.status is not None and view.status.phase == "running"]
+def find_former_passwords(
+    tables: Tables, cache: WatchCache, spec: Deployment, database: Database, variable: str
+) -> list[str]:
+    """Return the other passwords that the database's volume has had, as in `env`, the newest first."""
+    written = cache.find(tables.data_written, spec.key, database.volume).value
+    recorded = written.login.passwords.get(variable, "") if written is not None else ""
+    kept = [record.value for key, record in cache.snapshot(tables.revisions).items() if key[0] == spec.key]
+    earlier = (find_databases(one.spec).get(database.volume) for one in sorted(kept, key=lambda one: -one.revision))
+    values = [recorded if secret_in(recorded) else "", *(one.passwords.get(variable, "") for one in earlier if one)]
+    return [value for value in dict.fromkeys(values) if value not in ("", database.passwords[variable])]
+
+
+async def read_passwords(
+    tables: Tables, cache: WatchCache, spec: Deployment, passwords: Sequence[str], read_values: ReadValues
+) -> list[bytes]:
+    """Return all kept values of passwords as in `env`. The deployment gets only secrets that it may still use."""
+    values = []
+    for password in passwords:
+        kind, text = env_source(password)
+        secret = cache.find(tables.secrets, text).value if kind == "secret" else None
+        if secret is not None and secret.lets_use(spec.key, spec.grantee.lower() if spec.branch else spec.key):
+            values += _newest_first(await read_values(text))
+        elif kind == "text":
+            values.append(text.encode())
+    return values
 
 
 def _newest_first(values: Mapping[int, bytes]) -> list[bytes]:
@@ -185,7 +217,7 @@ async def _accepts_any(nodes: Nodes, replica: AllocationStatus, account: Account
     return False
 
 
-async def _set_password(
+async def set_password(
     nodes: Nodes, replica: AllocationStatus, account: Account, wanted: bytes, earlier: Sequence[bytes]
 ) -> bool:
     """Return whether the account has the wanted password, after a change if it had an earlier one."""
@@ -221,8 +253,14 @@ async def _can_log_in(nodes: Nodes, replica: AllocationStatus, account: Account,
 
 
 async def _run(nodes: Nodes, replica: AllocationStatus, script: str, values: Mapping[str, bytes]) -> bool:
+    return not await try_script(nodes, replica, script, values)
+
+
+async def try_script(nodes: Nodes, replica: AllocationStatus, script: str, values: Mapping[str, bytes]) -> str:
+    """Run a script with these variables, and the container's address as $1. Return its error; empty: none."""
     env = {name: value.decode(errors="replace").replace("\0", "") for name, value in values.items()}
-    with contextlib.suppress(HostError):
+    try:
         await run_command(nodes, replica, ("sh", "-c", script, "sh", replica.address4 or "127.0.0.1"), env, LOGIN_S)
-        return True
-    return False
+    except HostError as exc:
+        return exc.why or exc.summary
+    return ""

@@ -90,17 +90,21 @@ def find_accounts(spec: Service, secret: str) -> Iterator[Account]:
     """Yield the accounts whose password is the secret, with commands for this service."""
     files = {file.target for file in spec.files if file.secret == secret}
     env = {name.replace("MARIADB_", "MYSQL_"): value for name, value in spec.env.items()}
-    for variable, account in _ACCOUNTS.items():
-        value = env.get(variable, "")
-        if value not in (f"$S:{secret}", f"${{S:{secret}}}") and env.get(f"{variable}_FILE") not in files:
-            continue
-        sources = [env_source(env[name]) for name in account.user_variables if name in env]
-        user = next((text if kind == "text" else "USER" for kind, text in sources), account.default_user)
-        client, statement = account.client.replace("USER", user), account.statement.replace("'USER'", f"'{user}'")
-        if "mariadb" in spec.image.name:
-            client, statement = client.replace("mysql", "mariadb", 1), statement.replace("= 'NEW'", "= PASSWORD('NEW')")
-        change = account.change.replace("STATEMENT", statement.replace("'NEW'", "'$wanted'"))
-        yield msgspec.structs.replace(account, change=change, client=client, statement=statement)
+    for variable in _ACCOUNTS:
+        if env.get(variable, "") in (f"$S:{secret}", f"${{S:{secret}}}") or env.get(f"{variable}_FILE") in files:
+            yield define_account(spec, variable)
+
+
+def define_account(spec: Service, variable: str) -> Account:
+    """Return the account whose password the variable sets, with commands for this service."""
+    account, env = _ACCOUNTS[variable], {name.replace("MARIADB_", "MYSQL_"): value for name, value in spec.env.items()}
+    sources = [env_source(env[name]) for name in account.user_variables if name in env]
+    user = next((text if kind == "text" else "USER" for kind, text in sources), account.default_user)
+    client, statement = account.client.replace("USER", user), account.statement.replace("'USER'", f"'{user}'")
+    if "mariadb" in spec.image.name:
+        client, statement = client.replace("mysql", "mariadb", 1), statement.replace("= 'NEW'", "= PASSWORD('NEW')")
+    change = account.change.replace("STATEMENT", statement.replace("'NEW'", "'$wanted'"))
+    return msgspec.structs.replace(account, change=change, client=client, statement=statement)
 
 
 def why_not_changed(spec: Deployment, service: Service, secret: str, value: bytes, specs: Iterable[Deployment]) -> str:

@@ -24,6 +24,9 @@ _MAX_LOGIN_CHARS = 32  # of a user in MySQL
 _WHOLE_REFERENCE = re.compile(r"\$([ESR]:.+)")
 # The image's entrypoint drops root only for redis-server, so the shell calls it again. `command.args` are appended.
 _START_REDIS = 'exec docker-entrypoint.sh redis-server --appendonly yes --requirepass "$REDIS_PASSWORD" "$@"'
+# Without it, MariaDB's image leaves the system tables of an earlier version. Any value but 0 counts; this one shows
+# that the file does not have the variable.
+AUTO_UPGRADE = ("MARIADB_AUTO_UPGRADE", "default")
 
 
 class Engine(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,6 +44,7 @@ class Engine(msgspec.Struct, frozen=True, kw_only=True):
     database: str = ""
     root_password: str = ""  # dumps need it
     copies: abc.Mapping[str, str] = {}  # variables of the image's client → those whose value they get
+    settings: tuple[tuple[str, str], ...] = ()  # further variables with their values
     other_prefix: str = ""  # the image also reads its variables with this prefix
     more: abc.Mapping[str, object] = {}  # further fields of the service
 
@@ -85,6 +89,7 @@ ENGINES = {
         user="MARIADB_USER",
         database="MARIADB_DATABASE",
         root_password="MARIADB_ROOT_PASSWORD",  # noqa: S106
+        settings=(AUTO_UPGRADE,),
         other_prefix="MYSQL_",
     ),
     "redis": Engine(
@@ -183,7 +188,7 @@ def _variables(name: str, service: Mapping, engine: Engine, app: str) -> dict[st
     values = {engine.user: login, engine.database: login, engine.password: f"$R:{secret}"}
     values[engine.root_password] = f"$R:{secret}.root"  # no service has a dot in its name
     values |= {copy: text_of(service, "env", source) or values[source] for copy, source in engine.copies.items()}
-    return {variable: value for variable, value in values.items() if variable}
+    return {variable: value for variable, value in values.items() if variable} | dict(engine.settings)
 
 
 def _with_item(service: Mapping, key: str, item: dict[str, object], name: str, index: int) -> Mapping:

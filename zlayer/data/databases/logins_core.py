@@ -1,0 +1,147 @@
+"""Decides whether the login of a new definition fits a database's data, and has the scripts that test it. Pure."""
+
+import json
+import re
+from collections.abc import Iterable, Mapping
+from typing import Literal
+
+from zlayer.errors import ConflictError
+from zlayer.model.deployment import Deployment
+from zlayer.model.storage.database_logins import POSTGRES_ADMIN, POSTGRES_LOGIN, SETTING
+from zlayer.model.storage.written_data import VARIABLES, Database, Engine, Login, secret_in
+
+# refused: the server has no such login. absent: it does not listen yet. unknown: such as a rule against this address
+Answer = Literal["accepted", "refused", "absent", "unknown"]
+
+_REFUSED = re.compile(r"authentication ?failed|does not exist|access denied|unknown database", re.IGNORECASE)
+_ABSENT = re.compile(r"can't connect|connection refused|the database system is|lost connection", re.IGNORECASE)
+_MYSQL = f"""\
+{SETTING}either() {{ value=$(setting "MARIADB_$1"); printf %s "${{value:-$(setting "MYSQL_$1")}}"; }}
+client=$(command -v mariadb || echo mysql)
+"""
+_POSTGRES_NAMES = "user=$(setting POSTGRES_USER); user=${user:-postgres}; name=$(setting POSTGRES_DB)\n"
+
+PRINT_VARIABLE = f'{_MYSQL}case $1 in MYSQL_*) either "${{1#MYSQL_}}" ;; *) setting "$1" ;; esac'  # $1: its name
+# These log in as an application does. $1: the container's address. The password is in TESTED_PASSWORD.
+LOG_IN: Mapping[Engine, str] = {
+    "postgres": f"""{POSTGRES_LOGIN}{_POSTGRES_NAMES}\
+PGPASSWORD=$TESTED_PASSWORD PGDATABASE=${{name:-$user}} exec psql -Xw -h "$1" -U "$user" -c 'select 1'""",
+    "mysql": f"""{_MYSQL}name=$(either DATABASE)
+MYSQL_PWD=$TESTED_PASSWORD exec "$client" -h "$1" -u "$(either USER)" -e 'select 1' ${{name:+"--database=$name"}}""",
+}
+# These print `user NAME` and `database NAME` for all that the server has
+LIST_NAMES: Mapping[Engine, str] = {
+    "postgres": f"""{POSTGRES_ADMIN}exec psql -XqAtw -d postgres -c "select 'user ' || rolname from pg_roles
+where rolcanlogin union all select 'database ' || datname from pg_database where not datistemplate" """,  # noqa: S608
+    "mysql": f"""{_MYSQL}MYSQL_PWD=$(either ROOT_PASSWORD) exec "$client" -u root -NBe "select concat('user ', user)
+from mysql.user union select concat('database ', schema_name) from information_schema.schemata" """,  # noqa: S608
+}
+# For the data of another deployment: adds the user, and renames the application's database if there is only one
+ADOPT_POSTGRES = f"""\
+{POSTGRES_ADMIN}{_POSTGRES_NAMES}\
+exec psql -XqAtw -d postgres -v ON_ERROR_STOP=1 -v user="$user" -v name="${{name:-$user}}" <<'end'
+set search_path = pg_catalog;
+select not exists (select from pg_roles where rolname = :'user') as is_foreign \\gset
+\\if :is_foreign
+begin;
+create role :"user" superuser login;
+select format('alter database %I rename to %I', min(datname::text), :'name') from pg_database
+where not datistemplate and datname <> 'postgres'
+having count(*) = 1 and :'name' not in (select datname from pg_database) \\gexec
+commit;
+\\echo adopted
+\\endif
+end
+"""  # noqa: S608 - only constants
+_OWN_NAMES = re.compile(r"database (postgres|mysql|sys|\w+_schema)|user (root|healthcheck|(mysql|mariadb)\..*|PUBLIC|)")
+
+
+def read_answer(error: str) -> Answer:
+    """Return what the error of a client means; empty: it has logged in."""
+    if not error:
+        return "accepted"
+    return "absent" if _ABSENT.search(error) else "refused" if _REFUSED.search(error) else "unknown"
+
+
+def find_new_names(login: Login, former: Login) -> set[str]:
+    """Return the names that the data must have and may lack, as LIST_NAMES prints them. Secrets are not compared."""
+    pairs = {"user": (login.user, former.user), "database": (login.database, former.database)}
+    return {f"{kind} {new}" for kind, (new, old) in pairs.items() if new and new != old and "$" not in new + old}
+
+
+def describe_names(listed: str) -> str:
+    """Return the output of LIST_NAMES for users, without what every server has."""
+    names = [line for line in listed.splitlines() if not _OWN_NAMES.fullmatch(line)]
+    return f"; its data has {', '.join(sorted(names)[:8])}" if names else ""
+
+
+def write_variables(database: Database, values: Mapping[str, str]) -> str:
+    """Return the line of the file that gives the service these variables."""
+    is_mariadb = any(name.startswith("MARIADB_") for name in database.service.env)
+    names = {name.replace("MYSQL_", "MARIADB_") if is_mariadb else name: value for name, value in values.items()}
+    pairs = (f"{name}: {value if value.isidentifier() else json.dumps(value)}" for name, value in names.items())
+    return f"`env: {{{', '.join(pairs)}}}`"
+
+
+def refuse_names(deployment: str, database: Database, former: Login, missing: Iterable[str]) -> ConflictError:
+    """Return the error for a definition with a user or database that the data lacks."""
+    names = dict(zip(VARIABLES[database.engine][:2], (former.user, former.database), strict=True))
+    kept = {variable: value for variable, value in names.items() if variable and value}
+    keep = f"write {write_variables(database, kept)}; or create" if kept else "create"
+    return ConflictError(
+        f"the data of {deployment}/{database.service.name} has no {' and no '.join(sorted(missing, reverse=True))}",
+        where=f"services.{database.service.name}.env",
+        why=f"the image creates a login only in an empty volume, and the volume {database.volume} has data",
+        fix=f"{keep} the new login in the running database first. {_without_data(database)}",
+    )
+
+
+def refuse_engine(deployment: str, database: Database, had: str, new: str) -> ConflictError:
+    """Return the error for a server that cannot read the data of another kind of server."""
+    return ConflictError(
+        f"{deployment}/{database.service.name} has data of {had}, which {new} cannot read",
+        where=f"services.{database.service.name}",
+        fix=f"keep {had}. {_without_data(database)}, and load a dump into it",
+    )
+
+
+def refuse_generated(deployment: str, database: Database, variable: str) -> ConflictError:
+    """Return the error for a new secret as the password of data that only its present password can change."""
+    name, secret = database.service.name, secret_in(database.passwords[variable])
+    former = write_variables(database, {variable: f"$S:FORMER/{secret.rpartition('/')[2]}"})
+    return ConflictError(
+        f"{deployment}/{name} cannot get a generated password",
+        where=f"services.{name}.env",
+        why=f"the database in its volume {database.volume} has a password that zlayer does not know",
+        fix=f"store the present one: zlayer secret set {secret} --grant {deployment}; or, for the data of the "
+        f"deployment FORMER, grant its secret and write {former}. {_without_data(database)}",
+    )
+
+
+def check_clients(asked: Deployment, database: Database, former: Mapping[str, str]) -> None:
+    """Raise ConflictError if a service keeps a password that the database gives up. `former`: as in `env`."""
+    for variable, old in former.items():
+        if variable not in database.passwords or old in database.passwords.values():
+            continue
+        secret = secret_in(old)
+        for other in asked.services.values():
+            has_text = any(
+                f":{old}@" in value or (value == old and "PASS" in name) for name, value in other.env.items()
+            )
+            is_client = any(one.service == database.service.name for one in other.depends) or any(
+                re.search(rf"(^|[@/=]){re.escape(database.service.name)}($|[:/; ])", value)
+                for value in other.env.values()
+            )
+            if other is not database.service and is_client and (secret in other.secret_places or has_text):
+                keep = f"write {write_variables(database, {variable: old})}" if secret else f"keep {variable}"
+                raise ConflictError(
+                    f"{asked.name}/{other.name} would be locked out of {database.service.name}",
+                    where=f"services.{other.name}",
+                    why=f"the database gets another password, and {other.name} keeps {secret or 'the former one'}",
+                    fix=f"give {other.name} the new password, too; or {keep} for {database.service.name}",
+                )
+
+
+def _without_data(database: Database) -> str:
+    target = next(volume.target for volume in database.service.volumes if volume.name == database.volume)
+    return f"To start without the data, write `volumes: [{{name: {database.volume}-2, target: {target}}}]`"

@@ -1,0 +1,101 @@
+"""Records with each volume which database server runs on it, also for volumes of earlier releases."""
+
+import logging
+import re
+from collections.abc import Mapping
+
+import msgspec
+
+from zlayer.data.databases.running import find_running
+from zlayer.data.node_calls import run_command
+from zlayer.errors import HostError, ZlayerError
+from zlayer.link import Nodes
+from zlayer.model.allocation import AllocationStatus
+from zlayer.model.records import DeploymentRecord
+from zlayer.model.storage.database_logins import POSTGRES_LOGIN
+from zlayer.model.storage.written_data import PRODUCTS, Database, Engine, WrittenRecord, find_databases
+from zlayer.store import Tables, WatchCache
+
+log = logging.getLogger(__name__)
+
+READ_S = 10.0
+RETRY_S = 60.0  # while a database without a current record does not run
+_SORT_ORDER = "select concat_ws(' ', datcollate, to_jsonb(d)->>'datcollversion') from pg_database d where oid = 1"
+# Each prints the server's version in its first line
+_DESCRIBE: Mapping[Engine, str] = {
+    "postgres": f'{POSTGRES_LOGIN}postgres -V && {{ psql -XqAtw -d postgres -c "{_SORT_ORDER}" || :; }}',
+    "mysql": 'exec "$(command -v mariadbd || echo mysqld)" --version',
+    "mongodb": "exec mongod --version",
+    "redis": "exec redis-server --version",
+}
+_VERSION = re.compile(r"(?:Ver |v=|version v|\) )(\d+(?:\.\d+)*)")
+
+
+class WrittenData:
+    """The leader's loop that keeps `data/written` current."""
+
+    def __init__(self, tables: Tables, cache: WatchCache, nodes: Nodes) -> None:
+        self._tables = tables
+        self._cache = cache
+        self._nodes = nodes
+        self._changed = cache.changed(tables.deployments, tables.rollouts, tables.volumes)
+        self._databases: dict[tuple[str, ...], tuple[int, Mapping[str, Database]]] = {}  # with the store's revision
+
+    async def watch(self) -> None:
+        """One turn: write the records that are missing or outdated, then wait."""
+        await self._cache.reached(1)
+        is_complete = self._cache.is_stale or await self._update()
+        await self._changed.wait(None if is_complete else RETRY_S)
+
+    async def _update(self) -> bool:
+        tables, cache, known = self._tables, self._cache, self._databases
+        for key, stored in list(cache.snapshot(tables.data_written).items()):
+            if key not in cache.snapshot(tables.volumes):
+                await cache.write(tables, (tables.data_written.compare(stored),), (tables.data_written.op_delete(key),))
+        self._databases, is_complete = {}, True
+        for key, record in list(cache.snapshot(tables.deployments).items()):
+            is_known = key in known and known[key][0] == record.mod_revision
+            databases = known[key][1] if is_known else find_databases(record.value.spec)
+            self._databases[key] = record.mod_revision, databases
+            for database in () if record.value.deleting else databases.values():
+                try:
+                    is_complete &= await self._record(record.value, database)
+                except (ZlayerError, TimeoutError) as exc:
+                    log.warning("database not recorded", extra={"deployment": key[0], "why": str(exc)})
+                    is_complete = False
+        return is_complete
+
+    async def _record(self, deployed: DeploymentRecord, database: Database) -> bool:
+        """Return whether the volume's record is current."""
+        tables, service, key = self._tables, database.service, (deployed.spec.key, database.volume)
+        stored, volume = self._cache.find(tables.data_written, *key), self._cache.find(tables.volumes, *key)
+        if volume.value is None:
+            return True
+        former = stored.value if stored.value is not None and stored.value.describes(volume.value) else None
+        image = service.image.digest or service.image.name
+        if former is not None and (former.image, former.login) == (image, database.login):
+            return True
+        replica = next((one for one in find_running(tables, self._cache, key[0], service) if one.is_ready), None)
+        if replica is None or service.name in deployed.unset_logins:
+            return False
+        facts = former if former is not None and former.image == image else await self._read(replica, database.engine)
+        record = msgspec.structs.replace(facts, login=database.login, image=image, replaced_at=volume.value.replaced_at)
+        guards = (tables.data_written.compare(stored), tables.volumes.compare(volume))
+        return bool(await self._cache.write(tables, guards, (tables.data_written.op_put(key, record),)))
+
+    async def _read(self, replica: AllocationStatus, engine: Engine) -> WrittenRecord:
+        try:
+            output = await run_command(self._nodes, replica, ("sh", "-c", _DESCRIBE[engine]), {}, READ_S)
+        except HostError:  # the image has other programs
+            output = ""
+        return read_description(engine, output)
+
+
+def read_description(engine: Engine, output: str) -> WrittenRecord:
+    """Return the facts in what a server has printed about itself."""
+    first, _, rest = output.partition("\n")
+    if (version := _VERSION.search(first)) is None:
+        return WrittenRecord(engine=engine)
+    product = next((name for name in ("MariaDB", "Valkey") if name in first), PRODUCTS[engine])
+    sort_order = rest.strip() if engine == "postgres" else ""
+    return WrittenRecord(engine=engine, product=product, version=version[1], sort_order=sort_order)
