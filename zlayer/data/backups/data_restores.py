@@ -35,6 +35,7 @@ from zlayer.data.backups.data_exchanges import DataExchanges
 from zlayer.data.backups.proof_core import Verdict
 from zlayer.data.backups.proof_start import ProofStart
 from zlayer.data.backups.restored_copies import RestoredCopies
+from zlayer.data.databases.keys import check_keys
 from zlayer.data.node_calls import check_orders, measure_volume, write_checkpoints
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import (
@@ -210,6 +211,7 @@ class DataRestores:
         ):
             volumes = await self._restore_volumes(backup, spec, name)
             verdict = await self._start.run(started, spec, is_dump=False)
+            await check_keys(self._tables, self._cache, self._nodes, name, spec, backup)
         return f"all files of {', '.join(volume.partition('/')[2] for volume in volumes)}", verdict
 
     def _yielding(
@@ -357,6 +359,8 @@ class DataRestores:
         stopped_s = await self._exchanges.replace(
             deployment, service, record, keeps_settings=backup.method == "postgres", keeps_files=keeps_files
         )
+        undo = f"to go back: zlayer restore {deployment}/{service} --undo"
+        await check_keys(self._tables, self._cache, self._nodes, deployment, spec, backup, undo)
         exchanged = [one.volume for one in exchanges]
         return DataRestored(
             backup=backup,

@@ -2,6 +2,7 @@
 status."""
 
 from zlayer.node.agent.agent import Agent
+from zlayer.node.agent.data.dumps_core import count_keys
 from zlayer.node.agent.data.node_data import NodeData, fetch_state
 from zlayer.node.agent.data.node_upgrades import NodeUpgrades
 from zlayer.node.agent.data.target_images import TargetImages
@@ -28,6 +29,7 @@ __all__ = [
     "StateFolder",
     "TargetImages",
     "VolumeCopies",
+    "count_keys",
     "fetch_state",
     "find_unknown_volumes",
     "read_memory",

@@ -78,16 +78,32 @@ exec "$(command -v mongosh || echo mongo)" "$@"
 """
 _MONGODB_READY = 'for address in $(hostname -i); do (exec 3<>"/dev/tcp/$address/27017") && exit; done; exit 1'
 # $1: the password in the server's command. $2: the variable that the command has in its place
-_REDIS = f"""\
+_REDIS_LOGIN = f"""\
 {SETTING}password=$1
 [ -z "$2" ] || password=$(setting "$2")
 password=${{REDISCLI_AUTH:-${{password:-$(setting REDIS_PASSWORD)}}}}
 [ -z "$password" ] || export REDISCLI_AUTH="$password"
 cli=$(command -v redis-cli || command -v valkey-cli) || exit 127
-started=$("$cli" bgsave)
+"""
+_REDIS = f"""\
+{_REDIS_LOGIN}started=$("$cli" bgsave)
 case $started in *"saving started"* | *"already in progress"*) ;; *) echo "$started" >&2; exit 1 ;; esac
 while "$cli" info persistence | grep -q rdb_bgsave_in_progress:1; do sleep 0.2; done
 "$cli" info persistence | grep -q rdb_last_bgsave_status:ok
+"""
+# A server without a health check may not listen yet
+_COUNT_KEYS = f"""\
+{_REDIS_LOGIN}tries=0 all=0 lasting=0
+until answer=$("$cli" ping 2>&1) && [ "$answer" = PONG ]; do
+  case $answer in *LOADING*) ;; *refused*) [ $((tries += 1)) -lt 100 ] || exit 1 ;; *) exit 1 ;; esac
+  sleep 0.2
+done
+listed=$("$cli" info keyspace) && case $listed in *Keyspace*) ;; *) exit 1 ;; esac || exit 1
+for line in $listed; do
+  case $line in db*:keys=*) keys=${{line#*:keys=}} expires=${{line#*,expires=}} ;; *) continue ;; esac
+  all=$((all + ${{keys%%,*}})) lasting=$((lasting + ${{keys%%,*}} - ${{expires%%,*}}))
+done
+echo $all $lasting
 """
 _REQUIREPASS = re.compile(r"""--requirepass[ =]+(?:"([^"]*)"|'([^']*)'|([^\s;]+))""")
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?", re.ASCII)
@@ -222,14 +238,21 @@ def list_databases() -> tuple[str, ...]:
 def save_command(method: BackupMethod, command: Sequence[str] = ()) -> tuple[str, ...]:
     """Return the command that makes a server write its data to its volume; empty: none is needed. `command`: that of
     the service, which may contain the password."""
-    if method != "redis":
-        return ()
+    return _redis(_REDIS, command) if method == "redis" else ()
+
+
+def count_keys(command: Sequence[str]) -> tuple[str, ...]:
+    """Return the command that prints how many keys Redis has, and how many of them never expire."""
+    return _redis(_COUNT_KEYS, command)
+
+
+def _redis(script: str, command: Sequence[str]) -> tuple[str, ...]:
     if "--requirepass" in command[:-1]:
-        return ("sh", "-c", _REDIS, "sh", command[command.index("--requirepass") + 1], "")
+        return ("sh", "-c", script, "sh", command[command.index("--requirepass") + 1], "")
     found = _REQUIREPASS.search("\n".join(command))  # in a script
     password = "".join(found.groups("")) if found else ""
     variable = _VARIABLE.fullmatch(password)
-    return ("sh", "-c", _REDIS, "sh", *(("", variable[1]) if variable else (password, "")))
+    return ("sh", "-c", script, "sh", *(("", variable[1]) if variable else (password, "")))
 
 
 def dump_commands(method: BackupMethod, databases: Iterable[str] = ()) -> tuple[Dump, ...]:

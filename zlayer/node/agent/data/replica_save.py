@@ -4,6 +4,7 @@ With `method: auto`, a service whose dump cannot be made is stored as files. A c
 were paused is to a database what a power cut is.
 """
 
+import contextlib
 import secrets
 from collections.abc import Sequence
 from functools import partial
@@ -28,6 +29,7 @@ from zlayer.node.agent.data.data_folders import DataFolders
 from zlayer.node.agent.data.dump_load import wait_for_server
 from zlayer.node.agent.data.dumps_core import (
     Dump,
+    count_keys,
     count_tables,
     dump_commands,
     find_dump_obstacle,
@@ -116,9 +118,11 @@ class ReplicaSave:
                     f"{backup.service} has no named volume, so there is nothing to back up",
                     fix="give the volume a name in the deployment file",
                 )
+            keys = await self._count_keys(method)
             if command := save_command(method, self._command):
                 await self._run(command, "the server did not write its data to its volume")
-            return msgspec.structs.replace(backup, parts=await self._save_folders(folders, tags))
+            parts = await self._save_folders(folders, tags)
+            return msgspec.structs.replace(backup, parts=parts, keys=keys and min(keys, await self._count_keys(method)))
         try:
             parts = await self._save_dumps(method, tags)
         except CommandMissingError:
@@ -129,6 +133,12 @@ class ReplicaSave:
         written = data_volume_names(self._request.spec)
         rest = await self._without_storage(method, [folder for folder in folders if folder.key[1] in written])
         return msgspec.structs.replace(backup, parts=parts, files=await self._save_folders(rest, tags))
+
+    async def _count_keys(self, method: BackupMethod) -> int:
+        with contextlib.suppress(CommandFailedError, IndexError, ValueError):  # the save reports what is wrong
+            if method == "redis":
+                return int((await self._run(count_keys(self._command), "the keys cannot be counted")).split()[1])
+        return 0
 
     # -- dumps ---------------------------------------------------------------------------------------------------------
 
