@@ -14,11 +14,13 @@ from zlayer.data.backups.data_schedule import DataSchedule
 from zlayer.data.backups.later_backups import LaterBackups
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.backups.state_uploads import StateUploads
+from zlayer.data.databases.logins import Logins
 from zlayer.data.databases.major_upgrades import MajorUpgrades
 from zlayer.data.databases.passwords import Passwords
 from zlayer.data.databases.seed_volumes import SeedParts
 from zlayer.data.databases.seeds import Seeds
 from zlayer.data.databases.upgrade_switches import UpgradeParts
+from zlayer.data.databases.written import WrittenData
 from zlayer.data.images.image_updates import ImageUpdates
 from zlayer.data.images.server_uploads import ServerUploads
 from zlayer.data.node_calls import NodeImages
@@ -69,6 +71,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     state_uploads: StateUploads
     parts: DataParts
     uploads: ServerUploads | None = None  # None only in programs for earlier releases
+    logins: Logins | None = None  # the same
 
     def loops(self, store: Store) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return one turn of each of the leader's loops, by name. `store`: the store with the leader's guarded writes.
@@ -81,6 +84,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
         volumes, moves, standbys = _build_volumes(tables, Admission(store, *state), parts)
         previews = Previews(tables, parts.cache, parts.clock, Admission(store, *state), volumes, parts.nodes)
         passwords = Passwords(tables, parts.cache, parts.clock, parts.nodes, Admission(store, *state), parts.secrets)
+        logins = Logins(*state[:3], parts.nodes, Admission(store, *state), parts.secrets.read_values)
         images = parts.images
         updates = ImageUpdates(
             tables, parts.cache, images.own, images.credential_of, parts.wall_clock, parts.config.images
@@ -88,6 +92,8 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
         return {
             **({"later backups of data": self.later_backups.turn} if parts.later_backups_mark else {}),
             "passwords of databases": passwords.watch,
+            "logins of databases": logins.watch,
+            "records of databases": WrittenData(tables, parts.cache, parts.nodes).watch,
             "ends of previews": previews.watch_ends,
             "sleep of previews": previews.watch_sleep,
             "seeds of previews": self.seeds.watch,
@@ -159,6 +165,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         state_uploads=state_uploads,
         parts=parts,
         uploads=uploads,
+        logins=Logins(tables, cache, parts.clock, nodes, admission, parts.secrets.read_values),
     )
 
 

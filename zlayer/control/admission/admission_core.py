@@ -24,7 +24,9 @@ from zlayer.model.security.sign_in import normalize_users
 from zlayer.model.storage.data import WITHOUT_DATA
 from zlayer.model.storage.host_folders import with_named_folders
 from zlayer.model.storage.stored_passwords import plan_unset_passwords
-from zlayer.spec import claims_of, conflict_fix, find_conflicts, find_mixed_headers
+from zlayer.model.storage.written_data import WrittenRecord, plan_unset_logins
+from zlayer.model.workload import fingerprint
+from zlayer.spec import AUTO_UPGRADE, claims_of, conflict_fix, find_conflicts, find_mixed_headers
 
 # A snapshot has 65,536 hosts, and each counts for IPv4 and IPv6 at up to three listeners: http, https and internal.
 _MAX_HOSTS = 10_000
@@ -39,6 +41,7 @@ class ExistingRecords(msgspec.Struct, frozen=True, kw_only=True):
     addresses: Mapping[tuple[str, str], VirtualAddress] = {}  # of all deployments
     # Number of free addresses for the deployment's replicas on all nodes; None: not known
     free_addresses: int | None = None
+    written: Mapping[str, WrittenRecord | None] = {}  # by existing volume of this deployment; None: not known
 
 
 class AdmissionPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -98,6 +101,7 @@ def plan_admission(
             rolled_back_because=because,
             users_since=_plan_users_since(spec, record, now),
             unset_passwords=plan_unset_passwords(spec, record),
+            unset_logins=plan_unset_logins(spec, record, existing.written),
         )
     is_restore = rolled_back_from is not None or restores is not None
     replaced = record.spec.services if record is not None and is_restore else {}
@@ -148,8 +152,19 @@ def carry_over(spec: Deployment, before: Deployment | None) -> Deployment:
             if image.digest == current.image.digest:
                 image = msgspec.structs.replace(image, architectures=current.image.architectures)
             carried = msgspec.structs.replace(service, image=image, restarts=current.restarts)
-            services[name] = _without_new_default(carried, current)
+            services[name] = _without_new_default(_without_auto_upgrade(carried, current), current)
     return msgspec.structs.replace(spec, services=services)
+
+
+def _without_auto_upgrade(service: Service, current: Service) -> Service:
+    """Return the service without the variable that earlier releases did not give MariaDB, unless it gets new containers
+    anyway."""
+    name, value = AUTO_UPGRADE
+    if service.env.get(name) != value or name in current.env:
+        return service
+    earlier = msgspec.structs.replace(service, env={key: text for key, text in service.env.items() if key != name})
+    same = msgspec.structs.replace(earlier, secrets=current.secrets, live_passwords=current.live_passwords)
+    return earlier if fingerprint(same) == fingerprint(current) else service
 
 
 def _without_new_default(service: Service, current: Service) -> Service:

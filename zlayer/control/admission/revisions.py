@@ -48,12 +48,14 @@ from zlayer.model.records import (
 )
 from zlayer.model.security.secrets import generated_prefix
 from zlayer.model.security.sign_in import api_hosts
+from zlayer.model.storage.volumes import has_replica
 from zlayer.model.trace import TraceContext, read_traceparent, span_id_of, trace_id_of
 from zlayer.store import (
     ADMISSION,
     CLUSTER,
     Compare,
     Operation,
+    find_written,
     revision_key,
     service_key,
     unchanged,
@@ -401,6 +403,11 @@ def _read_existing(stored: StoredState, key: str) -> ExistingRecords:
         others=[other.value.spec for other in deployments.values() if other.key != (key,)],
         addresses={(address.key[0], address.key[1]): address.value for address in cache.snapshot(tables.vips).values()},
         free_addresses=stored.free_addresses(key),
+        written={
+            volume[1]: find_written(tables, cache, volume)
+            for volume, one in cache.snapshot(tables.volumes).items()
+            if volume[0] == key and not has_replica(volume) and not one.value.is_for_preview
+        },
     )
 
 

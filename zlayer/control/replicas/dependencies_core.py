@@ -129,7 +129,16 @@ def gate_of_passwords(record: DeploymentRecord, service: Service) -> Gate:
     for database, secrets in unset.items() if service.name not in unset else ():
         if not service.secrets.keys().isdisjoint(secrets):
             return Gate(state="waiting", why=f"waits until {database} runs and its password is changed")
+    for name, why in record.unset_logins.items() if service.name not in record.unset_logins else ():
+        server = record.spec.services[name]
+        is_client = _depends_on(service, name) or not service.secrets.keys().isdisjoint(server.secrets)
+        if is_client and not _depends_on(server, service.name):
+            return Gate(state="failed" if why else "waiting", why=why or f"waits until {name} accepts its login")
     return OPEN
+
+
+def _depends_on(service: Service, name: str) -> bool:
+    return any(dependency.service == name for dependency in service.depends)
 
 
 def longest_start_s(services: Mapping[str, Service]) -> float:

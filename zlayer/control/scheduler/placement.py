@@ -2,7 +2,7 @@
 
 import logging
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
@@ -16,7 +16,7 @@ from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.records import decided
 from zlayer.model.storage.major_upgrades import UPGRADING
-from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, bound_volumes
+from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, bound_volumes, volume_keys
 from zlayer.store import Compare, Found, Put, Record, Store, Tables, WatchCache, allocation_spec, unchanged
 
 log = logging.getLogger(__name__)
@@ -116,11 +116,26 @@ class Scheduler:
                 busy |= {
                     one.volume: UPGRADING for one in upgrade.value.exchanges if volumes.get(one.volume) == one.node
                 }
+        busy |= self._find_handed_over({replica.deployment for replica in pending if replica.service.volumes})
         results = place_on(self._occupancy.update(), pending, volumes, busy)
         return [
             PlacementDecision(waiting[replica.id], replica.service, result)
             for replica, result in zip(pending, results, strict=True)
         ]
+
+    def _find_handed_over(self, deployments: Collection[str]) -> dict[VolumeKey, str]:
+        """Return the volumes that a removed service still writes to. After a rename, two servers would run on them."""
+        busy: dict[VolumeKey, str] = {}
+        for record in self._cache.snapshot(self._tables.allocations).values() if deployments else ():
+            one = record.value
+            deployed = self._cache.find(self._tables.deployments, one.deployment.lower()).value
+            if one.deployment not in deployments or one.run or one.node is None or deployed is None:
+                continue
+            if one.service not in deployed.spec.services and (spec := allocation_spec(self._cache, self._tables, one)):
+                written = {volume.name for volume in spec.volumes if not volume.read_only}
+                keys = (key for key in volume_keys(spec, one.deployment, one.replica) if key[1] in written)
+                busy |= dict.fromkeys(keys, f"is still in use by {one.service}")
+        return busy
 
     def _waiting_allocations(self, before: _WaitingAllocations | None) -> _WaitingAllocations:
         """Return allocations that need a node, the oldest first."""
