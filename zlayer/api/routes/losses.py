@@ -62,6 +62,13 @@ async def _find_in_specs(deps: ServerDeps, transition: Transition) -> Sequence[L
     return deps.admission.find_losses(transition.after)
 
 
+async def _check_logins(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
+    """No confirmation gives data a login that it lacks. The data of an earlier revision has had that login."""
+    if deps.data.logins is not None and not transition.is_undo:
+        await deps.data.logins.check(transition.after)
+    return ()
+
+
 async def _find_upgrades(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
     if transition.is_undo:
         return ()
@@ -89,6 +96,7 @@ async def _find_undo_risks(deps: ServerDeps, transition: Transition) -> Sequence
 
 # Each runs for every plan, deploy and undo, so it must ask no node unless the transition concerns it
 _FINDERS: Sequence[Callable[[ServerDeps, Transition], Awaitable[Sequence[Loss]]]] = (
+    _check_logins,
     _find_in_specs,
     _find_upgrades,
     _find_undo_risks,
