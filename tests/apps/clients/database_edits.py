@@ -1,0 +1,131 @@
+"""Edits of a file that give the data in a volume another definition. The clients know only a URL."""
+
+import shutil
+
+import pytest
+
+from apps.app import NO_EXAMPLES, App
+from apps.images.publish import write_to_registry
+
+DATA = "/var/lib/postgresql/data"
+
+
+class DatabaseEdits(App):
+    """PostgreSQL and Redis. Each has every record."""
+
+    name = "database-edits"
+    projects = NO_EXAMPLES
+    steps = ("deploy", "use", "redis_line", "redis_restore", "renamed", "other_secret", "other_user", "new_deployment")
+    restic = "newest"
+
+    @classmethod
+    def images(cls) -> set[str]:
+        return {"postgres:17", "redis:7"}
+
+    def sql(self, statement: str) -> str:
+        return self.run("sql-client", "sh", "-c", 'exec psql -qAtw "$URL" -c "$0"', statement)
+
+    def redis(self, *words: str) -> str:
+        return self.run("redis-client", "sh", "-c", 'exec redis-cli -e --no-auth-warning -u "$URL" "$@"', "sh", *words)
+
+    def install(self) -> None:
+        self.sql("create table orders (name text primary key)")
+
+    def write(self, record: str) -> None:
+        self.sql(f"insert into orders values ('{record}')")  # noqa: S608
+        assert self.redis("sadd", "orders", record) == "1\n"
+
+    def read(self) -> set[str]:
+        rows = set(self.sql("select name from orders").split())
+        assert rows == set(self.redis("smembers", "orders").split())
+        return rows
+
+    def damage(self) -> None:
+        self.redis("flushall")
+
+    def deploy(self) -> None:
+        shutil.copytree(self.projects / self.name, self.file.parent)
+        for image in self.images():
+            write_to_registry(self.server.storage, image)
+        self.deploy_file()
+
+    def redis_line(self) -> None:
+        """Go from the long form to `redis: 7`, back by an undo, and there again. Each form gets a new record."""
+        self.server.type("backup", "target", "add", "disk", str(self.server.backups))
+        self.when_free("backup", "create", f"{self.name}/cache")
+        self.backed_up = set(self.records)
+        with self.edited() as services:
+            services["cache"] = {"redis": 7, **{key: services["cache"][key] for key in ("volumes", "update", "backup")}}
+            services["redis-client"]["env"]["URL"] = "${URL:cache}"
+        self.deploy_file()
+        self.check_records()
+        self.server.type("rollout", "undo", self.name)
+        assert self.redis("config", "get", "appendonly").split() == ["appendonly", "no"]
+        self.check_records()
+        self.deploy_file()
+        self.check_records()
+
+    def redis_restore(self) -> None:
+        """The backup of the long form has its keys in the short one. A server that ignores it fails."""
+        cache, text = f"{self.name}/cache", self.file.read_text()
+        self.when_free("restore", cache, "--yes")
+        assert set(self.redis("smembers", "orders").split()) == self.backed_up
+        self.when_free("restore", cache, "--undo", "--yes")
+        self.check_records()
+        with self.edited() as services:
+            services["cache"]["command"] = {"args": ["--dbfilename", "other.rdb"]}
+        self.deploy_file()
+        for command in (("backup", "verify", cache), ("restore", cache, "--yes")):
+            with pytest.raises(AssertionError, match="has no keys with the data of"):
+                self.when_free(*command)
+        self.when_free("restore", cache, "--undo", "--yes")
+        self.file.write_text(text)
+        self.deploy_file()
+        self.check_records()
+
+    def renamed(self) -> None:
+        """Rename the database, and keep its volume. It gets the new service's secret as its password."""
+        former = self.run("sql-client", "printenv", "URL").partition("@")[0]
+        with self.edited() as services:
+            services["database"] = {**services.pop("db"), "volumes": [{"name": "db", "target": DATA}]}
+            services["sql-client"]["env"]["URL"] = "${URL:database}"
+        self.deploy_file()
+        assert self.run("sql-client", "printenv", "URL").partition("@")[0] != former
+        assert "not properly shut down" not in self.server.type("logs", f"{self.name}/database")
+        self.check_records()
+
+    def other_secret(self) -> None:
+        """Name a secret of the user as the password, and undo that."""
+        self.server.type("secret", "set", "own", "--grant", self.name, piped="moss-71")
+        text = self.file.read_text()
+        with self.edited() as services:
+            services["database"]["env"] = {"POSTGRES_PASSWORD": "$S:own"}
+        self.deploy_file()
+        assert ":moss-71@" in self.run("sql-client", "printenv", "URL")
+        self.check_records()
+        self.server.type("rollout", "undo", self.name)
+        self.file.write_text(text)
+        self.check_records()
+
+    def other_user(self) -> None:
+        """A user that the data lacks is refused, and nothing stops."""
+        text, container = self.file.read_text(), self.server.replicas(f"{self.name}/database")[0]["container"]
+        with self.edited() as services:
+            services["database"]["env"] = {"POSTGRES_USER": "ann"}
+        with pytest.raises(AssertionError, match=r'(?s)has no user ann.*POSTGRES_USER: "database-edits"'):
+            self.deploy_file()
+        assert self.server.replicas(f"{self.name}/database")[0]["container"] == container
+        self.file.write_text(text)
+
+    def new_deployment(self) -> None:
+        """Restore the volumes under another deployment's name, which has another user, database and password."""
+        self.server.type("down", self.name)
+        for volume in ("db", "keys"):
+            archive = str(self.server.project / f"{volume}.tar.zst")
+            self.when_free("volume", "backup", f"{self.name}/{volume}", "-o", archive)
+            self.server.type("volume", "restore", f"moved/{volume}", archive)
+        self.file.write_text(self.file.read_text().replace(self.name, "moved"))
+        self.deploy_file()
+        self.name = "moved"
+        assert self.sql("select current_user, current_database()") == "moved|moved\n"
+        self.check_records()
