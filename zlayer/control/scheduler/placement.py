@@ -9,6 +9,8 @@ import msgspec
 from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.control.nodes.node_reports import read_reports
+from zlayer.control.replicas.readiness_core import is_gone
 from zlayer.control.scheduler.occupancy import Occupancy
 from zlayer.control.scheduler.placement_core import PendingReplica, PlacementResult, place_on, takes_place
 from zlayer.model.allocation import Allocation
@@ -17,7 +19,18 @@ from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.records import decided
 from zlayer.model.storage.major_upgrades import UPGRADING
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, bound_volumes, volume_keys
-from zlayer.store import Compare, Found, Put, Record, Store, Tables, WatchCache, allocation_spec, unchanged
+from zlayer.store import (
+    Compare,
+    Found,
+    Put,
+    Record,
+    Store,
+    Tables,
+    WatchCache,
+    allocation_spec,
+    replica_views,
+    unchanged,
+)
 
 log = logging.getLogger(__name__)
 
@@ -126,15 +139,16 @@ class Scheduler:
     def _find_handed_over(self, deployments: Collection[str]) -> dict[VolumeKey, str]:
         """Return the volumes that a removed service still writes to. After a rename, two servers would run on them."""
         busy: dict[VolumeKey, str] = {}
-        for record in self._cache.snapshot(self._tables.allocations).values() if deployments else ():
-            one = record.value
-            deployed = self._cache.find(self._tables.deployments, one.deployment.lower()).value
-            if one.deployment not in deployments or one.run or one.node is None or deployed is None:
+        for key, views in replica_views(self._cache, self._tables).items() if deployments else ():
+            deployed = self._cache.find(self._tables.deployments, key[0]).value
+            if deployed is None or deployed.spec.name not in deployments or key[1] in deployed.spec.services:
                 continue
-            if one.service not in deployed.spec.services and (spec := allocation_spec(self._cache, self._tables, one)):
-                written = {volume.name for volume in spec.volumes if not volume.read_only}
-                keys = (key for key in volume_keys(spec, one.deployment, one.replica) if key[1] in written)
-                busy |= dict.fromkeys(keys, f"is still in use by {one.service}")
+            for view in views:
+                spec = allocation_spec(self._cache, self._tables, view.allocation)
+                if spec and not is_gone(view, read_reports(self._cache, self._tables), self._clock.now(), spec.stop):
+                    written = {volume.name for volume in spec.volumes if not volume.read_only}
+                    keys = (one for one in volume_keys(spec, key[0], view.allocation.replica) if one[1] in written)
+                    busy |= dict.fromkeys(keys, f"is still in use by {key[1]}")
         return busy
 
     def _waiting_allocations(self, before: _WaitingAllocations | None) -> _WaitingAllocations:
