@@ -1,6 +1,6 @@
 """The apps of the suite, each with its client."""
 
-from apps.clients.database_edits import DatabaseEdits
+from apps.clients.database_edits import DatabaseEdits, MySqlEdits
 from apps.clients.databases import MongoDb, MongoDbReplicaSet, MySql, Postgres16, Postgres17, Postgres18, Redis
 from apps.clients.django import Django
 from apps.clients.failed_migrations import FailedMigrations
@@ -16,5 +16,5 @@ from apps.clients.wordpress import WordPress
 # The order of their turns: those that take longest come first.
 _CLASSES = (Previews, MongoDb, Gitea, WordPress, MinioCluster, NodeRed, Django, MySql, MongoDbReplicaSet, NextJs)
 _CLASSES += (Minio, Shop, Databases, Vite, Postgres16, Postgres17, Postgres18, Redis, Postfix, Mosquitto)
-_CLASSES += (FailedMigrations, DatabaseEdits)
+_CLASSES += (FailedMigrations, MySqlEdits, DatabaseEdits)
 APPS = {app.name: app for app in _CLASSES}

@@ -1,6 +1,8 @@
 """Edits of a file that give the data in a volume another definition. The clients know only a URL."""
 
+import json
 import shutil
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -15,7 +17,10 @@ class DatabaseEdits(App):
 
     name = "database-edits"
     projects = NO_EXAMPLES
-    steps = ("deploy", "use", "redis_line", "redis_restore", "renamed", "other_secret", "other_user", "new_deployment")
+    steps = (
+        *("deploy", "use", "redis_line", "redis_restore", "sort_order"),
+        *("renamed", "other_secret", "other_user", "new_deployment"),
+    )
     restic = "newest"
 
     @classmethod
@@ -83,6 +88,21 @@ class DatabaseEdits(App):
         self.deploy_file()
         self.check_records()
 
+    def sort_order(self) -> None:
+        """Indexes that another library has sorted are rebuilt at the next start, and only then."""
+        files = "select pg_relation_filenode('orders_pkey'), pg_relation_filenode('german')"
+        self.sql('create index german on orders (name collate "de-x-icu")')
+        for change, is_rebuilt in (
+            ("update pg_database set datcollversion = '2.36' where datname = current_user", [True, False]),
+            ("update pg_collation set collversion = '1.0' where collname = 'de-x-icu'", [False, True]),
+        ):
+            before = self.sql(f"{change}; {files}").strip().split("|")
+            self.server.type("restart", f"{self.name}/db")
+            assert [
+                old != new for old, new in zip(before, self.sql(files).strip().split("|"), strict=True)
+            ] == is_rebuilt
+        self.check_records()
+
     def renamed(self) -> None:
         """Rename the database, and keep its volume. It gets the new service's secret as its password."""
         former = self.run("sql-client", "printenv", "URL").partition("@")[0]
@@ -129,3 +149,88 @@ class DatabaseEdits(App):
         self.name = "moved"
         assert self.sql("select current_user, current_database()") == "moved|moved\n"
         self.check_records()
+
+
+class MySqlEdits(App):
+    """MySQL, which changes a password only for a client that has the former one. A record is a row."""
+
+    name = "mysql-edits"
+    steps = ("deploy", "use", "renamed", "new_version", "former_version", "unknown_password")
+
+    @classmethod
+    def images(cls) -> set[str]:
+        return {"mysql:8.4", "mysql:9"}
+
+    def sql(self, statement: str) -> str:
+        url = urlsplit(self.run("client", "printenv", "URL").strip())
+        login = (f"-h{url.hostname}", f"-u{url.username}", f"-D{url.path[1:]}")
+        return self.run("client", "env", f"MYSQL_PWD={url.password}", "mysql", *login, "-NBe", statement)
+
+    def install(self) -> None:
+        self.sql("create table orders (name varchar(40) primary key)")
+
+    def write(self, record: str) -> None:
+        self.sql(f"insert into orders values ('{record}')")  # noqa: S608
+
+    def read(self) -> set[str]:
+        return set(self.sql("select name from orders").split())
+
+    def damage(self) -> None:
+        self.sql("truncate table orders")
+
+    def deploy(self) -> None:
+        self.file.parent.mkdir(parents=True)
+        for image in self.images():
+            write_to_registry(self.server.storage, image)
+        self._deploy("db", "8.4")
+
+    def renamed(self) -> None:
+        """Root and the user get the new service's secrets."""
+        self._deploy("database", "8.4")
+        self.run("database", "sh", "-c", 'MYSQL_PWD=$MYSQL_ROOT_PASSWORD mysql -uroot -e "select 1"')
+        self.check_records()
+
+    def new_version(self) -> None:
+        """Version 9 needs a confirmation, and 8.4 is refused after it."""
+        self.backed_up = set(self.records)
+        with pytest.raises(AssertionError, match=r"MySQL 8\.4 → 9 converts its files"):
+            self._deploy("database", "9")
+        self._deploy("database", "9", "--yes")
+        assert self.sql("select version()").startswith("9.")
+        with pytest.raises(AssertionError, match=r"(?s)which MySQL 8\.4 cannot read.*restore \S+ --undo"):
+            self._deploy("database", "8.4", "--yes")
+        self.check_records()
+
+    def former_version(self) -> None:
+        """The undo brings back the image and the rows of that time."""
+        assert "MySQL 8.4" in self.when_free("restore", f"{self.name}/database", "--undo", "--yes")
+        assert self.sql("select version()").startswith("8.4")
+        self.records = set(self.backed_up or ())
+        self.check_records()
+
+    def unknown_password(self) -> None:
+        """Under another deployment's name, the deploy is refused, or fails, until the file has the former login."""
+        archive, former = str(self.server.project / "db.tar.zst"), self.name
+        self.server.type("down", former)
+        self.when_free("volume", "backup", f"{former}/db", "-o", archive)
+        self.server.type("volume", "restore", "moved/db", archive)
+        self.name = "moved"
+        with pytest.raises(AssertionError, match="cannot get a generated password"):
+            self._deploy("db", "8.4")
+        env = {"MYSQL_ROOT_PASSWORD": f"$S:{former}/database.root", "MYSQL_PASSWORD": f"$S:{former}/database"}
+        for secret in env.values():
+            self.server.type("secret", "grant", secret.removeprefix("$S:"), self.name)
+        with pytest.raises(AssertionError, match=f"its data has database {former}, user {former}"):
+            self._deploy("db", "8.4", env=env)
+        self._deploy("db", "8.4", env=env | {"MYSQL_USER": former, "MYSQL_DATABASE": former})
+        self.check_records()
+
+    def _deploy(self, name: str, version: str, *options: str, env: dict[str, str] | None = None) -> None:
+        quick = {"update": {"min_healthy_time": "0s"}}
+        client = {"image": {"name": "mysql:8.4"}, "command": {"args": ["sleep", "infinity"]}, "init_process": True}
+        services = {
+            name: {"mysql": version, "volumes": [{"name": "db", "target": "/var/lib/mysql"}], "env": env or {}} | quick,
+            "client": client | {"env": {"URL": f"${{URL:{name}}}"}} | quick,
+        }
+        self.file.write_text(json.dumps({"version": "v1", "deployment": self.name, "services": services}))
+        self.server.type("deploy", str(self.file), "--timeout", "4m", *options)
