@@ -1,7 +1,9 @@
 """Edits of a file that give the data in a volume another definition. The clients know only a URL."""
 
+import contextlib
 import json
 import shutil
+from collections.abc import Iterator
 from urllib.parse import urlsplit
 
 import pytest
@@ -10,6 +12,16 @@ from apps.app import NO_EXAMPLES, App
 from apps.images.publish import write_to_registry
 
 DATA = "/var/lib/postgresql/data"
+
+
+@contextlib.contextmanager
+def _named(app: App, name: str) -> Iterator[None]:
+    """Let the app's commands address another deployment."""
+    app.name = name
+    try:
+        yield
+    finally:
+        del app.name
 
 
 class DatabaseEdits(App):
@@ -146,9 +158,9 @@ class DatabaseEdits(App):
             self.server.type("volume", "restore", f"moved/{volume}", archive)
         self.file.write_text(self.file.read_text().replace(self.name, "moved"))
         self.deploy_file()
-        self.name = "moved"
-        assert self.sql("select current_user, current_database()") == "moved|moved\n"
-        self.check_records()
+        with _named(self, "moved"):
+            assert self.sql("select current_user, current_database()") == "moved|moved\n"
+            self.check_records()
 
 
 class MySqlEdits(App):
@@ -214,16 +226,16 @@ class MySqlEdits(App):
         self.server.type("down", former)
         self.when_free("volume", "backup", f"{former}/db", "-o", archive)
         self.server.type("volume", "restore", "moved/db", archive)
-        self.name = "moved"
-        with pytest.raises(AssertionError, match="cannot get a generated password"):
-            self._deploy("db", "8.4")
-        env = {"MYSQL_ROOT_PASSWORD": f"$S:{former}/database.root", "MYSQL_PASSWORD": f"$S:{former}/database"}
-        for secret in env.values():
-            self.server.type("secret", "grant", secret.removeprefix("$S:"), self.name)
-        with pytest.raises(AssertionError, match=f"its data has database {former}, user {former}"):
-            self._deploy("db", "8.4", env=env)
-        self._deploy("db", "8.4", env=env | {"MYSQL_USER": former, "MYSQL_DATABASE": former})
-        self.check_records()
+        with _named(self, "moved"):
+            with pytest.raises(AssertionError, match="cannot get a generated password"):
+                self._deploy("db", "8.4")
+            env = {"MYSQL_ROOT_PASSWORD": f"$S:{former}/database.root", "MYSQL_PASSWORD": f"$S:{former}/database"}
+            for secret in env.values():
+                self.server.type("secret", "grant", secret.removeprefix("$S:"), self.name)
+            with pytest.raises(AssertionError, match=f"its data has database {former}, user {former}"):
+                self._deploy("db", "8.4", env=env)
+            self._deploy("db", "8.4", env=env | {"MYSQL_USER": former, "MYSQL_DATABASE": former})
+            self.check_records()
 
     def _deploy(self, name: str, version: str, *options: str, env: dict[str, str] | None = None) -> None:
         quick = {"update": {"min_healthy_time": "0s"}}
