@@ -18,6 +18,7 @@ from zlayer.model.storage.database_logins import POSTGRES_LOGIN
 from zlayer.model.storage.major_upgrades import DataFolder
 from zlayer.model.storage.volumes import VolumeUse
 
+POSTGRES = "PostgreSQL"
 MIB = 1 << 20
 SPARE_BYTES = 64 * MIB  # for the catalogs of the new server
 MAX_LOG_BYTES = 200 * MIB  # the new server's write-ahead log: its max_wal_size is a soft limit
@@ -40,7 +41,7 @@ SHOW_LIBRARIES = (
 
 
 class Server(msgspec.Struct, frozen=True, kw_only=True):
-    """A service that runs PostgreSQL."""
+    """A service that runs a database server."""
 
     spec: Service
     major: str
@@ -66,6 +67,7 @@ class VersionChange(msgspec.Struct, frozen=True, kw_only=True):
     """A service whose image has another major version than its data."""
 
     deployment: str
+    product: str = POSTGRES  # any other converts its files itself
     data: DataFolder
     before: Server | None  # as it is deployed; None: it is not, or that cannot read the data either
     after: Server
@@ -80,7 +82,13 @@ class VersionChange(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_downgrade(self) -> bool:
         """Whether the image is older than the data."""
-        return float(self.after.major) < float(self.data.major)
+        return compare_versions(self.after.major, self.data.major) < 0
+
+
+def compare_versions(one: str, other: str) -> int:
+    """Return the sign of `one - other`, by the numbers that both have: 10.11 is after 10.6, and 7 equals 7.2."""
+    pairs = zip(one.split("."), other.split("."), strict=False)
+    return next((1 if int(a) > int(b) else -1 for a, b in pairs if int(a) != int(b)), 0)
 
 
 def may_change_version(after: Service, before: Service | None) -> bool:
@@ -128,10 +136,10 @@ def find_change(
 def check_upgrade(change: VersionChange, *, has_former: bool = False) -> None:
     """Raise ConflictError if the data cannot be upgraded. `has_former`: data of the image's version is still kept."""
     name, after, had, volume = change.name, change.after, change.data.major, change.data.volume[1]
-    what = f"{name} cannot be upgraded from PostgreSQL {had} to {after.major}"
+    what = f"{name} cannot be upgraded from {change.product} {had} to {after.major}"
     if change.is_downgrade:
         raise ConflictError(
-            f"{name} has data of PostgreSQL {had}, which PostgreSQL {after.major} cannot read",
+            f"{name} has data of {change.product} {had}, which {change.product} {after.major} cannot read",
             why="there is no downgrade",
             fix=f"go back to the image and the data from before the upgrade: zlayer restore {name} --undo"
             if has_former
@@ -148,7 +156,8 @@ def check_upgrade(change: VersionChange, *, has_former: bool = False) -> None:
     if change.before is None:
         raise ConflictError(
             what,
-            why=f"the service is not deployed with an image of version {had}, which has to dump the data",
+            why=f"the service is not deployed with an image of version {had}, which has to "
+            + ("dump the data" if change.product == POSTGRES else "take over if the upgrade fails"),
             fix=f"deploy it with version {had} first, and then with {after.major}",
         )
     if after.mount.per_replica:
@@ -162,7 +171,8 @@ def check_upgrade(change: VersionChange, *, has_former: bool = False) -> None:
             raise ConflictError(
                 what, why=f"its write-ahead log {log} is in no named volume", fix="move the log into a named volume"
             )
-    needed = change.used_bytes + min(change.used_bytes, MAX_LOG_BYTES) + SPARE_BYTES
+    log_bytes = min(change.used_bytes, MAX_LOG_BYTES) if change.product == POSTGRES else 0
+    needed = change.used_bytes + log_bytes + SPARE_BYTES
     if change.free_bytes < needed:
         raise ConflictError(
             what,
@@ -187,8 +197,9 @@ def describe_upgrade(change: VersionChange) -> str:
     """Return what the user is asked to confirm."""
     size = change.used_bytes / MIB
     minutes = max(1, round(size / 1024))
+    how = "needs a dump and a restore" if change.product == POSTGRES else "converts its files, of which a copy is kept"
     return (
-        f"{change.name}: PostgreSQL {change.data.major} → {change.after.major} needs a dump and a restore. Its "
+        f"{change.name}: {change.product} {change.data.major} → {change.after.major} {how}. Its "
         f"{f'{size / 1024:.1f}Gi' if size >= 1000 else f'{size:.0f}Mi'} are unavailable for "
         f"{'less than' if size < 500 else 'about'} {minutes} minute{'s' if minutes > 1 else ''}"
     )

@@ -1,4 +1,4 @@
-"""Compares the major version of PostgreSQL's data with that of the image, before a revision is stored."""
+"""Compares the major version of a database's data with that of the image, before a revision is stored."""
 
 import asyncio
 import contextlib
@@ -16,6 +16,9 @@ from zlayer.data.databases.major_upgrades_core import (
     may_change_version,
     refuse_unnamed,
 )
+from zlayer.data.databases.other_versions_core import Series, find_image_series, find_series, find_series_change
+from zlayer.data.databases.running import find_running
+from zlayer.data.databases.written import read_server
 from zlayer.data.node_calls import NodeImages, measure_volume
 from zlayer.errors import ConflictError, ZlayerError
 from zlayer.link import Nodes
@@ -24,9 +27,11 @@ from zlayer.link.work import (
 )
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
+from zlayer.model.image import ImageConfig
 from zlayer.model.storage.major_upgrades import UPGRADING, DataFolder, DataFolders
 from zlayer.model.storage.volumes import VolumeKey
-from zlayer.store import Tables, WatchCache
+from zlayer.model.storage.written_data import Database, find_database, find_databases
+from zlayer.store import Tables, WatchCache, find_written
 
 log = logging.getLogger(__name__)
 
@@ -57,9 +62,12 @@ class MajorVersions:
                 raise ConflictError(f"{asked.name}/{service} {UPGRADING}", fix="wait until this has finished")
         record = self._cache.find(self._tables.deployments, asked.key).value
         current = record.spec.services if record is not None and not record.deleting else {}
+        others = {one.service.name: one for one in find_databases(asked).values() if one.engine != "postgres"}
         changes = await asyncio.gather(
             *(
-                self._find_change(asked.name, current.get(name), service)
+                self._find_other_change(asked.name, current.get(name), others[name])
+                if name in others
+                else self._find_change(asked.name, current.get(name), service)
                 for name, service in sorted(asked.services.items())
                 if name not in unbuilt and may_change_version(service, current.get(name))
             )
@@ -82,6 +90,40 @@ class MajorVersions:
         use = await measure_volume(self._nodes, node, change.data.volume)
         return msgspec.structs.replace(change, used_bytes=use.used_bytes or 0, free_bytes=found.free_bytes)
 
+    async def _find_other_change(
+        self, deployment: str, before: Service | None, after: Database
+    ) -> VersionChange | None:
+        key = (deployment.lower(), after.volume)
+        volume = self._cache.find(self._tables.volumes, *key).value
+        if volume is None or volume.node is None or (volume.node,) not in self._cache.snapshot(self._tables.stats):
+            return None
+        deployed = find_database(before) if before is not None else None
+        deployed = deployed if deployed is not None and deployed.volume == after.volume else None
+        data = await self._find_written_series(key, volume.node, deployed)
+        image = await self._find_series(volume.node, after.service) if data is not None else None
+        change = find_series_change(deployment, deployed, after, data, image) if data and image else None
+        if change is None:
+            return None
+        use = await measure_volume(self._nodes, volume.node, key)
+        found = await self._nodes.ask(volume.node, FindDataFolders(volumes=(key,)))
+        sized = msgspec.structs.replace(change, used_bytes=use.used_bytes or 0, free_bytes=found.free_bytes)
+        return None if use.is_empty else sized
+
+    async def _find_written_series(self, key: VolumeKey, node: NodeId, deployed: Database | None) -> Series | None:
+        """Return the series that wrote the data: by the running server, else the record, else the deployed image."""
+        written = find_written(self._tables, self._cache, key)
+        if deployed is not None:
+            running = find_running(self._tables, self._cache, key[0], deployed.service, is_current=False)
+            for replica in [one for one in running if one.is_ready][:1]:
+                with contextlib.suppress(ZlayerError, TimeoutError):
+                    written = await read_server(self._nodes, replica, deployed.engine)
+        series = find_series(written.product, written.version) if written is not None else None
+        return series or (await self._find_series(node, deployed.service) if deployed is not None else None)
+
+    async def _find_series(self, node: NodeId, spec: Service) -> Series | None:
+        config = await self._read_config(node, spec)
+        return find_image_series(spec, config) if config is not None else None
+
     async def _search_volumes(self, deployment: str, spec: Service) -> tuple[NodeId | None, DataFolders]:
         """Return the data folders in the service's writable volumes, and a node that has some; None: none has."""
         names = {volume.name for volume in spec.volumes if volume.name is not None and not volume.read_only}
@@ -101,10 +143,14 @@ class MajorVersions:
         return home, DataFolders(tuple(folders), free_bytes)
 
     async def _find_server(self, node: NodeId, spec: Service) -> Server | None:
-        """Return None also if the image cannot be read: the rollout then fails at the pull, before anything stops."""
+        config = await self._read_config(node, spec)
+        return find_server(spec, config) if config is not None else None
+
+    async def _read_config(self, node: NodeId, spec: Service) -> ImageConfig | None:
+        """Return None if the image cannot be read: the rollout then fails at the pull, before anything stops."""
         try:
             async with asyncio.timeout(IMAGE_S):
-                return find_server(spec, await self._images.read_config(node, spec.image))
+                return await self._images.read_config(node, spec.image)
         except (ZlayerError, TimeoutError) as exc:
             log.warning("version of an image not read", extra={"image": spec.image.name, "why": str(exc)})
             return None

@@ -78,17 +78,20 @@ class WrittenData:
         replica = next((one for one in find_running(tables, self._cache, key[0], service) if one.is_ready), None)
         if replica is None or service.name in deployed.unset_logins:
             return False
-        facts = former if former is not None and former.image == image else await self._read(replica, database.engine)
+        facts = former if former is not None and former.image == image else None
+        facts = facts or await read_server(self._nodes, replica, database.engine)
         record = msgspec.structs.replace(facts, login=database.login, image=image, replaced_at=volume.value.replaced_at)
         guards = (tables.data_written.compare(stored), tables.volumes.compare(volume))
         return bool(await self._cache.write(tables, guards, (tables.data_written.op_put(key, record),)))
 
-    async def _read(self, replica: AllocationStatus, engine: Engine) -> WrittenRecord:
-        try:
-            output = await run_command(self._nodes, replica, ("sh", "-c", _DESCRIBE[engine]), {}, READ_S)
-        except HostError:  # the image has other programs
-            output = ""
-        return read_description(engine, output)
+
+async def read_server(nodes: Nodes, replica: AllocationStatus, engine: Engine) -> WrittenRecord:
+    """Return what a running server reports about itself. Raises ZlayerError, TimeoutError."""
+    try:
+        output = await run_command(nodes, replica, ("sh", "-c", _DESCRIBE[engine]), {}, READ_S)
+    except HostError:  # the image has other programs
+        output = ""
+    return read_description(engine, output)
 
 
 def read_description(engine: Engine, output: str) -> WrittenRecord:
