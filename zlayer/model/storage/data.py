@@ -227,6 +227,13 @@ class RestoreRequest(msgspec.Struct, frozen=True, kw_only=True):
     query: str = ""  # must return true
 
 
+class SourceLogin(msgspec.Struct, frozen=True, kw_only=True):
+    """The application's login in the dump of another service. Empty: not known."""
+
+    user: str = ""
+    database: str = ""
+
+
 class BackupRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Back up a service now."""
 
@@ -246,6 +253,7 @@ class DataRestoreRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unkno
     is_beside: bool = True  # False: replace the service's data
     replica: int = 0  # replace only the volumes of the replica with this number; 0: those of all
     overwrites_folders: bool = False  # also restore files into host folders that have some
+    source: str = ""  # DEPLOYMENT/SERVICE whose backup replaces the data; empty: the service itself
 
 
 class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
@@ -292,7 +300,7 @@ class ExchangedVolume(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KeptVersion(msgspec.Struct, frozen=True, kw_only=True):
-    """Of an exchange that changed PostgreSQL's major version: which service can read the kept data, and which the given
+    """Of an exchange that changed a database's version: which service can read the kept data, and which the given
     one."""
 
     major: str
@@ -300,6 +308,7 @@ class KeptVersion(msgspec.Struct, frozen=True, kw_only=True):
     given_major: str
     revision: int  # the first revision with `given_spec`
     services: str = ""  # both definitions as JSON, which is no part of the API: its answers leave this empty
+    engine: str = "PostgreSQL"
 
     @property
     def spec(self) -> Service:
@@ -333,6 +342,8 @@ class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True):
     version: KeptVersion | None = None  # None: the same image reads both
     kept_s: float = 0.0  # the leaders' running time since the last exchange
     has_served: bool = False  # the service has run on the data of the backup, which may thus have later changes
+    is_starting: bool = False  # the service has the data, but does not run with its present passwords yet
+    is_claimed: bool = False  # False: by an earlier release, which may work on it without a claim
 
     @property
     def id(self) -> str:
