@@ -1,4 +1,6 @@
-"""Upgrades the data of PostgreSQL to the major version of a new image, and undoes that.
+"""Upgrades a database's data to the version of a new image, and undoes that.
+
+Other servers than PostgreSQL convert a copy of their files themselves. For PostgreSQL:
 
 1. The new image starts beside the service, on new volumes, and loads the definitions without rows. Most failures, such
    as a missing extension, show here.
@@ -19,9 +21,11 @@ from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_core import present_volumes
 from zlayer.data.backups.data_exchanges import DataExchanges
 from zlayer.data.databases.major_upgrades_core import (
+    POSTGRES,
     SHOW_LIBRARIES,
     VersionChange,
     check_upgrade,
+    compare_versions,
     define_loader,
     define_reader,
     find_full_disk,
@@ -85,7 +89,7 @@ class MajorUpgrades:
             kept = self._find_kept(change)
             if not change.is_downgrade:
                 raise ConflictError(
-                    f"{change.name} has data of PostgreSQL {change.data.major}, and that revision has version "
+                    f"{change.name} has data of {change.product} {change.data.major}, and that revision has version "
                     f"{change.after.major}",
                     fix="to upgrade the data, deploy its file"
                     + (f"; to use the kept data of that version: {kept.command(change.name)}" if kept else ""),
@@ -102,6 +106,9 @@ class MajorUpgrades:
         Continues when the caller is cancelled. Raises ConflictError while another operation has the volumes, and
         UpgradeFailedError; the service then runs as before.
         """
+        if change.product != POSTGRES:
+            versions = change.data.major, change.after.major
+            return await self.upgrade_on_copy(change.deployment, change.after.spec, change.product, versions, author)
         return await self._complete(change.deployment, change.after.spec.name, self._upgrade(change, author))
 
     async def upgrade_on_copy(
@@ -364,7 +371,8 @@ class MajorUpgrades:
     def _find_kept(self, change: VersionChange) -> RestoreRecord | None:
         """Return the newest kept data that the service's new image can read."""
         records = self._list_kept(change.deployment, change.after.spec.name)
-        return next((one for one in records if one.version and one.version.major == change.after.major), None)
+        wanted = change.after.major
+        return next((one for one in records if one.version and not compare_versions(one.version.major, wanted)), None)
 
     # -- on the leader -------------------------------------------------------------------------------------------------
 
