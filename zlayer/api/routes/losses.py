@@ -86,7 +86,8 @@ async def _find_undo_risks(deps: ServerDeps, transition: Transition) -> Sequence
         Loss(
             kind="volume",
             name=change.data.volume[1],
-            what=f"{change.name} goes back to PostgreSQL {change.after.major}, and to its data from before the upgrade",
+            what=f"{change.name} goes back to {change.product} {change.after.major}, and to its data from before the "
+            "upgrade",
             confirmed_by="upgrades_data",
         )
         for change in undone.values()

@@ -83,7 +83,7 @@ async def check_restart(deps: ServerDeps, spec: Deployment, digests: Mapping[str
     }
     for change in await deps.data.upgrades.plan(msgspec.structs.replace(spec, services=services)):
         raise ConflictError(
-            f"{change.after.spec.image.name} has PostgreSQL {change.after.major} now, and {change.name} has data of "
-            f"version {change.data.major}",
+            f"{change.after.spec.image.name} has {change.product} {change.after.major} now, and {change.name} has data "
+            f"of version {change.data.major}",
             fix="restart with --same-image; or upgrade the data: write the version into the image's tag, and deploy",
         )
