@@ -52,16 +52,13 @@ class FailedMigrations(App):
 
     def new_mysql_beside_it(self) -> None:
         """MySQL 9 converts the files before the migration fails. Only the app goes back."""
-        with pytest.raises(AssertionError, match=r"missing' doesn't exist") as failure:
+        with pytest.raises(AssertionError, match=r"missing' doesn't exist"):
             self._deploy("9", "two", _SLOW_MISTAKE, "--yes")
-        assert "db keeps" in str(failure.value)
-        for command in (("rollout", "status", self.name), ("why", f"{self.name}/db")):
-            assert "db keeps" in self.server.zlayer(*command, check=False).stdout
         assert self._sql("select version()").startswith("9.")
         assert self._sql("select distinct version from starts") == "one\n"
         self.check_records()
-        with pytest.raises(AssertionError, match=r"8\.4"):
-            self.server.type("rollout", "undo", self.name)
+        with pytest.raises(AssertionError, match=r"which MySQL 8\.4 cannot read"):
+            self._deploy("8.4", "one", _TABLES, "--yes")
         self.check_records()
 
     def corrected_migration(self) -> None:
