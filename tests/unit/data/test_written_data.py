@@ -140,8 +140,7 @@ def test_an_image_s_variable_is_more_exact_than_its_tag():
 
 def change(data, image, product="MariaDB"):
     one = database(parsed("mariadb: 11"))
-    found = find_series_change("shop", one, one, Series(product, data), Series("MariaDB", image))
-    return found and msgspec.structs.replace(found, free_bytes=1 << 30)
+    return find_series_change("shop", one, one, Series(product, data), Series("MariaDB", image))
 
 
 def test_a_new_series_is_an_upgrade_and_an_earlier_one_is_refused():

@@ -108,7 +108,8 @@ class Logins:
     async def _has_data(self, node: NodeId, volume: VolumeKey) -> bool:
         with contextlib.suppress(ZlayerError, TimeoutError):  # a lost node must not hold up a deploy
             async with asyncio.timeout(SEARCH_S):
-                return bool(await self._nodes.ask(node, FindDatabases(volumes=(volume,))))
+                found = await self._nodes.ask(node, FindDatabases(volumes=(volume,)))
+            return bool(found)
         return True
 
     def _check_generated(self, asked: Deployment, database: Database) -> None:

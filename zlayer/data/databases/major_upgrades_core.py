@@ -72,7 +72,7 @@ class VersionChange(msgspec.Struct, frozen=True, kw_only=True):
     before: Server | None  # as it is deployed; None: it is not, or that cannot read the data either
     after: Server
     used_bytes: int = 0
-    free_bytes: int = 0
+    free_bytes: int = 0  # only for PostgreSQL
 
     @property
     def name(self) -> str:
@@ -171,9 +171,8 @@ def check_upgrade(change: VersionChange, *, has_former: bool = False) -> None:
             raise ConflictError(
                 what, why=f"its write-ahead log {log} is in no named volume", fix="move the log into a named volume"
             )
-    log_bytes = min(change.used_bytes, MAX_LOG_BYTES) if change.product == POSTGRES else 0
-    needed = change.used_bytes + log_bytes + SPARE_BYTES
-    if change.free_bytes < needed:
+    needed = change.used_bytes + min(change.used_bytes, MAX_LOG_BYTES) + SPARE_BYTES
+    if change.product == POSTGRES and change.free_bytes < needed:
         raise ConflictError(
             what,
             why=f"the disk has {change.free_bytes // MIB} MiB, and the new data needs about {needed // MIB} MiB",

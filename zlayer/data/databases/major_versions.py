@@ -20,9 +20,10 @@ from zlayer.data.databases.other_versions_core import Series, find_image_series,
 from zlayer.data.databases.running import find_running
 from zlayer.data.databases.written import read_server
 from zlayer.data.node_calls import NodeImages, measure_volume
-from zlayer.errors import ConflictError, ZlayerError
+from zlayer.errors import ConflictError, NotServedError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import (
+    CheckRoom,
     FindDataFolders,
 )
 from zlayer.model.deployment import Deployment, Service
@@ -105,9 +106,11 @@ class MajorVersions:
         if change is None:
             return None
         use = await measure_volume(self._nodes, volume.node, key)
-        found = await self._nodes.ask(volume.node, FindDataFolders(volumes=(key,)))
-        sized = msgspec.structs.replace(change, used_bytes=use.used_bytes or 0, free_bytes=found.free_bytes)
-        return None if use.is_empty else sized
+        if not change.is_downgrade:
+            room = CheckRoom(work=f"the upgrade of {change.name}", disk_bytes=use.used_bytes or 0)
+            with contextlib.suppress(NotServedError):  # the node is older; a full disk then ends the copy
+                await self._nodes.ask(volume.node, room)
+        return None if use.is_empty else msgspec.structs.replace(change, used_bytes=use.used_bytes or 0)
 
     async def _find_written_series(self, key: VolumeKey, node: NodeId, deployed: Database | None) -> Series | None:
         """Return the series that wrote the data: by the running server, else the record, else the deployed image."""

@@ -6,7 +6,6 @@ With `appendonly yes`, Redis ignores its snapshot, and overwrites it at the next
 import contextlib
 import os
 import re
-import shutil
 import stat
 from collections.abc import Mapping
 from pathlib import PurePosixPath
@@ -19,6 +18,7 @@ from zlayer.node.runtime import ContainerSpec
 OUTDATED = "appendonly.outdated"  # an empty file: the last server did not write the log
 FORMER = ".former"  # ends the names of a log that the snapshot has replaced
 _UNFINISHED = "appendonly.unfinished"
+_PIECE_BYTES = 1 << 26
 _SERVERS = ("redis-server", "valkey-server")
 _DEFAULTS = {"dbfilename": "dump.rdb", "appendfilename": "appendonly.aof", "appenddirname": "appendonlydir"}
 _NAMES = "|".join(("appendonly", "dir", "save", *_DEFAULTS))
@@ -96,8 +96,8 @@ def _make_log(settings: Mapping[str, str], folder: int) -> None:
         open_entry(settings["dbfilename"], os.O_RDONLY, folder) as source,
         open_entry(_UNFINISHED, NEW_FILE, folder) as target,
     ):
-        with open(source, "rb", closefd=False) as reader, open(target, "wb", closefd=False) as writer:
-            shutil.copyfileobj(reader, writer)
+        while os.sendfile(target, source, None, _PIECE_BYTES):
+            pass
         owner = os.fstat(source)
         os.fchown(target, owner.st_uid, owner.st_gid)
         os.fsync(target)
