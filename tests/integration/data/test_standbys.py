@@ -15,6 +15,7 @@ from zlayer.config import Config, NodeLimits, SpecLimits
 from zlayer.control import Secrets
 from zlayer.control.certificates import Certificates
 from zlayer.data import StandbyParts, Standbys
+from zlayer.data.databases.running import find_running
 from zlayer.data.standby.standby_core import forget_command, prepare_command, promote_command, watch_command
 from zlayer.errors import ConflictError, HostError, NotFoundError, UnreachableError
 from zlayer.link import work as w
@@ -297,6 +298,18 @@ async def test_a_database_that_was_created_again_does_not_replace_its_standby(tm
         await standbys.run_once()
         assert databases.runs("shop-db-standby", other)
         assert databases.rows[other, COPY] == {1}
+
+
+async def test_after_a_takeover_passwords_are_changed_only_in_the_new_server(tmp_path: Path) -> None:
+    async with streaming(tmp_path) as (cluster, databases, standbys, home, other):
+        service = cluster.cache.snapshot(cluster.tables.deployments)["shop",].value.spec.services["db"]
+
+        def find_nodes() -> list[NodeId]:
+            return [one.node for one in find_running(cluster.tables, cluster.cache, "shop", service, is_current=False)]
+
+        await power_off(cluster, home)
+        await until(standbys, lambda _: databases.runs("shop", other) and other in find_nodes())
+        assert find_nodes() == [other]
 
 
 async def test_a_restore_builds_the_standby_again(tmp_path: Path) -> None:

@@ -57,6 +57,7 @@ commit;
 # $1: SQL for each database. Prints the databases that are due. Only the log gets the warnings of each login.
 _EACH_DATABASE = f"""\
 [ -s "$PGDATA/PG_VERSION" ] && grep -qaE 'postgres|entrypoint' /proc/1/cmdline || exit 0
+[ ! -e "$PGDATA/standby.signal" ] || exit 0
 {POSTGRES_LOGIN}pg_isready -q || exit $((70 + $?))
 {POSTGRES_ADMIN}[ -n "$admin" ] || {{ echo "no superuser can log in" >&2; exit 1; }}
 export PGOPTIONS='-c client_min_messages=error'
