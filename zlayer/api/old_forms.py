@@ -54,6 +54,7 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             previews=_Absent(),
             passwords=_NoPasswords(),
             uploads=None,
+            logins=None,
         )
         derived = {"data": data, "nodes": _OldNodes(self), "diagnostics": self.reasons, "cluster_nodes": self.roster}
         for name, value in derived.items():
