@@ -94,6 +94,7 @@ def test_a_client_that_keeps_the_former_password_is_refused():
     [
         ('psql: error: FATAL:  password authentication failed for user "shop"', "refused"),
         ("ERROR 1044 (42000): Access denied for user 'shop'@'%' to database 'other'", "refused"),
+        ("ERROR 1524 (HY000): Plugin 'mysql_native_password' is not loaded", "refused"),
         ("ERROR 2003 (HY000): Can't connect to MySQL server on '127.0.0.1:3306' (111)", "absent"),
         ("psql: error: FATAL:  the database system is starting up", "absent"),
         ('psql: error: FATAL:  no pg_hba.conf entry for host "10.0.0.2"', "unknown"),

@@ -59,6 +59,7 @@ from zlayer.store import Record, Tables, WatchCache, find_written
 log = logging.getLogger(__name__)
 
 REFUSED_RETRY_S = 15.0  # an operator may repair the login by hand
+UNSURE = "may not have the login of this revision"
 SEARCH_S = 10.0
 LISTEN_S = 120.0  # without a health check, a server counts as healthy before it listens
 
@@ -153,7 +154,9 @@ class Logins:
             try:
                 why, done = await self._adapt(spec, database, replicas[0])
                 if not why:
-                    return await self._note(record, name, None, f"{name} {done}", "info")
+                    return await self._note(
+                        record, name, None, f"{name} {done}", "warning" if UNSURE in done else "info"
+                    )
                 if not earlier_why:
                     return await self._give_up(record, name, f"{name} refuses the login of this revision: {why}")
             except _NotListeningError:
@@ -187,7 +190,7 @@ class Logins:
                 error = await self._log_in(replica, account.login, wanted)
                 if read_answer(error) == "refused":
                     return error + describe_names(await self._list_names(replica, database)), ""
-                done = f"may not have the login of this revision: {error}"
+                done = f"{UNSURE}: {error}"
         if password is not None and database.engine in LOG_IN:
             error = await self._log_in(replica, LOG_IN[database.engine], password)
             if read_answer(error) == "refused":

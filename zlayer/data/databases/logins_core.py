@@ -13,7 +13,8 @@ from zlayer.model.storage.written_data import VARIABLES, Database, Engine, Login
 # refused: the server has no such login. absent: it does not listen yet. unknown: such as a rule against this address
 Answer = Literal["accepted", "refused", "absent", "unknown"]
 
-_REFUSED = re.compile(r"authentication ?failed|does not exist|access denied|unknown database", re.IGNORECASE)
+# For an unknown user, MySQL pretends any plugin, also one that is not loaded
+_REFUSED = re.compile(r"authentication ?failed|does not exist|access denied|unknown database|plugin", re.IGNORECASE)
 _ABSENT = re.compile(r"can't connect|connection refused|the database system is|lost connection", re.IGNORECASE)
 _MYSQL = f"""\
 {SETTING}either() {{ value=$(setting "MARIADB_$1"); printf %s "${{value:-$(setting "MYSQL_$1")}}"; }}
