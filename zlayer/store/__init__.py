@@ -53,6 +53,7 @@ from zlayer.store.tables import (
     version_key,
 )
 from zlayer.store.volume_claims import VolumeClaims, check_ended, check_unclaimed, current_claim, find_operation
+from zlayer.store.written_data import find_written
 
 __all__ = [
     "ADMISSION",
@@ -103,6 +104,7 @@ __all__ = [
     "decision_key",
     "exists",
     "find_operation",
+    "find_written",
     "join_key",
     "lock_file",
     "node_name",

@@ -2,13 +2,15 @@
 
 import logging
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
 from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.control.nodes.node_reports import read_reports
+from zlayer.control.replicas.readiness_core import is_gone
 from zlayer.control.scheduler.occupancy import Occupancy
 from zlayer.control.scheduler.placement_core import PendingReplica, PlacementResult, place_on, takes_place
 from zlayer.model.allocation import Allocation
@@ -124,6 +126,7 @@ class Scheduler:
         volumes = self._find_predecessors(pending) | volumes
         operations = {key: find_operation(self._cache, self._tables, key, now) for key in records}
         busy = {key: one.closed_by for key, one in operations.items() if one is not None and one.closed_by}
+        busy |= self._find_handed_over({replica.deployment for replica in pending if replica.service.volumes})
         results = place_on(self._occupancy.update(), pending, volumes, busy)
         return [
             PlacementDecision(waiting[replica.id], replica.service, result)
@@ -149,6 +152,21 @@ class Scheduler:
                     added = msgspec.structs.replace(replica.service, volumes=added_volumes(before, replica.service))
                     nodes |= dict.fromkeys(volume_keys(added, replica.deployment, replica.replica), node.id)
         return nodes
+
+    def _find_handed_over(self, deployments: Collection[str]) -> dict[VolumeKey, str]:
+        """Return the volumes that a removed service still writes to. After a rename, two servers would run on them."""
+        busy: dict[VolumeKey, str] = {}
+        for key, views in replica_views(self._cache, self._tables).items() if deployments else ():
+            deployed = self._cache.find(self._tables.deployments, key[0]).value
+            if deployed is None or deployed.spec.name not in deployments or key[1] in deployed.spec.services:
+                continue
+            for view in views:
+                spec = allocation_spec(self._cache, self._tables, view.allocation)
+                if spec and not is_gone(view, read_reports(self._cache, self._tables), self._clock.now(), spec.stop):
+                    written = {volume.name for volume in spec.volumes if not volume.read_only}
+                    keys = (one for one in volume_keys(spec, key[0], view.allocation.replica) if one[1] in written)
+                    busy |= dict.fromkeys(keys, f"is still in use by {key[1]}")
+        return busy
 
     def _waiting_allocations(self, before: _WaitingAllocations | None) -> _WaitingAllocations:
         """Return allocations that need a node, the oldest first."""

@@ -31,6 +31,7 @@ from zlayer.data.backups.proof_core import Verdict
 from zlayer.data.backups.proof_start import ProofStart
 from zlayer.data.backups.restore_switches import RestoreSwitchParts
 from zlayer.data.backups.restored_copies import RestoredCopies
+from zlayer.data.databases.keys import check_keys
 from zlayer.data.databases.passwords import ReadValues
 from zlayer.data.node_calls import check_orders
 from zlayer.data.volumes.volumes import Volumes
@@ -257,6 +258,8 @@ class DataRestores:
         ):
             volumes = await self._loads.restore_volumes(backup, spec, name)
             verdict = await self._start.run(started, spec, is_dump=False, lacks_files=bool(empty))
+            if not empty:
+                await check_keys(self._tables, self._cache, self._nodes, name, spec, backup)
         return f"all files of {', '.join(volume.partition('/')[2] for volume in volumes)}{without}", verdict
 
     def _yielding(

@@ -25,6 +25,7 @@ from zlayer.data.backups.data_exchanges import DataExchanges
 from zlayer.data.backups.folder_restores import FolderRestore
 from zlayer.data.backups.other_source_core import find_source_login, fit_backup, has_same_login
 from zlayer.data.backups.restored_copies import RestoredCopies
+from zlayer.data.databases.keys import check_keys
 from zlayer.data.node_calls import with_present_sizes, write_checkpoints
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import ConflictError, DataBackupError, InvalidError, NotServedError
@@ -123,6 +124,9 @@ class InPlaceRestore:
                 why=failure.summary,
                 fix=failure.fix or "repeat this",
             )
+        if exchanges:
+            undo = f"to go back: zlayer restore {self._name} --undo"
+            await check_keys(parts.tables, parts.cache, self._nodes, deployment, spec, backup, undo)
         exchanged = [one.volume for one in exchanges]
         deployed = parts.cache.find(parts.tables.deployments, deployment.lower()).value
         runs = (stored.value for stored in parts.cache.snapshot(parts.tables.runs).values())
