@@ -68,6 +68,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "DeploymentRecord.unset_passwords": 3,
         "Endpoint.sticky": 3,
         "Service.keep_files": 4,
+        "Volume.backup": 4,
         "StandbyRecord.switchover": 4,
     }
 )

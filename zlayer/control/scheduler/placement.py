@@ -135,7 +135,7 @@ class Scheduler:
 
     def _find_predecessors(self, pending: Sequence[PendingReplica]) -> dict[VolumeKey, NodeId]:
         """Return the nodes for volumes that an update adds: they start with the files of the replaced replica."""
-        tables, nodes = self._tables, {}
+        tables, nodes = self._tables, dict[VolumeKey, NodeId]()
         for replica in (one for one in pending if one.service.volumes):
             for view in replica_views(self._cache, tables).get(
                 service_key(replica.deployment, replica.service.name), ()

@@ -74,6 +74,7 @@ from zlayer.model.storage.data import (
 )
 from zlayer.model.storage.host_folders import with_named_folders
 from zlayer.model.storage.volumes import VolumeKey, volume_name
+from zlayer.node.agent.data.restic import NO_REPOSITORY
 from zlayer.store import Tables, WatchCache, service_key
 
 log = logging.getLogger(__name__)
@@ -218,6 +219,7 @@ class DataRestores:
         except ZlayerError as exc:
             log.error("backup not proven", extra={"service": f"{deployment}/{service}", "why": str(exc)})
             is_of_node = isinstance(exc, ConflictError | HostError | UnreachableError | StoreError)
+            is_of_node |= NO_REPOSITORY in exc.why  # the disk of the target may be unmounted
             proof = Proof(at=now, problem=f"{NOT_TESTED}: {exc.summary}" if is_of_node else exc.summary)
         finally:
             self._proofs.discard(name.lower())

@@ -47,7 +47,7 @@ from zlayer.model.security.secrets import SecretRequest
 from zlayer.model.storage.former_data import FormerRecord, former_id
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
 from zlayer.model.storage.volume_moves import MoveRecord
-from zlayer.model.storage.volumes import TAKEN_OVER, VolumeKey, VolumeRecord
+from zlayer.model.storage.volumes import TAKEN_OVER, TAKEOVER, VolumeKey, VolumeRecord
 from zlayer.store import Operation, Record, absent, replica_views
 
 COMMAND_S = 90.0  # limit for a command in a container
@@ -74,7 +74,7 @@ class StandbyStep(Switchover):
         ):
             with contextlib.suppress(ZlayerError, TimeoutError):  # limits the slot of an earlier or a failed copy
                 await run_command(self._nodes, primary, watch_command(), {}, WATCH_S)
-        if self._record.state in TAKING_OVER and home.value.busy != TAKEN_OVER:
+        if self._record.state in TAKING_OVER and home.value.holder != TAKEOVER:
             await self._lock_again(home, node)
         elif self._record.state == "promoting" and self._record.switchover == "stopping":
             await self._await_shutdown(home, node)
@@ -95,7 +95,7 @@ class StandbyStep(Switchover):
             await self._build_again("the database's folder is missing, so the standby's data is kept as a former copy")
         elif self._record.has_data and await self._is_lost(home, node):
             return
-        elif self._can_switch_over(home.value, node):
+        elif self._can_switch_over(node):
             await self._begin_switchover(home, node)
         elif self._record.copy:
             await self._watch(node)
@@ -273,8 +273,7 @@ class StandbyStep(Switchover):
         scale = self._cache.snapshot(self._tables.scale).get(self._key)
         if scale is not None and scale.value.wanted == 0:
             return True
-        move = self._cache.find(self._tables.volume_moves, *self._volume)
-        if problem := self._find_operation(home.value, move.value):
+        if problem := self._find_operation():
             await self.note_problem(f"the standby takes over later: {problem}", "zlayer volume ls")
             return True
         copy = self._find_running_copy()
@@ -400,6 +399,6 @@ class StandbyStep(Switchover):
         if any(view.allocation.node == node and view.allocation.desired != "stopped" for view in views):
             await self._change(state="interrupted", build="", problem="it is built again")
             return
-        locked = msgspec.structs.replace(home.value, busy=TAKEN_OVER, busy_until=self._now() + LOCKED_S)
+        locked = msgspec.structs.replace(home.value, busy=TAKEN_OVER, claim=TAKEOVER, busy_until=self._now() + LOCKED_S)
         write = self._tables.volumes.op_put(self._volume, locked)
         await self._cache.write(self._tables, (self._tables.volumes.compare(home),), (write,))

@@ -13,11 +13,10 @@ import msgspec
 from zlayer.data.node_calls import run_command
 from zlayer.data.standby.standby_core import last_shutdown_command, shut_down_command
 from zlayer.data.standby.standby_records import StandbyRecords
-from zlayer.errors import ConflictError, ZlayerError
+from zlayer.errors import ZlayerError
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.volume_moves import MoveRecord
-from zlayer.model.storage.volumes import TAKEN_OVER, VolumeRecord
-from zlayer.store import Compare, Operation, Record, check_unclaimed, replica_views
+from zlayer.model.storage.volumes import TAKEN_OVER, TAKEOVER, VolumeRecord
+from zlayer.store import Compare, Operation, Record, find_operation, replica_views
 
 LOCKED_S = 30 * 86400.0  # the volume stays locked until the standby has taken over, also without a leader
 SWITCHOVER_S = 20.0
@@ -48,7 +47,7 @@ class Switchover(StandbyRecords):
             tables.volume_claims.compare(self._cache.find(tables.volume_claims, *self._volume)),
             tables.standbys.compare(self._stored),
         ]
-        locked = msgspec.structs.replace(home.value, busy=TAKEN_OVER, busy_until=now + LOCKED_S)
+        locked = msgspec.structs.replace(home.value, busy=TAKEN_OVER, claim=TAKEOVER, busy_until=now + LOCKED_S)
         record = msgspec.structs.replace(
             self._record, state="promoting", since=now, lost_node=node, switchover=switchover, problem="", fix=""
         )
@@ -65,27 +64,24 @@ class Switchover(StandbyRecords):
                     writes += [tables.allocations.op_delete(stopped.id), tables.status.op_delete(stopped.id)]
                 else:
                     writes.append(tables.allocations.op_put(stopped.id, stopped))
-        return await self._cache.write(tables, guards, [*writes, event])
+        return bool(await self._cache.write(tables, guards, [*writes, event]))
 
-    def _find_operation(self, home: VolumeRecord, move: MoveRecord | None) -> str:
-        """Return what another operation does with the volume; empty: there is none."""
-        try:
-            check_unclaimed(self._cache, self._tables, [self._volume], self._now())
-        except ConflictError as exc:
-            return exc.what
-        if move is not None and not move.has_ended:
-            return "the volume is being moved"
-        return f"the volume {home.busy}" if home.is_busy(self._now()) else ""
+    def _find_operation(self) -> str:
+        """Return what another operation does with the volume; empty: there is none. A takeover ends a restore or an
+        upgrade whose node is lost."""
+        operation = find_operation(self._cache, self._tables, self._volume, self._now())
+        is_active = operation is not None and (operation.refuses_others or operation.kind in ("move", "lock"))
+        is_locked = (home := self._cache.find(self._tables.volumes, *self._volume).value) and home.is_busy(self._now())
+        return f"the volume {operation.activity}" if operation is not None and (is_active or is_locked) else ""
 
-    def _can_switch_over(self, home: VolumeRecord, node: NodeId) -> bool:
+    def _can_switch_over(self, node: NodeId) -> bool:
         """Return whether the database's node is drained, and a current standby runs on a node that accepts replicas."""
         nodes, copy = self._tables.nodes, self._find_running_copy()
         own = self._cache.find(nodes, node).value
         if own is None or not own.is_drained or copy is None or self._record.state != "streaming":
             return False
         other = self._cache.find(nodes, copy.allocation.node or "").value
-        move = self._cache.find(self._tables.volume_moves, *self._volume).value
-        return other is not None and not (other.is_drained or other.is_cordoned or self._find_operation(home, move))
+        return other is not None and not (other.is_drained or other.is_cordoned or self._find_operation())
 
     async def _begin_switchover(self, home: Record[VolumeRecord], node: NodeId) -> None:
         primary = self._find_ready(node)
@@ -113,7 +109,7 @@ class Switchover(StandbyRecords):
             self._record, state="interrupted", since=self._now(), lost_node=None, switchover="", problem=problem
         )
         writes = [
-            tables.volumes.op_put(self._volume, msgspec.structs.replace(home.value, busy="", busy_until=0.0)),
+            tables.volumes.op_put(self._volume, home.value.unlocked()),
             tables.standbys.op_put(self._key, record),
             self._event(f"{problem}; {self._name_of(node)} is no longer drained, and starts it again", "warning"),
         ]

@@ -24,7 +24,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision
 from zlayer.model.storage.former_data import FormerRecord, former_id
 from zlayer.model.storage.volume_moves import MoveRecord
-from zlayer.model.storage.volumes import RETURNING, VolumeKey, VolumeRecord, volume_name
+from zlayer.model.storage.volumes import RETURN, RETURNING, VolumeKey, VolumeRecord, volume_name
 from zlayer.store import Record, Tables, WatchCache
 
 log = logging.getLogger(__name__)
@@ -101,7 +101,9 @@ class FormerReturns:
         guards, writes = stop_lost_users(self._cache, tables, self._volumes, plan.volumes, now)
         for stored in formers:
             key, home = stored.value.volume, self._cache.find(tables.volumes, *stored.value.volume)
-            bound = VolumeRecord(node=node, at=now, replaced_at=now, busy=RETURNING, busy_until=now + LOCKED_S)
+            bound = VolumeRecord(
+                node=node, at=now, replaced_at=now, busy=RETURNING, claim=RETURN, busy_until=now + LOCKED_S
+            )
             returning = msgspec.structs.replace(stored.value, is_returning=True)
             guards += [tables.volume_formers.compare(stored), tables.volumes.compare(home)]
             writes += [tables.volume_formers.op_put(stored.key, returning), tables.volumes.op_put(key, bound)]

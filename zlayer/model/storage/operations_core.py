@@ -74,6 +74,6 @@ def _find_operations(volume: VolumeFacts, now: float, own: str) -> Iterator[Volu
             kind="lock",
             activity=record.busy,
             fix=f"{_WAIT}; zlayer status names what it waits for",
-            refuses_others=record.busy in LASTING,
+            refuses_others=record.holder in LASTING,
             closed_by=record.busy,
         )

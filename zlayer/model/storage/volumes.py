@@ -31,7 +31,8 @@ CopyStep = Literal[
 
 TAKEN_OVER = "is taken over by the standby"  # `VolumeRecord.busy` until the volume has the standby's data
 RETURNING = "gets former data back"  # the same until a former copy has become the volume
-LASTING = (TAKEN_OVER, RETURNING)  # these last without a leader, too
+TAKEOVER, RETURN = LASTING = ("takeover", "return")  # claims of these two locks, which last without a leader, too
+_EARLIER_LOCKS = {TAKEN_OVER: TAKEOVER, RETURNING: RETURN}
 MOVE = "move"  # `VolumeRecord.claim` of a lock that the record of a move holds
 CLAIM_S = 60.0  # a claim that is not renewed for so long has ended: its holder was killed
 NODE_REMOVED = "its node was removed"  # a `VolumeView.problem`
@@ -62,12 +63,12 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     busy_until: float = 0.0
     replaced_at: float = 0.0  # when it last got other data, by a restore, a release or a takeover
     seed: SeedMark | None = None
-    claim: str = ""  # the ID of the claim whose operation has the lock, or MOVE; `busy` is only shown
+    claim: str = ""  # ID of the claim whose operation has the lock, or MOVE, or one of LASTING; `busy` is only shown
 
     @property
     def holder(self) -> str:
-        """The lock's claim. Earlier releases stored none, and the text shows their moves."""
-        return self.claim or (MOVE if self.busy.startswith("is being moved") else "")
+        """The lock's claim. Earlier releases stored none, so their text shows it."""
+        return self.claim or (MOVE if self.busy.startswith("is being moved") else _EARLIER_LOCKS.get(self.busy, ""))
 
     def unlocked(self) -> "VolumeRecord":
         """Return the record without its lock."""
