@@ -69,6 +69,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Endpoint.sticky": 3,
         "Service.keep_files": 4,
         "Volume.backup": 4,
+        "DeploymentRecord.unset_logins": 4,
         "StandbyRecord.switchover": 4,
     }
 )

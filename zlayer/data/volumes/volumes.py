@@ -159,7 +159,7 @@ class Volumes(VolumeViews):
         volumes = self._tables.volumes
         for key in keys:
             stored = await volumes.get(*key)
-            if (record := stored.value) and record.busy_until and record.busy not in LASTING and is_dead(record):
+            if (record := stored.value) and record.busy_until and record.holder not in LASTING and is_dead(record):
                 free = volumes.op_put(key, record.unlocked())
                 await self._cache.write(self._tables, (volumes.compare(stored),), (free,))
 
