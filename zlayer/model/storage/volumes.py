@@ -81,7 +81,7 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     def is_busy(self, now: float) -> bool:
         """Return whether no replica may be placed. A lock that ends days ahead was written with a wrong clock."""
-        return self.busy in LASTING or now < self.busy_until < now + 86400.0
+        return (bool(self.busy) and self.holder in LASTING) or now < self.busy_until < now + 86400.0
 
 
 class ClaimRecord(msgspec.Struct, frozen=True, kw_only=True):
