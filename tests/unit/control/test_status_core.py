@@ -252,3 +252,11 @@ def test_messages_contain_node_names_not_ids() -> None:
     assert [one.node for one in seen.instances] == ["cellar", "cellar"]
     assert seen.message == "shop.web.2: waits until node cellar starts it"
     assert "proxy of cellar" in describe_service(observed(named, view(2), stats=stats), "web", NOW, CONFIG).message
+
+
+@pytest.mark.parametrize(("why", "state"), [("", "deploying"), ("web refuses the login of this revision", "failed")])
+def test_a_database_is_not_ready_before_it_accepts_the_login_of_its_revision(why: str, state: str) -> None:
+    record = msgspec.structs.replace(RECORD, unset_logins={"web": why})
+    found = describe_deployment(observed(view(1), view(2), record=record), NOW, CONFIG)
+    assert (found.status, found.is_settled) == (state, bool(why))
+    assert why in found.message

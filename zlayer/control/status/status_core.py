@@ -53,6 +53,7 @@ from zlayer.model.records import (
     VirtualAddress,
 )
 from zlayer.model.security.certificates import service_host
+from zlayer.model.storage.stored_passwords import unset_passwords
 from zlayer.model.verdict_core import judge_revision, judge_service
 from zlayer.model.workload import fingerprint
 from zlayer.spec import differences
@@ -353,6 +354,10 @@ def _service_state(
         if any(view.status is not None and is_given_up(view.status, record.spec.services[name]) for view in waiting):
             return "degraded", f"{reason}; it stays stopped; to start it: zlayer restart {record.spec.name}/{name}"
         return ("deploying" if is_starting and never_ready and is_new else "degraded"), reason
+    is_awake = not frozen and not any(view.status is not None and view.status.asleep for view in live)
+    if is_awake and (name in record.unset_logins or name in unset_passwords(record)):
+        why = record.unset_logins.get(name)
+        return ("failed", why) if why else ("deploying", "its data gets the login of this revision")
     if rollout.state == "rolled-back" and not is_untouched(observed, name):
         return "rolled-back", rollout.message
     problem = unserved(observed, name, config)
