@@ -1,13 +1,16 @@
 """Runs histories by their seeds, and prints each violation with its shortest history."""
 
 import argparse
+import itertools
 import logging
 import sys
 import traceback
 from concurrent.futures import ProcessPoolExecutor
 
 from histories.simulated import method_of, simulate
-from histories.steps import make_history, shrink
+from histories.steps import has_edits, make_history, shrink
+
+REPORTED = 50  # histories between two lines with the count
 
 
 def run_simulated(seed: int) -> bool:
@@ -38,13 +41,18 @@ def main() -> int:
     parser.add_argument("first", type=int, help="the first seed")
     parser.add_argument("count", type=int)
     parser.add_argument("--real", action="store_true", help="on real nodes; needs root, and takes minutes for each")
+    parser.add_argument("--edits", action="store_true", help="only seeds whose histories have edits of the file")
     parser.add_argument("--jobs", type=int, default=1, help="number of histories that run at once")
     asked = parser.parse_args()
     logging.getLogger("zlayer").addHandler(logging.NullHandler())
     run = run_real if asked.real else run_simulated
+    seeds = (seed for seed in itertools.count(asked.first) if has_edits(seed) or not asked.edits)
+    failed = 0
     with ProcessPoolExecutor(asked.jobs) as pool:
-        failed = sum(not has_passed for has_passed in pool.map(run, range(asked.first, asked.first + asked.count)))
-    print(f"{asked.count} histories, {failed} with a violation")
+        for count, has_passed in enumerate(pool.map(run, itertools.islice(seeds, asked.count)), start=1):
+            failed += not has_passed
+            if count % REPORTED == 0 or count == asked.count:
+                print(f"{count} histories, {failed} with a violation", flush=True)
     return 1 if failed else 0
 
 

@@ -25,7 +25,7 @@ class Edit(NamedTuple):
 
     lasting: Callable[[File, Parts], None] | None = None
     mistake: Callable[[File, Parts], None] | None = None
-    weight: int = 1  # 0: random histories leave it out
+    weight: int = 1
 
 
 def _convert(file: File, parts: Parts) -> None:
@@ -58,8 +58,16 @@ def _rename(file: File, parts: Parts) -> None:
 
 
 def _use_short_form(file: File, parts: Parts) -> None:
-    """The password stays, since a generated one is refused. The short form brings another user."""
+    """The short form brings another user, which the data lacks."""
     file["services"]["db"]["postgres"] = 17
+
+
+def _use_short_form_with_login(file: File, parts: Parts) -> None:
+    """Write the names that the refusal of the short form asks for. The password becomes a generated one."""
+    _use_short_form(file, parts)
+    env = file["services"]["db"]["env"]
+    env |= {"POSTGRES_USER": "postgres", "POSTGRES_DB": "postgres"}
+    env.pop("POSTGRES_PASSWORD", None)
 
 
 def _change_password(file: File, parts: Parts) -> None:
@@ -67,7 +75,8 @@ def _change_password(file: File, parts: Parts) -> None:
 
 
 def _add_mount(service: dict[str, Any], **mount: str) -> None:
-    if mount not in service["volumes"]:
+    """A database with a streaming standby can have only one volume. It gets the mount when the standby is removed."""
+    if mount not in service["volumes"] and service.get("standby") != {}:
         service["volumes"].append(mount)
 
 
@@ -89,10 +98,11 @@ EDITS = {
     "convert-beside-failing-service": Edit(_convert, _add_failing_service, 2),
     "convert-beside-failing-release": Edit(_convert, _add_failing_release, 2),
     "rename": Edit(mistake=_rename, weight=2),
-    "short-form": Edit(_use_short_form, weight=0),
-    "other-password": Edit(_change_password, weight=0),
-    "new-volume": Edit(_add_volume, weight=0),
-    "host-folder": Edit(_share_host_folder, weight=0),
+    "short-form": Edit(_use_short_form),
+    "short-form-with-login": Edit(_use_short_form_with_login),
+    "other-password": Edit(_change_password),
+    "new-volume": Edit(_add_volume),
+    "host-folder": Edit(_share_host_folder),
 }
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from rig.cluster import Cluster, Machine, cluster_of
-from rig.data.postgres import BINARIES, START, write_postgres_image
+from rig.data.postgres import BINARIES, write_postgres_image
 from rig.waiting import DEADLINE_S
 
 from histories.edits import MAX_FORMAT, SECRET, Parts, apply_edits
@@ -34,6 +34,16 @@ _ROW = re.compile(rb"row-(-?\d+)-end")
 _TABLE = "create table if not exists orders (n text)"
 _HOME = "/var/lib/postgresql"  # previews get dumps only of servers with a volume there
 _CONVERT = f'[ "$(cat {_HOME}/format || echo 0)" -le ${{VARIANT:=0}} ] || exit 1; echo $VARIANT >{_HOME}/format; '
+# As in the official image, the password is set only in an empty volume, and the socket needs none
+_START = f"""\
+test -d {_HOME}/db || {{
+  echo "$POSTGRES_PASSWORD" | initdb -D {_HOME}/db -U postgres --pwfile /proc/self/fd/0 --auth-local trust \\
+    --auth-host scram-sha-256 --no-sync --no-locale -E UTF8 >/dev/null &&
+  echo 'host all all all scram-sha-256' >>{_HOME}/db/pg_hba.conf
+}}
+exec postgres -D {_HOME}/db -k /tmp -c listen_addresses='*' -c jit=off -c fsync=off -c log_timezone=GMT"""
+_AS_APP = 'PGPASSWORD=$POSTGRES_PASSWORD exec psql -h 127.0.0.1 -U "${POSTGRES_USER:-postgres}" -wqtAc "$1"'
+_PASSWORD = "first"
 
 
 class RealWorld:
@@ -163,10 +173,9 @@ class RealWorld:
         return None
 
     async def read_as_app(self) -> set[int] | None:
-        """The server trusts all clients, so this checks user and database of the container, but no password."""
         text = f"{_TABLE}; select n from orders"  # noqa: S608
         for service in ("shop/db", "shop/database"):
-            words = ("exec", service, "--", "psql", "-qtAc", text)
+            words = ("exec", service, "--", "sh", "-c", _AS_APP, "sh", text)
             done = await asyncio.to_thread(self._server.zlayer, *words, check=False)
             if done.returncode == 0:
                 return set(map(int, _ROW.findall(done.stdout.encode())))
@@ -217,8 +226,8 @@ class RealWorld:
     def _write_file(self, kind: str, branch: str = "", edit: str = "") -> Path:
         service = {
             "image": {"name": self._image},
-            "command": {"entrypoint": ["sh", "-c", _CONVERT + START.replace("/data/", f"{_HOME}/")]},
-            "env": {"POSTGRES_PASSWORD": "trusted", "PGDATA": f"{_HOME}/db"},
+            "command": {"entrypoint": ["sh", "-c", _CONVERT + _START]},
+            "env": {"POSTGRES_PASSWORD": _PASSWORD, "PGDATA": f"{_HOME}/db"},
             "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
             "volumes": [{"name": "data", "target": _HOME}],
             "placement": {"nodes": WORKERS, "singleton": True},
@@ -228,6 +237,7 @@ class RealWorld:
         mask = {"rtype": "job", "job": {"on_deploy": "register"}, "image": {"name": self._image}}
         mask["depends"] = [{"service": "db"}]
         mask["command"] = {"entrypoint": ["psql", "-h", "db", "-c", masking]}
+        mask["env"] = {"PGPASSWORD": _PASSWORD} if branch else {}
         policy = {"data": "production", "prepare": "mask", "allow": ["10.0.0.0/8"], "keep": f"{KEEP_S:.0f}s"}
         changed = {"db": {"placement": None, "env": {"CHANGE": str(next(self._changes))}}}
         file = {"version": "v1", "deployment": "shop", "services": {"db": service | STANDBY[kind], "mask": mask}}
@@ -308,6 +318,9 @@ def run_on_nodes(steps: Sequence[Step], method: str = "auto") -> tuple[str, list
 
     with tempfile.TemporaryDirectory(prefix="zlayer-history-") as folder, cluster_of(1 + len(WORKERS)) as cluster:
         Path(folder).chmod(0o755)
+        Path(folder, "shared").mkdir()
+        for machine in cluster.machines:
+            machine.extra += ["--allow-host-path", f"{folder}/shared"]
         cluster.start()
         world = RealWorld(cluster, Path(folder), method)
         run = Run(world)

@@ -11,17 +11,19 @@ import msgspec
 from histories.memory_store import MemoryStore, Records
 from histories.rules import PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_other
 from histories.simulated_nodes import MISSING, Folder, Node, Replica, Target
-from histories.simulated_server import CONFIG, DATA, SERVER, Server
+from histories.simulated_server import CONFIG, DATA, SERVER, Server, Style
 from histories.steps import Step
 from histories.virtual_time import VirtualClock, VirtualLoop
 from zlayer.base.aio import Wakeup
 from zlayer.control.dispatch import StoreUpstream
 from zlayer.errors import NotFoundError
 from zlayer.model.allocation import Allocation, AllocationStatus, ExitRecord
+from zlayer.model.deployment import Service
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.storage.data import TargetRequest
-from zlayer.store import CLUSTER, Tables, WatchCache, allocation_spec
+from zlayer.model.storage.written_data import secret_in
+from zlayer.store import CLUSTER, Tables, WatchCache, allocation_spec, read_sealed_secret
 
 START_S = 0.5  # until a node follows its orders
 WRITE_S = 4.0  # the client writes so often, and also before each message to a node
@@ -32,11 +34,11 @@ LIMIT_S = 5 * 3600.0  # for a whole history
 class SimulatedWorld:
     """Implements `histories.rules.World`."""
 
-    def __init__(self, method: str) -> None:
+    def __init__(self, method: str, *, has_edits: bool = False) -> None:
         self.acknowledged: set[int] = set()
         self.written_twice: list[str] = []
         self.is_masked = method != "files"
-        self._method = method
+        self._style = Style(method, has_password=self.is_masked or has_edits)
         self._edits: list[str] = []
         self._rows = itertools.count(1)
         self._clock = VirtualClock()
@@ -61,7 +63,7 @@ class SimulatedWorld:
         self._tasks = [asyncio.create_task(self._cache.run()), asyncio.create_task(self._keep_writing())]
         await self._cache.reached(await self._store.revision())
         self._tasks += [asyncio.create_task(self._follow_orders(self._nodes[name])) for name in WORKERS]
-        self._server = Server(self._records, self._cache, self._nodes, self._method, self._edits)
+        self._server = Server(self._records, self._cache, self._nodes, self._style, self._edits)
         await self._report_again()
         await self._server.targets.put("nas", TargetRequest(address="/nas"))
 
@@ -140,7 +142,9 @@ class SimulatedWorld:
 
     async def read_as_app(self) -> set[int] | None:
         replica = self._find_serving()
-        return None if replica is None or replica.folder.login not in ("", replica.login) else set(replica.folder.rows)
+        return (
+            None if replica is None or replica.log_in(replica.password, replica.database) else set(replica.folder.rows)
+        )
 
     def _find_serving(self) -> Replica | None:
         for node in self._nodes.values():
@@ -197,7 +201,7 @@ class SimulatedWorld:
 
     async def _restart(self, ahead_s: float = 0.0) -> None:
         await self._server.kill()
-        self._server = Server(self._records, self._cache, self._nodes, self._method, self._edits, ahead_s)
+        self._server = Server(self._records, self._cache, self._nodes, self._style, self._edits, ahead_s)
         await self._report_again()
 
     async def _report_again(self) -> None:
@@ -240,7 +244,7 @@ class SimulatedWorld:
             node.replicas = {name: replica for name, replica in node.replicas.items() if name in orders}
             for allocation in orders.values():
                 if allocation.start_at <= self._clock.now() or allocation.desired == "stopped":
-                    self._obey(node, allocation)
+                    await self._obey(node, allocation)
             is_delayed = any(one.start_at > self._clock.now() and one.desired != "stopped" for one in orders.values())
             stored = self._cache.snapshot(self._tables.status)
             statuses = [replica.status for replica in node.replicas.values()]
@@ -248,12 +252,12 @@ class SimulatedWorld:
                 [one for one in statuses if (one.id,) not in stored or stored[one.id,].value != one]
             )
 
-    def _obey(self, node: Node, wanted: Allocation) -> None:
+    async def _obey(self, node: Node, wanted: Allocation) -> None:
         replica, now = node.replicas.get(wanted.id), self._clock.now()
         fresh = AllocationStatus(id=wanted.id, node=node.name, attempt=wanted.attempt, phase="pulling", prepared=True)
         if replica is None or replica.status.attempt != wanted.attempt:
             service = allocation_spec(self._cache, self._tables, wanted)
-            replica = node.replicas[wanted.id] = Replica(wanted, service, fresh)
+            replica = node.replicas[wanted.id] = Replica(wanted, service, fresh, await self._resolve_env(service))
         if wanted.desired == "stopped":
             replica.folder, replica.status = None, msgspec.structs.replace(replica.status, phase="stopped")
         elif wanted.service.startswith("web"):
@@ -266,7 +270,8 @@ class SimulatedWorld:
             ended = ExitRecord(code=0 if servers else 1, at=now)
             replica.status = msgspec.structs.replace(fresh, phase="stopped", started_at=now, exit=ended)
         elif wanted.desired == "running" and replica.status.phase in ("pulling", "creating"):
-            folder = node.open(replica.volume)
+            folders = [node.open(volume) for volume in replica.volumes]
+            folder = None if None in folders else folders[0]
             if folder is None or (replica.service.follows and not self._copy_primary(replica, folder)):
                 replica.status = msgspec.structs.replace(fresh, phase="creating", message="" if folder else MISSING)
                 return
@@ -277,6 +282,14 @@ class SimulatedWorld:
             node.initialize(folder, replica)
             running = {"health": "healthy", "healthy_since": now, "started_at": now, "address4": "10.200.1.7"}
             replica.folder, replica.status = folder, msgspec.structs.replace(fresh, phase="running", **running)
+
+    async def _resolve_env(self, service: Service) -> dict[str, str]:
+        env = dict(service.env)
+        for variable, value in service.env.items():
+            if secret := secret_in(value):
+                sealed = await read_sealed_secret(self._tables, secret, service.secrets[secret])
+                env[variable] = self._server.secrets.open(sealed).decode() if sealed is not None else ""
+        return env
 
     def _copy_primary(self, replica: Replica, folder: Folder) -> bool:
         """Do the init step of a standby. Return whether it has succeeded."""
@@ -348,7 +361,7 @@ def simulate(steps: Sequence[Step], method: str = "auto") -> tuple[str, list[str
     crashes, logger, log = _Crashes(), logging.getLogger("zlayer"), []
 
     async def play() -> str:
-        world = SimulatedWorld(method)
+        world = SimulatedWorld(method, has_edits=any(step.action == "edit" for step in steps))
         run = Run(world)
         run.log = log
         await world.start()

@@ -9,11 +9,14 @@ from typing import Any
 
 import msgspec
 
+from zlayer.data.databases.logins_core import ADOPT_POSTGRES, LIST_NAMES, LOG_IN, PRINT_VARIABLE
+from zlayer.data.databases.passwords_core import NEW_VALUE, WANTED_VALUE
 from zlayer.data.standby.standby_core import prepare_command, promote_command, watch_command
 from zlayer.errors import BackupTargetError, ConflictError, HostError, NotFoundError, NotServedError, UnreachableError
 from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.deployment import Service
 from zlayer.model.storage.data import BackupContent, DataPart
+from zlayer.model.storage.host_folders import data_volume_names, is_host_folder
 from zlayer.model.storage.major_upgrades import Transferred
 from zlayer.model.storage.volume_moves import FolderSummary, PassStart
 from zlayer.model.storage.volumes import VolumeKey, VolumeUse
@@ -38,13 +41,14 @@ class Folder:
     is_standby: bool = False
     has_slot: bool = False
     format: int = 0  # of the last image that ran on the files
-    login: str = ""  # user and password at their creation; empty: every login is accepted
+    passwords: dict[str, str] = dataclasses.field(default_factory=dict)  # by user; empty: it needs none
+    database: str = ""
     inode: int = dataclasses.field(default_factory=lambda: next(_numbers))
 
     def fill_from(self, other: "Folder") -> None:
         self.rows, self.system_id, self.build = set(other.rows), other.system_id, other.build
         self.is_standby, self.has_slot = other.is_standby, other.has_slot
-        self.format, self.login = other.format, other.login
+        self.format, self.passwords, self.database = other.format, dict(other.passwords), other.database
 
 
 @dataclasses.dataclass
@@ -54,6 +58,7 @@ class Replica:
     allocation: Allocation
     service: Service
     status: AllocationStatus
+    env: dict[str, str]  # with the values of secrets
     folder: Folder | None = None  # None: no process runs
 
     @property
@@ -65,9 +70,51 @@ class Replica:
         return int(self.service.image.name.partition("-format")[2] or 0)
 
     @property
-    def login(self) -> str:
-        env = self.service.env
-        return f"{env.get('POSTGRES_USER')}:{env['POSTGRES_PASSWORD']}" if "POSTGRES_PASSWORD" in env else ""
+    def volumes(self) -> list[VolumeKey]:
+        """All named volumes. Only the first one gets files."""
+        return [self.volume, *((self.volume[0], one.name) for one in self.service.volumes[1:] if one.name)]
+
+    @property
+    def user(self) -> str:
+        return self.env.get("POSTGRES_USER", "postgres")
+
+    @property
+    def database(self) -> str:
+        return self.env.get("POSTGRES_DB", self.user)
+
+    @property
+    def password(self) -> str:
+        return self.env.get("POSTGRES_PASSWORD", "")
+
+    def log_in(self, password: str, database: str = "postgres") -> str:
+        """Return the server's error for the container's user; empty: none."""
+        if self.folder.passwords.get(self.user) not in ("", password):
+            return f'FATAL: password authentication failed for user "{self.user}"'
+        return "" if database in ("postgres", self.folder.database) else f'FATAL: database "{database}" does not exist'
+
+    def run_script(self, script: str, env: dict[str, str]) -> ExecResult | None:
+        """Do what a script for logins or versions does; None: it is another one."""
+        folder, output, error = self.folder, "", ""
+        if script == PRINT_VARIABLE:
+            output = self.password
+        elif script == LIST_NAMES["postgres"]:
+            names = (*(f"user {user}" for user in folder.passwords), "database postgres", f"database {folder.database}")
+            output = "\n".join(names)
+        elif script == ADOPT_POSTGRES:
+            if self.user not in folder.passwords:
+                folder.passwords[self.user], folder.database, output = "not set", self.database, "adopted"
+        elif WANTED_VALUE in env:  # the socket needs no password
+            if self.user in folder.passwords:
+                folder.passwords[self.user] = folder.passwords[self.user] and env[WANTED_VALUE]
+            else:
+                error = f'FATAL: role "{self.user}" does not exist'
+        elif NEW_VALUE in env:
+            error = self.log_in(env[NEW_VALUE], self.database if script == LOG_IN["postgres"] else "postgres")
+        elif "postgres -V" in script:
+            output = "postgres (PostgreSQL) 17.2\nC"
+        else:
+            return None
+        return ExecResult(int(bool(error)), output.encode(), error.encode())
 
 
 class Target:
@@ -92,6 +139,7 @@ class Node:
         self.noted: set[VolumeKey] = set()  # volumes that had data here
         self.replicas: dict[str, Replica] = {}
         self.held: set[str] = set()
+        self.staged: set[VolumeKey] = set()  # host folders with files of a restore
         self.is_on = True
         self.is_cut = False
         self.is_full = False
@@ -118,7 +166,8 @@ class Node:
 
     def initialize(self, folder: Folder, replica: Replica) -> None:
         if not folder.system_id:
-            folder.system_id, folder.login = next(_numbers), replica.login
+            folder.system_id, folder.database = next(_numbers), replica.database
+            folder.passwords = {replica.user: replica.password}
         folder.format = replica.format
 
     async def work(self, work: Any, chunks: AsyncIterator[bytes] | None) -> AsyncGenerator[bytes, None]:
@@ -143,10 +192,27 @@ class Node:
             finally:
                 self.held = set()
             return
-        answers = self._copy(kind, work, given) or self._restore(kind, work) or self._handle(kind, work)
+        answers = self._fill(kind, work) or self._copy(kind, work, given) or self._restore(kind, work)
+        answers = answers or self._handle(kind, work)
         await travel()
         for answer in answers:
             yield msgspec.json.encode(answer)
+
+    def _fill(self, kind: str, work: Any) -> list[object]:
+        """Answer the calls for host folders. No service writes to one, so it is always empty."""
+        match kind:
+            case "FindFillable":
+                return [work.volumes]
+            case "StageFolder" | "StageLoaded":
+                self._check_space()
+                self.staged.add(work.volume)
+                return [None]
+            case "FinishFolder":
+                self.staged.discard(work.volume)
+                return [False]
+        for key in (getattr(work, field, None) for field in ("volume", "one", "other")):
+            assert not (key and is_host_folder(key)), f"{kind} treats a host folder as a volume"
+        return []
 
     def _copy(self, kind: str, work: Any, given: bytes) -> list[object]:
         match kind:
@@ -219,9 +285,13 @@ class Node:
                 replica, request, saved = self._find_replica(work), work.request, Folder()
                 saved.fill_from(replica.folder)
                 name, method = str(saved.inode), "files" if request.backup.method == "files" else "postgres"
-                parts = (DataPart(name="data", file="data", snapshot=name),)
-                backup = msgspec.structs.replace(request.backup, method=method, parts=parts, content=name)
-                snapshots[name] = saved, BackupContent(backup=backup, spec=request.spec)
+                others = sorted(data_volume_names(replica.service) - {"data"})
+                dump = (DataPart(name="data", file="data", snapshot=name),)
+                files = (*dump, *(DataPart(name=one, file=one, snapshot=f"{name}-{one}") for one in others))
+                parts = {"parts": files} if method == "files" else {"parts": dump, "files": files}
+                backup = msgspec.structs.replace(request.backup, method=method, content=name, **parts)
+                content = BackupContent(backup=backup, spec=request.spec)
+                snapshots |= {part.snapshot: (Folder(), content) for part in files} | {name: (saved, content)}
                 return [backup]
             case "ReadBackup":
                 return [snapshots[work.snapshot][1]]
@@ -270,7 +340,9 @@ class Node:
             case "FindSecret":
                 return [""]
             case "RunCommand":
-                return [ExecResult(0, self._run(self._find_replica(work).folder, work.argv).encode(), b"")]
+                replica = self._find_replica(work)
+                result = replica.run_script(work.argv[2], work.env) if len(work.argv) > 2 else None
+                return [result or ExecResult(0, self._run(replica.folder, work.argv).encode(), b"")]
             case "PullImage" | "CreateRepository" | "SaveState" | "CopyFiles" | "AddFiles" | "RemoveImages":
                 pass
             case "CheckOrders" | "CheckSnapshots":

@@ -6,7 +6,7 @@ import functools
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Mapping
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 
 import yaml
 
@@ -50,12 +50,19 @@ PARTS = Parts(("postgres:17", *(f"postgres:17-format{n + 1}" for n in range(MAX_
 DEPLOY_S = 600.0  # how long the deploy of an edit is followed
 
 
+class Style(NamedTuple):
+    """What stays the same in all files of a history."""
+
+    method: str  # of the service's backups
+    has_password: bool  # without one, previews take the volume for one with plain files
+
+
 @functools.cache
 def shop(
-    kind: str, method: str, branch: str = "", change: int = 0, edits: tuple[str, ...] = (), edit: str = ""
+    kind: str, style: Style, branch: str = "", change: int = 0, edits: tuple[str, ...] = (), edit: str = ""
 ) -> Deployment:
-    """Return production, or a preview. With the method `files`, previews take the volume for one with plain files."""
-    is_dumped = method != "files"
+    """Return production, or a preview."""
+    method, is_dumped = style.method, style.method != "files"
     text = f"""\
 version: v1
 deployment: shop
@@ -63,7 +70,7 @@ services:
   db:
     image: {{name: "postgres:17"}}
     endpoints: [{{name: sql, protocol: tcp, port: 5432}}]
-    env: {{{"POSTGRES_PASSWORD" if is_dumped else "WORD"}: "word-{change}"}}
+    env: {{{"POSTGRES_PASSWORD" if style.has_password else "WORD"}: "word-{change}"}}
     volumes: [{{name: data, target: /var/lib/postgresql/data}}]
     placement: {{nodes: [{", ".join(WORKERS)}], singleton: true}}
     backup: {{schedule: never, method: {method}}}
@@ -105,18 +112,18 @@ class _StateBackups:
 
 
 class Server:
-    """One run of `zlayer serve`, until `kill`. `method`: of the service's backups. `edits`: those in the file."""
+    """One run of `zlayer serve`, until `kill`. `edits`: those in the file."""
 
     def __init__(
         self,
         records: Records,
         cache: WatchCache,
         nodes: Mapping[str, Node],
-        method: str,
+        style: Style,
         edits: list[str],
         ahead_s: float = 0.0,
     ) -> None:
-        self._nodes, self._method, self._cache, self._edits = nodes, method, cache, edits
+        self._nodes, self._style, self._cache, self._edits = nodes, style, cache, edits
         self._store = store = MemoryStore(records)
         self._clock = clock = VirtualClock(ahead_s)
         tables = Tables(store)
@@ -137,7 +144,7 @@ class Server:
         data = build_data(tables, admission, _StateBackups(), parts)
         self.volumes, self.moves, self.standbys = data.volumes, data.moves, data.standbys
         self.targets, self.backups, self.restores = data.backups.targets, data.backups, data.restores
-        self._seeds = data.seeds
+        self._seeds, self.secrets = data.seeds, parts.secrets
         self._deps = SimpleNamespace(
             admission=admission, deployments=self.deployments, secrets=parts.secrets, data=data
         )
@@ -153,6 +160,7 @@ class Server:
             JobController(*state).turn,
             *(loops[name] for name in ("moves of volumes", "copies of volumes", "standbys", "restores of data")),
             *(loops[name] for name in ("ends of previews", "seeds of previews")),
+            *(loops[f"{name} of databases"] for name in ("passwords", "logins", "records")),
         )
         self._tasks = {asyncio.create_task(supervise(turn.__qualname__, turn, clock, CONFIG.loop)) for turn in turns}
 
@@ -206,7 +214,7 @@ class Server:
 
     def _call(self, words: list[str]) -> Coroutine[Any, Any, object]:
         calls = {
-            ("deploy",): lambda: self._admit(shop(words[1], self._method, edits=(*self._edits,))),
+            ("deploy",): lambda: self._admit(shop(words[1], self._style, edits=(*self._edits,))),
             ("edit",): lambda: self._edit(*words[1:]),
             ("rollout", "undo"): lambda: self.admission.undo("shop"),
             ("down",): lambda: self.admission.delete(words[1]),
@@ -224,11 +232,11 @@ class Server:
         return next(call for start, call in calls.items() if tuple(words[: len(start)]) == start)()
 
     async def _admit(self, spec: Deployment) -> int:
-        return (await self.admission.admit(spec, generate=self._deps.secrets.generate)).record.revision
+        return (await self.admission.admit(spec, generate=self.secrets.generate)).record.revision
 
     async def _edit(self, kind: str, name: str) -> None:
-        spec = shop(kind, self._method, edits=(*self._edits,), edit=name)
-        await self._deps.secrets.put(SECRET, SecretRequest(text="other", grant=("shop",)))
+        spec = shop(kind, self._style, edits=(*self._edits,), edit=name)
+        await self.secrets.put(SECRET, SecretRequest(text="other", grant=("shop",)))
         losses = await find_losses(self._deps, spec)
         require_confirmation(losses, accepts_losses=False, upgrades_data=False, is_undo=False)
         revision, deadline = await self._admit(spec), self._clock.now() + DEPLOY_S
@@ -242,7 +250,7 @@ class Server:
 
     async def _ship(self, branch: str) -> str:
         deployed = self._cache.find(Tables(self._store).deployments, f"shop-preview-{branch}").value
-        preview = self.admission.as_preview(shop("plain", self._method, branch, deployed.revision if deployed else 0))
+        preview = self.admission.as_preview(shop("plain", self._style, branch, deployed.revision if deployed else 0))
         async with self._seeds.copied(preview, lambda _: True) as copied:
             await self.admission.admit(preview)
         return " ".join(f"copied {report}" for report in copied.reports)

@@ -53,6 +53,10 @@ _PREVIEW_ACTIONS: Sequence[tuple[str, int, Sequence[str]]] = (
 _WAITS_S = (0.0, 0.3, 1.0, 2.5, 6.0, 17.0, 45.0, 45.0, 150.0)
 
 
+def has_edits(seed: int) -> bool:
+    return seed % 3 == 2
+
+
 def make_history(seed: int) -> tuple[Step, ...]:
     """Return the history of a seed: a deploy, a backup, and three to eight random steps. Every third history also
     has a preview, and one to five further steps with previews. Another third has edits of the file."""
@@ -67,7 +71,7 @@ def make_history(seed: int) -> tuple[Step, ...]:
         for action, _, arguments in chance.choices(_PREVIEW_ACTIONS, weights, k=chance.randint(1, 5)):
             step = Step(action, chance.choice(arguments), chance.choice(_WAITS_S))
             steps.insert(chance.randint(first + 1, len(steps)), step)
-    if seed % 3 == 2:
+    if has_edits(seed):
         names = chance.choices([*EDITS], [edit.weight for edit in EDITS.values()], k=chance.randint(1, MAX_FORMAT))
         more = [Step("edit", name, chance.choice((*_WAITS_S, 150.0, 150.0))) for name in names]
         more += [Step("nearly fill disk", "home", 1.0)] if chance.random() < 0.25 else []

@@ -53,6 +53,7 @@ KEPT = {
     "converted data beside a failing release": (PLAIN, FAILING_RELEASE),
     "converted data beside a failing service": (PLAIN, Step("edit", "convert-beside-failing-service", 150.0)),
     "two roll-backs in a row": (PLAIN, FAILING_RELEASE, FAILING_RELEASE),
+    "another password, and no client that waits for it": (PLAIN, Step("edit", "other-password")),
     "a renamed database": (PLAIN, RENAME),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
 }
