@@ -15,6 +15,7 @@ BACKUP, RESTORE, UNDO = Step("backup", "", 17.0), Step("restore"), Step("restore
 PLAIN, SHIP = Step("deploy", "plain"), Step("ship preview", "a")
 POWER_OFF = Step("power off", "home", 17.0)
 FAILING_RELEASE, RENAME = Step("edit", "convert-beside-failing-release", 150.0), Step("edit", "rename")
+PASSWORD = Step("edit", "other-password")
 KEPT = {
     "down after a power cut": (STREAMING, POWER_OFF, Step("down")),
     "no standby after a power cut": (STREAMING, POWER_OFF, Step("deploy", "plain")),
@@ -53,7 +54,11 @@ KEPT = {
     "converted data beside a failing release": (PLAIN, FAILING_RELEASE),
     "converted data beside a failing service": (PLAIN, Step("edit", "convert-beside-failing-service", 150.0)),
     "two roll-backs in a row": (PLAIN, FAILING_RELEASE, FAILING_RELEASE),
-    "another password, and no client that waits for it": (PLAIN, Step("edit", "other-password")),
+    "another password, and no client that waits for it": (PLAIN, PASSWORD),
+    "a backup with the password of an undone revision": (PLAIN, PASSWORD, BACKUP, Step("rollout undo"), RESTORE),
+    "a backup with the password of a removed deployment": (PLAIN, BACKUP, PASSWORD, Step("down"), PLAIN, RESTORE),
+    "a copy with the former password": (COPIED, PASSWORD._replace(wait_s=10.0), POWER_OFF, Step("node lost", "home")),
+    "a former copy with the former password": (PLAIN, Step("move", "other"), PASSWORD, Step("move --former")),
     "a renamed database": (PLAIN, RENAME),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
 }

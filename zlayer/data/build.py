@@ -93,7 +93,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
             **({"later backups of data": self.later_backups.turn} if parts.later_backups_mark else {}),
             "passwords of databases": passwords.watch,
             "logins of databases": logins.watch,
-            "records of databases": WrittenData(tables, parts.cache, parts.nodes).watch,
+            "records of databases": WrittenData(*state[:3], parts.nodes, parts.secrets.read_values).watch,
             "ends of previews": previews.watch_ends,
             "sleep of previews": previews.watch_sleep,
             "seeds of previews": self.seeds.watch,

@@ -307,11 +307,11 @@ def _is_unfinished(record: RestoreRecord) -> bool:
 
 def _check_passwords(name: str, backup: str, refused: Sequence[str]) -> None:
     if refused:
+        store = "write it there" if refused[0].startswith("env.") else f"zlayer secret set {refused[0]}"
         raise DataBackupError(
             f"{name} has the data of {backup}, but refuses the password in {refused[0]}",
             why="the backup has an earlier password, which zlayer could not replace",
-            fix=f"store the password of that time: zlayer secret set {refused[0]}; or go back: "
-            f"zlayer restore {name} --undo",
+            fix=f"store the password of that time: {store}; or go back: zlayer restore {name} --undo",
         )
 
 

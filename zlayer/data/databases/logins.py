@@ -26,6 +26,7 @@ from zlayer.data.databases.logins_core import (
     refuse_names,
 )
 from zlayer.data.databases.passwords import (
+    LISTEN_S,
     LOGIN_S,
     RETRY_S,
     ReadValues,
@@ -61,7 +62,6 @@ log = logging.getLogger(__name__)
 REFUSED_RETRY_S = 15.0  # an operator may repair the login by hand
 UNSURE = "may not have the login of this revision"
 SEARCH_S = 10.0
-LISTEN_S = 120.0  # without a health check, a server counts as healthy before it listens
 
 
 class _NotListeningError(Exception):
@@ -171,7 +171,7 @@ class Logins:
         for variable, value in database.passwords.items():
             former = find_former_passwords(self._tables, self._cache, spec, database, variable)
             written = find_written(self._tables, self._cache, (spec.key, database.volume))
-            is_new = written is not None and written.login.passwords.get(variable) != database.login.passwords[variable]
+            is_new = written is not None and variable not in written.login.passwords
             account = define_account(database.service, variable)
             has_user = variable != "MYSQL_PASSWORD" or bool(database.login.user)
             if not (has_user and (former or is_new or is_used_by_clients(spec, database, variable))):

@@ -13,7 +13,14 @@ from zlayer.base.clock import Clock
 from zlayer.control import Admission, Secrets
 from zlayer.control.rollout.deployment_core import last_good
 from zlayer.data.backups.data_places import DataPlaces
-from zlayer.data.databases.passwords_core import NEW_VALUE, WANTED_VALUE, Account, find_accounts, why_not_changed
+from zlayer.data.databases.passwords_core import (
+    NEW_VALUE,
+    WANTED_VALUE,
+    Account,
+    define_account,
+    find_accounts,
+    why_not_changed,
+)
 from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
 from zlayer.errors import ConflictError, ForbiddenError, HostError, ZlayerError
@@ -34,6 +41,7 @@ from zlayer.store import Record, Tables, WatchCache
 log = logging.getLogger(__name__)
 
 LOGIN_S = 30.0
+LISTEN_S = 120.0  # without a health check, a server counts as healthy before it listens
 RETRY_S = 1.0
 MAX_REFUSALS = 5  # by one healthy container; one that is being stopped refuses, too
 ReadValues = Callable[[str], Awaitable[Mapping[int, bytes]]]  # returns the kept values of a secret, by version
@@ -154,25 +162,26 @@ class Passwords:
 async def restore_passwords(
     tables: Tables, cache: WatchCache, nodes: Nodes, deployment: str, service: str, read_values: ReadValues
 ) -> Sequence[str]:
-    """After a database has got older data: replace each earlier value of its secrets by the present one. Return the
-    changed secrets whose present value it still refuses."""
+    """After a database has got older data: replace each earlier password by the present one. Return the changed
+    secrets whose present value it still refuses, and `env.VARIABLE` for a password that the file has as text."""
     record = cache.find(tables.deployments, deployment.lower()).value
     spec = record.spec.services.get(service) if record is not None else None
     running = find_running(tables, cache, deployment, spec, is_current=False) if spec is not None else []
     if record is None or spec is None or not running:
         return ()
-    refused, database = [], find_database(spec)
+    refused, former = [], dict[str, list[str]]()
+    for variable, value in database.passwords.items() if (database := find_database(spec)) is not None else ():
+        earlier, (kind, text) = find_former_passwords(tables, cache, record.spec, database, variable), env_source(value)
+        former.setdefault(secret_in(value), []).extend(earlier)
+        if earlier and kind == "text":
+            others = await read_passwords(tables, cache, record.spec, earlier, read_values)
+            if not await set_password(nodes, running[0], define_account(spec, variable), text.encode(), others):
+                refused.append(f"env.{variable}")
     for secret, version in spec.secrets.items():
-        accounts = list(find_accounts(spec, secret))
+        accounts, earlier = list(find_accounts(spec, secret)), former.get(secret, [])
         values = await read_values(secret) if accounts else {}
-        former = [
-            earlier
-            for variable, value in (database.passwords.items() if database is not None else ())
-            if database is not None and secret_in(value) == secret
-            for earlier in find_former_passwords(tables, cache, record.spec, database, variable)
-        ]
-        if version in values and (version > 1 or len(values) > 1 or former):
-            others = await read_passwords(tables, cache, record.spec, [f"$S:{secret}", *former], read_values)
+        if version in values and (version > 1 or len(values) > 1 or earlier):
+            others = await read_passwords(tables, cache, record.spec, [f"$S:{secret}", *earlier], read_values)
             for account in accounts if await _has_database(tables, cache, nodes, deployment, spec) else ():
                 if not await set_password(nodes, running[0], account, values[version], others):
                     refused.append(secret)
@@ -182,13 +191,15 @@ async def restore_passwords(
 def find_former_passwords(
     tables: Tables, cache: WatchCache, spec: Deployment, database: Database, variable: str
 ) -> list[str]:
-    """Return the other passwords that the database's volume has had, as in `env`, the newest first."""
+    """Return the other passwords that the database's volume has had, as in `env`. Of a text that no kept revision
+    has, there is only the hash: PostgreSQL does not need it for a change."""
     written = cache.find(tables.data_written, spec.key, database.volume).value
-    recorded = written.login.passwords.get(variable, "") if written is not None else ""
     kept = [record.value for key, record in cache.snapshot(tables.revisions).items() if key[0] == spec.key]
     earlier = (find_databases(one.spec).get(database.volume) for one in sorted(kept, key=lambda one: -one.revision))
-    values = [recorded if secret_in(recorded) else "", *(one.passwords.get(variable, "") for one in earlier if one)]
-    return [value for value in dict.fromkeys(values) if value not in ("", database.passwords[variable])]
+    values = [one.passwords.get(variable, "") for one in earlier if one]
+    values += [one.passwords.get(variable, "") for one in (written.login, *written.former_logins)] if written else []
+    present = ("", database.passwords[variable], database.login.passwords[variable])
+    return [value for value in dict.fromkeys(values) if value not in present]
 
 
 async def read_passwords(

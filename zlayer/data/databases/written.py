@@ -1,4 +1,7 @@
-"""Records with each volume which database server runs on it, also for volumes of earlier releases."""
+"""Records with each volume which database server runs on it, also for volumes of earlier releases.
+
+When a volume has got other data, by whatever operation, that data gets the present passwords before it is recorded.
+"""
 
 import logging
 import re
@@ -6,6 +9,8 @@ from collections.abc import Mapping
 
 import msgspec
 
+from zlayer.base.clock import Clock
+from zlayer.data.databases.passwords import LISTEN_S, ReadValues, restore_passwords
 from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
 from zlayer.errors import HostError, ZlayerError
@@ -20,6 +25,8 @@ log = logging.getLogger(__name__)
 
 READ_S = 10.0
 RETRY_S = 60.0  # while a database without a current record does not run
+REFUSED_RETRY_S = 5.0
+MAX_FORMER_LOGINS = 10
 _SORT_ORDER = "select concat_ws(' ', datcollate, to_jsonb(d)->>'datcollversion') from pg_database d where oid = 1"
 # Each prints the server's version in its first line
 _DESCRIBE: Mapping[Engine, str] = {
@@ -34,18 +41,26 @@ _VERSION = re.compile(r"(?:Ver |v=|version v|\) )(\d+(?:\.\d+)*)")
 class WrittenData:
     """The leader's loop that keeps `data/written` current."""
 
-    def __init__(self, tables: Tables, cache: WatchCache, nodes: Nodes) -> None:
+    def __init__(self, tables: Tables, cache: WatchCache, clock: Clock, nodes: Nodes, read: ReadValues) -> None:
         self._tables = tables
         self._cache = cache
+        self._clock = clock
         self._nodes = nodes
+        self._read_values = read
         self._changed = cache.changed(tables.deployments, tables.rollouts, tables.volumes)
+        self._started = cache.changed(tables.deployments, tables.rollouts, tables.volumes, tables.status)
+        self._password_wait_s: float | None = None  # not None: replaced data may still have an earlier password
         self._databases: dict[tuple[str, ...], tuple[int, Mapping[str, Database]]] = {}  # with the store's revision
 
     async def watch(self) -> None:
         """One turn: write the records that are missing or outdated, then wait."""
         await self._cache.reached(1)
+        self._password_wait_s = None
         is_complete = self._cache.is_stale or await self._update()
-        await self._changed.wait(None if is_complete else RETRY_S)
+        if self._password_wait_s is not None:
+            await self._started.wait(self._password_wait_s)
+        else:
+            await self._changed.wait(None if is_complete else RETRY_S)
 
     async def _update(self) -> bool:
         tables, cache, known = self._tables, self._cache, self._databases
@@ -76,13 +91,36 @@ class WrittenData:
         if former is not None and (former.image, former.login) == (image, database.login):
             return True
         replica = next((one for one in find_running(tables, self._cache, key[0], service) if one.is_ready), None)
+        is_replaced = stored.value is not None and former is None and bool(database.passwords)
+        if is_replaced and not await self._set_passwords(key[0], service.name, replica):
+            return False
         if replica is None or service.name in deployed.unset_logins:
             return False
+        logins = (stored.value.login, *stored.value.former_logins) if stored.value is not None else ()
+        others = tuple(login for login in logins if login != database.login)[:MAX_FORMER_LOGINS]
         facts = former if former is not None and former.image == image else None
         facts = facts or await read_server(self._nodes, replica, database.engine)
-        record = msgspec.structs.replace(facts, login=database.login, image=image, replaced_at=volume.value.replaced_at)
+        record = msgspec.structs.replace(
+            facts, login=database.login, former_logins=others, image=image, replaced_at=volume.value.replaced_at
+        )
         guards = (tables.data_written.compare(stored), tables.volumes.compare(volume))
         return bool(await self._cache.write(tables, guards, (tables.data_written.op_put(key, record),)))
+
+    async def _set_passwords(self, deployment: str, service: str, replica: AllocationStatus | None) -> bool:
+        """Give replaced data the present passwords. Return False if that must be tried again."""
+        wait_s = RETRY_S if replica is None else REFUSED_RETRY_S
+        before, self._password_wait_s = self._password_wait_s, min(wait_s, self._password_wait_s or RETRY_S)
+        if replica is None:
+            return False
+        refused = await restore_passwords(
+            self._tables, self._cache, self._nodes, deployment, service, self._read_values
+        )
+        if refused and self._clock.now() < (replica.healthy_since or 0.0) + LISTEN_S:
+            return False
+        if refused:
+            log.warning("replaced data refuses its password", extra={"deployment": deployment, "service": service})
+        self._password_wait_s = before
+        return True
 
 
 async def read_server(nodes: Nodes, replica: AllocationStatus, engine: Engine) -> WrittenRecord:

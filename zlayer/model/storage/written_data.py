@@ -47,6 +47,7 @@ class WrittenRecord(msgspec.Struct, frozen=True, kw_only=True):
     version: str = ""
     sort_order: str = ""  # of PostgreSQL: the locale and the version of its library
     login: Login = Login()
+    former_logins: tuple[Login, ...] = ()  # which backups and former copies may have; the newest first
     image: str = ""  # the digest or name of the image from which the facts were read
     replaced_at: float = 0.0  # `VolumeRecord.replaced_at` of this data
 
