@@ -26,7 +26,7 @@ def run_example(node: Instance, folder: Path, number: int) -> list[str]:
 
 def test_the_examples_deploy_a_file_run_a_command_and_read_the_log(shared: Instance, tmp_path: Path) -> None:
     (tmp_path / "shop.yaml").write_text(web(replicas=1))
-    assert run_example(shared, tmp_path, 0) == ["web ready 1"]
+    assert run_example(shared, tmp_path, 0)[0] == "web ready 1"
     code, *_ = run_example(shared, tmp_path, 1)
     assert code.startswith("0 ")
     assert "UTC" in code

@@ -26,10 +26,10 @@ from zlayer.cli.ship.git_note import git_branch, git_note
 from zlayer.cli.ship.image_builds import ImageBuilds
 from zlayer.cli.ship.orders import image_name, shared_builds
 from zlayer.cli.ship.sites import Sites
-from zlayer.cli.ship.source import Source, find_file, read_source
+from zlayer.cli.ship.source import KEEP_FILES, Source, find_file, read_source
 from zlayer.cli.spec.convert_steps import first_steps
-from zlayer.client.api_client import ApiClient
-from zlayer.errors import InvalidError
+from zlayer.client.api_client import ApiClient, ApiError
+from zlayer.errors import InvalidError, ZlayerError
 from zlayer.model.api import DeploymentDetails, DeployRequest
 from zlayer.model.edge.address_hosts import url_host
 from zlayer.model.previews import PREVIEW
@@ -253,9 +253,23 @@ def _read(
     if source.made_from is None:
         source = msgspec.structs.replace(source, environment=target[0], branch=target[1])
         _check_options(source, host, port)
+    elif KEEP_FILES in source.text and _refuses_kept_files(client, source):
+        source = source.without_kept_files()
     for remark in source.remarks:
         click.echo(remark, err=True)
     return source
+
+
+def _refuses_kept_files(client: ApiClient, source: Source) -> bool:
+    """Return whether the cluster has a node of an earlier release, which lacks that field. Other mistakes are reported
+    later."""
+    try:
+        client.raw("POST", "/api/v1/plan", body=_make_request(client, source, {}))
+    except ApiError as exc:
+        return KEEP_FILES in f"{exc} {exc.details}"
+    except ZlayerError:
+        return False
+    return False
 
 
 def _check_options(source: Source, host: str | None, port: int | None) -> None:

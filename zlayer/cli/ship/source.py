@@ -23,6 +23,7 @@ from zlayer.model.deployment import Deployment
 from zlayer.spec import SpecInvalidError, parse, read_located, write_plain
 
 FILE = "zlayer.yaml"  # the deployment file that `zlayer ship` reads, and writes if there is none
+KEEP_FILES = "keep_files"
 SERVICE = "web"
 _PLAIN_TCP = ", as plain TCP; if it is a web app, write protocol: http"
 _OVERRIDE = (
@@ -60,6 +61,13 @@ class Source(msgspec.Struct, frozen=True):
             environment=self.environment,
             branch=self.branch,
         ).require()
+
+    def without_kept_files(self) -> "Source":
+        """Return a new file without the field KEEP_FILES."""
+        text = self.text.replace(f"\n    {KEEP_FILES}: true\n", "\n")
+        return msgspec.structs.replace(
+            self, text=text, with_passwords=self.with_passwords and self.with_passwords.without_kept_files()
+        )
 
     @property
     def error_pages(self) -> dict[str, dict[str, str]]:
@@ -174,7 +182,7 @@ def _from_dockerfile(file: Path, host: str, find_port: Callable[[list[int]], int
     build: object = "." if file.name in DOCKERFILES else {"context": ".", "file": file.name}
     endpoint = _new_endpoint(host)
     endpoint |= {"port": find_port(exposed_ports(file.read_bytes())), "expose": "public"}
-    service: dict[str, object] = {"image": {"build": build}, "endpoints": [endpoint], "keep_files": True}
+    service: dict[str, object] = {"image": {"build": build}, "endpoints": [endpoint], KEEP_FILES: True}
     stages, names = read_stages(decode_text(file.read_bytes(), errors="replace")), FolderNames(())
     paths = (posixpath.normpath(path) for stage in stages for path in stage.volumes if path.startswith("/"))
     if volumes := [{"name": names.of(path), "target": path} for path in dict.fromkeys(paths) if path != "/"]:
