@@ -41,6 +41,17 @@ def test_a_new_volume_starts_with_the_files_of_the_replica_also_after_a_failed_u
 
 
 @pytest.mark.long
+def test_a_roll_back_for_another_service_keeps_the_new_volume(node: Instance) -> None:
+    node.deploy(deployment("lab", echo=service()))
+    assert add_row(node) == 1
+    broken = service(endpoints=[], command={"entrypoint": ["python3", "-c", "exit(3)"], "args": []})
+    broken |= {"depends": [{"service": "echo", "condition": "ready"}]}
+    failed = node.deploy(deployment("lab", echo=service(volumes=STORAGE), broken=broken), check=False)
+    assert (failed.returncode, "echo keeps its new volume" in failed.stderr) == (1, True), failed
+    assert add_row(node) == 2
+
+
+@pytest.mark.long
 def test_kept_files_outlast_a_crash_and_a_reboot_and_a_database_among_them_is_a_warning(node: Instance) -> None:
     spec = deployment("lab", echo=service(keep_files=True))
     node.deploy(spec)

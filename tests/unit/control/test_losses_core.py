@@ -34,6 +34,12 @@ def refused(before: str, after: str, stored: str) -> list[Loss]:
         (LONG, "db: {image: {name: 'postgres:17'}}", "data"),
         ("db: {image: {name: 'postgres:17'}}", "database: {image: {name: 'postgres:17'}}", "@db"),
         (f"app: {APP % 'one'}", f"app: {APP % 'two'}", "one"),
+        (LONG, f"{LONG}, {LONG.replace('db:', 'copy:')}", "data"),
+        (LONG, LONG.replace("volumes", "env: {PGDATA: /var/lib/postgresql/data/pgdata}, volumes"), "data"),
+        (LONG, LONG.replace("postgresql/data", "postgresql"), "data"),
+        (f"app: {APP % 'one'}", f"app: {APP % 'one'}".replace("/data", "/srv"), "one"),
+        (f"app: {APP % 'one'}, b: {APP % 'two'}", f"app: {APP % 'two'}, b: {APP % 'one'}", "one"),
+        (f"app: {APP % 'one'}".replace("name: one", "host: /srv/up"), f"app: {APP % 'one'}", ""),
     ],
 )
 def test_an_empty_start_in_the_place_of_data_needs_a_confirmation(before: str, after: str, stored: str) -> None:
@@ -44,6 +50,14 @@ def test_an_empty_start_in_the_place_of_data_needs_a_confirmation(before: str, a
     ("before", "after", "stored"),
     [
         (DB, "", "db"),
+        (LONG, LONG.replace("volumes", "env: {PGDATA: /var/lib/postgresql/data}, volumes"), "data"),
+        (LONG, LONG.replace("postgresql/data", "postgresql").replace(":17", ":18"), "data"),
+        (
+            LONG,
+            LONG + ", " + LONG.replace("db:", "tool:").replace("volumes", "command: {args: [sleep]}, volumes"),
+            "data",
+        ),
+        (f"app: {APP % 'one'}", f"app: {APP % 'one'}".replace("/data}]", "/srv}], env: {DIR: /srv}"), "one"),
         (DB, "database: {postgres: 17}", ""),
         (DB, "database: {postgres: 17}", "db database"),
         (DB, f"{DB}, other: {{postgres: 17}}", "db"),
@@ -77,3 +91,8 @@ def test_upgrades_data_confirms_only_upgrades() -> None:
         require_confirmation(both, accepts_losses=False, upgrades_data=True, is_undo=False)
     require_confirmation([upgrade], accepts_losses=False, upgrades_data=True, is_undo=False)
     require_confirmation(both, accepts_losses=True, upgrades_data=False, is_undo=False)
+
+
+@pytest.mark.parametrize(("after", "engine", "count"), [(DB, "postgres", 1), (DB, "redis", 0), (LONG, "postgres", 0)])
+def test_a_database_does_not_start_empty_beside_the_data_of_a_deleted_deployment(after, engine, count) -> None:
+    assert len(find_spec_losses(None, shop(after), ["data"], {"data": engine})) == count

@@ -45,7 +45,7 @@ from zlayer.model.plan import Loss, PlanView
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.records import DeploymentRecord, PauseRecord, RevisionRecord, ScaleRecord
 from zlayer.model.workload import fingerprint
-from zlayer.store import CLUSTER, Compare, Operation, Record, Store, Tables, WatchCache
+from zlayer.store import CLUSTER, Compare, Operation, Record, Store, Tables, WatchCache, find_written
 
 __all__ = ["ANY_REVISION", "Admission", "AdmissionResult"]
 
@@ -110,7 +110,9 @@ class Admission:
         stored, before = self._changes.read(), self.find_record(asked.key)
         volumes = stored.cache.snapshot(stored.tables.volumes).items()
         names = {key[1] for key, record in volumes if key[0] == asked.key and record.value.node is not None}
-        return find_spec_losses(before.spec if before is not None else None, asked, names)
+        written = {name: find_written(stored.tables, stored.cache, (asked.key, name)) for name in names}
+        engines = {name: record.engine for name, record in written.items() if record is not None}
+        return find_spec_losses(before.spec if before is not None else None, asked, names, engines)
 
     def find_undo_risks(self, earlier: Deployment) -> tuple[Loss, ...]:
         """Return the services whose image in `earlier` may be unable to read their present data."""
@@ -276,9 +278,10 @@ class Admission:
         spec, kept = record.value.spec, kept_services.find_kept(stored, record.value, good)
         if culprit in kept and fingerprint(kept[culprit]) == fingerprint(spec.services[culprit]):
             raise ConflictError(
-                f"{kept_services.describe_kept(kept)}. To go back all the same: zlayer rollout undo {spec.name}"
+                f"{kept_services.describe_kept(kept, good.spec)}. To go back all the same: "
+                f"zlayer rollout undo {spec.name}"
             )
-        good, why = kept_services.with_kept(good, kept, spec), kept_services.add_kept(why, kept)
+        good, why = kept_services.with_kept(good, kept, spec), kept_services.add_kept(why, kept, good.spec)
         change = revisions.roll_back_revision(stored, record.value, good, why, more)
         return change.answer and await self._changes.write(change)
 

@@ -2,6 +2,7 @@
 
 Any program may convert its files at its start, so that the earlier version cannot read them. An automatic roll-back
 therefore leaves a service with data alone once it has been ready with another image. Only a user may take that back.
+The same holds for a service whose files have moved to a new volume.
 """
 
 import re
@@ -15,16 +16,20 @@ from zlayer.control.replicas.deploy_order_core import is_same_image, writable_pl
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.plan import Loss
 from zlayer.model.records import DeploymentRecord, RevisionRecord
+from zlayer.model.storage.own_files import added_volumes
 from zlayer.model.workload import fingerprint
 from zlayer.store import revision_key
 
 _BECAUSE = "which was ready and may have converted its data"
+_VOLUME = "its new volume, which has its files now"
 
 
 def find_kept(stored: StoredState, record: DeploymentRecord, good: RevisionRecord) -> dict[str, Service]:
     """Return the definitions that a roll-back to `good` must use instead of its own, by service."""
     kept = {}
     for writer in _find_writers(stored, record, good.revision).values():
+        if (same := good.spec.services.get(writer.name)) is not None and added_volumes(same, writer):
+            kept[writer.name] = msgspec.structs.replace(writer, depends=same.depends)
         for earlier in _find_readers(writer, good.spec, record.spec):
             if earlier.name == writer.name:  # the earlier services that this one waited for return
                 kept[earlier.name] = msgspec.structs.replace(writer, depends=earlier.depends)
@@ -42,20 +47,26 @@ def with_kept(good: RevisionRecord, kept: Mapping[str, Service], current: Deploy
     return msgspec.structs.replace(good, spec=spec)
 
 
-def describe_kept(kept: Mapping[str, Service]) -> str:
+def describe_kept(kept: Mapping[str, Service], good: Deployment) -> str:
     """Return which services stay, and why."""
-    return ". ".join(f"{name} keeps {service.image.name}, {_BECAUSE}" for name, service in sorted(kept.items()))
+    reasons = {
+        name: _VOLUME
+        if is_same_image(service.image, good.services[name].image)
+        else f"{service.image.name}, {_BECAUSE}"
+        for name, service in kept.items()
+    }
+    return ". ".join(f"{name} keeps {reason}" for name, reason in sorted(reasons.items()))
 
 
-def add_kept(why: str, kept: Mapping[str, Service]) -> str:
+def add_kept(why: str, kept: Mapping[str, Service], good: Deployment) -> str:
     """Return the reason for a roll-back with the services that stay. Its advice remains at the end."""
     cause, separator, advice = why.partition(". Try: ")
-    return f"{cause.rstrip('.')}. {describe_kept(kept)}{separator}{advice}" if kept else why
+    return f"{cause.rstrip('.')}. {describe_kept(kept, good)}{separator}{advice}" if kept else why
 
 
 def find_kept_note(why: str, service: str) -> str:
     """Return the sentence that `add_kept` has added for a service; empty: the roll-back has not kept the service."""
-    found = re.search(rf"(?<=\. ){re.escape(service)} keeps \S+ {_BECAUSE}", why)
+    found = re.search(rf"(?<=\. ){re.escape(service)} keeps (\S+ {_BECAUSE}|{_VOLUME})", why)
     return found[0] if found is not None else ""
 
 

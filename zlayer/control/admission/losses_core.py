@@ -3,25 +3,38 @@
 zlayer/api/routes/losses.py has the whole list, with those for which nodes have to be asked.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 
+from zlayer.control.admission.misplaced_data_core import find_forgotten_databases, find_moved_data, find_second_servers
 from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.plan import Loss
 from zlayer.model.storage.stored_passwords import DATABASE_FOLDERS
 from zlayer.model.storage.volumes import IMAGE_VOLUMES
+from zlayer.model.storage.written_data import Engine
 
 _DATABASE_PORTS = {5432: "PostgreSQL", 3306: "MySQL", 6379: "Redis", 27017: "MongoDB"}
 
 
-def find_spec_losses(before: Deployment | None, after: Deployment, stored: Collection[str]) -> tuple[Loss, ...]:
+def find_spec_losses(
+    before: Deployment | None, after: Deployment, stored: Collection[str], engines: Mapping[str, Engine] | None = None
+) -> tuple[Loss, ...]:
     """Return what replacing `before` by `after` loses or exposes. `stored`: the names in the keys of the deployment's
-    volumes that have data."""
-    exposures = tuple(_find_public_databases(before, after))
+    volumes that have data. `engines`: which database server wrote each of them."""
+    removals = _find_removals(before, after) if before is not None else ()
+    harms = () if after.branch else _find_harms(before, after, stored, engines or {})  # a preview's data is disposable
+    return (*removals, *harms, *_find_public_databases(before, after))
+
+
+def _find_harms(
+    before: Deployment | None, after: Deployment, stored: Collection[str], engines: Mapping[str, Engine]
+) -> Iterator[Loss]:
+    yield from find_second_servers(before, after)
     if before is None:
-        return exposures
-    empty = () if after.branch else _find_empty_starts(before, after, stored)  # a preview's data is disposable
-    return (*_find_removals(before, after), *empty, *exposures)
+        yield from find_forgotten_databases(after, engines, stored)
+    else:
+        yield from _find_empty_starts(before, after, stored)
+        yield from find_moved_data(before, after, stored)
 
 
 def _find_removals(before: Deployment, after: Deployment) -> Iterator[Loss]:
