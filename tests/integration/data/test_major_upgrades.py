@@ -193,6 +193,22 @@ async def test_an_automatic_roll_back_keeps_the_new_version(tmp_path: Path) -> N
         assert (image_of(plane), node.volumes[DATA]) == ("postgres:17", ("17", "rows"))
 
 
+async def test_a_new_password_comes_after_the_upgrade_and_goes_with_a_roll_back(tmp_path: Path) -> None:
+    async with with_database(tmp_path) as (plane, node):
+
+        def env() -> dict[str, str]:
+            return plane.deployments.record("shop").spec.services["db"].env
+
+        generated = shop(17, web="new").replace("volumes:", "env: {POSTGRES_PASSWORD: $R:db}, volumes:")
+        assert (await deploy(plane, generated)).status == 201
+        revisions = {one.value.revision: one.value for one in plane.cache.snapshot(plane.tables.revisions).values()}
+        assert (revisions[2].spec.services["db"].env, list(env())) == ({}, ["POSTGRES_PASSWORD"])
+        await plane.until(lambda: plane.cache.snapshot(plane.tables.rollouts)["shop", "db"].value.data_revision == 3)
+        record = plane.cache.snapshot(plane.tables.deployments)["shop",]
+        assert await plane.admission.roll_back(record, revisions[1], "web")
+        assert (image_of(plane), env(), node.volumes[DATA]) == ("postgres:17", {}, ("17", "rows"))
+
+
 async def test_a_fault_at_any_step_leaves_one_version_with_all_rows(tmp_path: Path) -> None:
     async with with_database(tmp_path) as (plane, node):
         asked, killed = parse(shop(17), source="shop.yaml", limits=SpecLimits()).deployment, []

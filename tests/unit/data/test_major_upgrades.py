@@ -5,6 +5,7 @@ import pytest
 
 from zlayer.data.databases.major_upgrades_core import (
     MIB,
+    advise_earlier_deploy,
     check_upgrade,
     define_loader,
     define_reader,
@@ -12,6 +13,7 @@ from zlayer.data.databases.major_upgrades_core import (
     find_change,
     find_server,
     may_change_version,
+    narrow_change,
 )
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import Command, Endpoint, ImageSpec, Service, Volume
@@ -141,3 +143,29 @@ def test_no_client_reaches_the_temporary_servers() -> None:
         assert [word for word in copy.command.args if "listen" in word][-1] == "listen_addresses=127.0.0.1"
     assert (reader.borrowed, loader.borrowed) == (("data",), ())
     assert "shared_preload_libraries=pg_cron" in loader.command.args
+
+
+@pytest.mark.parametrize(
+    ("target", "place"), [(TOP, {}), (OLD, {"PGDATA": f"{OLD}/own"}), ("/new", {"PGDATA": "/new/18"})]
+)
+def test_an_upgrade_takes_only_the_image_and_the_place_of_the_data(target, place) -> None:
+    login, scripts = {"POSTGRES_PASSWORD": "$S:pw"}, Volume(host="/scripts", target="/scripts")
+    command, data = Command(args=("-c", "a=b")), Volume(name="data", target=target)
+    before = server(17, env=login, command=command, volumes=(Volume(name="data", target=OLD), scripts))
+    found = change(before, server(18, target, env={"POSTGRES_PASSWORD": "$S:other", **place}, hostname="new"))
+    needed = narrow_change(found)
+    assert needed.after == server(18, env=login | place, command=command, volumes=(data, scripts))
+    assert "the change of `command`, `env`, `volumes`, deploy that with 17 first" in advise_earlier_deploy(found)
+    assert (narrow_change(needed), advise_earlier_deploy(needed)) == (needed, "")
+
+
+def test_no_former_mount_hides_the_new_data() -> None:
+    before = server(17, volumes=(Volume(name="home", target=TOP), Volume(name="data", target=OLD)))
+    assert narrow_change(change(before, server(18, TOP))).after == server(18, TOP)
+
+
+def test_a_server_that_converts_its_files_keeps_its_login() -> None:
+    converts = {"MARIADB_AUTO_UPGRADE": "1"}
+    found = change(server(10, env={"MARIADB_PASSWORD": "old"}), server(11, env={"MARIADB_PASSWORD": "new", **converts}))
+    needed = narrow_change(msgspec.structs.replace(found, product="MariaDB"))
+    assert needed.after.spec == service(11, env={"MARIADB_PASSWORD": "old", **converts})

@@ -5,7 +5,7 @@ therefore leaves a service with data alone once it has been ready with another i
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
@@ -102,19 +102,31 @@ def _was_kept(stored: StoredState, record: DeploymentRecord, name: str) -> bool:
 
 def _find_writers(stored: StoredState, record: DeploymentRecord, after: int) -> dict[str, Service]:
     """Return by service the newest definition, in a revision later than `after`, that is known to have written its
-    data: it has been ready, or zlayer has converted the data for it."""
+    data: it has been ready, or zlayer has converted the data for it. Of those with the image of an upgrade, it is the
+    upgrade's own, which has the login of the earlier clients."""
     key = record.spec.key
     found = [
         (rollout.value.data_revision, _find_service(stored, record, rollout.value.data_revision, name[1]))
         for name, rollout in stored.cache.snapshot(stored.tables.rollouts).items()
         if name[0] == key and rollout.value.data_revision > after
     ]
+    converted = []
     for name, restore in stored.cache.snapshot(stored.tables.data_restores).items():
         version = restore.value.version
         # A deployment of the same name may have been deleted after its upgrade
         if name[0] == key and version is not None and restore.value.at >= record.created_at:
-            found += [(version.revision, version.given_spec)] if version.revision > after else []
+            converted += [(version.revision, version.given_spec)] if version.revision > after else []
+    writers = _pick_newest([*found, *converted])
+    upgraded = _pick_newest(converted).items()
+    return writers | {name: one for name, one in upgraded if _has_same_data(one, writers[name])}
+
+
+def _pick_newest(found: Iterable[tuple[int, Service | None]]) -> dict[str, Service]:
     return {service.name: service for _, service in sorted(found, key=lambda pair: pair[0]) if service is not None}
+
+
+def _has_same_data(one: Service, other: Service) -> bool:
+    return is_same_image(one.image, other.image) and writable_places(one) == writable_places(other)
 
 
 def _find_readers(writer: Service, earlier: Deployment, current: Deployment) -> Iterator[Service]:

@@ -25,14 +25,19 @@ def switch_service(
     restores: int | None,
 ) -> Change[AdmissionResult]:
     """Create a revision in which only this service differs. `more` returns further parts of the transaction for the
-    revision's number. `restores`: the revision that had the service, whose versions of secrets it keeps.
+    revision's number. `restores`: the revision that had the service, whose versions of secrets it keeps; None: it keeps
+    the present ones, which its clients have.
 
     Raises NotFoundError, and what `propose_revision` raises.
     """
     record = stored.deployment(deployment).value
-    require_service(record, service.name)
+    present = require_service(record, service.name).secrets
     proposal = propose_revision(stored, with_service(record.spec, service))
-    spec = with_service(record.spec, proposal.spec.services[service.name] if restores is None else service)
+    if restores is None:
+        proposed = proposal.spec.services[service.name]
+        versions = {name: present.get(name, newest) for name, newest in proposed.secrets.items()}
+        service = msgspec.structs.replace(proposed, secrets=versions)
+    spec = with_service(record.spec, service)
     planned = plan_admission(spec, proposal.existing, stored.now, stored.config, restores=restores)
     scales = {name: scale for name, scale in planned.scales.items() if name == service.name}
     proposal = msgspec.structs.replace(

@@ -24,11 +24,13 @@ from zlayer.data.databases.major_upgrades_core import (
     POSTGRES,
     SHOW_LIBRARIES,
     VersionChange,
+    advise_earlier_deploy,
     check_upgrade,
     compare_versions,
     define_loader,
     define_reader,
     find_full_disk,
+    narrow_change,
 )
 from zlayer.data.databases.major_versions import MajorVersions
 from zlayer.data.databases.upgrade_switches import Author, UpgradeParts, UpgradeSwitch
@@ -101,15 +103,20 @@ class MajorUpgrades:
         return undone
 
     async def upgrade(self, change: VersionChange, author: Author) -> str:
-        """Upgrade the data, store a revision with the new service, and wait until that runs. Return a report for users.
+        """Upgrade the data, store a revision with the new image, and wait until that runs. Return a report for users.
 
         Continues when the caller is cancelled. Raises ConflictError while another operation has the volumes, and
         UpgradeFailedError; the service then runs as before.
         """
-        if change.product != POSTGRES:
+        needed = narrow_change(change)
+        try:
+            if change.product == POSTGRES:
+                return await self._complete(change.deployment, needed.after.spec.name, self._upgrade(needed, author))
             versions = change.data.major, change.after.major
-            return await self.upgrade_on_copy(change.deployment, change.after.spec, change.product, versions, author)
-        return await self._complete(change.deployment, change.after.spec.name, self._upgrade(change, author))
+            return await self.upgrade_on_copy(change.deployment, needed.after.spec, change.product, versions, author)
+        except UpgradeFailedError as exc:
+            exc.fix = "; ".join(filter(None, (exc.fix, advise_earlier_deploy(change))))
+            raise
 
     async def upgrade_on_copy(
         self, deployment: str, after: Service, engine: str, versions: tuple[str, str], author: Author

@@ -26,6 +26,8 @@ FULL = 0.75  # of a disk image: its file system needs a part, and the server wri
 START_S = 600.0  # time for a server to create its files, or to recover
 READER = "-old"  # ends the name of the deployment whose server is dumped
 
+# The variables that decide where and how the new data is made: a later revision could not make up for them
+_DATA_VARIABLES = ("PGDATA", "POSTGRES_INITDB_WALDIR", "POSTGRES_INITDB_ARGS", "MARIADB_AUTO_UPGRADE")
 _MAJOR = re.compile(r"\d{1,3}(\.\d)?")
 _STARTS_SERVER = re.compile(r"docker-entrypoint\.sh|(^|[;&\n]|\bexec)\s*postgres\b")
 # Only commands in its container reach a temporary server, even if it gets the address that the service had
@@ -178,6 +180,52 @@ def check_upgrade(change: VersionChange, *, has_former: bool = False) -> None:
             why=f"the disk has {change.free_bytes // MIB} MiB, and the new data needs about {needed // MIB} MiB",
             fix="free space on the volume's node",
         )
+
+
+def narrow_change(change: VersionChange) -> VersionChange:
+    """Return the change with only what the upgrade needs of the new definition: the image, the place of the data, and
+    the time for the start. The login and all else stay, because a roll-back ends on the upgrade's revision, where the
+    clients are still the former ones."""
+    assert change.before is not None  # noqa: S101 - `check_upgrade` has passed
+    before, after = change.before.spec, change.after.spec
+    places = {f"env.{name}" for name in _DATA_VARIABLES}
+    env = {name: value for name, value in before.env.items() if name not in _DATA_VARIABLES}
+    filled = {*before.filled} - places | {*after.filled} & places
+    deadline_s = max(before.update.healthy_deadline_s, after.update.healthy_deadline_s)
+    spec = msgspec.structs.replace(
+        before,
+        image=after.image,
+        env=env | {name: value for name, value in after.env.items() if name in _DATA_VARIABLES},
+        filled=after.filled if filled == {*after.filled} else tuple(sorted(filled)),
+        volumes=_move_data_mounts(before, change.after) if change.product == POSTGRES else before.volumes,
+        update=msgspec.structs.replace(before.update, healthy_deadline_s=deadline_s),
+    )
+    args = change.after.args if after.command == before.command else change.before.args
+    return msgspec.structs.replace(change, after=msgspec.structs.replace(change.after, spec=spec, args=args))
+
+
+def _move_data_mounts(before: Service, after: Server) -> tuple[Volume, ...]:
+    """Return the mounts of `before` with those that `after` has for its data folder and its write-ahead log."""
+    volumes = list(before.volumes)
+    for folder in (after.folder, after.spec.env.get("POSTGRES_INITDB_WALDIR", "")):
+        new = _find_mount(after.spec, folder)
+        if new is None:
+            continue
+        own = [old for old in volumes if old.name == new.name]
+        moved = next((old for old in own if old.target == new.target), own[0] if own else None)
+        hiding = [old for old in volumes if PurePosixPath(folder).is_relative_to(old.target)]
+        hiding = [old for old in hiding if old is not moved and len(old.target) >= len(new.target)]
+        volumes = [new if old is moved else old for old in volumes if old not in hiding] + ([] if own else [new])
+    return tuple(volumes)
+
+
+def advise_earlier_deploy(change: VersionChange) -> str:
+    """Return advice for a failed upgrade if the file changes settings that the new version has not got; else ""."""
+    used, asked = narrow_change(change).after.spec, change.after.spec
+    fields = ("command", "env", "files", "health", "resources", "user", "volumes")
+    later = ", ".join(f"`{field}`" for field in fields if getattr(used, field) != getattr(asked, field))
+    advice = f"if version {change.after.major} needs the change of {later}, deploy that with {change.data.major} first"
+    return advice if later else ""
 
 
 def find_full_disk(use: VolumeUse, free_bytes: int) -> ConflictError | None:
