@@ -173,6 +173,17 @@ async def test_an_upgrade_needs_a_confirmation_and_is_undone_with_its_data(tmp_p
         assert (image_of(plane), node.volumes[DATA][0]) == ("postgres:17", "17")
 
 
+async def test_a_script_gets_the_data_from_before_an_upgrade_only_with_yes(tmp_path: Path) -> None:
+    async with with_database(tmp_path) as (plane, node):
+        assert (await deploy(plane, shop(17))).json["revision"] == 2
+        refused = await plane.zlayer("rollout", "undo", "shop")
+        assert (refused.code, node.volumes[DATA][0]) == (2, "17")
+        assert "to its data from before the upgrade" in refused.err
+        assert "add --yes" in refused.err
+        done = await plane.zlayer("rollout", "undo", "shop", "--yes")
+        assert (done.code, node.volumes[DATA][0]) == (0, "16")
+
+
 async def test_a_limited_key_upgrades_its_own_deployment(tmp_path: Path) -> None:
     async with with_database(tmp_path) as (plane, node), reached(plane) as remote:
         for allowed, status, major in (("blog", 403, "16"), ("shop", 201, "17")):
@@ -191,6 +202,22 @@ async def test_an_automatic_roll_back_keeps_the_new_version(tmp_path: Path) -> N
         assert image_of(plane, "web") == "web:1"
         await wait_until_served(plane, node)
         assert (image_of(plane), node.volumes[DATA]) == ("postgres:17", ("17", "rows"))
+
+
+async def test_a_new_password_comes_after_the_upgrade_and_goes_with_a_roll_back(tmp_path: Path) -> None:
+    async with with_database(tmp_path) as (plane, node):
+
+        def env() -> dict[str, str]:
+            return plane.deployments.record("shop").spec.services["db"].env
+
+        generated = shop(17, web="new").replace("volumes:", "env: {POSTGRES_PASSWORD: $R:db}, volumes:")
+        assert (await deploy(plane, generated)).status == 201
+        revisions = {one.value.revision: one.value for one in plane.cache.snapshot(plane.tables.revisions).values()}
+        assert (revisions[2].spec.services["db"].env, list(env())) == ({}, ["POSTGRES_PASSWORD"])
+        await plane.until(lambda: plane.cache.snapshot(plane.tables.rollouts)["shop", "db"].value.data_revision == 3)
+        record = plane.cache.snapshot(plane.tables.deployments)["shop",]
+        assert await plane.admission.roll_back(record, revisions[1], "web")
+        assert (image_of(plane), env(), node.volumes[DATA]) == ("postgres:17", {}, ("17", "rows"))
 
 
 async def test_a_fault_at_any_step_leaves_one_version_with_all_rows(tmp_path: Path) -> None:
