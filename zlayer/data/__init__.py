@@ -9,7 +9,7 @@ from zlayer.data.backups.state_uploads import StateUploads
 from zlayer.data.build import Data, DataParts, build_data
 from zlayer.data.collector import BackupsCollector, DataBackupsCollector, StandbysCollector
 from zlayer.data.databases.major_upgrades import MajorUpgrades
-from zlayer.data.databases.major_upgrades_core import describe_upgrade
+from zlayer.data.databases.major_upgrades_core import describe_upgrade, find_undo_losses
 from zlayer.data.databases.upgrade_switches import Author
 from zlayer.data.images.image_problems import find_image_problems
 from zlayer.data.images.image_problems_core import describe_lacking
@@ -58,6 +58,7 @@ __all__ = [
     "describe_upgrade",
     "find_data_problems",
     "find_image_problems",
+    "find_undo_losses",
     "finish_restore",
     "is_opened_by",
     "open_backup",

@@ -142,7 +142,7 @@ def test_everything_survives_an_upgrade_and_its_undo(shop: Shop) -> None:
     assert (shop.major, shop.sql("select sum(n) from orders")) == (16, "7")
     shop.run("restore", "shop/db", "--undo", "--yes")
     assert (shop.major, shop.sql("select sum(n) from orders")) == (18, "25")
-    assert "runs PostgreSQL 16 again" in shop.run("rollout", "undo", "shop", "--yes")
+    assert "runs PostgreSQL 16 again" in shop.run("rollout", "undo", "shop")
     assert (shop.major, shop.sql("select sum(n) from orders")) == (16, "7")
     assert "nothing to do" in shop.run("plan", shop.file(16))
 

@@ -173,15 +173,12 @@ async def test_an_upgrade_needs_a_confirmation_and_is_undone_with_its_data(tmp_p
         assert (image_of(plane), node.volumes[DATA][0]) == ("postgres:17", "17")
 
 
-async def test_a_script_gets_the_data_from_before_an_upgrade_only_with_yes(tmp_path: Path) -> None:
+async def test_a_script_undoes_an_upgrade_of_postgresql_without_yes(tmp_path: Path) -> None:
     async with with_database(tmp_path) as (plane, node):
         assert (await deploy(plane, shop(17))).json["revision"] == 2
-        refused = await plane.zlayer("rollout", "undo", "shop")
-        assert (refused.code, node.volumes[DATA][0]) == (2, "17")
-        assert "to its data from before the upgrade" in refused.err
-        assert "add --yes" in refused.err
-        done = await plane.zlayer("rollout", "undo", "shop", "--yes")
+        done = await plane.zlayer("rollout", "undo", "shop")
         assert (done.code, node.volumes[DATA][0]) == (0, "16")
+        assert "to its data from before the upgrade" in done.err
 
 
 async def test_a_limited_key_upgrades_its_own_deployment(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from zlayer.data.databases.major_upgrades_core import (
     describe_upgrade,
     find_change,
     find_server,
+    find_undo_losses,
     may_change_version,
     narrow_change,
 )
@@ -169,3 +170,10 @@ def test_a_server_that_converts_its_files_keeps_its_login() -> None:
     found = change(server(10, env={"MARIADB_PASSWORD": "old"}), server(11, env={"MARIADB_PASSWORD": "new", **converts}))
     needed = narrow_change(msgspec.structs.replace(found, product="MariaDB"))
     assert needed.after.spec == service(11, env={"MARIADB_PASSWORD": "old", **converts})
+
+
+def test_the_undo_of_an_upgrade_is_a_loss_for_every_product_but_postgresql() -> None:
+    undo = change(server(17), server(16))
+    assert [loss.confirmed_by for loss in find_undo_losses(undo)] == ["upgrades_data"]
+    undo = msgspec.structs.replace(undo, product="MySQL")
+    assert [loss.confirmed_by for loss in find_undo_losses(undo)] == ["upgrades_data", "accepts_losses"]

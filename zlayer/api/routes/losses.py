@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 import msgspec
 
 from zlayer.api.deps import ServerDeps
-from zlayer.data import describe_upgrade
+from zlayer.data import describe_upgrade, find_undo_losses
 from zlayer.errors import LossNotConfirmedError, UpgradeNotConfirmedError
 from zlayer.model.deployment import Deployment
 from zlayer.model.plan import Loss
@@ -82,16 +82,7 @@ async def _find_undo_risks(deps: ServerDeps, transition: Transition) -> Sequence
     if not transition.is_undo:
         return ()
     undone = {change.after.spec.name: change for change, _ in await deps.data.upgrades.plan_undo(transition.after)}
-    losses = [
-        Loss(
-            kind="volume",
-            name=change.data.volume[1],
-            what=f"{change.name} goes back to {change.product} {change.after.major}, and to its data from before the "
-            "upgrade",
-            confirmed_by="upgrades_data",
-        )
-        for change in undone.values()
-    ]
+    losses = [loss for change in undone.values() for loss in find_undo_losses(change)]
     return [*losses, *(risk for risk in deps.admission.find_undo_risks(transition.after) if risk.name not in undone)]
 
 

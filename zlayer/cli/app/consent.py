@@ -72,10 +72,11 @@ class Consent:
                 "POST", confirmed, request, DeploymentDetails, if_match=if_revision, timeout_s=None
             )
 
-        return self._send(send)
+        # The undo of PostgreSQL's upgrade keeps the newer data, and scripts have always got it without --yes
+        return self._send(send, implied="" if self._can_ask else "upgrades_data")
 
-    def _send(self, send: Callable[[], DeploymentDetails]) -> DeploymentDetails:
-        """Call `send` until the server misses no confirmation."""
+    def _send(self, send: Callable[[], DeploymentDetails], implied: str = "") -> DeploymentDetails:
+        """Call `send` until the server misses no confirmation. `implied`: the field that needs no question."""
         while True:
             try:
                 if not self._fields:
@@ -86,7 +87,7 @@ class Consent:
                 field = find_missing_confirmation(refusal)
                 if not field or field in self._fields:
                     raise
-                _ask(refusal, yes=self._yes)
+                _ask(refusal, yes=self._yes or field == implied)
                 self._fields.add(field)
             else:
                 for report in accepted.upgrades:

@@ -14,6 +14,7 @@ from zlayer.data.backups.copies_core import restored_deployment
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import CommandCheck, Deployment, Health, Service, Stop, Update, Volume
 from zlayer.model.image import ImageConfig
+from zlayer.model.plan import Loss
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN
 from zlayer.model.storage.major_upgrades import DataFolder
 from zlayer.model.storage.volumes import VolumeUse
@@ -250,6 +251,18 @@ def describe_upgrade(change: VersionChange) -> str:
         f"{f'{size / 1024:.1f}Gi' if size >= 1000 else f'{size:.0f}Mi'} are unavailable for "
         f"{'less than' if size < 500 else 'about'} {minutes} minute{'s' if minutes > 1 else ''}"
     )
+
+
+def find_undo_losses(change: VersionChange) -> list[Loss]:
+    """Return what the user confirms to go back to the data from before an upgrade. The command line confirms
+    `upgrades_data` for scripts, as release 0.2.0 did for PostgreSQL. Any other product needs `accepts_losses`."""
+    volume, version = change.data.volume[1], f"{change.product} {change.after.major}"
+    what = f"{change.name} goes back to {version}, and to its data from before the upgrade"
+    losses = [Loss(kind="volume", name=volume, what=what, confirmed_by="upgrades_data")]
+    if change.product != POSTGRES:
+        what = f"{change.name} keeps the newer data only as a former copy"
+        losses.append(Loss(kind="volume", name=volume, what=what, confirmed_by="accepts_losses"))
+    return losses
 
 
 def refuse_unnamed(deployment: str, had: str, before: Server, after: Server) -> ConflictError:

@@ -137,10 +137,12 @@ export function rollBack(live, name, to = 0) {
       return commit ? `revision ${number} (commit ${commit})` : `revision ${number}`;
     };
     const query = plan.losses.some((one) => one.confirmed_by === "accepts_losses") ? "?accepts_losses=true" : "";
+    const changesData = plan.losses.some((one) => one.confirmed_by === "upgrades_data");
+    const data = changesData ? "" : " The data in volumes stays as it is.";
     const run = () => send("POST", route + query, { to: plan.restores }, { "If-Match": `"${plan.revision}"` });
     return {
       title: `Roll ${name} back to revision ${plan.restores}?`,
-      text: `From ${describe(plan.revision)} to ${describe(plan.restores)}. The data in volumes stays as it is.`,
+      text: `From ${describe(plan.revision)} to ${describe(plan.restores)}.${data}`,
       details: [plan.losses.map((one) => h("p", { class: "notice wrong" }, one.what)), changeList(plan.fields)],
       button: "Roll back",
       run: () => perform(label, `${name} goes back to revision ${plan.restores}`, run),
