@@ -166,14 +166,10 @@ def test_a_failed_upgrade_leaves_the_old_server(shop: Shop) -> None:
     assert (shop.major, shop.sql("select count(*) from large"), shop.leftovers()) == (16, "300", [])
     shop.sql("drop table large")
 
-    check = {"type": "command", "command": ["sh", "-c", "pg_isready -h 127.0.0.1 && grep -qx 16 $PGDATA/PG_VERSION"]}
-    only_16 = {"health": {"interval": "1s", "check": check}}
-    update = {"min_healthy_time": "0s", "healthy_deadline": "15s"}
-    shop.run("deploy", shop.file(16, update=update, **only_16))
-    unhealthy = shop.file(17, update=update, **only_16)
+    never = {"interval": "1s", "check": {"type": "command", "command": ["false"]}}
+    unhealthy = shop.file(17, health=never, update={"min_healthy_time": "0s", "healthy_deadline": "15s"})
     assert "keeps version 16 with its data" in shop.run("deploy", "-y", unhealthy, code=1)
     assert (shop.major, shop.sql("select n from orders")) == (16, "7")
-    shop.run("deploy", shop.file(16))
     shop.run("deploy", "-y", shop.file(17))
     assert (shop.major, shop.sql("select n from orders")) == (17, "7")
 

@@ -177,3 +177,9 @@ def test_the_undo_of_an_upgrade_is_a_loss_for_every_product_but_postgresql() -> 
     assert [loss.confirmed_by for loss in find_undo_losses(undo)] == ["upgrades_data"]
     undo = msgspec.structs.replace(undo, product="MySQL")
     assert [loss.confirmed_by for loss in find_undo_losses(undo)] == ["upgrades_data", "accepts_losses"]
+
+
+def test_an_upgrade_with_the_same_login_takes_the_options_of_the_new_version() -> None:
+    login, removed = {"POSTGRES_PASSWORD": "$S:pw"}, Command(args=("-c", "old_snapshot_threshold=1min"))
+    found = change(server(16, env=login, command=removed), server(17, env=login))
+    assert (narrow_change(found), advise_earlier_deploy(found)) == (found, "")

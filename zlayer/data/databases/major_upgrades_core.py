@@ -18,6 +18,7 @@ from zlayer.model.plan import Loss
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN
 from zlayer.model.storage.major_upgrades import DataFolder
 from zlayer.model.storage.volumes import VolumeUse
+from zlayer.model.storage.written_data import find_database
 
 POSTGRES = "PostgreSQL"
 MIB = 1 << 20
@@ -186,9 +187,12 @@ def check_upgrade(change: VersionChange, *, has_former: bool = False) -> None:
 def narrow_change(change: VersionChange) -> VersionChange:
     """Return the change with only what the upgrade needs of the new definition: the image, the place of the data, and
     the time for the start. The login and all else stay, because a roll-back ends on the upgrade's revision, where the
-    clients are still the former ones."""
+    clients are still the former ones. A PostgreSQL that they reach as before gets its whole new definition: the new
+    version may refuse a former option."""
     assert change.before is not None  # noqa: S101 - `check_upgrade` has passed
     before, after = change.before.spec, change.after.spec
+    if change.product == POSTGRES and _find_access(before) == _find_access(after):
+        return change
     places = {f"env.{name}" for name in _DATA_VARIABLES}
     env = {name: value for name, value in before.env.items() if name not in _DATA_VARIABLES}
     filled = {*before.filled} - places | {*after.filled} & places
@@ -203,6 +207,13 @@ def narrow_change(change: VersionChange) -> VersionChange:
     )
     args = change.after.args if after.command == before.command else change.before.args
     return msgspec.structs.replace(change, after=msgspec.structs.replace(change.after, spec=spec, args=args))
+
+
+def _find_access(spec: Service) -> tuple[object, ...]:
+    """Return the parts of a definition that the clients of its database depend on."""
+    database = find_database(spec)
+    login = (database.login, database.passwords) if database is not None else None
+    return login, set(spec.secret_places), spec.endpoints
 
 
 def _move_data_mounts(before: Service, after: Server) -> tuple[Volume, ...]:
