@@ -126,6 +126,10 @@ class RealWorld:
                 machine.start(ready=False)
         elif fault == "lose folders":
             shutil.rmtree(machine.data / "volumes", ignore_errors=True)
+        elif fault == "create other folders":
+            for one in self._machines.values():
+                if (one.data / "volumes/shop/data").exists():
+                    (one.data / "volumes/shop/more").mkdir(exist_ok=True)
         elif fault == "kill leader":
             self._server.kill_server()
             self._server.start()

@@ -55,7 +55,8 @@ class World(Protocol):
         nothing, and waits for the result. Later files have what lasts of that edit, unless it was refused."""
 
     async def cause(self, fault: str, argument: str = "") -> None:
-        """Let a fault happen, or end it: `return NODE`, `target well`, `empty disks`."""
+        """Let a fault happen, or end it: `return NODE`, `target well`, `empty disks`. `create other folders`:
+        those of all volumes except the database's."""
 
     async def sleep(self, seconds_s: float) -> None:
         """Let time pass."""
@@ -380,6 +381,9 @@ class Run:
             await self.world.settle()
         raise ViolationError("8: the service runs, and the app's login does not read its rows")
 
+    def _is_restored(self) -> bool:
+        return any(line.startswith("restore") and "does not run yet" in line for line in self.log)
+
     async def _follow_advice(self) -> None:
         refusals, tried = "", set()
         for _ in range(MAX_COMMANDS):
@@ -395,6 +399,12 @@ class Run:
             if "choose a former copy" in advice and (former := await self.world.find_former()):
                 lines.append(former)
             line = next((line for line in lines if line not in tried), None)
+            if line is None and "mkdir -p" in advice and "mkdir" not in tried and self._is_restored():
+                tried.add("mkdir")
+                self.log.append("the operator creates the folder of a volume that the backup lacks")
+                await self.world.cause("create other folders")
+                await self.world.settle()
+                continue
             if line is None:
                 break
             if line.startswith(("node lost", "node rm")):

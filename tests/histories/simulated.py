@@ -97,6 +97,10 @@ class SimulatedWorld:
                 self._wakeups[node.name].notify()
             case "lose folders":
                 node.folders.clear()
+            case "create other folders":
+                for one in self._nodes.values():
+                    for key in one.noted & {("shop", "more")}:
+                        one.folders.setdefault((key, ""), Folder())
             case "fill disk":
                 node.is_full = True
             case "nearly fill disk":

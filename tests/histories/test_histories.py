@@ -16,6 +16,7 @@ PLAIN, SHIP = Step("deploy", "plain"), Step("ship preview", "a")
 POWER_OFF = Step("power off", "home", 17.0)
 FAILING_RELEASE, RENAME = Step("edit", "convert-beside-failing-release", 150.0), Step("edit", "rename")
 PASSWORD = Step("edit", "other-password")
+NEW_VOLUME, NO_FOLDER = Step("edit", "new-volume"), Step("return without folder", "home")
 KEPT = {
     "down after a power cut": (STREAMING, POWER_OFF, Step("down")),
     "no standby after a power cut": (STREAMING, POWER_OFF, Step("deploy", "plain")),
@@ -68,6 +69,19 @@ KEPT = {
 def test_a_history_that_showed_a_fault_breaks_no_rule(name: str) -> None:
     violation, log = simulate(KEPT[name], "files")
     assert not violation, "\n".join((violation, *log))
+
+
+@pytest.mark.parametrize("steps", [(NEW_VOLUME, Step("move", "other")), (Step("move", "other"), NEW_VOLUME)])
+def test_a_former_copy_returns_although_another_volume_has_none(steps: tuple[Step, ...]) -> None:
+    violation, log = simulate((PLAIN, *steps, Step("move --former"), Step("move --former")))
+    assert not violation
+    assert [line.partition(": ")[2] for line in log if line.startswith("volume move")] == ["done"] * 3
+
+
+def test_a_restore_after_which_the_service_lacks_a_folder_does_not_succeed() -> None:
+    violation, log = simulate((PLAIN, BACKUP, NEW_VOLUME, NO_FOLDER, Step("restore", "", 150.0)))
+    assert not violation
+    assert "but does not run yet" in next(line for line in log if line.startswith("restore"))
 
 
 @pytest.mark.parametrize("first", range(0, 100, 25))

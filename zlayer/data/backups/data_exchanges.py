@@ -141,8 +141,8 @@ class DataExchanges:
     ) -> float:
         """Give a service the restored data, and return for how many seconds it was stopped. `prepare` runs meanwhile.
 
-        Raises DataBackupError if the database refuses a password, or if a service that ran before does not run with
-        that data: it has its former data again then.
+        Raises DataBackupError if the database refuses a password, or if the service does not run with that data. One
+        that ran before has its former data again then.
         """
         name, started_at = f"{deployment}/{spec.name}", self._clock.now()
         switch = self._create_switch(deployment, spec.name, record)
@@ -158,6 +158,12 @@ class DataExchanges:
                 f"{name} has its former data again: it was not healthy with that of {record.backup}",
                 why=switch.problem,
                 fix=f"zlayer logs {name}; to use the data of the backup all the same: zlayer restore {name} --undo",
+            )
+        if switch.problem:
+            raise DataBackupError(
+                f"{name} has the data of {record.backup}, but does not run yet",
+                why=switch.problem,
+                fix=f"zlayer why {name}",
             )
         _check_passwords(name, record.backup, switch.refused)
         return switch.ready_at - started_at

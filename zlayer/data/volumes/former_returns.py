@@ -48,6 +48,7 @@ class FormerReturns:
 
     async def start(self, volume: VolumeKey, node: NodeId, former: str) -> None:
         """Order that a former copy on a node becomes the volume, with those of the other volumes of its services.
+        One of these may have none, since it was empty or did not exist: it stays on that node, or starts empty there.
 
         Raises NotFoundError, InvalidError, ConflictError, UnreachableError.
         """
@@ -55,7 +56,7 @@ class FormerReturns:
         plan = self._plans.find(volume, node, is_return=True)
         async with self._volumes.claims.hold(plan.volumes, RETURNING), contextlib.AsyncExitStack() as stack:
             await self._formers.clear(node, plan.volumes)
-            for key in plan.volumes:
+            for key in (returning := [key for key in plan.volumes if key == volume or self._has(key, node, former)]):
                 folder = _folder_id(self._find(key, node, former).value)
                 if not await self._nodes.ask(node, ShiftFormer(volume=key, former=folder, step="check")):
                     await self._volumes.remove_formers(key, former)
@@ -67,7 +68,7 @@ class FormerReturns:
                 await self._volumes.stop_users(plan.volumes, f"its volume {RETURNING}")
             else:
                 check_stopped(self._cache, self._tables, self._volumes, plan)
-            await self._bind(volume, node, plan, [self._find(key, node, former) for key in plan.volumes])
+            await self._bind(volume, node, plan, [self._find(key, node, former) for key in returning])
             for lock in locks:
                 lock.is_released = True
 
@@ -99,14 +100,21 @@ class FormerReturns:
     ) -> None:
         tables, now, name = self._tables, self._clock.now(), formers[0].value.id
         guards, writes = stop_lost_users(self._cache, tables, self._volumes, plan.volumes, now)
-        for stored in formers:
-            key, home = stored.value.volume, self._cache.find(tables.volumes, *stored.value.volume)
-            bound = VolumeRecord(
-                node=node, at=now, replaced_at=now, busy=RETURNING, claim=RETURN, busy_until=now + LOCKED_S
-            )
-            returning = msgspec.structs.replace(stored.value, is_returning=True)
-            guards += [tables.volume_formers.compare(stored), tables.volumes.compare(home)]
-            writes += [tables.volume_formers.op_put(stored.key, returning), tables.volumes.op_put(key, bound)]
+        found, emptied = {stored.value.volume: stored for stored in formers}, ""
+        for key in plan.volumes:
+            home, bound = self._cache.find(tables.volumes, *key), VolumeRecord(node=node, at=now, replaced_at=now)
+            guards.append(tables.volumes.compare(home))
+            if (stored := found.get(key)) is not None:
+                bound = msgspec.structs.replace(bound, busy=RETURNING, claim=RETURN, busy_until=now + LOCKED_S)
+                returning = msgspec.structs.replace(stored.value, is_returning=True)
+                guards.append(tables.volume_formers.compare(stored))
+                writes.append(tables.volume_formers.op_put(stored.key, returning))
+            elif home.value is not None and home.value.node == node:
+                writes.append(tables.volumes.op_put(key, home.value.unlocked()))
+                continue
+            else:
+                emptied += f"; {volume_name(key)} has no such copy, and starts empty"
+            writes.append(tables.volumes.op_put(key, bound))
             if home.value is not None and home.value.node is not None:
                 present = FormerRecord(
                     volume=key,
@@ -127,7 +135,7 @@ class FormerReturns:
             state="starting",
             stopped_at=now,
         )
-        text = f"volume {volume_name(volume)} gets the data of its former copy {name}"
+        text = f"volume {volume_name(volume)} gets the data of its former copy {name}{emptied}"
         event = Decision(at=now, kind="volume", deployment=volume[0], message=text, level="warning")
         writes += [tables.volume_moves.op_put(volume, move), tables.op_put_decision(event)]
         if not await self._cache.write(tables, guards, writes):
@@ -135,6 +143,10 @@ class FormerReturns:
 
     def _home(self, volume: VolumeKey) -> VolumeRecord:
         return self._cache.find(self._tables.volumes, *volume).value or VolumeRecord(node=None)
+
+    def _has(self, volume: VolumeKey, node: NodeId, former: str) -> bool:
+        stored = self._cache.find(self._tables.volume_formers, volume[0], node, former, *volume[1:]).value
+        return stored is not None and not stored.is_ordered
 
     def _find(self, volume: VolumeKey, node: NodeId, former: str) -> Record[FormerRecord]:
         stored = self._cache.snapshot(self._tables.volume_formers).get((volume[0], node, former, *volume[1:]))
