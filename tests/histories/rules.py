@@ -25,7 +25,8 @@ PREVIEW_ROW = 0  # what a preview's users write, after they have deleted all oth
 KEEP_S = 600.0  # of previews
 MAX_COMMANDS = 7  # that an operator types until the service runs again
 _COMMAND = re.compile(
-    r"zlayer (node lost node-\d|node rm node-\d --force|volume release shop/data|restore(?: shop/db)?(?: --undo)?"
+    r"zlayer (node lost node-\d|node rm node-\d --force|volume release shop/(?:data|more)"
+    r"|restore(?: shop/db)?(?: --undo)?"
     r"|volume move shop/data node-\d(?: --from-standby| --former \w+)?|volume move --cancel shop/data|start shop/db)"
 )
 

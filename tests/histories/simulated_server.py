@@ -225,7 +225,7 @@ class Server:
             ("restore",): lambda: self.restores.restore("shop", "db", is_beside=False),
             ("volume", "move", "--cancel"): lambda: self.moves.cancel(DATA),
             ("volume", "move"): lambda: self._move(*words[3:]),
-            ("volume", "release"): lambda: self.volumes.release("shop/data"),
+            ("volume", "release"): lambda: self.volumes.release(words[2]),
             ("node", "lost"): lambda: self.admission.give_up_node(words[2]),
             ("node", "rm"): lambda: self._cluster.remove(words[2], is_forced=True),
         }

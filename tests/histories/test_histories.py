@@ -60,6 +60,8 @@ KEPT = {
     "a backup with the password of a removed deployment": (PLAIN, BACKUP, PASSWORD, Step("down"), PLAIN, RESTORE),
     "a copy with the former password": (COPIED, PASSWORD._replace(wait_s=10.0), POWER_OFF, Step("node lost", "home")),
     "a former copy with the former password": (PLAIN, Step("move", "other"), PASSWORD, Step("move --former")),
+    "a lost node with two volumes": (PLAIN, BACKUP, NEW_VOLUME, POWER_OFF),
+    "a lost node with a host folder": (PLAIN, BACKUP, Step("edit", "host-folder"), POWER_OFF),
     "a renamed database": (PLAIN, RENAME),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
 }

@@ -81,8 +81,10 @@ def _node_fact(view: AllocationView, service: Service, context: Context) -> WhyF
     if all(node.node != allocation.node for node in context.stats):
         text = f"{view.node}, which does not report"
         fix = "on that node, run `zlayer doctor`, then read the log of `zlayer serve`"
-        for key in volume_keys(service, allocation.deployment, allocation.replica)[:1]:
-            fix += f"; if it does not come back: zlayer volume release {volume_name(key)}, then restore a backup"
+        keys = volume_keys(service, allocation.deployment, allocation.replica)
+        commands = [f"zlayer node lost {view.node}"] if service.writes_to_host else []
+        if commands := [*commands, *(f"zlayer volume release {volume_name(key)}" for key in keys)]:
+            fix += f"; if it does not come back: {' and '.join(commands)}, then restore a backup"
         return _make_fact("node", "wrong", text, f"{name} is on {text}", fix)
     placed = _newest_decision(context, view, "placed")
     return _make_fact("node", "ok", placed.message.removeprefix("on ") if placed is not None else view.node)
