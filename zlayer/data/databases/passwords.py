@@ -170,7 +170,8 @@ async def restore_passwords(
     if record is None or spec is None or not running:
         return ()
     refused, former = [], dict[str, list[str]]()
-    for variable, value in database.passwords.items() if (database := find_database(spec)) is not None else ():
+    databases = filter(None, [find_database(spec)])
+    for database, variable, value in ((one, *pair) for one in databases for pair in one.passwords.items()):
         earlier, (kind, text) = find_former_passwords(tables, cache, record.spec, database, variable), env_source(value)
         former.setdefault(secret_in(value), []).extend(earlier)
         if earlier and kind == "text":

@@ -55,7 +55,6 @@ class WrittenData:
     async def watch(self) -> None:
         """One turn: write the records that are missing or outdated, then wait."""
         await self._cache.reached(1)
-        self._password_wait_s = None
         is_complete = self._cache.is_stale or await self._update()
         if self._password_wait_s is not None:
             await self._started.wait(self._password_wait_s)
@@ -67,7 +66,7 @@ class WrittenData:
         for key, stored in list(cache.snapshot(tables.data_written).items()):
             if key not in cache.snapshot(tables.volumes):
                 await cache.write(tables, (tables.data_written.compare(stored),), (tables.data_written.op_delete(key),))
-        self._databases, is_complete = {}, True
+        self._databases, self._password_wait_s, is_complete = {}, None, True
         for key, record in list(cache.snapshot(tables.deployments).items()):
             is_known = key in known and known[key][0] == record.mod_revision
             databases = known[key][1] if is_known else find_databases(record.value.spec)
