@@ -93,7 +93,7 @@ class Replica:
         return "" if database in ("postgres", self.folder.database) else f'FATAL: database "{database}" does not exist'
 
     def run_script(self, script: str, env: dict[str, str]) -> ExecResult | None:
-        """Do what a script for logins or versions does; None: it is another one."""
+        """Simulate a script that reads or sets logins or versions. Return None for any other script."""
         folder, output, error = self.folder, "", ""
         if script == PRINT_VARIABLE:
             output = self.password

@@ -51,7 +51,7 @@ DEPLOY_S = 600.0  # how long the deploy of an edit is followed
 
 
 class Style(NamedTuple):
-    """What stays the same in all files of a history."""
+    """The choices that all files of a history have in common."""
 
     method: str  # of the service's backups
     has_password: bool  # without one, previews take the volume for one with plain files

@@ -167,9 +167,11 @@ def test_no_former_mount_hides_the_new_data() -> None:
 
 def test_a_server_that_converts_its_files_keeps_its_login() -> None:
     converts = {"MARIADB_AUTO_UPGRADE": "1"}
-    found = change(server(10, env={"MARIADB_PASSWORD": "old"}), server(11, env={"MARIADB_PASSWORD": "new", **converts}))
-    needed = narrow_change(msgspec.structs.replace(found, product="MariaDB"))
-    assert needed.after.spec == service(11, env={"MARIADB_PASSWORD": "old", **converts})
+    folder = "/var/lib/mysql"
+    before = server(10, folder, env={"MARIADB_PASSWORD": "old"})
+    after = server(11, folder, env={"MARIADB_PASSWORD": "new", **converts})
+    found = msgspec.structs.replace(change(server(10), server(11)), product="MariaDB", before=before, after=after)
+    assert narrow_change(found).after.spec == service(11, folder, env={"MARIADB_PASSWORD": "old", **converts})
 
 
 def test_the_undo_of_an_upgrade_is_a_loss_for_every_product_but_postgresql() -> None:

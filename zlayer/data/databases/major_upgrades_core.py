@@ -187,11 +187,11 @@ def check_upgrade(change: VersionChange, *, has_former: bool = False) -> None:
 def narrow_change(change: VersionChange) -> VersionChange:
     """Return the change with only what the upgrade needs of the new definition: the image, the place of the data, and
     the time for the start. The login and all else stay, because a roll-back ends on the upgrade's revision, where the
-    clients are still the former ones. A PostgreSQL that they reach as before gets its whole new definition: the new
+    clients are still the former ones. A server that they reach as before gets its whole new definition: the new
     version may refuse a former option."""
     assert change.before is not None  # noqa: S101 - `check_upgrade` has passed
     before, after = change.before.spec, change.after.spec
-    if change.product == POSTGRES and _find_access(before) == _find_access(after):
+    if _find_access(before) == _find_access(after):
         return change
     places = {f"env.{name}" for name in _DATA_VARIABLES}
     env = {name: value for name, value in before.env.items() if name not in _DATA_VARIABLES}
@@ -212,8 +212,9 @@ def narrow_change(change: VersionChange) -> VersionChange:
 def _find_access(spec: Service) -> tuple[object, ...]:
     """Return the parts of a definition that the clients of its database depend on."""
     database = find_database(spec)
+    is_in_command = database is not None and database.engine == "redis"  # as with --requirepass
     login = (database.login, database.passwords) if database is not None else None
-    return login, set(spec.secret_places), spec.endpoints
+    return login, set(spec.secret_places), spec.endpoints, spec.command if is_in_command else None
 
 
 def _move_data_mounts(before: Service, after: Server) -> tuple[Volume, ...]:
