@@ -25,7 +25,7 @@ from histories.rules import KEEP_S, PREVIEW_ROW, WORKERS, Answer, Run, Violation
 from histories.steps import Step
 
 STANDBY = {"plain": {}, "streaming": {"standby": {}}, "copied": {"standby": {"every": "1m"}}}
-ASKING = ("restore", "down", "volume release", "volume move", "node lost", "node rm")
+ASKING = ("restore", "down", "rollout undo", "volume release", "volume move", "node lost", "node rm")
 QUIET_S = 200.0
 WRITE_S = 1.0
 # Faults that only the simulation has: all nodes here share one disk and one clock
