@@ -60,8 +60,8 @@ def test_the_advised_line_is_valid_in_the_deployment_file(scale: str) -> None:
     plain = parse(text.format(scale, ""), source="f.yaml", limits=SpecLimits()).deployment
     assert plain is not None
     for target in ("/var/lib/db", "/a b/{c}: #"):
-        advice_text, _, line = suggest_volume(plain.services["db"], target).partition("declare a volume: ")
-        assert all(command in advice_text for command in ("zlayer down", "zlayer cp"))
+        advice_text, _, line = suggest_volume(plain.services["db"], target).partition("with the present data: ")
+        assert all(part in advice_text for part in ("zlayer down", "declare a volume"))
         pasted = parse(text.format(scale, line), source="f.yaml", limits=SpecLimits()).deployment
         assert pasted is not None
         assert [volume.target for volume in pasted.services["db"].volumes] == [target]

@@ -201,6 +201,12 @@ class FakeReplicas:
     def ended_before(self, allocation: Allocation) -> tuple[AllocationId, ...]:
         return ()
 
+    def find_successor(self, allocation: Allocation) -> None:
+        return None
+
+    def other_services(self, allocation: Allocation) -> tuple[()]:
+        return ()
+
     def network_of(self, allocation: Allocation, service: str) -> None:
         return None
 
