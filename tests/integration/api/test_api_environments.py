@@ -59,11 +59,13 @@ async def test_a_deploy_generates_each_secret_once_and_a_refused_one_none(tmp_pa
 async def test_a_database_with_data_gets_no_generated_password(tmp_path):
     async with serving(tmp_path) as api:
         await api.use_newest_edition()
-        volume = api.tables.volumes.op_put(("shop", "db"), VolumeRecord(node=None))
+        volume = api.tables.volumes.op_put(("shop", "db"), VolumeRecord(node="nffffffffffff"))  # a lost node
         await api.cache.write(api.tables, (), [volume])
-        text = "version: v1\ndeployment: shop\nservices:\n  db: {postgres: 17, image: {name: registry.test/pg:17}}\n"
+        text = "version: v1\ndeployment: shop\nservices:\n  db: {mysql: 9, image: {name: registry.test/db:1}}\n"
         refused = await post(api, text, path="/api/v1/plan")
-        assert (refused.status, "zlayer secret set shop/db --grant shop" in refused.json["fix"]) == (409, True)
+        assert (refused.status, "zlayer secret set shop/db.root --grant shop" in refused.json["fix"]) == (409, True)
+        # PostgreSQL needs no password for the change
+        assert (await post(api, text.replace("mysql: 9", "postgres: 17"), path="/api/v1/plan")).status == 200
 
 
 async def test_an_environment_and_an_unrelated_deployment_do_not_replace_each_other(tmp_path):
