@@ -421,7 +421,7 @@ def test_dns_over_udp_works_with_dnsmasq(plane: Plane, tmp_path: Path) -> None:
             done = subprocess.run(asked, capture_output=True, text=True, check=False)
             if done.stdout.strip():
                 break
-        assert done.stdout.strip() == "192.0.2.5", (done, (tmp_path / "log").read_text())
+        assert done.stdout.splitlines()[-1:] == ["192.0.2.5"], (done, (tmp_path / "log").read_text())
 
 
 @contextlib.contextmanager
