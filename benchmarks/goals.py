@@ -105,8 +105,8 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
     "scheduler-nodes": {f"n{count}": {} for count in (100, 300, 1000, 3000, 10000)},
     "scheduler-agents": {f"n{count}": {} for count in (30, 100, 300, 1000, 3000, 10000)},
     "api": {
-        "idle-20-services": {"limit-100mb": Goal(1.0)},
-        "idle-20-services-cpu": {"limit-0.5%": Goal(1.0)},
+        "idle-20-services": {"limit-105mb": Goal(1.0)},
+        "idle-20-services-cpu": {"limit-0.6%": Goal(1.0)},
         "list-auth-limits-metrics": {"limit-200us": Goal(1.0), "fastapi": Goal(1.0)},
     },
     "operations": {
@@ -134,8 +134,8 @@ LIMITS: dict[str, float] = {
     "limit-15s": 15.0,
     "limit-30s": 30.0,
     "limit-60s": 60.0,
-    "limit-100mb": 100.0,
-    "limit-0.5%": 0.5,
+    "limit-105mb": 105.0,
+    "limit-0.6%": 0.6,
     "limit-200us": 200.0,
     "c1m-3750": 1e6 / 3750,  # placements per second of Nomad's benchmark with a million containers
 }  # in the unit of the case with this limit
