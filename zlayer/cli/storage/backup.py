@@ -295,8 +295,9 @@ def _restore_images(config: Config, address: str, credentials: dict[str, str], k
 
     try:
         problems = asyncio.run(restore_images(config, address, credentials, key))
-    except ZlayerError as exc:
-        click.echo(f"uploaded images not restored: {exc.summary}. Repeat this command, or ship them again", err=True)
+    except (ZlayerError, OSError) as exc:
+        why = exc.summary if isinstance(exc, ZlayerError) else exc
+        click.echo(f"uploaded images not restored: {why}. Repeat this command, or ship them again", err=True)
         return
     if restored := [upload for upload, problem in problems.items() if not problem]:
         click.echo(f"uploaded images restored: {len(restored)}")

@@ -67,6 +67,7 @@ async def restore_images(
     paths = Paths.of(config)
     images = Images(paths, config.images, WallClock())
     try:
+        await images.open()
         return await TargetImages(images, paths).restore(_state_repository(address, credentials, key))
     finally:
         await images.close()

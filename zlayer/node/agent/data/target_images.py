@@ -30,6 +30,7 @@ class TargetImages:
     HostError and MissingToolError."""
 
     def __init__(self, images: Images, paths: Paths) -> None:
+        """`images` must be open."""
         self._images = images
         self._cache = paths.backup_cache
         self._staging = paths.content / "backup"  # on the file system of the blobs, for hard links
@@ -62,7 +63,6 @@ class TargetImages:
     async def _staged(self) -> AsyncIterator[None]:
         async with self._lock:
             try:
-                await self._images.open()
                 await in_thread(_empty_folder, self._staging)  # a killed process may have left files
                 try:
                     yield
