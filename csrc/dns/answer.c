@@ -40,9 +40,11 @@ struct name_match {
 };
 
 static bool shares_network(const struct zl_names_client *c, const struct zl_names_service *s) {
-    for (int i = 0; i < 2; i++)
-        if (c->networks[i] != 0 && (c->networks[i] == s->networks[0] || c->networks[i] == s->networks[1]))
+    for (int i = 0; i < 2; i++) {
+        uint32_t network = c->networks[i] & ~(uint32_t)ZL_NAMES_CLIENT_ENCLOSED;
+        if (network != 0 && (network == s->networks[0] || network == s->networks[1]))
             return true;
+    }
     return false;
 }
 
@@ -165,6 +167,15 @@ static struct name_match find_short_name(const struct zl_names *n, struct zl_que
         return match;
     struct name_match own = find_in_service(n, querier, s, q, count - 1);
     return own.subject == IS_NONE ? match : own;
+}
+
+/* Look up an alias with dots, which the table has as one label. */
+static struct name_match find_alias(const struct zl_names *n, struct zl_querier querier, const struct zl_dns_query *q) {
+    const struct zl_names_service *s = NULL;
+    if (querier.kind == ZL_QUERIER_CONTAINER && q->label_count > 1) /* without the first length and the root label */
+        s = zl_names_find_service(n, zl_str_of(q->name + 1, q->name_bytes - 2u), querier.client->deployment);
+    bool is_found = s != NULL && sees_service(n, querier, s);
+    return (struct name_match){.subject = is_found ? IS_SERVICE : IS_FOREIGN, .service = s};
 }
 
 /* -- reverse names of addresses (RFC 1035 §3.5, RFC 3596 §2.5) -- */
@@ -327,15 +338,21 @@ static void put_answers(const struct zl_names *n, struct zl_dns_writer *w, const
 size_t zl_names_answer(const struct zl_names *n, struct zl_querier querier, const struct zl_dns_query *q,
                        uint8_t *message, size_t max_bytes, uint32_t turn) {
     bool is_zone = is_in_zone(q);
+    bool is_enclosed =
+        querier.kind == ZL_QUERIER_CONTAINER && (querier.client->networks[0] & ZL_NAMES_CLIENT_ENCLOSED) != 0;
     if (q->class != ZL_DNS_IN)
-        return is_zone ? zl_dns_write_error(message, q, ZL_DNS_REFUSED) : 0;
+        return is_zone || is_enclosed ? zl_dns_write_error(message, q, ZL_DNS_REFUSED) : 0;
     struct name_match match = is_zone ? find_full_name(n, querier, q) : find_reverse_name(n, querier, q);
     if (match.subject == IS_FOREIGN)
         match = find_short_name(n, querier, q);
     if (match.subject == IS_FOREIGN)
-        match.subject = find_reserved_name(q);
+        match = find_alias(n, querier, q);
     if (match.subject == IS_FOREIGN)
+        match.subject = find_reserved_name(q);
+    if (match.subject == IS_FOREIGN && !is_enclosed)
         return 0;
+    if (match.subject == IS_FOREIGN)
+        match.subject = IS_NONE;
     struct zl_dns_writer w;
     zl_dns_writer_init(&w, message, q, max_bytes);
     put_answers(n, &w, q, &match, turn);

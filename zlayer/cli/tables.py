@@ -69,7 +69,7 @@ def _replica_state(replica: "ReplicaView") -> str:
     if replica.is_ready:
         return "asleep" if replica.is_asleep else "ready"
     if replica.phase != "running":
-        return replica.phase
+        return "completed" if replica.is_completed else replica.phase
     if replica.is_frozen:
         return "frozen"
     return "draining" if replica.is_draining else replica.health

@@ -227,7 +227,7 @@ def replica_to_check(state: DeploymentProgress) -> ReplicaView | None:
         replica
         for service in state.services
         for replica in service.instances
-        if not replica.is_ready and not replica.is_draining and replica.desired == "running"
+        if not replica.is_ready and not (replica.is_draining or replica.is_completed) and replica.desired == "running"
         if not reason or reason.startswith(f"{replica.name} ")
     ]
     return max(failing, key=lambda replica: (replica.revision, replica.restarts, replica.message != ""), default=None)

@@ -2,6 +2,7 @@
 
 from zlayer.control.admission.admission import ANY_REVISION, Admission, AdmissionResult
 from zlayer.control.admission.caller_limits_core import CallerLimits
+from zlayer.control.admission.grants_core import describe_consent, with_consent
 from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.control.admission.preview import describe_undo
 from zlayer.control.admission.previews_core import policy_warnings
@@ -46,6 +47,7 @@ __all__ = [
     "ReferencedImages",
     "Secrets",
     "before_current",
+    "describe_consent",
     "describe_deployment",
     "describe_replica",
     "describe_revisions",
@@ -60,4 +62,5 @@ __all__ = [
     "run_controllers",
     "summarize_deployment",
     "with_cache_result",
+    "with_consent",
 ]

@@ -179,7 +179,7 @@ def build_node(
             lambda: agent.containers > 0,
             guard,
         ),
-        data=NodeData(paths, runtime, agent.held, lambda: config.policy, guard),
+        data=NodeData(paths, runtime, agent.held, agent.read_policy, guard),
         traces=traces,
         log_export=log_export,
         reloading=reloading,

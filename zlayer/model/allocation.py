@@ -183,6 +183,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     # the node admits and counts connections that do not pass the proxy (model.direct_path); earlier releases do not
     takes_direct: bool = False
     boot: str = ""  # the start of the machine's boot id; empty: unknown
+    is_completed: bool = False  # the replica has exited with 0, and its service's `restart` lets it stay so
 
     @property
     def order(self) -> tuple[int, int]:
@@ -239,3 +240,8 @@ class AllocationView(msgspec.Struct, frozen=True, kw_only=True):
     def node(self) -> str:
         """The displayed name of its node; empty: not placed yet."""
         return self.node_name or self.allocation.node or ""
+
+    @property
+    def is_completed(self) -> bool:
+        """Whether the replica has done its work, and does not start again."""
+        return self.status is not None and self.status.is_completed and self.status.attempt == self.allocation.attempt

@@ -44,6 +44,7 @@ class DeployRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     note: Annotated[str, msgspec.Meta(max_length=200)] = ""  # shown in the history of revisions, such as a git commit
     upgrades_data: bool = False  # confirms that PostgreSQL is stopped for a dump if its image has a new major version
     accepts_losses: bool = False  # confirms all `losses` of the plan, such as an empty database, and upgrades
+    allows_machine: bool = False  # grants what the file asks of nodes, such as folders or devices; only from an admin
     environment: str = ""  # the entry of the file's `environments` to deploy; empty: the file itself
     images_from: str = ""  # an environment: deploy the digests that it runs. `note` must name the same git commit
     branch: Annotated[str, msgspec.Meta(max_length=255)] = ""  # with the environment `preview`: what it previews
@@ -218,6 +219,7 @@ class ReplicaView(msgspec.Struct, frozen=True, kw_only=True):
     is_answer_overdue: bool = False  # that repetition is open for longer than `health.timeout`
     answer_error: str = ""  # it serves, but its last answer to that request fails a deploy
     server_error: str = ""  # its last answer to that request, if that is a 5xx, whether or not it fails a deploy
+    is_completed: bool = False  # it has exited with 0, and `restart` lets it stay so
 
 
 class LogUse(msgspec.Struct, frozen=True, kw_only=True):
@@ -345,6 +347,8 @@ class ServiceDetails(msgspec.Struct, frozen=True, kw_only=True):
     def shown_state(self) -> str:
         """The service's state in one word, for people."""
         return "maintenance" if self.in_maintenance else "asleep" if self.is_asleep else self.status
+
+    depends: tuple[str, ...] = ()  # the services that it waits for
 
 
 class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):

@@ -12,6 +12,7 @@ The store keeps these records as JSON with every field written out, so a version
 running services.
 """
 
+from functools import partial
 from typing import Literal, TypeAlias
 
 import msgspec
@@ -148,6 +149,9 @@ class Network(msgspec.Struct, frozen=True, kw_only=True):
     host_ports: tuple[int, ...] = ()  # TCP ports of the machine's programs that the containers may reach
     host: bool = False  # the container uses the node's own network
     share: str | None = None  # service whose network the containers use: replica N that of its replica N
+    aliases: tuple[str, ...] = ()  # further names of the service in its deployment
+    internet: bool = True  # False: the containers reach only their deployment
+    closed_to: tuple[str, ...] = ()  # services of the deployment that may not connect to this one
 
     @property
     def has_own(self) -> bool:
@@ -438,6 +442,7 @@ class Health(msgspec.Struct, frozen=True, kw_only=True):
     # True: the file has no `on_unhealthy`, so a replica that stays unhealthy is restarted after a while. None, which
     # earlier releases stored, counts as False.
     restarts_late: bool | None = None
+    image_check: bool = True  # with `Service.like_docker` and without `check`: use the image's HEALTHCHECK
 
 
 class WaitTcp(msgspec.Struct, frozen=True, kw_only=True, tag_field="uses", tag="init.wait_tcp"):
@@ -549,6 +554,8 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int | None = None
     per_replica: bool = False
     backup: bool = True  # False: a host folder stays out of backups
+    mode: int | None = None  # of a tmpfs; None: 0o1777
+    owner: str | None = None  # of a tmpfs: `uid[:gid]`; None: root
 
     @property
     def is_shared_writable(self) -> bool:
@@ -632,6 +639,17 @@ class Device(msgspec.Struct, frozen=True, kw_only=True):
     read: bool = True
     write: bool = True
     mknod: bool = False
+
+
+class MachineGrant(msgspec.Struct, frozen=True, kw_only=True):
+    """The rights on nodes that an admin has given to one deployment. The fields are those of `config.NodePolicy`."""
+
+    capabilities: tuple[str, ...] = ()
+    devices: tuple[str, ...] = ()
+    host_paths: tuple[str, ...] = ()
+    privileged: bool = False
+    host_ports: tuple[int, ...] = ()
+    host_network: bool = False
 
 
 class BackupKeep(msgspec.Struct, frozen=True, kw_only=True):
@@ -721,6 +739,12 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     devices: tuple[Device, ...] = ()
     privileged: bool = False
     backup: BackupPolicy | None = None  # None: the file does not mention backups
+    restart: Literal["always", "on-failure", "no"] = "always"  # unless always, exit code 0 completes a replica
+    like_docker: bool = False  # Docker's defaults for the container, its ports, its health and its updates
+    no_new_privileges: bool = False  # with `like_docker`: setuid programs gain nothing, as without it
+    groups: tuple[str, ...] = ()  # further groups of the process
+    stdin: Literal["closed", "open", "tty"] = "closed"
+    granted: MachineGrant | None = None  # not in the file: rights that the service has on every node
     standby: StandbyPolicy | None = None
     static: Static | None = None  # the replicas serve files, and do not run the image's program
     filled: tuple[str, ...] = ()  # not in the file: `env.NAME` and `files TARGET` of texts with references inside
@@ -801,9 +825,29 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
 
     @property
     def is_offline(self) -> bool:
-        """Whether the containers reach nothing: they are a restored copy of a service, in no network."""
+        """Whether the containers reach nothing: they are in no network, and a restored copy or without internet."""
         overlays = self.network.overlays
-        return bool(self.copy_of) and not (overlays.service.enabled or overlays.global_.enabled)
+        is_apart = bool(self.copy_of) or not self.network.internet
+        return is_apart and not (overlays.service.enabled or overlays.global_.enabled)
+
+    @property
+    def has_every_port(self) -> bool:
+        """Whether the service's address leads to a replica at all ports without an endpoint."""
+        return self.like_docker and not self.network.host
+
+    @property
+    def inner_endpoints(self) -> tuple[Endpoint, ...]:
+        """The endpoints at the service's own address. With `like_docker`, containers reach a public one's port without
+        it, unless only the proxy can wake the service; then without TLS, as the program itself speaks."""
+        if not self.has_every_port:
+            return self.endpoints
+        inner = tuple(endpoint for endpoint in self.endpoints if not endpoint.is_public)
+        if not (isinstance(self.scale, AdaptiveScale) and self.scale.min == 0):
+            return inner
+        used = {endpoint.port for endpoint in inner}
+        waking = {one.port: one for one in reversed(self.endpoints) if one.port not in used}
+        plain = partial(msgspec.structs.replace, protocol="http", tls=None, path="/", strip_prefix=False, hidden=())
+        return (*inner, *(plain(one) if one.has_http_rules else one for one in waking.values()))
 
     @property
     def writes_to_host(self) -> bool:

@@ -69,6 +69,10 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Endpoint.sticky": 3,
         "Service.keep_files": 4,
         "Volume.backup": 4,
+        **{f"Service.{name}": 4 for name in ("restart", "like_docker", "groups", "stdin", "granted")},
+        **{f"Network.{name}": 4 for name in ("aliases", "internet", "closed_to")},
+        "Volume.mode": 4,
+        "Volume.owner": 4,
         "DeploymentRecord.unset_logins": 4,
         "StandbyRecord.switchover": 4,
     }

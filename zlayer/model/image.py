@@ -7,6 +7,16 @@ from typing import Literal
 import msgspec
 
 
+class ImageCheck(msgspec.Struct, frozen=True, kw_only=True):
+    """An image's HEALTHCHECK. 0: not set."""
+
+    argv: tuple[str, ...]
+    interval_s: float = 0.0
+    timeout_s: float = 0.0
+    start_grace_s: float = 0.0
+    retries: int = 0
+
+
 class ImageConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The image's defaults for its process (OCI image specification, config.md). Missing values are empty."""
 
@@ -19,6 +29,7 @@ class ImageConfig(msgspec.Struct, frozen=True, kw_only=True):
     exposed_ports: tuple[str, ...] = ()  # ports such as `80/tcp`
     volumes: tuple[str, ...] = ()  # folders whose data should outlive the container, as written in the image
     labels: dict[str, str] = {}
+    check: ImageCheck | None = None
     architecture: str
     os: str
 

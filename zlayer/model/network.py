@@ -29,6 +29,8 @@ class PolicyContainer(msgspec.Struct, frozen=True, kw_only=True):
     is_preview: bool = False  # does not reach the endpoints that other deployments open to the cluster
     direct_ports: tuple[int, ...] = ()  # of a local container: other nodes check who may connect to these TCP ports
     is_lost: bool = False  # of a remote container: its node was given up
+    is_enclosed: bool = False  # of a local container: it reaches only its networks
+    closed_to: tuple[str, ...] = ()  # networks of services that may not connect, although they share another one
 
 
 class PolicyEndpoint(msgspec.Struct, frozen=True):
@@ -47,6 +49,8 @@ class PolicyService(msgspec.Struct, frozen=True, kw_only=True):
     networks: tuple[str, ...]
     # None, in policies of older versions: not known, so all ports are reachable
     endpoints: tuple[PolicyEndpoint, ...] | None = None
+    replicas4: tuple[str, ...] = ()  # the addresses to which all other ports lead
+    closed_to: tuple[str, ...] = ()  # as in PolicyContainer
 
 
 class PublicPort(msgspec.Struct, frozen=True, order=True):
@@ -57,6 +61,7 @@ class PublicPort(msgspec.Struct, frozen=True, order=True):
     port: int
 
 
+DOCKER_DNS = "127.0.0.11"  # where the configuration of many images expects a name server
 FIRST_MACHINE_PORT = 61000  # above the kernel's default range for outgoing connections (ip_local_port_range)
 MACHINE_NAMES = ("host.zlayer.internal", "host.docker.internal")  # how containers find programs of their machine
 

@@ -44,7 +44,7 @@ def _find_objections(service: ServiceDetails) -> Iterator[Verdict]:
     if service.status == "failed":
         yield Verdict(state="failed", summary=f"{revision} failed", cause=service.message, fix=f"zlayer why {place}")
     for replica in service.instances:
-        if replica.desired == "running" and not replica.is_draining:
+        if replica.desired == "running" and not (replica.is_draining or replica.is_completed):
             yield from _judge_replica(service, replica)
     if service.status not in ("ready", "stopped", "rolled-back"):
         summary = f"{place} is {service.status}"

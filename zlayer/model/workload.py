@@ -37,6 +37,7 @@ _FIELDS = (
     "devices",
     "privileged",
 )
+_LATER_FIELDS = {"restart": "always", "like_docker": False, "no_new_privileges": False, "groups": (), "stdin": "closed"}
 
 # A `Volume` without `backup`, which containers do not notice
 _Mount = msgspec.defstruct("_Mount", ("name", "host", "tmpfs", "target", "read_only", "size_bytes", "per_replica"))
@@ -74,6 +75,11 @@ def _fingerprint(service: Service) -> str:
     parts["overlays"] = [service.network.overlays.service.enabled, service.network.overlays.global_.enabled]
     parts |= {"keep_files": True} if service.keep_files else {}
     parts |= {"init_process": True} if service.init_process else {}
+    parts |= {name: value for name, default in _LATER_FIELDS.items() if (value := getattr(service, name)) != default}
+    parts |= {"internet": False} if not service.network.internet else {}
+    parts |= {"image_check": False} if not service.health.image_check else {}
+    tmpfs = {one.target: (one.mode, one.owner) for one in service.volumes if one.mode is not None or one.owner}
+    parts |= {"tmpfs": tmpfs} if tmpfs else {}
     parts |= {"host_network": True} if service.network.host else {}
     parts |= {"shares": service.network.share} if service.network.share else {}
     parts |= {"gpus": service.resources.gpus} if service.resources.gpus else {}
@@ -108,3 +114,8 @@ def networks_of(deployment: str, service: Service) -> tuple[str, ...]:
     if service.network.overlays.service.enabled:
         names.append(f"service:{deployment.lower()}/{name}")
     return tuple(names)
+
+
+def closed_networks(deployment: str, service: Service) -> tuple[str, ...]:
+    """Return the networks of the services that may not connect to this one."""
+    return tuple(f"service:{deployment.lower()}/{name}" for name in service.network.closed_to)

@@ -53,7 +53,7 @@ from zlayer.spec.scalar_shapes import (
     percent,
 )
 from zlayer.spec.shapes import INVALID, Choice, Flag, Integer, ListOf, OrNull, Ratio, Schema, Shape
-from zlayer.spec.tables import Draft, Field, Table, Variant
+from zlayer.spec.tables import Draft, Field, Table, Variant, is_unused_new_field
 
 _MAX_REPLICAS = 10_000
 _FIRST_PROBE_MS = HealthLimits().first_probe_s * 1000
@@ -232,7 +232,8 @@ class _HealthTable(Table):
 
 
 def _omit_from_health(record: msgspec.Struct, field: Field) -> bool:
-    return field.name == "on_unhealthy" and isinstance(record, Health) and bool(record.restarts_late)
+    is_default = field.name == "on_unhealthy" and isinstance(record, Health) and bool(record.restarts_late)
+    return is_default or is_unused_new_field(record, field)
 
 
 HEALTH = _HealthTable(
@@ -256,6 +257,12 @@ HEALTH = _HealthTable(
             CHECK,
             "How the health is checked.",
             default_text="tcp on the first endpoint that is not udp; without one, healthy while the process runs",
+        ),
+        Field(
+            "image_check",
+            Flag(),
+            "With `like_docker` and without `check`: use the image's HEALTHCHECK. Its times and retries, or else "
+            "Docker's, replace those fields here that have their defaults.",
         ),
         Field(
             "first_request",
@@ -312,7 +319,7 @@ DEPENDENCY = Table(
             "condition",
             Choice("started", "healthy", "ready", "completed"),
             "started: its process runs; healthy: its health check passes; ready: it gets requests from the proxy; "
-            "completed: the job exited with 0. One replica of the current revision is enough, even if it sleeps.",
+            "completed: it exited with 0. One replica of the current revision is enough, even if it sleeps.",
         ),
         Field(
             "timeout",

@@ -35,6 +35,7 @@ from zlayer.spec.fields_image import IMAGE
 from zlayer.spec.fields_run import BACKUP, DEPENDENCY, ERRORS, HEALTH, INIT, JOB, SCALE, STANDBY, STOP, UPDATE
 from zlayer.spec.mistakes import Path, Report
 from zlayer.spec.scalar_shapes import (
+    ALIAS,
     CAPABILITY,
     CPU,
     DEPLOYMENT_NAME,
@@ -44,9 +45,11 @@ from zlayer.spec.scalar_shapes import (
     ENV_VALUE,
     EXTRA_HOST,
     FILE_PATH,
+    GROUP,
     HOSTNAME,
     LABEL_NAME,
     MEMORY,
+    OWNER,
     PORT,
     SECRET_NAME,
     SERVICE_NAME,
@@ -62,10 +65,10 @@ from zlayer.spec.scalar_shapes import (
 )
 from zlayer.spec.shapes import Choice, Flag, Integer, ListOf, MapOf, ParsedScalar, Schema
 from zlayer.spec.static.fields import STATIC, ServiceTable
-from zlayer.spec.tables import Field, Table
+from zlayer.spec.tables import Field, Table, is_unused_new_field
 
 JOB_KINDS = frozenset({"job", "cron"})
-SERVICE_ONLY = ("scale", "update", "health", "backup", "standby")  # keys that a job or cron may not have
+SERVICE_ONLY = ("scale", "update", "health", "backup", "standby", "restart")  # keys that a job or cron may not have
 CRON_ONLY = ("schedule", "timezone", "concurrency", "catch_up")
 
 _ULIMITS = "as|core|cpu|data|fsize|locks|memlock|msgqueue|nice|nofile|nproc|rss|rtprio|rttime|sigpending|stack"
@@ -78,7 +81,7 @@ def _omit_from_service(record: msgspec.Struct, field: Field) -> bool:
         (record.rtype in JOB_KINDS and field.name in SERVICE_ONLY)
         or (record.rtype not in JOB_KINDS and field.name == "job")
         or (record.rtype != "cron" and field.name in CRON_ONLY)
-        or (field.name == "keep_files" and not record.keep_files)  # command lines of earlier releases read the dump
+        or is_unused_new_field(record, field)
         or (field.name == "image" and record.static is not None and record.static.folder is not None)
     )
 
@@ -199,6 +202,7 @@ NETWORK = Table(
     "Network",
     "The networks of the service, and which nodes may join it.",
     convert_value=translate.network,
+    omit=is_unused_new_field,
     fields=(
         Field(
             "overlays",
@@ -246,6 +250,27 @@ NETWORK = Table(
             "wait, and open ones are cut. Public tcp and udp clients appear as 192.0.0.8, because answers to their "
             "own addresses would go into the tunnel. Containers see that address and `address_range` as local "
             "networks, which VPN clients keep outside of their tunnel.",
+            default_text="none",
+        ),
+        Field(
+            "aliases",
+            ListOf(ALIAS),
+            "Further names of the service in its deployment's DNS, also with `_` and dots. A service's own name takes "
+            "precedence. If several services have the same alias, it leads to the first by name.",
+            example="[smtp]",
+        ),
+        Field(
+            "internet",
+            Flag(),
+            "false: the containers reach only their own deployment, and DNS answers only names of the cluster, as on "
+            "an `internal` network of Docker. They still answer public endpoints. With both `overlays` disabled, they "
+            "reach nothing.",
+        ),
+        Field(
+            "closed_to",
+            ListOf(SERVICE_NAME),
+            "Services of this deployment whose connections are refused, except at public endpoints and those with "
+            "`expose: cluster`. They still resolve the name. Open connections stay.",
             default_text="none",
         ),
         Field(
@@ -310,6 +335,8 @@ VOLUME = Table(
             "size_bytes",
             default_text="no limit",
         ),
+        Field("mode", ModeShape(), "The permission bits of a tmpfs.", default_text='"1777"'),
+        Field("owner", OWNER, "The owner of a tmpfs: uid[:gid].", default_text="root"),
         Field(
             "per_replica",
             Flag(),
@@ -462,6 +489,13 @@ SERVICE = ServiceTable(
         Field(
             "user", USER, "The user that the process runs as: uid[:gid] or name[:group].", default_text="the image's"
         ),
+        Field("groups", ListOf(GROUP), "Further groups of the process: numbers, or names that the image has."),
+        Field(
+            "stdin",
+            Choice("closed", "open", "tty"),
+            "The standard input of the process. open: a pipe on which nothing arrives, so that a shell keeps running. "
+            "tty: a terminal, also for the output. With `runtime: containerd`, it is always closed.",
+        ),
         Field("resources", RESOURCES, "Limits of one replica."),
         Field(
             "env",
@@ -503,6 +537,14 @@ SERVICE = ServiceTable(
         Field("health", HEALTH, "When a replica is healthy."),
         RELEASE_FIELD,
         Field("init", INIT, "Steps that run before the service's process."),
+        Field(
+            "restart",
+            Choice("always", "on-failure", "no"),
+            "After which exits a replica starts again. Unless it is always, exit code 0 completes the replica: the "
+            "deploy succeeds, and each condition of `depends` is met. It runs again only in a new replica: after a "
+            "change of the service, `zlayer restart`, or a move to another node. no: after a failure, too, it stays "
+            "stopped until the next revision. Only for rtype: service.",
+        ),
         Field("errors", ERRORS, "What happens after failures."),
         Field("job", JOB, "How runs behave. Only for job and cron."),
         Field(
@@ -597,6 +639,21 @@ SERVICE = ServiceTable(
             "A new replica still starts without them: after a change of the service, `zlayer restart`, `stop`, "
             "a move, or a stop for idleness. They are in no backup. `zlayer ship` writes this field for new projects.",
         ),
+        Field(
+            "like_docker",
+            Flag(),
+            "Use Docker's defaults; compose files get this field. Ports: the service's name leads to every TCP and UDP "
+            "port of a replica, over IPv4, and containers reach the ports of public endpoints without the proxy. "
+            "Several replicas share these connections, without retries or draining. DEPLOYMENT-SERVICE-NUMBER is a "
+            "name of each replica, and DNS also answers at 127.0.0.11. Container: setuid programs, file capabilities "
+            "and ping work, the limit of open files is the node's, and /.dockerenv and /etc/mtab exist (not with containerd). Health, "
+            "without `health.check`: the image's HEALTHCHECK, else the port of the first public HTTP endpoint, else "
+            "the running process; with a tcp endpoint, that has up to 60 s to listen on any port. While no replica is "
+            "healthy, the running ones get the requests; by default, none is restarted for it. Defaults: one replica, "
+            "and `update.strategy: recreate` without a public HTTP endpoint. `stop` and `down` stop its dependents "
+            "first.",
+        ),
+        Field("no_new_privileges", Flag(), "With `like_docker`: setuid programs and file capabilities give nothing."),
         Field("read_only", Flag(), "Mount the root file system read-only."),
         Field("capabilities", CAPABILITIES, "Changes to the default set of Linux capabilities."),
         Field("devices", ListOf(DEVICE), "Devices of the node that the container may use."),

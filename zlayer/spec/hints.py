@@ -49,12 +49,7 @@ SERVICE: dict[str, Hint] = {
     "healthcheck": Counterpart("health", translate.health),
     "livenessProbe": _PROBE,
     "readinessProbe": _PROBE,
-    "restart": Counterpart(
-        "errors.on_panic.action",
-        translate.restart,
-        "remove it: a process that exits is restarted, with a growing delay",
-    ),
-    "restartPolicy": "remove it: a process that exits is restarted, with a growing delay",
+    "restartPolicy": "write restart instead: always, on-failure or no",
     "entrypoint": _ENTRYPOINT,
     "args": Counterpart("command.args", translate.words),
     "working_dir": Counterpart("command.workdir"),

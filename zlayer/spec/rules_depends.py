@@ -34,6 +34,7 @@ def check_depends(services: dict[str, Draft], report: Report) -> None:
 def check_extra_hosts(services: dict[str, Draft], report: Report) -> None:
     """Check that each entry without an IP address names a service of the file that can be reached."""
     for service in services.values():
+        _check_closed_to(service.child("network"), services, report)
         found = service.get("extra_hosts")
         node = service.node.entries["extra_hosts"][1] if service.is_written("extra_hosts") and service.node else None
         if not isinstance(found, tuple) or not isinstance(node, Sequence):
@@ -48,6 +49,20 @@ def check_extra_hosts(services: dict[str, Draft], report: Report) -> None:
             else:
                 continue
             report.error(item.index, (*service.path, "extra_hosts", place), text, fix)
+
+
+def _check_closed_to(network: Draft, services: dict[str, Draft], report: Report) -> None:
+    """A misspelled name, or a service without its own network, would leave the service open."""
+    names = network.get("closed_to")
+    for name in (name for name in names if name is not INVALID) if isinstance(names, tuple) else ():
+        other = services[name].child("network") if name in services else None
+        if other is None:
+            text, fix = f"there is no service {show_text(name)} in this file", "write the name of a service"
+        elif other.text("share") or other.child("overlays").child("service").get("enabled") is False:
+            text, fix = f"{name} has no network of its own", "name the service that has it, or enable its overlay"
+        else:
+            continue
+        report.error(network.index("closed_to"), (*network.path, "closed_to"), text, fix)
 
 
 def check_near(services: dict[str, Draft], report: Report) -> None:
@@ -117,7 +132,7 @@ def _check_condition(dependency: Draft, other: str, target: Draft, report: Repor
     why, fix = "", ""
     if rtype == "cron":
         why, fix = f"{other} is a cron, which other services cannot wait for", "remove the dependency"
-    elif condition == "completed" and rtype != "job":
+    elif condition == "completed" and rtype != "job" and target.get("restart") == "always":
         why, fix = f"found completed, but {other} is a service, which does not end", "write `healthy` or `started`"
     elif condition == "completed" and target.child("job").get("on_deploy") == "register":
         why, fix = f"{other} has `on_deploy: register`, so a deploy never runs it", "remove on_deploy there"

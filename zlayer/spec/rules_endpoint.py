@@ -360,7 +360,7 @@ def _check_proxy_protocol(endpoint: Draft, report: Report) -> None:
 def _check_shared_ports(service: Draft, report: Report) -> None:
     """Report conflicts on the service's virtual address, where each endpoint, public or not, is served at its `port`.
     Exceptions are served only on the nodes' addresses: public https endpoints whose port also serves plain http, and
-    public endpoints whose port an endpoint with `expose: cluster` opens."""
+    public endpoints whose port an endpoint with `expose: cluster` opens; with `like_docker`, all public ones."""
     endpoints = service.drafts("endpoints")
     opened = _opened_ports(endpoints)
     plain = {one.get("port") for one in endpoints if one.get("protocol") in ("http", "websocket")}
@@ -368,7 +368,7 @@ def _check_shared_ports(service: Draft, report: Report) -> None:
     for place, endpoint in enumerate(endpoints):
         port = endpoint.get("port")
         is_aside = _port_of(endpoint) in opened or (endpoint.get("protocol") == "https" and port in plain)
-        is_outside = endpoint.get("expose") == "public" and is_aside
+        is_outside = endpoint.get("expose") == "public" and (is_aside or service.get("like_docker") is True)
         if isinstance(port, int) and not is_outside:
             claims += _claims(endpoint, port, "", place)
     for first, second, why in find_conflicts(claims):

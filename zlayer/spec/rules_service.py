@@ -41,12 +41,14 @@ def check_service(service: Draft, report: Report) -> None:
     check_standby(service, report)
     check_sleep(service, report)
     _check_single_writer(service, report)
+    _fill_docker_defaults(service)
     _check_update(service, report)
     _check_health(service, report)
     _check_steps(service, report)
     _check_capabilities(service, report)
     _check_reserve(service, report)
     _check_host_network(service, report)
+    _check_protections(service, report)
 
 
 def resolve_layout(image: Draft, folder: str, report: Report) -> None:
@@ -166,6 +168,9 @@ def _check_volume(volume: Draft, report: Report) -> None:
         text = "only a directory of the node can stay out of backups"
         fix = "remove it; to back up nothing of the service, give that `backup: {schedule: never}`"
         report.error(volume.key_index("backup"), (*volume.path, "backup"), text, fix)
+    for name in ("mode", "owner"):
+        if volume.is_written(name) and not volume.is_written("tmpfs"):
+            report.error(volume.key_index(name), (*volume.path, name), f"{name} is only for a tmpfs", "remove it")
     size = volume.get("size")
     if volume.is_written("name") and isinstance(size, int) and size < _MIN_VOLUME_BYTES:
         text = "too small for a file system, expected 1Mi or more"
@@ -253,6 +258,35 @@ def _check_single_writer(service: Draft, report: Report) -> None:
     report.error(scale.at, scale.path, text, "write `scale: {mode: fixed, replicas: 1}`, or remove scale")
 
 
+def _fill_docker_defaults(service: Draft) -> None:
+    """Only a service with a host overlaps in an update: two schedulers or bots would do their work twice."""
+    if service.get("like_docker") is not True or service.get("rtype") in JOB_KINDS:
+        return
+    if not service.is_written("scale"):
+        service.filled["scale"] = FixedScale(replicas=1)
+    update = service.child("update")
+    if not (_has_public_http(service) or any(map(update.is_written, ("strategy", "canary", "max_parallel")))):
+        service.fill_child("update", "strategy", "recreate")
+
+
+def _has_public_http(service: Draft) -> bool:
+    endpoints = service.drafts("endpoints")
+    return any(one.get("protocol") in HTTP_PROTOCOLS and one.get("expose") == "public" for one in endpoints)
+
+
+def _check_protections(service: Draft, report: Report) -> None:
+    """Report protections that a container without its own network would not get."""
+    network = service.child("network")
+    is_enclosed = network.get("internet") is False
+    for name in ("internet",) * is_enclosed + ("closed_to",) * (network.get("closed_to") not in ((), INVALID)):
+        if network.get("host") is True or network.text("share"):
+            text = f"{name} has no effect on a container without its own network"
+            report.error(network.key_index(name), (*network.path, name), text, "remove it, or host and share")
+    if is_enclosed and network.get("host_ports") not in ((), INVALID):
+        text = "with `internet: false`, the container reaches only its deployment"
+        report.error(network.key_index("host_ports"), (*network.path, "host_ports"), text, "remove one of them")
+
+
 def _is_singleton(service: Draft) -> bool:
     return is_streaming(service) or service.child("placement").get("singleton") is True
 
@@ -316,15 +350,17 @@ def _check_health(service: Draft, report: Report) -> None:
     health = service.child("health")
     check = health.variant("check")
     _advise_url(service, health, check, report)
-    if check is None:
+    if check is None and service.get("like_docker") is True:  # the node chooses the check: it has the image
+        if _has_public_http(service):
+            service.fill_child("health", "first_request", value=True)
+    elif check is None:
         if not health.is_written("check") and tcp_port is not None:
             service.fill_child("health", "check", TcpCheck(port=tcp_port))
             service.fill_child("health", "restarts_late", value=True)
             if any(endpoint.get("protocol") in HTTP_PROTOCOLS for endpoint in service.drafts("endpoints")):
                 service.fill_child("health", "first_request", value=True)
     elif check.table.record is CommandCheck:  # it passes also if the server listens only on the loopback address
-        endpoints = service.drafts("endpoints")
-        if any(one.get("protocol") in HTTP_PROTOCOLS and one.get("expose") == "public" for one in endpoints):
+        if _has_public_http(service):
             service.fill_child("health", "first_request", value=True)
     elif check.table.record is TcpCheck and not check.is_written("port"):
         if tcp_port is not None:

@@ -200,6 +200,23 @@ _HOST_LABEL = "[A-Za-z0-9](?:[A-Za-z0-9-]{0,61}[A-Za-z0-9])?"
 HOSTNAME = ParsedScalar(  # hostname(7): at most 64 characters
     "a host name", "write e.g. `web-1`", pattern=rf"(?=.{{1,64}}$){_HOST_LABEL}(?:\.{_HOST_LABEL})*"
 )
+ALIAS = ParsedScalar(
+    "a name of at most 63 characters", "write e.g. `smtp`", pattern=r"(?=.{1,63}$)[A-Za-z0-9_-]+(?:\.[A-Za-z0-9_-]+)*"
+)
+GROUP = ParsedScalar(
+    "a group's number or name",
+    "write e.g. `44` or `video`",
+    pattern="[A-Za-z0-9_][A-Za-z0-9_.-]{0,31}",
+    kinds=("str", "int"),
+    schema_types=("string", "integer"),
+)
+OWNER = ParsedScalar(
+    "uid, optionally followed by :gid",
+    "write e.g. `1000:1000`",
+    pattern="[0-9]{1,9}(?::[0-9]{1,9})?",
+    kinds=("str", "int"),
+    schema_types=("string", "integer"),
+)
 EXTRA_HOST = ParsedScalar(
     "name:ip, name:service or name:service.deployment",
     "write e.g. `db.example.com:10.0.0.5`",

@@ -39,6 +39,20 @@ class Field(msgspec.Struct, frozen=True):
         return self.attribute or self.name
 
 
+def is_unused_new_field(record: msgspec.Struct, field: Field) -> bool:
+    """Return whether the field has its default and is unknown to command lines of earlier releases, which read dumps."""
+    return field.name in _NEW_FIELDS and getattr(record, field.target) == _NEW_FIELDS[field.name]
+
+
+_NEW_FIELDS: dict[str, object] = {
+    **dict.fromkeys(("keep_files", "like_docker", "no_new_privileges"), False),
+    **dict.fromkeys(("internet", "image_check"), True),
+    **dict.fromkeys(("groups", "aliases", "closed_to"), ()),
+    "restart": "always",
+    "stdin": "closed",
+}
+
+
 class Draft:
     """A parsed map. `values`: the written fields by name; INVALID for those with a mistake."""
 

@@ -281,11 +281,6 @@ def pairs(value: object) -> dict[str, str] | None:
     return dict(cast(str, one).split("=", 1) for one in value)
 
 
-def restart(value: object) -> object | None:
-    """Translate compose's `restart: no`. The other values are the default here."""
-    return "shutdown" if value in (False, "no") else None
-
-
 def pull_policy(value: object) -> object | None:
     """Translate compose's `pull_policy` and Kubernetes' `imagePullPolicy`."""
     known = {"always": "always", "never": "never", "missing": "if_not_present", "ifnotpresent": "if_not_present"}

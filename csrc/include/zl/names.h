@@ -5,7 +5,7 @@
  * The section is a header, then arrays without gaps, in the order of their counts in the header, then the strings. All
  * numbers are little-endian, and unused fields are 0. Another process writes the section. zl_names_check (dns/names.h)
  * validates it once; afterwards every index and string can be used without a check. Strings are single labels in lower
- * case. */
+ * case. In a service's name, a length byte may separate further labels, as in a query. */
 #ifndef ZL_NAMES_H
 #define ZL_NAMES_H
 
@@ -50,6 +50,10 @@ struct zl_names_resolver {
     uint16_t port;       /* host order */
     uint8_t family;      /* 4 or 6 */
     uint8_t reserved[1];
+};
+
+enum {
+    ZL_NAMES_CLIENT_ENCLOSED = 0x40000000, /* added to the first network: no query goes to a resolver */
 };
 
 /* struct: '<III4s16s' = 32 bytes. A container of this node. A network is identified by a number; 0: none. */

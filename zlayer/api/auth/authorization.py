@@ -97,6 +97,17 @@ def check_role(request: Request[Any, Any, Any], spec: Deployment) -> None:
         )
 
 
+def check_may_consent(request: Request[Any, Any, Any]) -> None:
+    """Raise ForbiddenError unless the caller may give rights on the machine, which can amount to root."""
+    principal = request.scope.get(PRINCIPAL)
+    if isinstance(principal, Principal) and (limits_of(request) or not principal.may("admin")):
+        raise ForbiddenError(
+            f"{principal.name} may not give rights on the machine",
+            why="that needs the role admin, without a limit to deployments",
+            fix="have an admin deploy it once with --allow-machine; your later deploys keep what it has then",
+        )
+
+
 def check_environment(request: Request[Any, Any, Any], spec: Deployment) -> None:
     """Raise ForbiddenError if the caller has production, but not this environment: it is new, or has another owner."""
     if spec.base and visible_to(request)(spec.base) and not visible_to(request)(spec.name):

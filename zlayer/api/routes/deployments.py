@@ -17,6 +17,7 @@ from zlayer.api.auth.authorization import (
     check_deployment,
     check_environment,
     check_image,
+    check_may_consent,
     check_role,
     is_own_preview,
     is_remote,
@@ -36,7 +37,7 @@ from zlayer.api.routes.promotions import find_promotion, name_images
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.config import ApiLimits
-from zlayer.control import AdmissionResult, policy_warnings
+from zlayer.control import AdmissionResult, describe_consent, policy_warnings, with_consent
 from zlayer.data import Author
 from zlayer.errors import NotFoundError, StoreUnavailableError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, DeploymentSummary, DeployRequest
@@ -287,6 +288,10 @@ async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) 
         deployment, warnings = await asyncio.to_thread(parse_file, data, deps, policy.host)
         warnings += policy_warnings(deployment, policy)
         deployment = deps.admission.as_preview(deployment)
+    if data.allows_machine:
+        check_may_consent(request)
+        deployment = with_consent(deployment)
+        warnings += describe_consent(deployment)
     for service in deployment.services.values():
         check_image(request, service.image.name)
     warnings += deps.admission.access_warnings(deployment, is_limited=bool(limits_of(request)))

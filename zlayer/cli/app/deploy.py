@@ -233,6 +233,7 @@ class _CrashLogs:
 
     def _has_crashed(self, replica: ReplicaView) -> bool:
         should_run = replica.revision == self._revision and replica.desired == "running" and not replica.is_ready
+        should_run = should_run and not replica.is_completed
         return should_run and replica.exit_code is not None
 
 

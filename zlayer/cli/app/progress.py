@@ -125,7 +125,7 @@ class LiveProgress:
             table.add_column(heading)
         for service in progress.services:
             for replica in service.instances:
-                mark = _MARKS["ready"] if replica.is_ready else _MARKS.get(replica.phase, "…")
+                mark = _MARKS["ready"] if replica.is_ready or replica.is_completed else _MARKS.get(replica.phase, "…")
                 cells = (
                     mark,
                     slashed_name(replica.name),
@@ -171,6 +171,8 @@ def describe_replica(replica: ReplicaView) -> str:
     """Return a replica's state in a few words."""
     if replica.is_ready:
         return "ready"
+    if replica.is_completed:
+        return "completed"
     if replica.is_draining and replica.phase == "running":
         return "draining"
     text = replica.phase

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Sequence
+from graphlib import TopologicalSorter
 
 import click
 
@@ -33,7 +34,7 @@ def stop(service: str, part: str | None, wait: bool, timeout: float) -> None:
     """
     name = service if part is None else f"{service}/{part}"
     services = [SERVICE.convert(name, None, None)] if "/" in name or "." in name else _running_services(name)
-    for target in services:
+    for target in _dependents_first(services):
         request_scale(target, 0, "zlayer stop")
     _report(services, "is stopped" if wait else "is stopping", timeout if wait else None)
 
@@ -63,6 +64,16 @@ def _running_services(deployment: str) -> list[Target]:
     if not services:
         raise InvalidError(f"{deployment} has no services", why="it only has jobs", fix="zlayer job ls")
     return services
+
+
+def _dependents_first(services: Sequence[Target]) -> Sequence[Target]:
+    """Return services of one deployment so that the server learns of a dependent's stop before it stops the other."""
+    if len(services) == 1:
+        return services
+    details = connect().get(deployment_path(services[0].deployment, "/services"), list[ServiceDetails])
+    order = [*TopologicalSorter({service.name: service.depends for service in details}).static_order()]
+    places = {name: place for place, name in enumerate(order) if any(name in one.depends for one in details)}
+    return sorted(services, key=lambda target: -places.get(target.service, len(order)))
 
 
 def _report(services: Sequence[Target], state: str, timeout_s: float | None) -> None:

@@ -12,6 +12,7 @@ import msgspec
 
 from zlayer.config import Config, NetworkConfig
 from zlayer.control.admission.former_sites_core import with_former_sites
+from zlayer.control.admission.grants_core import keep_consent
 from zlayer.errors import AddressesExhaustedError, ConflictError, InvalidError
 from zlayer.model.deployment import AdaptiveScale, Deployment, FixedScale, PerNodeScale, Service
 from zlayer.model.edge.dns_zones import find_zone
@@ -140,8 +141,9 @@ def _sign_in_policies(spec: Deployment) -> dict[tuple[str, str], object]:
 
 
 def carry_over(spec: Deployment, before: Deployment | None) -> Deployment:
-    """Return `spec` with what files cannot declare: the number of restarts and, where it has no newer one, the digest
-    and processors of each image. Without them an unchanged file would count as a change."""
+    """Return `spec` with what files cannot declare: grants, the number of restarts and, where it has no newer one, the
+    digest and processors of each image. Without them an unchanged file would be a change."""
+    spec = keep_consent(spec, before)
     services = dict(spec.services)
     for name, service in spec.services.items():
         current = before.services.get(name) if before is not None else None

@@ -9,6 +9,7 @@ from zlayer.control.admission.misplaced_data_core import find_forgotten_database
 from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.plan import Loss
+from zlayer.model.storage.database_ports import database_name
 from zlayer.model.storage.stored_passwords import DATABASE_FOLDERS
 from zlayer.model.storage.volumes import IMAGE_VOLUMES
 from zlayer.model.storage.written_data import Engine
@@ -23,7 +24,7 @@ def find_spec_losses(
     volumes that have data. `engines`: which database server wrote each of them."""
     removals = _find_removals(before, after) if before is not None else ()
     harms = () if after.branch else _find_harms(before, after, stored, engines or {})  # a preview's data is disposable
-    return (*removals, *harms, *_find_public_databases(before, after))
+    return (*removals, *harms, *_find_public_databases(before, after), *_find_published_ports(before, after))
 
 
 def _find_harms(
@@ -128,6 +129,36 @@ def _find_public_databases(before: Deployment | None, after: Deployment) -> Iter
         )
 
 
+def _find_published_ports(before: Deployment | None, after: Deployment) -> Iterator[Loss]:
+    """Yield the new ports of a compose project that may be meant for a developer's laptop: those of databases, and all
+    beside a host."""
+    known = _published_ports(before) if before is not None else {}
+    has_host = any(endpoint.hosts for service in after.services.values() for endpoint in service.endpoints)
+    for (name, port, protocol), listen in sorted(_published_ports(after).items()):
+        service = after.services[name]
+        database = database_name(service.image.name, port) if protocol == "tcp" else ""
+        if service.like_docker and (name, port, protocol) not in known and (database or has_host):
+            yield Loss(
+                kind="service",
+                name=name,
+                what=f"port {listen}{'/udp' * (protocol == 'udp')} of {name}{f' ({database})' * bool(database)} "
+                "becomes public, for clients with any address",
+                fix=f"to keep it on the machine, publish it as 127.0.0.1:{listen}:{port}; from a laptop: zlayer "
+                f"port-forward {after.name}/{name} {port}",
+                confirmed_by="accepts_losses" if database else "",
+            )
+
+
+def _published_ports(spec: Deployment) -> dict[tuple[str, int, str], int]:
+    """Return the public port of each endpoint that forwards bytes from other machines, by service, port and protocol."""
+    return {
+        (name, endpoint.port, endpoint.protocol): endpoint.listen or endpoint.port
+        for name, service in spec.services.items()
+        for endpoint in service.endpoints
+        if endpoint.is_public and not endpoint.is_http and not endpoint.listen_address.startswith(("127.", "::1"))
+    }
+
+
 def _open_ports(spec: Deployment) -> set[tuple[str, int]]:
     """Return service and port of each endpoint of a database that admits all clients."""
     return {
@@ -135,7 +166,7 @@ def _open_ports(spec: Deployment) -> set[tuple[str, int]]:
         for name, service in spec.services.items()
         for endpoint in service.endpoints
         if endpoint.port in _DATABASE_PORTS and endpoint.is_public and endpoint.protocol == "tcp"
-        if not (endpoint.allow or endpoint.listen_address)
+        if not (endpoint.allow or endpoint.listen_address or service.like_docker)
     }
 
 

@@ -79,7 +79,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "job schedule timezone concurrency catch_up update stop volumes placement labels logs hostname extra_hosts "
         "keep_files "
         "ulimits shm_size_bytes sysctls init_process read_only capabilities backup standby filled follows copy_of "
-        "live_passwords "
+        "live_passwords restart like_docker no_new_privileges groups stdin granted "
         "borrowed restarts secrets static",
         "Static": "folder path fallback immutable former",
         "FormerSite": "image digest path",
@@ -89,7 +89,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Resources": "cpu_millicores memory_bytes pids cpu_weight reserve",
         "Reserve": "cpu_millicores memory_bytes",
         "FileSpec": "target mode",
-        "Network": "overlays join share",
+        "Network": "overlays join share aliases internet closed_to",
         "Overlays": "service global_",
         "Overlay": "enabled encrypted isolated",
         "Join": "mode scope",
@@ -113,7 +113,9 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Monitors": "agents paths",
         "FixedScale": "replicas",
         "Dependency": "service condition timeout_s on_timeout",
-        "Health": "start_grace_s interval_s timeout_s retries check on_unhealthy first_request restarts_late",
+        "Health": "start_grace_s interval_s timeout_s retries check on_unhealthy first_request restarts_late "
+        "image_check",
+        "MachineGrant": "capabilities devices host_paths privileged host_ports host_network",
         "TcpCheck": "port",
         "HttpCheck": "url expect_status",
         "CommandCheck": "argv",
@@ -129,7 +131,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Update": "strategy max_parallel min_healthy_time_s healthy_deadline_s auto_rollback canary",
         "Canary": "weight_percent hold_s max_error_ratio max_p99_ratio min_requests",
         "Stop": "signal grace_s drain_s",
-        "Volume": "name tmpfs target size_bytes backup",
+        "Volume": "name tmpfs target size_bytes mode owner backup",
         "Placement": "strategy singleton max_per_node near",
         "LogLimits": "max_size_bytes max_files",
         "ExtraHost": "name ip deployment",

@@ -35,7 +35,7 @@ def hosts_lines(deployment: str, index: ServiceIndex) -> HostsLines:
     for key, address in sorted(index.state.addresses.items()):
         name, service, addresses = key[1], index.routed_services.get(key), (address.address4, address.address6)
         if service is not None:
-            if not service.endpoints and name not in extra_host_targets:
+            if not (service.endpoints or service.has_every_port) and name not in extra_host_targets:
                 continue
             addresses = name_addresses(service, address, index.replicas.get(key, ()))
         own += _make_lines(deployment, name, *addresses, is_own=True)

@@ -15,7 +15,7 @@ from zlayer.control.dispatch.certificates_core import (
     certificates_of,
 )
 from zlayer.control.dispatch.cluster_state_core import ClusterState, DeploymentIndexes, ServiceIndex, ServiceKey
-from zlayer.control.dispatch.dns_core import dns_services
+from zlayer.control.dispatch.dns_core import callable_replicas, dns_services
 from zlayer.control.dispatch.hosts_core import HostsLines, Lines, hosts_lines, lines_for
 from zlayer.control.dispatch.memo import Memo
 from zlayer.control.dispatch.routing_core import Router
@@ -32,7 +32,7 @@ from zlayer.model.node import NodeRecord
 from zlayer.model.orders import NodeOrders
 from zlayer.model.records import VirtualAddress
 from zlayer.model.security.certificates import SealedCertificates
-from zlayer.model.workload import networks_of
+from zlayer.model.workload import closed_networks, networks_of
 
 
 class _DeploymentOrders(msgspec.Struct, frozen=True):
@@ -247,6 +247,7 @@ def _containers_of(views: Iterable[AllocationView], indexes: Mapping[str, Servic
                     address6=status.address6,
                     networks=networks_of(allocation.deployment, service),
                     is_lost=view.is_node_lost,
+                    closed_to=closed_networks(allocation.deployment, service),
                 )
             )
     return tuple(containers)
@@ -276,27 +277,36 @@ def _policy_services(index: ServiceIndex, memo: Memo[ServiceKey, PolicyService])
     may answer at their address."""
     for key, service in index.routed_services.items():
         address, former = index.state.addresses[key], index.former_ports(key[0], service)
-        make = partial(_policy_service, key[0], service, address, former)
-        yield memo.get(key, (service, address, former), make)
+        callable_ = callable_replicas(index.replicas.get(key, ())) if service.has_every_port else ()
+        replicas4 = tuple(replica.address4 for replica in callable_ if replica.address4)
+        make = partial(_policy_service, key[0], service, address, former, replicas4)
+        yield memo.get(key, (service, address, former, replicas4), make)
 
 
 def _policy_service(
-    deployment: str, service: Service, address: VirtualAddress, former_ports: Iterable[tuple[str, int]]
+    deployment: str,
+    service: Service,
+    address: VirtualAddress,
+    former_ports: Iterable[tuple[str, int]],
+    replicas4: tuple[str, ...],
 ) -> PolicyService:
     return PolicyService(
         address4=address.address4,
         address6=address.address6,
         networks=networks_of(deployment, service),
         endpoints=_policy_endpoints(service, former_ports),
+        replicas4=replicas4,
+        closed_to=closed_networks(deployment, service),
     )
 
 
 def _policy_endpoints(service: Service, former_ports: Iterable[tuple[str, int]]) -> tuple[PolicyEndpoint, ...]:
     """Return each port once: several endpoints may share a port, which is open to the cluster if one of them is."""
     ports: dict[tuple[Literal["tcp", "udp"], int], bool] = {}
-    for name, number in (*((endpoint.name, endpoint.port) for endpoint in service.endpoints), *former_ports):
-        endpoint = service.endpoint(name)
-        assert endpoint is not None  # noqa: S101  # the name is that of one of the service's endpoints
+    inner = {endpoint.name: endpoint for endpoint in service.inner_endpoints}
+    for name, number in (*((name, endpoint.port) for name, endpoint in inner.items()), *former_ports):
+        if (endpoint := inner.get(name)) is None:
+            continue
         port: tuple[Literal["tcp", "udp"], int] = ("udp" if endpoint.protocol == "udp" else "tcp", number)
         ports[port] = ports.get(port, False) or endpoint.for_cluster
     return tuple(PolicyEndpoint(*port, for_cluster) for port, for_cluster in sorted(ports.items()))

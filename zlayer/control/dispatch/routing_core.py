@@ -167,6 +167,8 @@ def _route_sources(
             replicas = tuple(replica for replica in replicas if _is_connected(*replica, key, index))
         is_served = any(not view.allocation.is_leaving for view, _ in replicas)
         awaits_successor, unready = (False, ()) if is_served else _without_healthy_replica(key, service, index)
+        if service.like_docker and unready and not awaits_successor:  # Docker's ports do not depend on health
+            replicas, unready = (*replicas, *unready), ()
         yield (
             key,
             _RouteSource(
@@ -232,6 +234,7 @@ def _service_routes(source: _RouteSource, config: Config) -> _Routes:
     public: list[tuple[_ListenerKey, Endpoint, Route]] = []
     redirected: list[Endpoint] = []
     plain: list[_ListenerKey] = []
+    inner = {endpoint.name: endpoint for endpoint in service.inner_endpoints}
     for endpoint in service.endpoints:
         # A program in the node's own network could not listen on a port that is in use at the virtual address
         is_node_only = service.network.host or (
@@ -240,9 +243,10 @@ def _service_routes(source: _RouteSource, config: Config) -> _Routes:
         route = with_canary(_make_route(source, endpoint), source.canary, (view for view, _ in source.replicas))
         kind = _KINDS.get(endpoint.protocol, "http")
         ports = (endpoint.port, *(port for name, port in source.former_ports if name == endpoint.name))
-        virtual = [ip for ip in (address.address4, address.address6) if ip and not is_node_only]
-        for key in ((ip, port, True, kind) for ip in virtual for port in ports):
-            internal.setdefault(key, []).append((endpoint, route))
+        if (own := inner.get(endpoint.name)) is not None and not is_node_only:
+            own_route = route if own is endpoint else _make_route(source, own)
+            for key in ((ip, port, True, kind) for ip in (address.address4, address.address6) if ip for port in ports):
+                internal.setdefault(key, []).append((own, own_route))
         if source.is_declared and endpoint.is_public:
             all_addresses = [ip for ip in (config.public_address4, config.public_address6) if ip]
             node_addresses = [endpoint.listen_address] if endpoint.listen_address else all_addresses

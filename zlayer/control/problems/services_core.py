@@ -123,7 +123,7 @@ def is_down(service: ServiceDetails) -> bool:
 
 def _describe_pause(service: ServiceDetails, *, has_outages: bool) -> str:
     """Return why healthy replicas get no requests for a moment; empty: a replica is not ready for another reason."""
-    unready = [replica for replica in service.instances if not replica.is_ready]
+    unready = [replica for replica in service.instances if not (replica.is_ready or replica.is_completed)]
     if not unready or any((one.desired, one.phase) != ("running", "running") for one in unready):
         return ""
     if all(replica.is_frozen and replica.health != "unknown" for replica in unready):  # by its node, not by an operator

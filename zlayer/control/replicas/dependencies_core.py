@@ -174,6 +174,8 @@ def _gate_of_service(dependency: Dependency, dependencies: Dependencies, waiting
         return Gate(state="waiting", why=f"waits until {name} has its data: zlayer restore --all")
     if problem := _why_unmeetable(target):
         return _unmet_gate(dependency, f"{name} {problem}")
+    if any(view.is_completed for view in target.views):
+        return Gate(why=f"{name} has completed")
     if _is_met(condition, target, dependencies.stats):
         return Gate(why=f"{name} {_HAS[condition]}")
     started_at = _started_at(target)

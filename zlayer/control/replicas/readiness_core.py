@@ -142,6 +142,8 @@ def why_not_ready(view: AllocationView, stats: Sequence[NodeStats]) -> str:
         return why_unknown(view)
     if status is None:
         return f"waits until node {view.node} starts it"
+    if view.is_completed:
+        return "completed"
     exited = status.exit or status.last_exit
     if status.phase == "stopped" or status.attempt < allocation.attempt:
         why = (exited.reason if exited is not None else "") or status.message or "its process exited"

@@ -3,8 +3,8 @@
 Containers that exited, that never started, or that failed their health check with `on_unhealthy: restart` are treated
 alike: the next attempt starts after `first_s`, and the delay doubles up to `cap_s`. After `reset_after_s` of running,
 the delay starts again at `first_s`. The first delay is skipped for a container that had run for at least as long: a
-single crash is no loop. The exit code does not matter, since a service is meant to keep running. The node stops an
-attempt as soon as it sees a later one.
+single crash is no loop. The exit code matters only if `restart` is not `always`: 0 completes the replica. The node stops
+an attempt as soon as it sees a later one.
 
 Without `on_unhealthy`, a replica that was healthy gets `unhealthy_s` to recover before its restart.
 
@@ -38,11 +38,11 @@ class Restart(msgspec.Struct, frozen=True):
 
 def is_given_up(status: AllocationStatus, service: Service) -> bool:
     """Return whether the service declares that the ended attempt is not restarted."""
-    if status.phase != "stopped" or status.exit is None:
+    if status.phase != "stopped" or status.exit is None or status.is_completed:
         return False
     match status.exit.cause:
         case "ended":
-            return service.errors.on_panic.action == "shutdown"
+            return service.errors.on_panic.action == "shutdown" or service.restart == "no"
         case "init":
             return service.errors.on_init_failure.action == "fail"
         case _:
@@ -57,7 +57,7 @@ def next_attempt(
     allocation, status = view.allocation, view.status
     if allocation.desired not in ("running", "prepared") or allocation.draining_since is not None or status is None:
         return None
-    if status.attempt != allocation.attempt:
+    if status.attempt != allocation.attempt or status.is_completed:
         return None
     if status.phase == "stopped":
         by_machine = status.exit is not None and status.exit.cause in BY_THE_MACHINE
@@ -104,7 +104,7 @@ def next_attempt(
 def late_restart_at(view: AllocationView, service: Service, limits: RestartLimits) -> float | None:
     """Return when an unhealthy replica without `on_unhealthy` is restarted; None: never."""
     status = view.status
-    if status is None or status.unhealthy_since is None or not service.health.restarts_late:
+    if status is None or status.unhealthy_since is None or not service.health.restarts_late or service.like_docker:
         return None
     if view.silent_since is not None:  # the replica may have recovered since its node's last report
         return None

@@ -241,6 +241,8 @@ def _is_yielding(view: AllocationView, state: ServiceState) -> bool:
 
 def _select_stops(state: ServiceState, groups: Groups, goal: int, now: float) -> list[tuple[AllocationView, str]]:
     """Return the live allocations that stop now, with the reason."""
+    if goal == 0 and state.has_stopping_dependents:
+        return []
     if state.spec is None:
         return [(view, "no longer declared") for view in groups.old]
     excess = len(groups.current) - goal

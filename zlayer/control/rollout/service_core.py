@@ -36,6 +36,7 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
     # Start of this control process: deadlines count from here, since before it no replica could get ready
     watched_since: float = 0.0
     gate: Gate = OPEN  # whether its dependencies let it start
+    has_stopping_dependents: bool = False  # its replicas stop after theirs
     others: Others = Others()  # how far the other services of the revision have started
 
     @property
@@ -143,11 +144,13 @@ def must_wait(state: ServiceState, groups: Groups) -> bool:
 def is_available(view: AllocationView, state: ServiceState, now: float) -> bool:
     """Return whether the replica has been ready for long enough that an old one may stop. The clock of its node may be
     ahead by less than that time; such a difference is tolerated."""
+    if view.is_completed:
+        return True
     span_s = state.spec.update.min_healthy_time_s if state.spec is not None else 0.0
     at = available_at(view, span_s)
     return at is not None and is_due(at, now, 2 * span_s) and is_ready(view, state.stats)
 
 
 def is_ready_or_frozen(view: AllocationView, state: ServiceState) -> bool:
-    """Return whether the replica is ready, or was frozen by an operator: rollouts do not wait for frozen ones."""
-    return view.allocation.desired == "frozen" or is_ready(view, state.stats)
+    """Return whether the replica is ready, completed, or frozen by an operator: rollouts wait for none of these."""
+    return view.allocation.desired == "frozen" or view.is_completed or is_ready(view, state.stats)

@@ -41,6 +41,22 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
         watched_since=watched_since,
         drained=snapshot.drained,
         homes=_homes_of(snapshot, spec.network.share) if spec is not None and spec.network.share else {},
+        has_stopping_dependents=_has_stopping_dependents(snapshot, name),
+    )
+
+
+def _has_stopping_dependents(snapshot: DeploymentSnapshot, name: str) -> bool:
+    """Return whether a service with `like_docker` has dependents that are stopped or deleted, and still run."""
+    record, scales = snapshot.record.value, snapshot.scales
+    service = record.spec.services.get(name)
+    if service is None or not service.like_docker:
+        return False
+    return any(
+        view.status is not None and view.status.phase in ("running", "stopping") and view.silent_since is None
+        for other in record.spec.services.values()
+        if record.deleting or (other.name in scales and scales[other.name].value.wanted == 0)
+        if any(dependency.service == name for dependency in other.depends)
+        for view in snapshot.views.get(other.name, ())
     )
 
 

@@ -45,6 +45,8 @@ def crash_count(view: AllocationView) -> int:
     status = view.status
     if status is None or status.phase != "stopped" or status.exit is None or status.exit.cause not in ("ended", "init"):
         return 0
+    if status.is_completed:
+        return 0
     # `failures` includes the last crash only after its restart was written
     return view.allocation.failures + (status.attempt == view.allocation.attempt)
 
@@ -97,6 +99,7 @@ def startup_of(
     is_undecided = any(view.allocation.revision > known and _may_write(view, now) for view in current)
     changing = is_data_changing(service, current, revision) or (is_undecided and has_data(service, current))
     ready = [view.status.healthy_since or 0.0 for view in current if view.status is not None and is_ready(view, stats)]
+    ready += [view.status.exit.at for view in current if view.is_completed and view.status and view.status.exit]
     if ready or wanted == 0:
         return Startup(ready_at=min(ready, default=0.0), done_at=done_at, is_changing_data=changing)
     # A replica that waits for another service says nothing about its own service.

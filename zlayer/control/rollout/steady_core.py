@@ -27,7 +27,7 @@ def is_steady(state: ServiceState, next_step: RolloutStep) -> bool:
 
 
 def _is_staying(view: AllocationView, stats: Sequence[NodeStats]) -> bool:
-    return view.allocation.yielding_since is None and is_ready(view, stats)
+    return view.allocation.yielding_since is None and (view.is_completed or is_ready(view, stats))
 
 
 def has_stopped(view: AllocationView) -> bool:

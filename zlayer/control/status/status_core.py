@@ -179,6 +179,7 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
         )
     else:
         state, message = _service_state(observed, name, views, workload, wanted, config)
+    completed = sum(view.is_completed and view.allocation.workload == workload for view in views)
     pause = observed.pauses.get(name)
     maintenance = pause.maintenance if pause is not None else None
     held_reason, awaits_decision = why_held(observed.rollouts.get(name), record.spec.name, record.revision)
@@ -188,7 +189,7 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
         deployment=record.spec.name,
         status=state,
         replicas=sum(replica.is_ready for replica in replicas),
-        desired_replicas=0 if record.deleting or has_runs(service) else wanted,
+        desired_replicas=0 if record.deleting or has_runs(service) else max(0, wanted - completed),
         running_replicas=sum(replica.phase == "running" for replica in replicas),
         revision=record.revision,
         message=message or held_reason or (f"maintenance: {maintenance.message}" if maintenance is not None else ""),
@@ -218,6 +219,7 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
         scale=scale_view(service, observed.scales.get(name), views, measurements, now, config),
         is_asleep=state == "ready" and _is_asleep(observed, name, replicas),
         in_maintenance=maintenance is not None,
+        depends=tuple(dependency.service for dependency in service.depends),
         dns_problems=tuple(entry.problem for entry in dns_hosts if entry.problem),
         dns_pending=tuple(entry.host for entry in dns_hosts if not entry.problem and not entry.present),
     )
@@ -277,6 +279,7 @@ def describe_replica(view: AllocationView, stats: Sequence[NodeStats], usage: Al
         is_asleep=status is not None and status.asleep,
         isolated=status.isolated if status is not None else "",
         is_unconfirmed=is_unconfirmed,
+        is_completed=view.is_completed,
         is_answer_overdue=is_overdue,
         answer_error=error.text if error is not None and error.is_failure and not is_overdue else "",
         server_error=error.text if error is not None and error.status else "",
@@ -335,6 +338,7 @@ def _service_state(
     live = [view for view in views if view.allocation.desired != "stopped" and view.allocation.draining_since is None]
     frozen = [view for view in live if view.allocation.desired == "frozen"]
     waiting = [view for view in live if not is_ready(view, observed.stats) and view not in frozen]
+    waiting = [view for view in waiting if not view.is_completed]
     reason = _first_problem(waiting, observed.stats)
     if rollout is None or rollout.revision != record.revision:
         has_started = any(view.allocation.workload == workload for view in live)
@@ -354,6 +358,10 @@ def _service_state(
         if any(view.status is not None and is_given_up(view.status, record.spec.services[name]) for view in waiting):
             return "degraded", f"{reason}; it stays stopped; to start it: zlayer restart {record.spec.name}/{name}"
         return ("deploying" if is_starting and never_ready and is_new else "degraded"), reason
+    if all(view.is_completed for view in live) and not (
+        rollout.state == "rolled-back" and not is_untouched(observed, name)
+    ):
+        return "ready", "completed"
     is_awake = not frozen and not any(view.status is not None and view.status.asleep for view in live)
     if is_awake and (name in record.unset_logins or name in unset_passwords(record)):
         why = record.unset_logins.get(name)

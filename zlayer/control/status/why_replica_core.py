@@ -48,6 +48,9 @@ class Context(msgspec.Struct, frozen=True, kw_only=True):
 
 def replica_facts(view: AllocationView, service: Service, context: Context) -> Iterator[WhyFact]:
     """Yield the facts about one replica. `service`: what it runs."""
+    if view.is_completed:
+        yield _make_fact("process", "ok", f"completed: it exited with code 0, and `restart` is {service.restart}")
+        return
     for check in (_node_fact, _start_fact, _process_fact, _health_fact, _routing_fact):
         fact = check(view, service, context)
         yield fact

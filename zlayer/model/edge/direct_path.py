@@ -27,7 +27,7 @@ def why_proxied(service: Service, endpoint: Endpoint) -> str:
 
 def direct_ports(service: Service) -> tuple[int, ...]:
     """Return the sorted ports of the service's endpoints that containers reach directly."""
-    return tuple(sorted({endpoint.port for endpoint in service.endpoints if not why_proxied(service, endpoint)}))
+    return tuple(sorted({endpoint.port for endpoint in service.inner_endpoints if not why_proxied(service, endpoint)}))
 
 
 def describe_path(service: Service, endpoint: Endpoint) -> str:

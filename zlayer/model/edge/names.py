@@ -42,6 +42,7 @@ class NamesClient(msgspec.Struct, frozen=True, kw_only=True):
     address4: str
     address6: str
     networks: tuple[str, ...]
+    is_enclosed: bool = False  # its queries are not forwarded to resolvers
 
 
 class Names(msgspec.Struct, frozen=True, kw_only=True):

@@ -16,7 +16,7 @@ from zlayer.base.aio import Wakeup, supervise
 from zlayer.base.clock import Clock, round_to_second
 from zlayer.base.paths import Paths
 from zlayer.base.spare_space import SpareSpace
-from zlayer.config import Config
+from zlayer.config import Config, NodePolicy
 from zlayer.errors import HostError, SealError, ZlayerError
 from zlayer.model.allocation import Allocation, AllocationStatus, Assignment, Phase
 from zlayer.model.deployment import Service
@@ -24,6 +24,7 @@ from zlayer.model.edge.cache import AskedPurge
 from zlayer.model.edge.routing import RoutingApplied
 from zlayer.model.ids import AllocationId, ContainerId, NodeId, container_id
 from zlayer.model.image import NeededImage, services_by_image
+from zlayer.model.machine_grants import with_grants
 from zlayer.model.network import Attachment
 from zlayer.model.node import NodeRecord
 from zlayer.model.orders import NodeOrders, Upstream
@@ -241,6 +242,11 @@ class Agent:
             ("connections", self._routing.connections.turn),
             ("data", self._remove_volumes_of_old_services),
         )
+
+    def read_policy(self) -> NodePolicy:
+        """Return the node's policy with the grants of its replicas. Threads may call it."""
+        services = (replica.state.assignment.service for replica in tuple(self._replicas.values()))
+        return with_grants(self._config.policy, (service for service in services if service.writes_to_host))
 
     def is_fenced(self, service: Service) -> bool:
         """Whether the service must not run here now, because another node may start it soon."""

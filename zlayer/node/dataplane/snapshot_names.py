@@ -4,7 +4,7 @@ import functools
 import ipaddress
 from collections.abc import Iterable
 
-from zlayer.model.edge.names import PORT, NamedService, Names
+from zlayer.model.edge.names import PORT, NamedService, Names, NamesClient
 from zlayer.node.dataplane import layout
 
 _CACHE_SIZE = 16384  # consecutive snapshots mostly contain the same addresses
@@ -34,7 +34,7 @@ class _Writer:
         clients = [
             layout.NAMES_CLIENT.pack(
                 self._deployment(client.deployment),
-                *self._network_pair(client.networks),
+                *self._client_networks(client),
                 *_addresses(client.address4, client.address6),
             )
             for client in names.clients
@@ -61,7 +61,7 @@ class _Writer:
                 addresses = _addresses(replica.address4, replica.address6)
                 self._replicas.append(layout.NAMES_REPLICA.pack(replica.number | flag, *addresses))
         return layout.NAMES_SERVICE.pack(
-            *self._string(service.service),
+            *self._string(_as_one_label(service.service)),
             self._deployment(service.deployment),
             *self._network_pair(service.networks),
             port_first,
@@ -81,6 +81,10 @@ class _Writer:
     def _deployment(self, name: str) -> int:
         return self._deployments.setdefault(name.lower(), len(self._deployments))
 
+    def _client_networks(self, client: NamesClient) -> tuple[int, int]:
+        first, second = self._network_pair(client.networks)
+        return first | (layout.NAMES_CLIENT_ENCLOSED if client.is_enclosed else 0), second
+
     def _network_pair(self, networks: Iterable[str]) -> tuple[int, int]:
         """Return the numbers of up to two networks, starting from 1; 0 stands for none."""
         first, second, *_ = (
@@ -89,6 +93,12 @@ class _Writer:
             0,
         )
         return first, second
+
+
+def _as_one_label(name: str) -> str:
+    """Return the name with each dot replaced by the length of the next label, as in a query."""
+    first, *others = name.split(".")
+    return first + "".join(f"{len(label):c}{label}" for label in others)
 
 
 @functools.lru_cache(maxsize=_CACHE_SIZE)

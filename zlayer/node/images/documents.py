@@ -4,13 +4,14 @@ Supports the OCI image specification 1.1 (manifest.md, image-index.md, config.md
 have the same structure. Schema 1 and artifacts are refused with their own messages.
 """
 
+import contextlib
 from typing import Annotated, Any, TypeVar
 
 import msgspec
 
 from zlayer.config import ImageLimits
 from zlayer.errors import ImageNotFoundError, ManifestInvalidError
-from zlayer.model.image import ImageConfig
+from zlayer.model.image import ImageCheck, ImageConfig
 from zlayer.model.platform import Platform, rank
 
 OCI_INDEX = "application/vnd.oci.image.index.v1+json"
@@ -81,6 +82,18 @@ class _Process(msgspec.Struct, frozen=True, rename="pascal"):
     volumes: Any = None  # a map by the specification; other types are ignored
     labels: dict[str, str] | None = None
     stop_signal: str | None = None
+    healthcheck: Any = None  # Docker's extensions: an image runs even if they are invalid
+    shell: Any = None
+
+
+class _Healthcheck(msgspec.Struct, frozen=True, rename="pascal"):
+    """Times are in nanoseconds."""
+
+    test: tuple[str, ...]
+    interval: Size = 0
+    timeout: Size = 0
+    start_period: Size = 0
+    retries: Size = 0
 
 
 class _RootFs(msgspec.Struct, frozen=True):
@@ -188,10 +201,26 @@ def parse_config(body: bytes, manifest: Manifest, name: str) -> tuple[ImageConfi
         exposed_ports=tuple(sorted(process.exposed_ports or ())),
         volumes=tuple(sorted(process.volumes)) if isinstance(process.volumes, dict) else (),
         labels=process.labels or {},
+        check=_read_check(process),
         architecture=document.architecture,
         os=document.os,
     )
     return config, document.rootfs.diff_ids
+
+
+def _read_check(process: _Process) -> ImageCheck | None:
+    with contextlib.suppress(msgspec.ValidationError, OverflowError):
+        check = msgspec.convert(process.healthcheck, _Healthcheck)
+        shell = msgspec.convert(process.shell or ("/bin/sh", "-c"), tuple[str, ...])
+        if len(check.test) > 1 and check.test[0] in ("CMD", "CMD-SHELL"):
+            return ImageCheck(
+                argv=(*(shell if check.test[0] == "CMD-SHELL" else ()), *check.test[1:]),
+                interval_s=check.interval / 1e9,
+                timeout_s=check.timeout / 1e9,
+                start_grace_s=check.start_period / 1e9,
+                retries=min(check.retries, 1000),
+            )
+    return None
 
 
 def _variable(text: str) -> tuple[str, str]:

@@ -9,6 +9,7 @@ from zlayer.node.network.addressing.ranges_core import (
     subnet_numbers,
     subnets_of_node,
 )
+from zlayer.node.network.dns.docker_address import route_docker_dns
 from zlayer.node.network.dns.lookup import Resolver
 from zlayer.node.network.dns.name_files_core import (
     ServiceAddress,
@@ -53,6 +54,7 @@ __all__ = [
     "ranges_in_config",
     "resolv_conf",
     "resolve_extra_hosts",
+    "route_docker_dns",
     "service_hosts",
     "subnet_numbers",
     "subnets_of_node",

@@ -42,6 +42,8 @@ class Mount(msgspec.Struct, frozen=True):
     read_only: bool = False
     size_bytes: int | None = None  # size of a tmpfs, or of a volume with a disk image
     is_own: bool = False  # a volume that zlayer manages: while empty, it is given to the container's user
+    mode: int | None = None  # of a tmpfs; None: 0o1777
+    owner: str | None = None  # of a tmpfs: `uid[:gid]`
 
 
 class DeviceNode(msgspec.Struct, frozen=True):
@@ -92,6 +94,10 @@ class ContainerSpec(msgspec.Struct, frozen=True, kw_only=True):
     first_user_id: int | None = None
     privileged: bool = False  # all privileges of zlayer's own process
     oom_score_adj: int = 0  # see base/oom_scores.py
+    like_docker: bool = False  # ping for all users, the node's limit of open files, /.dockerenv and /etc/mtab
+    allows_setuid: bool = False
+    groups: tuple[str, ...] = ()  # further groups: numbers, or names from the image's /etc/group
+    stdin: str = "closed"  # or `open`, or `tty`; only conmon provides those
 
 
 class ResourceLimits(msgspec.Struct, frozen=True, kw_only=True):

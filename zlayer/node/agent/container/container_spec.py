@@ -115,6 +115,10 @@ def build_container_spec(
         devices=build_devices(service),
         cdi_devices=tuple(device.path for device in service.devices if is_cdi_name(device.path)),
         privileged=service.privileged,
+        like_docker=service.like_docker,
+        allows_setuid=service.like_docker and not service.no_new_privileges,
+        groups=service.groups,
+        stdin=service.stdin if services.config.runtime == "oci" and allocation.command is None else "closed",
         oom_score_adj=choose_oom_score(assignment, has_image_volumes=bool(image_mounts)),
         first_user_id=first_user_id(service, services.config),
         stop_signal=process.stop_signal,
@@ -293,9 +297,14 @@ def _hosts_text(assignment: Assignment, attachment: Attachment) -> str:
         name, declared = assignment.allocation.service, (service.hostname or "").lower()
         is_balanced = _needs_proxy(service) or any(entry.name == entry.target == name for entry in service.extra_hosts)
         own = [line for line in lines if line[0] == name] if is_balanced else [(name, attachment.address4)]
+        own += [(alias, attachment.address4) for alias in service.network.aliases if _is_free(alias, lines)]
         lines = (*own, *(line for line in lines if line[0] not in (name, declared)))
     extra = resolve_extra_hosts(((entry.name, entry.target) for entry in service.extra_hosts), lines)
     return hosts_file(container_hostname(assignment), (attachment.address4, attachment.address6), lines, extra)
+
+
+def _is_free(alias: str, lines: tuple[tuple[str, str], ...]) -> bool:
+    return all(name != alias.lower() for name, _ in lines)
 
 
 def _needs_proxy(service: Service) -> bool:

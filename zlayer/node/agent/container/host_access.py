@@ -11,12 +11,14 @@ from zlayer.base.paths import Paths
 from zlayer.config import Config, NodePolicy
 from zlayer.errors import ForbiddenError
 from zlayer.model.deployment import Service, Volume
+from zlayer.model.machine_grants import with_grants
 from zlayer.node.runtime import DEFAULT_CAPABILITIES, DeviceNode, Mount, is_cdi_name
 
 
 def check_policy(service: Service, policy: NodePolicy, paths: Paths, *, where: str, replica: int = 1) -> None:
     """Raise ForbiddenError for the first thing that this node does not allow; the error names the flag that allows
     it."""
+    policy = with_grants(policy, [service])
     if service.privileged and not policy.privileged:
         raise _forbidden("privileged containers", where, "allow_privileged: true")
     if service.network.host and not policy.host_network:
@@ -58,6 +60,8 @@ def build_mounts(service: Service, paths: Paths, deployment: str, replica: int) 
             ),
             read_only=volume.read_only,
             size_bytes=volume.size_bytes,
+            mode=volume.mode,
+            owner=volume.owner,
             is_own=volume.name is not None,
         )
         for volume in service.volumes
@@ -106,7 +110,8 @@ def _forbidden(subject: str, where: str, setting: str) -> ForbiddenError:
     return ForbiddenError(
         f"this node does not allow {subject}",
         where=where,
-        fix=f"to allow it, write `{setting}` into /etc/zlayer/config.yaml there, then type `systemctl reload zlayer`",
+        fix=f"to allow it, write `{setting}` into /etc/zlayer/config.yaml there, then type `systemctl reload zlayer`"
+        "; for this deployment alone, deploy it with --allow-machine",
     )
 
 

@@ -1,7 +1,9 @@
 """Probes one running container until it stops; `health_core` decides what the outcomes mean."""
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
 
 import msgspec
 
@@ -14,6 +16,12 @@ from zlayer.model.records import decided
 from zlayer.node.agent.container.secret_values import OutputFilter
 from zlayer.node.agent.health import health_core
 from zlayer.node.agent.health.answer_core import RequestResult
+from zlayer.node.agent.health.docker_health_core import (
+    LISTEN_WAIT_S,
+    choose_health,
+    has_listener,
+    is_expected_to_listen,
+)
 from zlayer.node.agent.health.first_request import FirstRequestProbe
 from zlayer.node.agent.health.first_request_core import choose_endpoint, missing_answer
 from zlayer.node.agent.health.health_core import HealthProgress
@@ -31,6 +39,7 @@ from zlayer.node.probes import Outcome, probe_command, probe_http, probe_tcp
 TOGETHER_S = 4.0
 LOG_CHECK_S = 60.0  # pause between two checks of the log of a container without a health check
 SLOW_ANSWER_S = 1.0  # after this time, the status says that the first request is still open
+_LISTEN_POLL = Health(interval_s=0.5)  # polled: the kernel has no event for a new listener
 
 NoteHealth = Callable[["HealthWatch"], Awaitable[None]]
 
@@ -45,11 +54,14 @@ class HealthWatch:
         container: ContainerId,
         before: HealthProgress | None,
         first_request: FirstRequestProbe,
+        pid: int = 0,
     ) -> None:
+        """`pid`: of the container's first process."""
+        self._pid = pid
         self._state = state
         self._first_request = first_request
         self._allocation = state.assignment.allocation
-        self._health: Health = state.assignment.service.health
+        self._health: Health = choose_health(state.assignment.service, state.image_check)
         self._min_healthy_s = state.assignment.service.update.min_healthy_time_s
         self._endpoints = state.assignment.service.endpoints
         self._address = LOOPBACK if state.assignment.service.network.host else state.address4
@@ -101,6 +113,10 @@ class HealthWatch:
         if failing is not None and self._first_request.task is None:
             self._first_request.send(self._state, self._services, failing, self._address, is_repeat=True)
         outcome = await self._probe()
+        if not outcome.ok and self._health.check is None:  # no check has failed
+            self.progress = health_core.keep_waiting(self.progress, outcome.message, clock.now(), _LISTEN_POLL)
+            await note(self)
+            return
         if outcome.ok and self.progress.successes == 0:
             outcome = await check_protocols(self._address, self._endpoints, outcome, timeout_s=self._health.timeout_s)
         is_first = outcome.ok and self.progress.successes == 0
@@ -216,7 +232,7 @@ class HealthWatch:
         timeout_s = self._health.timeout_s
         match self._health.check:
             case None:
-                return Outcome(True, "running")
+                return Outcome(False, "listens on no port yet") if await self._is_early() else Outcome(True, "running")
             case TcpCheck(port=port):
                 return await probe_tcp(self._address, port, timeout_s=timeout_s)
             case HttpCheck(url=url, expect_status=expect) as check:
@@ -225,10 +241,27 @@ class HealthWatch:
             case CommandCheck(argv=argv):
                 return await probe_command(self._exec, argv, timeout_s=timeout_s)
 
+    async def _is_early(self) -> bool:
+        """Return whether a server without a check has just started, and does not listen yet."""
+        ran_s = self._services.clock.now() - self.progress.started_at
+        if self.progress.successes or not 0 <= ran_s < LISTEN_WAIT_S:
+            return False
+        return is_expected_to_listen(self._state.assignment.service) and not await asyncio.to_thread(
+            _listens, self._pid
+        )
+
     async def _exec(self, argv: Sequence[str], timeout_s: float) -> tuple[int, str]:
         result = await self._services.runtime.exec(self._container, tuple(argv), timeout_s=timeout_s)
         output = (result.stdout + result.stderr).decode(errors="replace") if result.code else ""
         return result.code, await self._output.hide(output)
+
+
+def _listens(pid: int) -> bool:
+    for name in ("tcp", "tcp6"):  # listening sockets come first
+        with contextlib.suppress(OSError), Path(f"/proc/{pid}/net/{name}").open() as table:
+            if has_listener(table.read(1 << 16)):
+                return True
+    return False
 
 
 def _progress_of(state: ReplicaState, services: NodeServices) -> HealthProgress:

@@ -66,6 +66,7 @@ class NodeDns:
                 address4=attachment.address4,
                 address6=attachment.address6,
                 networks=assignment.networks,
+                is_enclosed=not assignment.service.network.internet,
             )
             for assignment, attachment in containers
         ]

@@ -4,27 +4,34 @@ Many programs listen on 127.0.0.1 only, which containers cannot reach. So the da
 DNS service and connects to 127.0.0.1.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
+from zlayer.config import NodePolicy
 from zlayer.model.deployment import Timeouts
 from zlayer.model.edge.http_rules import MACHINE
 from zlayer.model.edge.routing import Backend, Listener, Route
 from zlayer.model.ids import AllocationId
+from zlayer.model.machine_grants import with_grants
 from zlayer.model.network import FIRST_MACHINE_PORT, MachinePort
 from zlayer.node.agent.network.dns import Attached
 
 
-def machine_ports(containers: Iterable[Attached], allowed: Sequence[int]) -> tuple[MachinePort, ...]:
-    """Return which container may use which port: one that its service names and the node allows."""
-    listen = {port: FIRST_MACHINE_PORT + index for index, port in enumerate(dict.fromkeys(allowed))}
-    return tuple(
-        sorted(
-            MachinePort(attachment.address4, port, listen[port])
-            for assignment, attachment in containers
-            for port in assignment.service.network.host_ports
-            if port in listen
-        )
+def machine_ports(
+    containers: Iterable[Attached], policy: NodePolicy, listen: dict[int, int]
+) -> tuple[MachinePort, ...]:
+    """Return which container may use which port: one that its service names and is allowed.
+
+    `listen`: the data plane's port for each one so far. New ports are added, so that no port changes its meaning.
+    """
+    usable = sorted(
+        (attachment.address4, port)
+        for assignment, attachment in containers
+        for port in assignment.service.network.host_ports
+        if port in with_grants(policy, [assignment.service]).host_ports
     )
+    for port in (*policy.host_ports, *sorted(port for _, port in usable)):
+        listen.setdefault(port, FIRST_MACHINE_PORT + len(listen))
+    return tuple(MachinePort(address4, port, listen[port]) for address4, port in usable)
 
 
 def machine_listeners(address: str, ports: Iterable[MachinePort]) -> tuple[Listener, ...]:

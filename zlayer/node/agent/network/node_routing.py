@@ -31,6 +31,7 @@ from zlayer.model.network import (
 from zlayer.model.orders import NodeOrders
 from zlayer.model.previews import PREVIEW
 from zlayer.model.security.certificates import NodeCertificates, SealedCertificates
+from zlayer.model.workload import closed_networks
 from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.network.direct_connections import DirectConnections
 from zlayer.node.agent.network.dns import CHECK_EVERY_S, Attached, NodeDns
@@ -91,6 +92,7 @@ class NodeRouting:
         self._logins = logins
         self._gate = gate
         self._allowed = allowed
+        self._machine_listen: dict[int, int] = {}  # see `machine_ports`
         self._machine: tuple[Listener, ...] = ()  # applied listeners for programs of the machine
         self._ports = PrivatePorts()
         self._is_resend_due = False  # the listeners have changed, though the routing has not
@@ -308,7 +310,7 @@ class NodeRouting:
                 self._open_ports(public_ports(self._routing.listeners, unbound, self.applied.left_out))
 
     def _machine_ports(self) -> tuple[MachinePort, ...]:
-        return machine_ports(self._attached(), self._allowed.host_ports)
+        return machine_ports(self._attached(), self._allowed, self._machine_listen)
 
     def _open_ports(self, ports: frozenset[PublicPort]) -> None:
         if ports != self._public:
@@ -340,6 +342,8 @@ class NodeRouting:
                 address6=attachment.address6,
                 networks=assignment.networks,
                 is_offline=assignment.service.is_offline,
+                is_enclosed=not assignment.service.network.internet,
+                closed_to=closed_networks(assignment.allocation.deployment, assignment.service),
                 is_preview=assignment.environment == PREVIEW,
                 direct_ports=() if assignment.allocation.run else direct_ports(assignment.service),
             )

@@ -43,7 +43,7 @@ from zlayer.node.agent.volumes.image_volumes import suggest_volume
 from zlayer.node.agent.volumes.redis_files import adapt_redis_files
 from zlayer.node.agent.volumes.volume_mounts import make_volumes, run_in_volume_thread
 from zlayer.node.images import StoredImage
-from zlayer.node.network import mesh_address
+from zlayer.node.network import mesh_address, route_docker_dns
 from zlayer.node.runtime import ContainerSpec, ContainerState, Exit, Phase, Usage
 
 log = logging.getLogger(__name__)
@@ -354,6 +354,7 @@ class Replica:
             phase="creating",
             image_digest=image.digest,
             gpus=gpus,
+            image_check=image.config.check if assignment.service.like_docker else None,
             address4=mesh_address(services.config.network) if is_on_host else attachment.address4,
             address6="" if is_on_host else attachment.address6,
             message="creating the container",
@@ -396,6 +397,8 @@ class Replica:
             with record.timed("attach"):
                 if not assignment.service.network.share:
                     await services.network.attach(name, services.routing.policy_for_new_container)
+                if assignment.service.like_docker and assignment.service.network.has_own:
+                    await asyncio.to_thread(route_docker_dns, attachment, services.config.network.answer_timeout_s)
 
         # Concurrently: a container that is created but not started sends nothing. Its links and rules exist before it
         # starts.
@@ -446,7 +449,9 @@ class Replica:
         try:
             while True:
                 await self._freezer.settle()
-                health = HealthWatch(self.state, self._services, self.container, self._health, first_request)
+                health = HealthWatch(
+                    self.state, self._services, self.container, self._health, first_request, self.status().pid
+                )
                 await health.turn(self._note_health, self._task_wake)
                 await self._files.follow()
         finally:

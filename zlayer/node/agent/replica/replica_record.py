@@ -120,7 +120,15 @@ class ReplicaRecord:
             is_unconfirmed=state.health == "healthy" and state.is_unconfirmed,
             error=state.answer if state.health == "healthy" and state.answer and state.answer.is_error else None,
             takes_direct=True,
+            is_completed=self._is_completed,
         )
+
+    @property
+    def _is_completed(self) -> bool:
+        state = self.state
+        may_complete = state.assignment.service.restart != "always" and not state.assignment.allocation.run
+        has_succeeded = state.exit is not None and (state.exit.cause, state.exit.code) == ("ended", 0)
+        return may_complete and state.phase == "stopped" and has_succeeded
 
     def note_databases(self, paths: tuple[str, ...]) -> None:
         """Report the SQLite databases that the container has outside its volumes."""
@@ -279,6 +287,7 @@ class ReplicaRecord:
         )
         self.is_end_written = False
         is_fine = was_requested or (exit_record.code == 0 and bool(self.state.assignment.allocation.run))
+        is_fine = is_fine or self._is_completed
         self.note_event("stopped" if was_requested else "exited", exit_record.reason, "info" if is_fine else "warning")
 
     async def failed(self, reason: str, *, temporary: bool = True, cause: EndCause = "never-started") -> None:

@@ -24,6 +24,7 @@ from zlayer.errors import NodeStateError
 from zlayer.model.allocation import STATE_UNWRITTEN, Allocation, Answer, Assignment, ExitRecord, HealthState, Phase
 from zlayer.model.deployment import LogLimits
 from zlayer.model.ids import AllocationId
+from zlayer.model.image import ImageCheck
 from zlayer.node.agent.replica.init_core import InitProgress
 from zlayer.node.runtime import AttemptLog, PastLogs
 
@@ -60,6 +61,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     gpus: tuple[str, ...] = ()  # names of the graphics cards that the container has alone
     isolated: int = 0  # the attempt whose exited container is kept (isolated_container.py); 0: none
     first_failures: tuple[int, ...] = ()  # recent attempts that began a series of failures
+    image_check: ImageCheck | None = None  # with `like_docker`: that of the attempt's image
 
 
 STATE = FileFormat(ReplicaState)

@@ -18,7 +18,9 @@ the node allows. `machine4` leads them to the data plane's ports.
 
 The data plane never binds a container's port: `private` leads each port of a virtual address to a port from 61000.
 Before that, `direct` leads containers to the only replica of a `tcp` endpoint. The client's node checks such a
-connection; the replica's node admits it (`served`), since it may not know the client yet.
+connection; the replica's node admits it (`served`), since it may not know the client yet. `every_port` leads the
+ports without an endpoint to the replicas of a service with `like_docker`; both nodes check those like any connection
+between containers.
 
 The data plane marks connections for public clients by their DSCP. If one comes from the client's address, the replica's
 answers get a mark by which they return to the data plane (linux/return_route.py). Otherwise the replica sees an address
@@ -28,10 +30,11 @@ that nobody trusts.
 from collections.abc import Sequence
 from socket import IPPROTO_ICMP, IPPROTO_ICMPV6, IPPROTO_TCP, IPPROTO_UDP
 
-from zlayer.model.network import FIRST_MACHINE_PORT, PUBLIC_DSCP, UNTRUSTED_ADDRESS
+from zlayer.model.network import DOCKER_DNS, FIRST_MACHINE_PORT, PUBLIC_DSCP, UNTRUSTED_ADDRESS
 from zlayer.node.network.layout import RETURN_MARK, Layout
 
 Modules = frozenset[str]  # kernel modules
+_SHARES = 64  # into which `every_port` divides the connections of a service; a power of two
 
 
 def direct_rule(paths: Sequence[tuple[str, ...]]) -> str:
@@ -44,11 +47,34 @@ def direct_rule(paths: Sequence[tuple[str, ...]]) -> str:
     return f"dnat ip to ip daddr . tcp dport map {{ {entries} }}" if paths else "return"
 
 
+def every_port_rules(paths: Sequence[tuple[str, ...]]) -> tuple[str, str]:
+    """Return the rules of the chain `every_port`. `paths`: addresses of services, each with that of a replica.
+
+    The source port chooses among several replicas. Its lowest bit does not count: connect(2) prefers even ports.
+    """
+    replicas: dict[str, list[str]] = {}
+    for address, replica in paths:
+        replicas.setdefault(address, []).append(replica)
+    single = ", ".join(f"{address} : {own[0]}" for address, own in replicas.items() if len(own) == 1)
+    several = ", ".join(
+        f"{address} . {2 * share} : {own[share % len(own)]}"
+        for address, own in replicas.items()
+        for share in range(_SHARES if len(own) > 1 else 0)
+    )
+    return (
+        f"dnat ip to ip daddr map {{ {single} }}" if single else "continue",
+        f"dnat ip to ip daddr . th sport & {2 * (_SHARES - 1)} map {{ {several} }}" if several else "continue",
+    )
+
+
 def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple[str, ...]]]:
     """Return the header and the rules of each chain, for a kernel with these modules."""
     ours = f'"{layout.link_prefix}*"'
     elsewhere = f'iifname != "lo" iifname != {ours}'
     established = "ct state established,related accept"
+    admit = "@member{} meta mark set 0x0 accept"
+    both = f"meta l4proto {{ {IPPROTO_TCP}, {IPPROTO_UDP} }}"
+    enclosed = ("ip saddr @enclosed4 goto enclosed", "ip6 saddr @enclosed6 goto enclosed")
     mesh = _mesh_rules(layout)
     offline = ("ip saddr @offline4 goto offline", "ip6 saddr @offline6 goto offline")
     # Without IPv6 on the machine, the kernel sends an ICMP error while connect(2) still holds the socket. TCP ignores
@@ -81,8 +107,8 @@ def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple
         "reach": (
             "",
             tuple(
-                f"meta mark set {ip} saddr map @{place}{v} {ip} daddr . meta mark @member{v} meta mark set 0x0 accept"
-                for place in ("first", "second")
+                f"meta mark set {ip} saddr map @{place}{v} {ip} daddr . meta mark {verdict.format(v)}"
+                for place, verdict in (("second", "@closed{} return"), ("first", admit), ("second", admit))
                 for ip, v in (("ip", 4), ("ip6", 6))
             ),
         ),
@@ -96,10 +122,14 @@ def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple
                 *(f"{source} {to_front} dnat {ip} to {service[-1]}" for source, to_front, ip, service in fronts),
                 # Not for the replica itself, whose kernel would drop a packet from its own address.
                 f"iifname {ours} ip saddr . ip daddr != @own4 jump direct",
+                f"iifname {ours} ip daddr {layout.service4} {both} "
+                "ip daddr . meta l4proto . th dport != @endpoint4 jump every_port",
+                f"iifname {ours} ip daddr {DOCKER_DNS} {both} th dport 53 dnat ip to {layout.service4[0]}",
                 *_straight(layout),
             ),
         ),
         "direct": ("", (direct_rule(()),)),
+        "every_port": ("", every_port_rules(())),
         "straight_out": (
             "type nat hook output priority -110; policy accept;",
             (
@@ -117,13 +147,14 @@ def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple
                 *offline,
                 f'{elsewhere} ip daddr {layout.service4} counter name "from_outside_refused" drop',
                 f'{elsewhere} ip6 daddr {layout.service6} counter name "from_outside_refused" drop',
-                *(f"{source} ct original {to_front} accept" for source, to_front, _, _ in fronts),
+                *(f"{source} ct original {to_front} goto to_front" for source, to_front, _, _ in fronts),
                 f"ip daddr {layout.service4} goto to_service",
                 f"ip6 daddr {layout.service6} goto to_service",
                 f"iifname {ours} jump container_to_node",
                 *mesh.get("to_node", ()),
             ),
         ),
+        "to_front": ("", (*enclosed, "accept")),
         "to_service": (
             "",
             (
@@ -152,12 +183,14 @@ def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple
             ),
         ),
         "offline": ("", ("ct direction reply accept", 'counter name "offline_refused" goto refuse')),
+        "enclosed": ("", ('counter name "enclosed_refused" goto refuse',)),
         "no_endpoint": ("", ('counter name "no_endpoint_refused" goto refuse',)),
         "refuse": ("", ("meta mark set 0x0", f"meta l4proto {IPPROTO_TCP} reject with tcp reset", "reject")),
         "container_to_node": (
             "",
             (
                 established,
+                *enclosed,
                 "meta nfproto ipv4 meta l4proto . th dport @public4 accept",
                 "meta nfproto ipv6 meta l4proto . th dport @public6 accept",
                 "ip daddr . meta l4proto . th dport @bound4 accept",
@@ -183,6 +216,7 @@ def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple
                 established,
                 f"oifname {ours} jump container_to_container",
                 *mesh.get("container_to_any", ()),
+                *enclosed,
                 f'ip daddr {layout.overlay4} counter name "to_overlay_refused" drop',
                 f'ip6 daddr {layout.overlay6} counter name "to_overlay_refused" drop',
                 'oifname "docker*" jump to_docker',
@@ -209,6 +243,8 @@ def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple
             (
                 f"oifname {ours} ct mark {RETURN_MARK:#x} snat ip to ip saddr",  # other tables keep the source
                 f"oifname {ours} ip dscp {PUBLIC_DSCP} snat ip to {UNTRUSTED_ADDRESS}",
+                # a replica that calls its own service would drop a packet from its own address
+                f"oifname {ours} ct status dnat iifname . ip daddr @local4 masquerade",
                 f"iifname {ours} oifname != {ours} ip daddr != {layout.overlay4} masquerade",
                 f"iifname {ours} oifname != {ours} ip6 daddr != {layout.overlay6} masquerade",
             ),

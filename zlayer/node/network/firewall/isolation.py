@@ -46,6 +46,7 @@ class Isolation:
         self._timeout_s = timeout_s
         self._facts = ruleset_core.MachineFacts()
         self._moved_udp: set[PrivatePort] = set()  # new translations; older conntrack entries lack them
+        self._left: set[tuple[str, str]] = set()  # services and former replicas, to which conntrack entries may lead
         self._is_return_wanted: bool | None = None  # as last set in the kernel; None: not known
         self._has_return_route = False
 
@@ -78,6 +79,7 @@ class Isolation:
             if policy.private is not self.private_ports:
                 udp = {port for port in policy.private or () if port.protocol == "udp"}
                 self._moved_udp |= udp.difference(self.private_ports) if udp else udp
+            self._left |= _every_port_paths(self._policy or Policy()) - _every_port_paths(policy)
             self._policy = policy
             await self._thread.run(lambda: self._write(policy))
 
@@ -115,13 +117,16 @@ class Isolation:
         remove_with_temporaries(self._path)
 
     async def _apply_turn(self) -> None:
-        moved = frozenset(self._moved_udp)
+        moved, left = frozenset(self._moved_udp), frozenset(self._left)
         await self._table.apply(self._elements())
         if bool((self._policy or Policy()).published) != self._is_return_wanted:
             await self._update_return_route()
         if moved:  # a client that keeps sending would keep its entry, and with it the former port
             await self._thread.run(lambda: conntrack.delete_untranslated(moved, self._timeout_s))
             self._moved_udp -= moved
+        if left:  # likewise with the former replica
+            await self._thread.run(lambda: conntrack.delete_udp_paths(left, self._timeout_s))
+            self._left -= left
 
     async def _update_return_route(self) -> None:
         """Add the return route while ports are published, else remove it. Servers work without it, so a failure is only
@@ -158,6 +163,10 @@ class Isolation:
     def _write(self, policy: Policy) -> None:
         make_folder(self._path.parent)
         write_atomically(self._path, msgspec.json.encode(policy), is_durable=False)
+
+
+def _every_port_paths(policy: Policy) -> set[tuple[str, str]]:
+    return {(service.address4, replica4) for service in policy.services for replica4 in service.replicas4}
 
 
 def _read_facts(docker_bridges: tuple[str, ...]) -> ruleset_core.MachineFacts:

@@ -15,8 +15,8 @@ from socket import IPPROTO_TCP, IPPROTO_UDP
 import msgspec
 
 from zlayer.errors import InvalidError, NetworkError
-from zlayer.model.network import Attachment, Policy, PolicyService, PrivatePort
-from zlayer.node.network.firewall.chains_core import Modules, build_chains, direct_rule
+from zlayer.model.network import Attachment, Policy, PolicyContainer, PolicyService, PrivatePort
+from zlayer.node.network.firewall.chains_core import Modules, build_chains, direct_rule, every_port_rules
 from zlayer.node.network.layout import Layout
 
 _ALL_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104
@@ -46,6 +46,11 @@ _SETS = {
     "machine4": "map machine4 { type ipv4_addr . inet_service : inet_service; }",  # → port of the data plane
     "offline4": "set offline4 { type ipv4_addr; }",  # containers that may only answer the node
     "offline6": "set offline6 { type ipv6_addr; }",
+    "enclosed4": "set enclosed4 { type ipv4_addr; }",  # containers that reach only their networks
+    "enclosed6": "set enclosed6 { type ipv6_addr; }",
+    "closed4": "set closed4 { type ipv4_addr . mark; }",  # a destination, and a service's network that it refuses
+    "closed6": "set closed6 { type ipv6_addr . mark; }",
+    "every4": "set every4 { type ipv4_addr . ipv4_addr; }",  # a service, and a replica to which its other ports lead
     "preview4": "set preview4 { type ipv4_addr; }",  # containers for which `cluster` and `open` do not count
     "preview6": "set preview6 { type ipv6_addr; }",
     "private4": "map private4 { type ipv4_addr . inet_proto . inet_service : inet_service; }",  # → the same
@@ -69,6 +74,7 @@ _COUNTERS = (
     "from_outside_refused",
     "no_endpoint_refused",
     "offline_refused",
+    "enclosed_refused",
 )
 _DIGEST_CHAIN = "rules_"
 _CACHE_SIZE = 16384  # consecutive policies mostly contain the same services
@@ -129,7 +135,11 @@ def compute_elements(
         if container.is_offline:
             elements_by_set["offline4"].add(((container.address4,), None))
             elements_by_set["offline6"].add(((container.address6,), None))
-        if container.is_preview:
+        if container.is_enclosed:
+            elements_by_set["enclosed4"].add(((container.address4,), None))
+            elements_by_set["enclosed6"].add(((container.address6,), None))
+        _add_closed(elements_by_set, container, numbers)
+        if container.is_preview or container.is_enclosed:
             elements_by_set["preview4"].add(((container.address4,), None))
             elements_by_set["preview6"].add(((container.address6,), None))
         for number in container.direct_ports:
@@ -143,6 +153,10 @@ def compute_elements(
     for service in policy.services:
         for name, element in _service_elements(service, tuple(numbers[network] for network in service.networks)):
             elements_by_set[name].add(element)
+        _add_closed(elements_by_set, service, numbers)
+        for replica4 in service.replicas4:
+            if replica4 in holders or IPv4Address(replica4) not in layout.container4:
+                elements_by_set["every4"].add(((service.address4, replica4), None))
     for public in policy.public or ():
         address, port = _canonical(public.address), (_PROTOCOLS[public.protocol], str(public.port))
         name, key = ("public", port) if address in _ALL_ADDRESSES else ("bound", (address, *port))
@@ -194,6 +208,10 @@ def render_change(before: Elements, after: Elements, layout: Layout) -> str:
     if (paths := after.get("direct4", frozenset())) != before.get("direct4", frozenset()):
         lines.append(f"flush chain inet {layout.table} direct\n")
         lines.append(f"add rule inet {layout.table} direct {direct_rule(sorted(key for key, _ in paths))}\n")
+    if (paths := after.get("every4", frozenset())) != before.get("every4", frozenset()):
+        rules = every_port_rules(sorted(key for key, _ in paths))
+        lines.append(f"flush chain inet {layout.table} every_port\n")
+        lines += [f"add rule inet {layout.table} every_port {rule}\n" for rule in rules]
     return "".join(lines)
 
 
@@ -263,6 +281,14 @@ def _body(layout: Layout, stamp: str, modules: Modules) -> str:
         lines.append("}")
     lines.append("}\n")
     return "\n".join(lines)
+
+
+def _add_closed(
+    elements_by_set: dict[str, set[Element]], target: PolicyContainer | PolicyService, numbers: dict[str, int]
+) -> None:
+    for number in (numbers[network] for network in target.closed_to if network in numbers):
+        elements_by_set["closed4"].add(((target.address4, str(number)), None))
+        elements_by_set["closed6"].add(((target.address6, str(number)), None))
 
 
 def _add_translations(

@@ -81,6 +81,12 @@ def delete_untranslated(ports: Collection[PrivatePort], timeout_s: float) -> Non
     delete_flows((flow for flow in flows if listen.get(flow.called) not in (None, flow.server[1])), timeout_s)
 
 
+def delete_udp_paths(paths: Collection[tuple[str, str]], timeout_s: float) -> None:
+    """Delete the UDP entries that lead from the first address of a path to its second. Raises NetworkError."""
+    flows = find_flows({server for _, server in paths}, timeout_s)
+    delete_flows((flow for flow in flows if flow.is_udp and (flow.called[0], flow.server[0]) in paths), timeout_s)
+
+
 def _list(packed_addresses: set[bytes], sides: tuple[int, ...], timeout_s: float) -> list[bytes]:
     """Return at least the entries whose source address, in a tuple of `sides`, is in `packed_addresses`."""
     try:

@@ -76,7 +76,9 @@ def add_neighbour(index: int, address: str, mac: str) -> Request:
     return _request(entry, "add the neighbour", address)
 
 
-def add_gateway_route(index: int, gateway: str, prefix: str = "", congestion: str = "") -> Request:
+def add_gateway_route(
+    index: int, gateway: str, prefix: str = "", congestion: str = "", table: int = TABLE_MAIN
+) -> Request:
     """Route a prefix by `gateway`, which needs no route of its own (onlink). Empty prefix: the default route.
 
     `congestion`: TCP congestion control of connections by this route; empty: the one of the namespace.
@@ -87,7 +89,7 @@ def add_gateway_route(index: int, gateway: str, prefix: str = "", congestion: st
         netlink.ROUTE,
         family=family,
         prefix_bits=int(length or 0),
-        table=TABLE_MAIN,
+        table=table,
         protocol=_PROTOCOL_BOOT,
         type=UNICAST,
         link=index,

@@ -24,9 +24,12 @@ class Account(msgspec.Struct, frozen=True):
     home: str = "/"
 
 
-def read_account(root: Path, user: str | None) -> Account:
-    """Resolve `user` in the mounted root. Raises ContainerStartError for a name that the image does not have."""
-    return resolve_account(user, read_in_root(root, "etc/passwd"), read_in_root(root, "etc/group"))
+def read_account(root: Path, user: str | None, groups: tuple[str, ...] = ()) -> Account:
+    """Resolve `user` and further `groups` in the mounted root. Raises ContainerStartError for a name that the image
+    does not have."""
+    group = read_in_root(root, "etc/group")
+    account = resolve_account(user, read_in_root(root, "etc/passwd"), group)
+    return msgspec.structs.replace(account, groups=(*account.groups, *(_group_id(name, group) for name in groups)))
 
 
 def resolve_account(user: str | None, passwd: str, group: str) -> Account:

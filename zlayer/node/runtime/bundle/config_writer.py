@@ -18,6 +18,8 @@ from zlayer.node.runtime.bundle.user_namespace import SIZE, UserNamespace
 from zlayer.node.runtime.local.resources import LocalResources
 from zlayer.node.runtime.protocol import ContainerSpec
 
+_MOST_FILES = 1 << 20  # programs that close every possible descriptor hang with a limit of a billion
+
 
 class ConfigWriter:
     """Blocks on the disk: call it in a thread."""
@@ -57,11 +59,12 @@ class ConfigWriter:
         check_rlimits(spec)
         limits, cgroups, own = self._resources.limits, self._resources.cgroups, own_capabilities()
         profile, program = self._seccomp(() if spec.privileged else granted_capabilities(spec, own))
+        most_files = min(resource.getrlimit(resource.RLIMIT_NOFILE)[1], _MOST_FILES)
         return HostFacts(
             cgroup_path=cgroups.path(spec.id),
             limits_swap=cgroups.limits_swap,
             is_v1=cgroups.is_v1,
-            nofile=min(limits.nofile, resource.getrlimit(resource.RLIMIT_NOFILE)[1]),
+            nofile=most_files if spec.like_docker else min(limits.nofile, most_files),
             oom_score_adj=max(spec.oom_score_adj, int(read_small_file("/proc/self/oom_score_adj"))),
             shm_bytes=limits.shm_bytes,
             seccomp=profile,

@@ -127,7 +127,7 @@ def build_config(spec: ContainerSpec, account: Account, facts: HostFacts) -> dic
             "cgroupsPath": facts.cgroup_path,
             "resources": _resources(spec, facts),
             # On the host's network, runc refuses `net.` sysctls, and crun would change the host
-            "sysctl": {**({} if spec.host_network else CONTAINER_SYSCTLS), **spec.sysctls},
+            "sysctl": {**({} if spec.host_network else _sysctls(spec, facts)), **spec.sysctls},
             "devices": [_device(device) for device in facts.devices],
             **mappings,
             # The host unmounts its side of the root, which must not propagate into the container
@@ -144,6 +144,11 @@ def granted_capabilities(spec: ContainerSpec, own: frozenset[str]) -> list[str]:
     base = () if "ALL" in spec.drop_capabilities else CAPABILITIES
     kept = [name for name in base if name not in spec.drop_capabilities]
     return list(dict.fromkeys([*kept, *spec.add_capabilities]))
+
+
+def _sysctls(spec: ContainerSpec, facts: HostFacts) -> dict[str, str]:
+    last_group = 2**31 - 1 if facts.users is None else facts.users.size - 1
+    return CONTAINER_SYSCTLS | ({"net.ipv4.ping_group_range": f"0 {last_group}"} if spec.like_docker else {})
 
 
 def _confinement(facts: HostFacts) -> dict[str, object]:
@@ -171,14 +176,15 @@ def _device(device: HostDevice) -> dict[str, object]:
 
 
 def _process(spec: ContainerSpec, account: Account, facts: HostFacts) -> dict[str, object]:
-    env = {"HOSTNAME": spec.hostname or spec.id, "HOME": account.home} | dict(spec.env)
+    env = {"HOSTNAME": spec.hostname or spec.id, "HOME": account.home}
+    env |= ({"TERM": "xterm"} if spec.stdin == "tty" else {}) | dict(spec.env)
     granted = granted_capabilities(spec, facts.own_capabilities)
     limits = {"nofile": (facts.nofile, facts.nofile), **spec.rlimits}
     groups = dict.fromkeys([*account.groups, *(device.gid for device in facts.devices if device.gid)])
     has_profile = facts.apparmor and not spec.privileged and NEEDS_MOUNTS not in granted
     return {
         **({"apparmorProfile": facts.apparmor} if has_profile else {}),
-        "terminal": False,
+        "terminal": spec.stdin == "tty",
         "args": list(spec.argv),
         "cwd": spec.cwd,
         "env": [f"{name}={value}" for name, value in env.items()],
@@ -190,7 +196,7 @@ def _process(spec: ContainerSpec, account: Account, facts: HostFacts) -> dict[st
             "inheritable": [],
             "ambient": [],
         },
-        "noNewPrivileges": not spec.privileged,
+        "noNewPrivileges": not (spec.privileged or spec.allows_setuid),
         "oomScoreAdj": facts.oom_score_adj,
         "rlimits": [
             {
@@ -264,7 +270,11 @@ def _mounts(spec: ContainerSpec, facts: HostFacts) -> list[dict[str, object]]:
             mounts.append(_mount(mount.target, "bind", str(mount.source), options))
         else:
             size = [] if mount.size_bytes is None else [f"size={mount.size_bytes}"]
-            mounts.append(_mount(mount.target, "tmpfs", "tmpfs", ["nosuid", "nodev", "mode=1777", *size, access]))
+            mode = f"mode={0o1777 if mount.mode is None else mount.mode:o}"
+            ids = [
+                f"{key}={id_}" for key, id_ in zip(("uid", "gid"), (mount.owner or "").split(":"), strict=False) if id_
+            ]
+            mounts.append(_mount(mount.target, "tmpfs", "tmpfs", ["nosuid", "nodev", mode, *ids, *size, access]))
     for file in spec.files:
         options = ["bind", "rprivate", "nosuid", "nodev", *([] if file.is_program else ["noexec"])]
         options.append("ro" if file.read_only else "rw")

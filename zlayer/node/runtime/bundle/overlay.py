@@ -91,6 +91,17 @@ def mount_root(root: Path, links: Path, layers: int, *, is_lasting: bool = False
     _mount(root, links, f"{_lower(layers)},upperdir=u,workdir=w,{_durability(is_lasting)}")
 
 
+def add_docker_files(root: Path) -> None:
+    """Create /.dockerenv and /etc/mtab in a mounted root, unless they exist. Follows no link of the image."""
+    with contextlib.suppress(FileExistsError):
+        os.mknod(root / ".dockerenv", 0o644)
+    with contextlib.suppress(FileExistsError):
+        (root / "etc").mkdir(0o755)
+    if (root / "etc").is_dir() and not (root / "etc").is_symlink():
+        with contextlib.suppress(FileExistsError):
+            (root / "etc/mtab").symlink_to("/proc/mounts")
+
+
 def overlay_options(links: Path, writable: Path, layers: int, *, is_lasting: bool = False) -> tuple[str, ...]:
     """Return the options of the same mount with absolute paths, for another program that mounts it."""
     lower = ":".join(str(links / str(number)) for number in reversed(range(layers)))

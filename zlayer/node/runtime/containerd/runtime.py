@@ -342,10 +342,10 @@ class ContainerdEngine:
 def _account(bundle: Bundle, spec: ContainerSpec) -> Account:
     """Return the user's ids. Only the shim mounts the writable root, so the layers are read separately."""
     if len(spec.layers) == 1:
-        return read_account(spec.layers[0], spec.user)
+        return read_account(spec.layers[0], spec.user, spec.groups)
     mount_layers_only(bundle.rootfs, bundle.links, len(spec.layers))
     try:
-        return read_account(bundle.rootfs, spec.user)
+        return read_account(bundle.rootfs, spec.user, spec.groups)
     finally:
         unmount_root(bundle.rootfs)
 

@@ -47,6 +47,7 @@ class Conmon:
             *("--exit-dir", str(bundle.exit_folder), "--socket-dir-path", str(bundle.folder)),
             *("-l", f"k8s-file:{spec.log_path}", "--log-size-max", str(log_file_bytes), "--no-sync-log"),
             *(("-l", "journald") if spec.journal_name else ()),
+            *{"open": ("--stdin", "--leave-stdin-open"), "tty": ("--terminal",)}.get(spec.stdin, ()),
             *(f"--runtime-arg={word}" for word in self._runtime_args(bundle)),
         ]
         reader, writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)

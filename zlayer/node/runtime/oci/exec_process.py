@@ -46,6 +46,7 @@ async def process_document(bundle: Bundle, spec: CommandSpec, apparmor: AppArmor
         else []
     )
     changed: dict[str, object] = {
+        "terminal": spec.terminal is not None,
         "args": [REAPER, *spec.argv],
         "env": [*kept_env, *(f"{name}={value}" for name, value in env.items())],
     }
@@ -55,7 +56,6 @@ async def process_document(bundle: Bundle, spec: CommandSpec, apparmor: AppArmor
         account = spec.account
         changed["user"] = {"uid": account.uid, "gid": account.gid, "additionalGids": list(account.groups)}
     if spec.terminal is not None:
-        changed["terminal"] = True
         changed["consoleSize"] = {"width": spec.terminal.columns, "height": spec.terminal.rows}
     return msgspec.json.encode(process | changed)
 

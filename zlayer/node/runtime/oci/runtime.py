@@ -19,7 +19,14 @@ from zlayer.errors import ContainerStartError, RuntimeFailedError
 from zlayer.node.runtime.bundle.accounts import read_account
 from zlayer.node.runtime.bundle.bundle import Bundle, Processes, Record, remove_folder
 from zlayer.node.runtime.bundle.config_writer import ConfigWriter
-from zlayer.node.runtime.bundle.overlay import map_layer_owners, mount_root, prepare_layers, unmount_all, unmount_root
+from zlayer.node.runtime.bundle.overlay import (
+    add_docker_files,
+    map_layer_owners,
+    mount_root,
+    prepare_layers,
+    unmount_all,
+    unmount_root,
+)
 from zlayer.node.runtime.bundle.user_namespace import UserNamespace, remap_volume_owners
 from zlayer.node.runtime.command import Command, CommandSpec
 from zlayer.node.runtime.linux import pidfd
@@ -115,8 +122,8 @@ class ConmonEngine:
         writable = make_folder(spec.lasting or self._resources.paths.writable / spec.id)
         prepare_layers(bundle.links, writable, spec.layers)
         if spec.first_user_id is None:
-            mount_root(bundle.rootfs, bundle.links, len(spec.layers), is_lasting=spec.lasting is not None)
-            self._config.write(spec, bundle, read_account(bundle.rootfs, spec.user))
+            _mount_root(spec, bundle)
+            self._config.write(spec, bundle, read_account(bundle.rootfs, spec.user, spec.groups))
             return
         if spec.netns is None:
             raise ContainerStartError(
@@ -128,8 +135,8 @@ class ConmonEngine:
                 os.chown(folder, 0, spec.first_user_id)
                 folder.chmod(0o710)
             map_layer_owners(bundle.links, writable, spec.layers, users)
-            mount_root(bundle.rootfs, bundle.links, len(spec.layers), is_lasting=spec.lasting is not None)
-            account = read_account(bundle.rootfs, spec.user)
+            _mount_root(spec, bundle)
+            account = read_account(bundle.rootfs, spec.user, spec.groups)
             users.pin(bundle.mounts / "users")
             self._config.write(remap_volume_owners(spec, bundle.mounts, users), bundle, account, users)
 
@@ -229,3 +236,9 @@ class ConmonEngine:
         self._resources.cgroups.remove(container_id)
         remove_folder(self._resources.paths.writable / container_id)
         bundle.remove()
+
+
+def _mount_root(spec: ContainerSpec, bundle: Bundle) -> None:
+    mount_root(bundle.rootfs, bundle.links, len(spec.layers), is_lasting=spec.lasting is not None)
+    if spec.like_docker:
+        add_docker_files(bundle.rootfs)
