@@ -233,6 +233,7 @@ docs: setup-test ## regenerate the generated pages of docs/
 	$(PYTHON) -m zlayer.cli.docs > docs/cli.md
 	$(PYTHON) -m zlayer.cli.settings.page > docs/settings.md
 	$(PYTHON) -m zlayer.cli.docs first > zlayer/cli/first_page.py
+	PYTHONPATH=tests $(PYTHON) -m rig.convert.differences
 	$(PYTHON) -m benchmarks.page > benchmarks/FIGURES.md
 	$(PYTHON) -m zlayer.node.dataplane.generate
 	$(PYTHON) -m grpc_tools.protoc -I. --python_out=. --pyi_out=. zlayer/node/runtime/containerd/messages.proto \

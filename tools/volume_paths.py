@@ -24,7 +24,7 @@ OS_WITH_FOLDER = frozenset(
 )
 OUTSIDE = {
     "disk_notes": ("_read",),
-    "initial_content": ("_read_marker", "_copy_content"),  # the latter reads a file of the image
+    "initial_content": ("_read_marker", "copy_content"),  # the latter reads a file of the image
     "own_files": ("leave", "give_back", "remove", "_read_note", "_is_sqlite"),  # the last one follows no link
     "restic": ("local_work_s", "_transferred_bytes"),
     "target_images": ("_staged",),  # opens the store of images

@@ -115,6 +115,12 @@ def find_folders_with(folder: Path, name: str, *, depth: int) -> Iterator[int]:
                 folders.clear()
 
 
+def walk_folder(top: int) -> Iterator[str]:
+    """Yield the relative paths of all entries below an open folder."""
+    for path, folders, files, _ in os.fwalk(".", dir_fd=top):
+        yield from (f"{path}/{name}".removeprefix("./") for name in (*folders, *files))
+
+
 def list_volume(folder: Path) -> list[str]:
     """Return the names at the top of a volume."""
     with open_folder(folder) as root:

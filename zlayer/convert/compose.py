@@ -1,5 +1,6 @@
 """Converts a compose project to a deployment file: first each service, then the relations between services."""
 
+import posixpath
 import re
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType
@@ -10,13 +11,13 @@ from zlayer.config import SpecLimits
 from zlayer.convert.command_kind import is_one_shot
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.container_files import ContainerFiles
-from zlayer.convert.mounts import Disk, FolderNames, add_mounts
+from zlayer.convert.mounts import Disk, add_mounts
 from zlayer.convert.needs import Needs, needs_of
 from zlayer.convert.networks import network_remarks, open_external_networks
 from zlayer.convert.omitted_services import omission_remark
 from zlayer.convert.password_secrets import move_passwords
 from zlayer.convert.ports import add_called_ports, add_endpoints, allow_slow_responses
-from zlayer.convert.project import Project, read_project
+from zlayer.convert.project import Direct, Project, read_project
 from zlayer.convert.proxies.client_filters import withdraw_filtered_ports
 from zlayer.convert.proxies.hosts import route_hosts, serve_at
 from zlayer.convert.remarks import Remark
@@ -44,6 +45,7 @@ class Converted(msgspec.Struct, frozen=True):
     needs: Needs = Needs()
     deployment: str = ""
     secrets: Mapping[str, str] = MappingProxyType({})  # values by name, if the file only refers to them
+    hosts: tuple[str, ...] = ()  # the caller's, each with its service
 
 
 def convert(
@@ -55,6 +57,7 @@ def convert(
     folder: str = "",
     *,
     moves_passwords: bool = False,
+    direct: Direct | None = None,
 ) -> Converted:
     """Convert compose files, given by absolute paths. Later files override earlier ones.
 
@@ -63,16 +66,18 @@ def convert(
     they are returned apart. Raises SpecError, InvalidError.
     """
     project = read_project(files, disk.read, environment, profiles, folder)
+    is_renamed = direct is not None and direct.deployment not in ("", deployment_name(project.name))
+    name = direct.deployment if direct is not None and is_renamed else project.name
+    project = msgspec.structs.replace(project, name=name, direct=direct)
     drafts = [ServiceDraft(name, service, project) for name, service in project.services.items()]
     make_names_unique(drafts)
     conditions = _find_conditions(drafts)
-    folders = FolderNames(project.volumes)
     for draft in drafts:
         condition = conditions.get(draft.old_name)
         if condition == "completed" or (condition is None and _is_task(draft, drafts)):
             draft.set_field("rtype", "job", draft.compose)
         add_fields(draft, disk)
-        add_mounts(draft, disk, folders)
+        add_mounts(draft, disk)
         add_endpoints(draft)
     share_networks(drafts)
     left_out = route_hosts(drafts, disk)
@@ -84,7 +89,7 @@ def convert(
         )
     for draft in drafts if hosts else ():
         withdraw_filtered_ports(draft, ContainerFiles(draft, disk), with_tcp=True)
-    serve_at(drafts, hosts, disk)
+    hosts = serve_at(drafts, hosts, disk)
     texts = {draft.old_name: [*_texts(draft)] for draft in drafts}
     needed = {name for draft in drafts for name in _names(draft)}
     for draft in drafts:
@@ -98,8 +103,12 @@ def convert(
         add_own_names(draft)
     open_external_networks(project, drafts)
     deployment = deployment_name(project.name)
-    secrets = move_passwords(drafts, deployment) if moves_passwords else {}
-    return msgspec.structs.replace(_finish(project, drafts, remarks), deployment=deployment, secrets=secrets)
+    secrets = move_passwords(drafts, drafts[0].secret_owner) if moves_passwords else {}
+    drafts[0].env_files[:0] = [posixpath.join(posixpath.dirname(files[0]), ".env")] * project.has_dotenv
+    for draft in drafts if direct is not None and not direct.copies_files else ():
+        draft.fields |= {} if draft.is_job else {"keep_files": True}
+    converted = _finish(project, drafts, remarks)
+    return msgspec.structs.replace(converted, deployment=deployment, secrets=secrets, hosts=hosts)
 
 
 def _names(draft: ServiceDraft) -> Iterable[str]:

@@ -21,6 +21,7 @@ class ContainerFiles:
     def __init__(self, draft: ServiceDraft, disk: Disk) -> None:
         self._disk = disk
         self._context = draft.context
+        self._mounted = draft.mounted
         self._files: dict[str, str | None] = {
             file["target"]: file.get("content") for file in draft.fields.get("files", ())
         }
@@ -34,13 +35,7 @@ class ContainerFiles:
                 self._folders[posixpath.normpath(target if is_folder else below)] = path
         for one in draft.fields.get("volumes", ()):
             self._folders[posixpath.normpath(one["target"])] = one.get("host", "")
-        for item in volumes.items if (volumes := draft.get("volumes")) else ():
-            source, _, target = item.text.partition(":")  # the converter replaced an empty folder by a volume
-            if item.map:
-                source, target = (item.map.get(key, Item(None)).text for key in ("source", "target"))
-            path = draft.project.path(source, item) if source[:1] in ("/", ".") else ""
-            if path and self._list(path) == []:
-                self._folders[posixpath.normpath(target.partition(":")[0])] = path
+        self._folders |= draft.mounted
         image = draft.get("image")
         self.image = stages[0].base if stages else image.text if image is not None else ""
 
@@ -61,7 +56,7 @@ class ContainerFiles:
 
     def settings(self) -> Iterator[tuple[str, str]]:
         """Yield path and text of each known configuration file."""
-        paths = [*self._files]
+        paths = [*self._files, *self._mounted]
         folders = [
             target
             for target, place in self._folders.items()
@@ -74,7 +69,7 @@ class ContainerFiles:
             names = sorted(inner or (), key=lambda name: _SETTINGS.search(f"/{name}") is None)
             folders += [posixpath.join(folder, name) for name in names][: max(0, _MOST_FOLDERS - len(folders))]
         for path in dict.fromkeys(paths):
-            text = self.read(path) if path in self._files or _SETTINGS.search(path) else None
+            text = self.read(path) if path in self._files or path in self._mounted or _SETTINGS.search(path) else None
             if text is not None:
                 yield path, text
 

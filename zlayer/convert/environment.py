@@ -25,8 +25,10 @@ def add_environment(draft: ServiceDraft, disk: Disk) -> None:
     for item in files.items if files else ():
         name = item.map["path"].text if "path" in item.map else item.text
         raw = disk.read(draft.project.path(name, item))
+        is_required = item.map.get("required", Item(True)).text != "false"
+        draft.env_files += [draft.project.path(name, item)] if is_required and raw is not None else []
         if raw is None:
-            if item.map.get("required", Item(True)).text != "false":
+            if is_required:
                 draft.add_remark(item, "env_file", f"{name} does not exist: its variables are missing in env")
             continue
         text = decode_text(raw, errors="replace")
@@ -61,8 +63,9 @@ def add_environment(draft: ServiceDraft, disk: Disk) -> None:
 
 def _value(draft: ServiceDraft, key: str, item: Item) -> str:
     """Return the value of a variable in `environment`. `NAME: $OTHER` without a value becomes a reference to the node's
-    variable, unless the project has a `.env` file: then it is empty, as with compose."""
-    if item.is_variable and not draft.project.has_dotenv:
+    variable, unless the project has a `.env` file or is deployed directly: then it is empty, as with compose."""
+    is_kept = item.is_variable and draft.running_env.get(key) == f"$E:{item.unset[0]}"
+    if is_kept or (item.is_variable and not draft.project.has_dotenv and draft.project.direct is None):
         draft.unset.append(item.unset[0])
         return f"$E:{item.unset[0]}"
     if item.unset:

@@ -1,9 +1,11 @@
 """Converts `volumes`, `tmpfs`, `configs` and `secrets` of a service to volumes and files."""
 
+import contextlib
 import posixpath
 import re
 import shlex
-from collections.abc import Callable, Iterable
+import zlib
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -11,7 +13,9 @@ import msgspec
 from zlayer.config import Config
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.project import Reader
-from zlayer.convert.service_draft import ServiceDraft, deployment_name
+from zlayer.convert.service_draft import ServiceDraft
+from zlayer.errors import NotServedError
+from zlayer.model.deployment import ANONYMOUS
 from zlayer.spec import translate
 
 Lister = Callable[[str], list[str] | None]  # the names in a folder, or None if the path is no folder
@@ -29,11 +33,8 @@ _USUAL_DEVICES = ("/dev/urandom", "/dev/random", "/dev/null", "/dev/zero")  # in
 _ZONE = re.compile(r"[A-Za-z]+(?:/[A-Za-z0-9_+-]+)*")
 _OWN_FOLDERS = (Config().data_dir, Config().run_dir, Config().config_dir)
 _LIVE = re.compile(r"/(?:var/log|var/run|run|proc|sys|dev)/")  # programs of the machine change the files there
-_DATA_FOLDERS = {"uploads", "upload", "media", "data", "storage", "attachments", "backups", "instance"}
 _SQLITE = b"SQLite format 3\0"
-_DATABASE = re.compile(r"\.(?:sqlite3?|db3?|duckdb|bolt|rdb)$")
-_DATA_FILE = re.compile(r"\.(?:db|csv|log)$|(?:data|state|users|db|store)\.\w+$")
-_GENERATED = {"node_modules", "vendor", ".venv", "venv", "dist", "build"}  # git ignores build results, too
+_DATA_FILE = re.compile(r"\.(?:db|csv|log)$|(?:data|state|users|db|store)\.\w+$")  # decides only about copies
 _CONFIGURATION = ("/docker-entrypoint", "/etc/nginx", "/etc/prometheus", "/etc/grafana", "/etc/loki")  # only read
 
 
@@ -55,23 +56,7 @@ class Mount(msgspec.Struct, frozen=True):
     subpath: str = ""  # the folder inside the volume that is mounted
 
 
-class FolderNames:
-    """Chooses names for volumes that replace folders. A folder has the same volume in all services."""
-
-    def __init__(self, declared: Iterable[str]) -> None:
-        self._owners = {_volume_name(name): "" for name in declared}
-
-    def of(self, path: str) -> str:
-        """Return the volume's name: `config` for sonarr/config, or `sonarr-config` if the shorter name is in use."""
-        parts = [part for part in path.split("/") if _volume_name(part)] or ["data"]
-        for count in range(1, len(parts) + 1):
-            name = _volume_name("-".join(parts[-count:]))
-            if self._owners.setdefault(name, path) == path:
-                return name
-        return _volume_name(f"{len(self._owners)}-{parts[-1]}")
-
-
-def add_mounts(draft: ServiceDraft, disk: Disk, folders: FolderNames) -> None:
+def add_mounts(draft: ServiceDraft, disk: Disk) -> None:
     """Convert the volumes and files of a service."""
     volumes = draft.get("volumes")
     for item in volumes.items if volumes else ():
@@ -80,9 +65,6 @@ def add_mounts(draft: ServiceDraft, disk: Disk, folders: FolderNames) -> None:
         if not mount.target.startswith("/") or mount.target == "/":
             text = f"{item.text or mount.target} was left out: its target is not an absolute path"
             draft.add_remark(item, "volumes", text)
-        elif mount.subpath:
-            text = f"{mount.target} was left out: only whole volumes are mounted, not {mount.subpath} of {mount.source}"
-            draft.add_remark(item, "volumes", text)
         elif mount.kind not in ("bind", "volume", "tmpfs"):
             text = (
                 f"{mount.target} was left out: mounts of type {mount.kind} are not supported; copy the files into the "
@@ -90,7 +72,7 @@ def add_mounts(draft: ServiceDraft, disk: Disk, folders: FolderNames) -> None:
             )
             draft.add_remark(item, "volumes", text)
         elif mount.kind == "bind":
-            _add_bind(draft, item, mount, disk, folders)
+            _add_bind(draft, item, mount, disk)
         else:
             _add_volume(draft, item, mount)
     tmpfs = draft.get("tmpfs")
@@ -144,18 +126,38 @@ def _add_volume(draft: ServiceDraft, item: Item, mount: Mount) -> None:
                 "write that folder as host"
             )
             draft.add_remark(declared, "volumes", text)
-        name = mount.source or f"{draft.name}-{posixpath.basename(mount.target)}"
-        found = {"name": _volume_name(name), **found}
+        found = {"name": _volume_name(mount.source or _name_anonymous(draft, found["target"])), **found}
+        found |= {"subpath": posixpath.normpath(mount.subpath)} if mount.subpath.strip("./") else {}
     if size := translate.memory(mount.size):
         found["size"] = size
-    found |= {"read_only": True} if mount.read_only else {}
+    _add_mount(draft, item, mount, found)
+
+
+def _name_anonymous(draft: ServiceDraft, target: str) -> str:
+    """Return the name of a volume without one: from the last part of its path, unless another one has that, too."""
+    mounts = [_mount(item) for item in draft.compose.map["volumes"].items]
+    others = {posixpath.normpath(one.target) for one in mounts if one.kind == "volume" and not one.source} - {target}
+    if all(posixpath.basename(other) != posixpath.basename(target) for other in others):
+        return f"{draft.name}-{posixpath.basename(target)}"
+    return f"{ANONYMOUS}{draft.name[:40]}-{zlib.crc32(f'{draft.name}{target}'.encode()):08x}"
+
+
+def _add_mount(draft: ServiceDraft, item: Item, mount: Mount, found: dict[str, Any]) -> None:
+    direct = draft.project.direct
+    scale = {} if direct is not None and direct.copies_files else draft.fields.get("scale", {})
+    if mount.read_only:
+        found["read_only"] = True
+    elif "source" in found and scale.get("mode") == "per_node":
+        found["per_replica"] = True
+    elif "tmpfs" not in found and scale.get("replicas", 1) > 1:
+        found["shared"] = True
     if found not in draft.fields.get("volumes", ()):  # Docker accepts a line that is there twice
         draft.add_item("volumes", found, item)
 
 
-def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk, folders: FolderNames) -> None:
-    """Convert a bind mount: a file is copied to the deployment file, an empty folder becomes a volume, any other folder
-    is mounted from the node."""
+def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk) -> None:
+    """Convert a bind mount. A path of the project becomes a `source`. Of the machine's other paths, small texts are
+    copied to the deployment file, and folders are mounted from the node."""
     if mount.source in _SOCKETS:
         draft.add_remark(item, "volumes", f"{mount.source} was left out: containers do not run in Docker here")
         return
@@ -175,62 +177,70 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk, folders
         draft.add_item("devices", {"path": path}, item)
         draft.require_setting("allow_device", path)
         return
-    if _LIVE.match(f"{path}/") or path == "/":
+    source = _find_source(draft, mount.source, path)
+    is_sent = source == "." or source.startswith("./")
+    if not is_sent and (_LIVE.match(f"{path}/") or path == "/"):
         _mount_from_node(draft, item, mount, path)
+        return
+    direct = draft.project.direct
+    if is_sent and direct is not None and not direct.copies_files:
+        _add_source(draft, item, mount, source, disk)
         return
     names = disk.list(path)
     raw = disk.read(path) if names is None else None
-    if names is None and not mount.read_only and _is_database(path, raw):
+    is_read = mount.read_only or mount.target.startswith(_CONFIGURATION)
+    is_data = raw is not None and not mount.read_only and (not raw or _DATA_FILE.search(path) is not None)
+    if raw is not None and is_sent and (is_data or raw.startswith(b"#!") or _text_of(raw) is None):
+        _add_source(draft, item, mount, source, disk)
+    elif raw is not None and raw.startswith(_SQLITE) and not mount.read_only:
         _report_database(draft, item, mount)
-        return
-    if raw is not None:
+    elif raw is not None:
         _add_file(draft, item, mount.target, raw, path)
-        if not mount.read_only and (not raw or _DATA_FILE.search(path)) and _text_of(raw) is not None:
+        if is_data and _text_of(raw) is not None:
             text = f"{mount.target} is read-only here. If the app writes it, move it into a folder with a volume"
             draft.add_remark(item, "volumes", text)
+    elif names and is_read and _add_files(draft, item, mount.target, path, disk):
         return
-    if names and not mount.read_only and _is_source(path, draft.context, disk):
-        text = (
-            f"{mount.source} was left out: the image already contains the files of its build context. If the app keeps "
-            f"data in {mount.target}, add a volume there"
-        )
-        draft.add_remark(item, "volumes", text)
-        return
-    if (
-        names
-        and (mount.read_only or mount.target.startswith(_CONFIGURATION))
-        and _add_files(draft, item, mount.target, path, disk)
-    ):
-        return
-    if names is None and re.search(r"\.[a-z]{1,10}$", mount.source):
-        draft.add_remark(item, "volumes", f"{mount.source} was left out: the file does not exist")
-        return
-    if not names and not mount.source.startswith("/"):
-        name = folders.of(path)
-        draft.add_remark(item, "volumes", f"{mount.source} became the named volume {name}, because it is empty")
-        _add_volume(draft, item, msgspec.structs.replace(mount, source=name, kind="volume"))
-        return
-    _mount_from_node(draft, item, mount, path)
-    if names and not mount.read_only and not mount.source.startswith("/"):
-        name = folders.of(path)
-        volume = f"{deployment_name(draft.project.name)}/{name}"
-        text = (
-            f"zlayer can move only named volumes. For one, write `name: {name}` in place of `host`, stop what uses the "
-            f"folder, and type: sudo tar -C {shlex.quote(path)} -c . | zlayer volume restore {volume}"
-        )
-        draft.add_remark(item, "volumes", text)
+    elif is_sent or (source and (not names or (direct is not None and direct.is_remote))):
+        _add_source(draft, item, mount, source, disk)
+    else:
+        _mount_from_node(draft, item, mount, path)
 
 
-def _is_database(path: str, raw: bytes | None) -> bool:
-    """Return whether a file is a database. `raw`: None if it does not exist; then `./mysql.db` may mean a folder."""
-    if raw is None:
-        return path.endswith((".sqlite", ".sqlite3"))
-    return raw.startswith(_SQLITE) or (_DATABASE.search(path) is not None and not _text_of(raw))
+def _find_source(draft: ServiceDraft, written: str, path: str) -> str:
+    """Return the path as a `source`; empty: it means a path of the node, such as /mnt/media."""
+    project = draft.project
+    relative = posixpath.relpath(path, project.folder)
+    is_inside = relative.partition("/")[0] != ".."
+    source = f"./{relative}" if is_inside and relative != "." else relative
+    if not written.startswith("/"):
+        return source
+    home = project.at_home("~")
+    if project.direct is None or not project.direct.is_remote:
+        return ""
+    return source if is_inside else f"~{path.removeprefix(home)}" if path.startswith(f"{home}/") else ""
+
+
+def _add_source(draft: ServiceDraft, item: Item, mount: Mount, source: str, disk: Disk) -> None:
+    target, path = posixpath.normpath(mount.target), posixpath.normpath(posixpath.join(draft.project.folder, source))
+    if draft.project.direct is not None and draft.project.direct.copies_files:
+        if disk.list(path) or disk.read(path) is not None:
+            where, why = f"{item.source}:{item.line}", "a node has an earlier release"
+            raise NotServedError(f"{source} cannot be sent", where=where, why=why, fix="zlayer upgrade")
+        _add_mount(draft, item, mount, {"name": _volume_name(source.replace("/", "--")) or "project", "target": target})
+        return
+    _add_mount(draft, item, mount, {"source": source, "target": target})
+    draft.mounted[target] = path
+    with contextlib.suppress(OSError):  # the command that sends the path reports it
+        raw = disk.read(path)
+        is_read = raw is None and (mount.read_only or target.startswith(_CONFIGURATION))
+        texts = _read_texts(path, disk).values() if is_read else [_text_of(raw or b"")]
+        draft.texts += filter(None, texts)
 
 
 def _report_database(draft: ServiceDraft, item: Item, mount: Mount) -> None:
     """Report a database file as a step before the first deploy: the app would start, and lose its data at each one."""
-    text = f"{mount.source} was left out: only folders can be volumes, so each deploy would lose {mount.target}"
+    text = f"{mount.source} was left out: it is outside of the project, so each deploy would lose {mount.target}"
     draft.add_remark(item, "volumes", text)
     draft.commands.append(
         f"# let {draft.name} keep {posixpath.basename(mount.target)} in a folder such as /data, and add to the service "
@@ -238,22 +248,10 @@ def _report_database(draft: ServiceDraft, item: Item, mount: Mount) -> None:
     )
 
 
-def _is_source(path: str, context: str, disk: Disk) -> bool:
-    """Return whether a folder is source code in the build context, which developers mount to edit it. A folder with a
-    usual name for data, or one that Docker or git ignores, has what the app writes."""
-    if not context or not f"{path}/".startswith(f"{context}/"):
-        return False
-    inner = path[len(context) + 1 :]
-    texts = [disk.read(f"{context}/{name}") or b"" for name in (".dockerignore", ".gitignore")]
-    lines = [line.strip() for text in texts for line in text.decode("utf-8-sig", errors="replace").splitlines()]
-    ignored = {line.removeprefix("**/").removeprefix("./").rstrip("*").strip("/") for line in lines} - _GENERATED
-    return not inner or not ({inner, *inner.split("/")} & ignored or posixpath.basename(inner).lower() in _DATA_FOLDERS)
-
-
 def _mount_from_node(draft: ServiceDraft, item: Item, mount: Mount, path: str) -> None:
     has_own = any(f"{folder}/".startswith(f"{path.rstrip('/')}/") for folder in _OWN_FOLDERS)
     read_only = mount.read_only or has_own
-    draft.add_item("volumes", {"host": path, "target": mount.target} | ({"read_only": True} if read_only else {}), item)
+    _add_mount(draft, item, msgspec.structs.replace(mount, read_only=read_only), {"host": path, "target": mount.target})
     text = f"{path} is mounted from the node" + " read-only" * (has_own and not mount.read_only)
     draft.add_remark(item, "volumes", f"{text}: it must exist there" if path != "/" else text)
     draft.require_setting("allow_host_path", path)
@@ -325,28 +323,35 @@ def _add_texts(draft: ServiceDraft, disk: Disk, key: str) -> None:
             path = draft.project.path(declared.map["file"].text, declared) if "file" in declared.map else ""
             is_shared = declared.map.get("external", Item(value=False)).text == "true"
             name = declared.map.get("name", Item(source)).text if is_shared else source
-            _add_secret(draft, item, target, name, path, is_shared=is_shared)
+            secret = _add_secret(draft, item, target, name, path, is_shared=is_shared)
+            if value := draft.project.variables.get(declared.map.get("environment", Item(None)).text):
+                draft.secret_values[secret] = value
             continue
         raw: bytes | None = declared.map["content"].text.encode() if "content" in declared.map else None
         if "environment" in declared.map:
             value = draft.project.variables.get(declared.map["environment"].text)
             raw = value.encode() if value is not None else None
         if "file" in declared.map:
-            raw = disk.read(draft.project.path(declared.map["file"].text, declared))
+            path = draft.project.path(declared.map["file"].text, declared)
+            raw, relative = disk.read(path), _find_source(draft, ".", path)
+            if raw is not None and relative.startswith("./") and (raw.startswith(b"#!") or _text_of(raw) is None):
+                _add_source(draft, item, Mount(target, read_only=True), relative, disk)
+                continue
         if raw is None:
             draft.add_remark(item, key, f"{source} was left out: its content was not found")
         else:
             _add_file(draft, item, target, raw)
 
 
-def _add_secret(draft: ServiceDraft, item: Item, target: str, name: str, path: str, *, is_shared: bool = False) -> None:
-    """Add a file with a secret, and the command that stores it. All deployments share the names of secrets."""
-    deployment = deployment_name(draft.project.name)
+def _add_secret(draft: ServiceDraft, item: Item, target: str, name: str, path: str, *, is_shared: bool = False) -> str:
+    """Add a file with a secret and the command that stores it, and return its name, which all deployments share."""
+    deployment = draft.secret_owner
     secret = re.sub(r"[^A-Za-z0-9_.-]+", "-", name if is_shared else f"{deployment}-{name}")
     draft.add_item("files", {"target": target, "secret": secret, "mode": "0444"}, item)
     origin = f" --from-file {shlex.quote(path)}" if path else ""
     draft.secret_files |= {secret: path} if path else {}
     draft.commands.append(f"zlayer secret set {secret}{origin} --grant {deployment}")
+    return secret
 
 
 def _file(target: str, text: str) -> dict[str, object]:

@@ -16,6 +16,7 @@ class Needs(msgspec.Struct, frozen=True):
     commands: tuple[str, ...] = ()
     gaps: tuple[str, ...] = ()  # fields of the new file that lack values of variables, with the variables' names
     secret_files: dict[str, str] = {}  # the files that some of `commands` store, by the secret's name
+    env_files: tuple[str, ...] = ()  # the files with the project's variables
 
 
 def needs_of(drafts: Sequence[ServiceDraft]) -> Needs:
@@ -35,5 +36,6 @@ def needs_of(drafts: Sequence[ServiceDraft]) -> Needs:
         images=tuple((service, image) for image, service in images.items()),
         commands=tuple(commands),
         gaps=tuple(gap for draft in drafts for gap in draft.gaps),
+        env_files=tuple(dict.fromkeys(path for draft in drafts for path in draft.env_files)),
         secret_files={name: path for draft in drafts for name, path in draft.secret_files.items()},
     )

@@ -18,6 +18,7 @@ _NAMED_PASSWORD = re.compile(r"(?i)((?:password|passwd|pwd|secret|token|key)=)([
 _QUERY_PASSWORD = re.compile(r"(?i)([?&;,\s][\w.-]*(?:password|passwd|pwd|secret|token|api[_-]?key)=)([^\s;&#]+)")
 _BARE_REFERENCE = re.compile(r"\$[ES]:[A-Za-z_]")  # inside a text, deployment files refuse it and have no escape
 _REFERENCE = re.compile(r"(\$\{[ES]:[^}]*\})")
+_SECRET = re.compile(r"\$\{?S:([\w.-]+)")
 _VARIABLE = "ARG_PASSWORD"  # no image gives this name a meaning, unlike MYSQL_PASSWORD
 _COMPOSE_KEYS = {"image": "build", "health": "healthcheck", "env": "environment", "files": "volumes"}
 
@@ -33,6 +34,8 @@ def move_passwords(drafts: Iterable[ServiceDraft], deployment: str) -> Mapping[s
     of_files = [file["secret"] for draft in drafts for file in draft.fields.get("files", ()) if "secret" in file]
     names = SecretNames(deployment, of_files)
     for draft in drafts:
+        _keep_names(draft, drafts, names, of_files)
+    for draft in drafts:
         for variable, value in draft.secrets.items():
             names.find(_unescape(value), variable)
     for draft in drafts:
@@ -43,7 +46,8 @@ def move_passwords(drafts: Iterable[ServiceDraft], deployment: str) -> Mapping[s
         move_from_commands(draft, known, functools.partial(_add_variable, draft, known, names))
         _move_from_build(draft, known)
         _report_remaining(draft, known)
-    return {name: value for value, name in names.by_value.items()}
+    of_variables = {name: value for draft in drafts for name, value in draft.secret_values.items()}
+    return of_variables | {name: value for value, name in names.by_value.items()}
 
 
 class SecretNames:
@@ -54,14 +58,34 @@ class SecretNames:
         self._reserved = frozenset(reserved)
         self.by_value: dict[str, str] = {}
 
+    def usual_name(self, variable: str) -> str:
+        """Return the name of a variable's secret, if no other secret has it."""
+        return re.sub(r"[^a-z0-9]+", "-", f"{self._deployment}-{variable}".lower()).strip("-")
+
     def find(self, value: str, variable: str) -> str:
         """Return the name of the secret with this value. A new one is named like the variable."""
         if value not in self.by_value:
-            usual = re.sub(r"[^a-z0-9]+", "-", f"{self._deployment}-{variable}".lower()).strip("-")
+            usual = self.usual_name(variable)
             used = {*self.by_value.values(), *self._reserved}
             numbered = (f"{usual}-{number}" for number in range(2, len(used) + 3))
             self.by_value[value] = usual if usual not in used else next(name for name in numbered if name not in used)
         return self.by_value[value]
+
+
+def _keep_names(draft: ServiceDraft, drafts: Iterable[ServiceDraft], names: SecretNames, others: Iterable[str]) -> None:
+    """Give each password the secret that its variable has in the deployed service. A new value reaches the running
+    services first, so a name must not move to another password when services are added or reordered."""
+    variables = {*draft.project.variables.used, *(name for one in drafts for name in one.fields.get("env", ()))}
+    own = {names.usual_name(name) for name in (*variables, *(one.name for one in drafts))} if draft.running_env else ()
+    for variable, text in draft.fields.get("env", {}).items():
+        values = [_unescape(text)] if variable in draft.secrets else []
+        values = values or [unquote(match[2]) for match in _URL_PASSWORD.finditer(text)]
+        values = values or [match[2] for match in _NAMED_PASSWORD.finditer(text)]
+        for value, name in zip(values, _SECRET.findall(draft.running_env.get(variable, "")), strict=False):
+            stem = re.sub(r"-[0-9]+$", "", name)
+            is_own = any(one in own for one in (name, stem, stem.removesuffix("-password")))  # not one of the user
+            if is_own and name not in (*names.by_value.values(), *others):
+                names.by_value.setdefault(value, name)
 
 
 def _unescape(value: str) -> str:
@@ -173,6 +197,8 @@ def _report_remaining(draft: ServiceDraft, known: Mapping[str, str]) -> None:
 
 
 def _add_warning(draft: ServiceDraft, field: str) -> None:
+    if draft.project.direct is not None:  # no file gets the password
+        return
     top = field.partition(".")[0]
     key = _COMPOSE_KEYS.get(top, top)
     how = "write $E:NAME there" if top == "image" else "docs/secrets.md shows how to use a secret"

@@ -2,7 +2,7 @@
 profiles."""
 
 import posixpath
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -23,6 +23,17 @@ _MAX_DEPTH = 16  # maximum nesting of `include` and `extends`
 _MAX_FILES = 100
 
 
+class Direct(msgspec.Struct, frozen=True, kw_only=True):
+    """How a project is deployed that is converted again each time. Its mounted files are sent, and not copied."""
+
+    deployment: str = ""  # empty: named after the project
+    secret_owner: str = ""  # the deployment that gets the secrets, if that is an environment
+    is_remote: bool = False  # the node is another machine
+    copies_files: bool = False  # as `zlayer convert` does: nodes of earlier releases cannot receive files
+    running_env: Mapping[str, Mapping[str, str]] = {}  # `env` of the deployed services
+    exposed_ports: Callable[[str], Sequence[int]] = lambda _: ()  # returns those of an image
+
+
 class Project(msgspec.Struct, frozen=True):
     """The merged project. `folders`: the folder at which relative paths start, by file."""
 
@@ -37,6 +48,7 @@ class Project(msgspec.Struct, frozen=True):
     remarks: tuple[Remark, ...]
     folder: str = "/"  # the folder of the deployment file, at which its relative paths start
     has_dotenv: bool = False
+    direct: Direct | None = None  # None: the result is a file that replaces the compose files
 
     def path(self, text: str, item: Item) -> str:
         """Return the absolute path for a path in the file of `item`. `~` is the user's home folder."""
@@ -106,6 +118,7 @@ def read_project(
         remarks=(*remarks, *_find_override(files, read), *unset_remarks(posixpath.join(folder, ".env"), replaced)),
         folder=target or folder,
         has_dotenv=raw is not None,
+        direct=None,
     )
 
 

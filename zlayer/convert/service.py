@@ -1,7 +1,6 @@
 """Converts the keys of one compose service to fields, or adds a remark if there is no equivalent."""
 
 import re
-import shlex
 from collections.abc import Callable, Iterator
 
 from zlayer.convert.build import add_build
@@ -11,9 +10,12 @@ from zlayer.convert.gpus import add_gpus
 from zlayer.convert.mounts import Disk
 from zlayer.convert.service_draft import ServiceDraft, project_name
 from zlayer.errors import SpecError
+from zlayer.model.deployment import DEFAULT_CAPABILITIES
 from zlayer.spec import translate
 
 _NUMBER = re.compile(r"-?[0-9]{1,18}")
+_QUOTED = re.compile(r"""\\(.)|'([^']*)'|"((?:[^"\\]|\\.)*+)\"""", re.DOTALL)
+_WORD = re.compile(r"""(?:[^ \t\r\n'"\\]|\\.|'[^']*'|"(?:[^"\\]|\\.)*+")++""", re.DOTALL)
 _DOCKER_HEALTH: dict[str, object] = {"interval": "30s", "timeout": "30s"}  # Docker's defaults
 _UNSET = frozenset({"0", "0s"})  # values for which Docker uses its defaults
 _GIVEN_RUNTIMES = ("nvidia", "runc", "crun")
@@ -70,16 +72,21 @@ def _limits(value: object) -> object | None:
 def split_command(value: object) -> list[str] | None:
     """Return the arguments of `command` or `entrypoint`, or None if the value is invalid.
 
-    Compose splits a text at spaces outside of quotes, without a shell: `&`, `|` and `$` have no special meaning.
+    Compose splits a text at spaces outside of quotes, without a shell: `&`, `|` and `$` have no special meaning. Unlike
+    in a shell, a backslash escapes every character inside double quotes, too.
     """
     if value is None or isinstance(value, dict):
         return None
     if isinstance(value, list):
         return None if any(isinstance(one, list | dict) for one in value) else [_argument(one) for one in value]
-    try:
-        return shlex.split(_argument(value))
-    except ValueError:
+    text = _argument(value)
+    if _WORD.sub("", text).strip():  # a quote is not closed
         return None
+    return [_QUOTED.sub(_unquote, word) for word in _WORD.findall(text)]
+
+
+def _unquote(match: re.Match[str]) -> str:
+    return match[1] or match[2] or re.sub(r"(?s)\\(.)", r"\1", match[3] or "")
 
 
 def _argument(value: object) -> str:
@@ -162,7 +169,7 @@ def add_fields(draft: ServiceDraft, disk: Disk) -> None:
     for key, item in draft.compose.map.items():
         if unset := " ".join(dict.fromkeys(_unset(item))) if key != "environment" else "":
             draft.add_remark(item, key, f"{unset} has no value: it is missing in the text")
-            if key in _SIMPLE:
+            if key in _SIMPLE and draft.project.direct is None:
                 draft.gaps.append(f"services.{draft.name}.{_SIMPLE[key][0]}: {unset}")
         if (
             key not in _HANDLED
@@ -295,8 +302,8 @@ def _add_rights(draft: ServiceDraft) -> None:
         if item is not None and item.items:
             names = [one.text.upper().removeprefix("CAP_") for one in item.items]
             draft.set_field(f"capabilities.{field}", names, item)
-            if setting:
-                draft.require_setting(setting, *names)
+            if setting and (further := [name for name in names if f"CAP_{name}" not in DEFAULT_CAPABILITIES]):
+                draft.require_setting(setting, *further)
     devices = draft.get("devices")
     for item in devices.items if devices else ():
         path, _, rest = item.text.partition(":")

@@ -1,6 +1,7 @@
 """The draft of one converted service: its fields with their origin in the compose file, remarks and prerequisites."""
 
 import re
+from collections.abc import Mapping
 from typing import Any
 
 from zlayer.convert.compose_tree import Item
@@ -22,6 +23,8 @@ class ServiceDraft:
         self.fields: dict[str, Any] = {}
         self.remarks: list[Remark] = []
         self.texts: list[str] = []  # content of its files, which may contain addresses of other services
+        self.mounted: dict[str, str] = {}  # paths of this machine that are mounted by `source`, by target
+        self.env_files: list[str] = []  # those that exist and are not optional
         self.exposed: list[int] = []  # ports that the Dockerfile exposes
         self.context = ""  # the build context; empty: the image is not built here
         self.secrets: dict[str, str] = {}  # variables that are probably secrets, with the values in the file
@@ -31,6 +34,7 @@ class ServiceDraft:
         self.settings: dict[str, list[str]] = {}
         self.commands: list[str] = []  # commands to run before the first deploy
         self.secret_files: dict[str, str] = {}  # the files that some of `commands` store, by the secret's name
+        self.secret_values: dict[str, str] = {}  # the values that others of `commands` store
         self.auth_port = 0  # where the proxy asks this service about requests to others
         self._origins: dict[str, Item] = {}
 
@@ -38,6 +42,16 @@ class ServiceDraft:
     def is_job(self) -> bool:
         """Return whether the service became a job."""
         return self.fields.get("rtype") == "job"
+
+    @property
+    def secret_owner(self) -> str:
+        """Return the deployment whose name starts those of the secrets."""
+        return (self.project.direct.secret_owner if self.project.direct else "") or deployment_name(self.project.name)
+
+    @property
+    def running_env(self) -> Mapping[str, str]:
+        """Return `env` of the deployed service, if that is known."""
+        return self.project.direct.running_env.get(self.name, {}) if self.project.direct else {}
 
     @property
     def aliases(self) -> list[str]:

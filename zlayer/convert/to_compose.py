@@ -1,5 +1,6 @@
 """Writes a deployment as a compose file, for people who leave zlayer. Remarks name what compose cannot do. Pure."""
 
+import posixpath
 import re
 from collections.abc import Iterable, Mapping
 
@@ -20,9 +21,11 @@ from zlayer.model.deployment import (
     Volume,
     env_source,
 )
+from zlayer.model.edge.static import SITE_PATH
 from zlayer.model.jobs import has_runs, runs_on_deploy
 from zlayer.model.text_references import fill_in
 from zlayer.spec import write_plain
+from zlayer.spec.reference import BUILT_REGISTRY
 
 _CONDITIONS = {"completed": "service_completed_successfully"}
 _HTTP_PORT = 80
@@ -43,9 +46,9 @@ class Exported(msgspec.Struct, frozen=True):
     remarks: tuple[str, ...]
 
 
-def to_compose(deployment: Deployment) -> Exported:
-    """Return the deployment as a compose file."""
-    export = _Export(deployment)
+def to_compose(deployment: Deployment, folder: str = ".") -> Exported:
+    """Return the deployment as a compose file. `folder`: the path from that file's folder to the deployment file's."""
+    export = _Export(deployment, folder)
     services = {name: export.service(service) for name, service in deployment.services.items()}
     for service in deployment.services.values():  # compose publishes ports at the service that has the network
         ports = services[service.name].pop("ports", []) if service.network.share else []
@@ -60,11 +63,20 @@ def to_compose(deployment: Deployment) -> Exported:
     if export.volumes:
         whole["volumes"] = {name: {} for name in export.volumes}
     whole |= {kind: files for kind, files in export.files.items() if files}
+    if any(volume.name or volume.source for one in deployment.services.values() for volume in one.volumes):
+        command = f"zlayer volume backup {deployment.name}/NAME"
+        export.remarks.append(f"the data stays on the node: `{command}` writes a volume as an archive for tar")
+    if deployment.generated:
+        command = f"zlayer exec {deployment.name}/SERVICE -- env"
+        export.remarks.append(
+            f"the data needs its generated passwords: `{command}` shows them in a service that uses them"
+        )
     return Exported(write_plain(whole, is_short=True), tuple(export.variables), tuple(export.remarks))
 
 
 class _Export:
-    def __init__(self, deployment: Deployment) -> None:
+    def __init__(self, deployment: Deployment, folder: str) -> None:
+        self._folder = folder
         self._deployment = deployment
         self.variables: dict[str, None] = {}
         self.volumes: dict[str, None] = {}
@@ -74,7 +86,7 @@ class _Export:
         self._depended_on = {one.service for service in deployment.services.values() for one in service.depends}
 
     def service(self, service: Service) -> dict[str, object]:
-        fields: dict[str, object] = {"image": service.image.name}
+        fields: dict[str, object] = self._image(service)
         fields["restart"] = "unless-stopped" if service.rtype == "service" else "no"
         if has_runs(service) and not runs_on_deploy(service) and service.name not in self._depended_on:
             fields["profiles"] = ["jobs"]  # `docker compose up` leaves it out
@@ -89,6 +101,8 @@ class _Export:
         ]
         fields |= {"ports": ports} if ports else {}
         volumes = [self._volume(service, volume) for volume in service.volumes if not volume.tmpfs]
+        if service.static is not None and service.static.folder is not None:
+            volumes.append(f"{self._path(service.static.folder)}:{SITE_PATH}:ro")
         fields |= {"volumes": volumes} if volumes else {}
         tmpfs = [volume.target for volume in service.volumes if volume.tmpfs]
         fields |= {"tmpfs": tmpfs} if tmpfs else {}
@@ -111,6 +125,36 @@ class _Export:
 
     def _note(self, service: Service, what: str) -> None:
         self.remarks.append(f"{service.name}: not converted: {what}")
+
+    def _image(self, service: Service) -> dict[str, object]:
+        image, build = service.image, service.image.build
+        if service.static is not None and service.static.folder is not None:
+            port = str(service.endpoints[0].port)
+            return {"image": "busybox", "command": ["httpd", "-f", "-p", port, "-h", SITE_PATH], "init": True}
+        if build is None:
+            if image.name.startswith(f"{BUILT_REGISTRY}/"):
+                self._note(
+                    service, "its image, which only the node has: export in the project's folder, or write `build`"
+                )
+            return {"image": image.name}
+        for name, source in build.secrets.items():
+            kind, text = env_source(source)
+            origin = {"file": self._path(text)} if kind == "text" else {"environment": self._variable(text)[2:-1]}
+            self.files["secrets"][f"{service.name}-build-{name}"] = origin
+        fields = {
+            "context": self._path(build.context),
+            "dockerfile": build.file and _escape(build.file),
+            "target": build.target,
+            "args": {name: self._value(service, "", value) for name, value in build.args.items()},
+            "secrets": [{"source": f"{service.name}-build-{name}", "target": name} for name in build.secrets],
+        }
+        named = {"image": image.name} if image.name else {}
+        return {**named, "build": {name: value for name, value in fields.items() if value}}
+
+    def _path(self, path: str) -> str:
+        """Return a path of the deployment file as the compose file needs it."""
+        joined = path if path.startswith("~") else posixpath.normpath(posixpath.join(self._folder, path))
+        return _escape(joined if joined.partition("/")[0] in ("", ".", "..", "~") else f"./{joined}")
 
     # -- the process ---------------------------------------------------------------------------------------------------
 
@@ -179,12 +223,16 @@ class _Export:
         address = f"{endpoint.listen_address}:" if endpoint.listen_address else ""
         yield f"{address}{published}:{endpoint.port}" + ("/udp" if endpoint.protocol == "udp" else "")
 
-    def _volume(self, service: Service, volume: Volume) -> str:
-        if volume.name is not None:
+    def _volume(self, service: Service, volume: Volume) -> object:
+        if volume.name is not None and volume.source is None:
             self.volumes[volume.name] = None
         if volume.per_replica:
             self._note(service, f"a volume for each replica at {volume.target}: all share one")
-        return f"{volume.name or volume.host}:{volume.target}" + (":ro" if volume.read_only else "")
+        if volume.subpath and volume.source is None:
+            mount = {"type": "volume", "source": volume.name, "target": volume.target, "read_only": volume.read_only}
+            return mount | {"volume": {"subpath": volume.subpath}}
+        source = self._path(volume.source) if volume.source else volume.name or volume.host
+        return f"{source}:{volume.target}" + (":ro" if volume.read_only else "")
 
     def _file(self, service: Service, file: FileSpec) -> dict[str, object]:
         """Declare the file, and return how the service mounts it."""
@@ -208,6 +256,8 @@ class _Export:
             self._note(service, "the health check: compose runs commands in the container only")
             return {}
         times = {"interval": service.health.interval_s, "timeout": service.health.timeout_s}
+        # Until a replica is healthy for the first time, zlayer waits for the deadline of the update
+        times["start_period"] = service.health.start_grace_s or service.update.healthy_deadline_s
         test = {"test": ["CMD", *(_escape(word) for word in check.argv)], "retries": service.health.retries}
         return {"healthcheck": test | {name: f"{seconds:g}s" for name, seconds in times.items()}}
 

@@ -11,7 +11,7 @@ import msgspec
 
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.api import LogUse
-from zlayer.model.deployment import BackupMethod, ImageSpec
+from zlayer.model.deployment import BackupMethod, ImageSpec, Volume
 from zlayer.model.ids import AllocationId
 from zlayer.model.image import ImageConfig
 from zlayer.model.past_logs import LogRange, PastLine
@@ -353,6 +353,13 @@ class FindDatabases(Call[tuple[VolumeKey, ...]], frozen=True, kw_only=True):
     """Find the volumes that have files of a database server."""
 
     volumes: tuple[VolumeKey, ...]
+
+
+class FindConflicts(Call[tuple[str, ...]], frozen=True, kw_only=True):
+    """Find the files of a `source` that have changed both in its volume and in the mount's image."""
+
+    volume: VolumeKey
+    mount: Volume
 
 
 class FindSecret(Call[str], frozen=True, kw_only=True):

@@ -146,6 +146,9 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 if self.images is not None:
                     stored = await self.images.ensure(image.name, credential=credential, digest=image.digest)
                     yield msgspec.json.encode(stored.config)
+            case w.FindConflicts(volume=volume, mount=mount) if self.images is not None:
+                sent = await self.images.ensure(mount.image or "", digest=mount.digest)
+                yield msgspec.json.encode(await self._volumes.find_conflicts(volume, mount, sent))
             case w.RemoveImages(deployment=deployment):
                 if self.images is not None:
                     await self.images.remove_built(deployment)

@@ -40,6 +40,7 @@ class DeployRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     source: str = "spec.yaml"
     folder: str = ""
     built: dict[str, str] = {}  # by service: the name of the image that was built for `image.build`
+    sent: dict[str, str] = {}  # by `source` of volumes: the name of the image with its files; empty: there are none
     error_pages: dict[str, dict[str, str]] = {}  # by folder that the file names: HTML by status, such as `404` or `5xx`
     note: Annotated[str, msgspec.Meta(max_length=200)] = ""  # shown in the history of revisions, such as a git commit
     upgrades_data: bool = False  # confirms that PostgreSQL is stopped for a dump if its image has a new major version

@@ -538,8 +538,13 @@ class Stop(msgspec.Struct, frozen=True, kw_only=True):
     drain_s: float = 30.0
 
 
+SENT_PATH = "files"  # the file or folder of a `source`, at the root of its image
+ANONYMOUS = "anonymous."  # starts the name of a volume that the user has not named: a running mount keeps its own
+
+
 class Volume(msgspec.Struct, frozen=True, kw_only=True):
-    """A mount; exactly one of `name`, `host` and `tmpfs` is set."""
+    """A mount; one of `name`, `host` and `tmpfs` is set. With `source`, admission sets `name` unless the path is only
+    read."""
 
     name: str | None = None
     host: str | None = None
@@ -549,11 +554,16 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int | None = None
     per_replica: bool = False
     backup: bool = True  # False: a host folder stays out of backups
+    source: str | None = None  # a path of the project on the machine that deploys
+    image: str | None = None  # has the files of `source`; None: there are none
+    digest: str = ""  # not in the file: the exact `image`
+    subpath: str | None = None  # the part of the named volume that is mounted
+    shared: bool = False  # the program allows several writers
 
     @property
     def is_shared_writable(self) -> bool:
         """Whether two replicas would write to the same files."""
-        return not (self.tmpfs or self.read_only or self.per_replica)
+        return not (self.tmpfs or self.read_only or self.per_replica or self.shared)
 
 
 class Placement(msgspec.Struct, frozen=True, kw_only=True):
@@ -771,6 +781,11 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
         texts = {f"env.{name}": value for name, value in self.env.items()}
         texts |= {f"files {file.target}": file.content for file in self.files if file.content is not None}
         return {place: texts[place] for place in self.filled}
+
+    @property
+    def sent_images(self) -> dict[str, str]:
+        """The names of the images with the files of `source` mounts, by digest."""
+        return {volume.digest: volume.image for volume in self.volumes if volume.image and volume.digest}
 
     @property
     def has_own_volumes(self) -> bool:

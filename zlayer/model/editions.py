@@ -69,6 +69,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Endpoint.sticky": 3,
         "Service.keep_files": 4,
         "Volume.backup": 4,
+        **{f"Volume.{name}": 4 for name in ("source", "image", "digest", "subpath", "shared")},
         "DeploymentRecord.unset_logins": 4,
         "StandbyRecord.switchover": 4,
     }

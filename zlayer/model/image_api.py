@@ -35,6 +35,7 @@ class ImageDetails(msgspec.Struct, frozen=True, kw_only=True):
     user: str
     workdir: str
     labels: dict[str, str]
+    ports: list[str] = []  # that the image exposes, such as `80/tcp`
 
 
 class PruneRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

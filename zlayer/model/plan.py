@@ -56,6 +56,7 @@ class PlanView(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     restores: int | None = None  # of an undo: the revision whose spec would be deployed
     waits_for: tuple[str, ...] = ()  # of a new preview: the seeds that its deploy would have to make first
+    unsent: tuple[str, ...] = ()  # images of `source` mounts that the caller has to send before the deploy
 
 
 class RevisionView(msgspec.Struct, frozen=True, kw_only=True):

@@ -63,6 +63,8 @@ def fingerprint(service: Service) -> str:
 def _fingerprint(service: Service) -> str:
     parts: dict[str, object] = {name: getattr(service, name) for name in _FIELDS}
     parts["volumes"] = [msgspec.convert(volume, _Mount, from_attributes=True) for volume in service.volumes]
+    sources = {one.target: (one.subpath, one.image) for one in service.volumes if one.subpath or one.image}
+    parts |= {"sources": sources} if sources else {}
     parts["image"] = service.image.name
     parts |= {"digest": service.image.digest} if service.image.digest else {}
     parts |= {"restarts": service.restarts} if service.restarts else {}

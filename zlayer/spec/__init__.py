@@ -6,10 +6,11 @@ against each other.
 
 from zlayer.renamed import keep_old_names
 from zlayer.spec import translate
-from zlayer.spec.built import use_built_images
+from zlayer.spec.built import use_built_images, use_sent_files
 from zlayer.spec.claims import ANY_HOST, Claim, claims_of, conflict_fix, find_conflicts, find_mixed_headers
 from zlayer.spec.differences import describe_variables, differences
 from zlayer.spec.dump import dump, write_plain
+from zlayer.spec.expand.compose import Compose, read_compose
 from zlayer.spec.expand.databases import AUTO_UPGRADE
 from zlayer.spec.located import Located, read_located
 from zlayer.spec.mistakes import Mistake, SpecInvalidError, SpecNotServedError
@@ -24,6 +25,7 @@ __all__ = [
     "ANY_HOST",
     "AUTO_UPGRADE",
     "Claim",
+    "Compose",
     "Located",
     "Mistake",
     "Parsed",
@@ -45,10 +47,12 @@ __all__ = [
     "parse_duration",
     "parse_memory",
     "parse_reference",
+    "read_compose",
     "read_located",
     "require_served",
     "translate",
     "use_built_images",
+    "use_sent_files",
     "write_plain",
 ]
 

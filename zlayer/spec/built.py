@@ -1,4 +1,4 @@
-"""Puts the names of images that `zlayer ship` has built in the place of `build` and `static.folder`."""
+"""Puts the names of images that `zlayer ship` has built in the place of `build`, `static.folder` and `source`."""
 
 from collections.abc import Mapping
 
@@ -37,6 +37,29 @@ def use_built_images(parsed: Parsed, built: Mapping[str, str]) -> Deployment:
     if mistakes:
         raise SpecInvalidError(tuple(sorted(mistakes, key=lambda mistake: (mistake.line, mistake.column))))
     return msgspec.structs.replace(deployment, services=services)
+
+
+def use_sent_files(deployment: Deployment, sent: Mapping[str, str]) -> tuple[Deployment, tuple[str, ...]]:
+    """Return the deployment with the image of each `source`, and warnings. `sent`: see `DeployRequest`.
+
+    Raises InvalidError for a read-only path that was not sent, ReferenceInvalidError.
+    """
+    services, warnings = dict(deployment.services), dict[str, None]()
+    for name, service in deployment.services.items():
+        volumes = list(service.volumes)
+        for index, volume in enumerate(volumes):
+            if volume.source in sent:
+                image = sent[volume.source or ""] or None
+                if image and parse_reference(image).deployment != deployment.key:
+                    raise InvalidError(f"{image} is no image of {deployment.name}", where=volume.source or "")
+                volumes[index] = msgspec.structs.replace(volume, image=image)
+            elif volume.source and not volume.image and not volume.name:
+                text, fix = f"the files of {volume.source} were not sent", "zlayer deploy sends them"
+                if volume.read_only:
+                    raise InvalidError(text, where=f"services.{name}.volumes", fix=fix)
+                warnings[f"{text}; {fix}"] = None
+        services[name] = msgspec.structs.replace(service, volumes=tuple(volumes))
+    return msgspec.structs.replace(deployment, services=services), tuple(warnings)
 
 
 def _has_folder(service: Service) -> bool:

@@ -36,7 +36,7 @@ than the core ones, merge keys (`<<`), a second document, and empty values are e
 key or write `{}`. Only `env` and `files` have references; a forgotten `${NAME}` is reported. What a message shows
 in backticks can be pasted into the file.
 
-`zlayer convert compose.yaml` creates a deployment file from a compose file ([from-compose.md](from-compose.md)).
+Compose files are deployed as they are, or converted once by `zlayer convert` ([from-compose.md](from-compose.md)).
 
 """
 

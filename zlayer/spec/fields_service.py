@@ -25,6 +25,7 @@ from zlayer.model.deployment import (
 from zlayer.spec import hints, translate
 from zlayer.spec.cron import parse_cron
 from zlayer.spec.document import Mapping, Node, Scalar
+from zlayer.spec.expand.compose import COMPOSE_FIELD
 from zlayer.spec.expand.databases import DATABASE_FIELDS, ENGINES
 from zlayer.spec.expand.environments import ENVIRONMENTS_FIELD
 from zlayer.spec.expand.file import EXPAND_FIELD
@@ -48,10 +49,13 @@ from zlayer.spec.scalar_shapes import (
     LABEL_NAME,
     MEMORY,
     PORT,
+    PROJECT_PATH,
     SECRET_NAME,
+    SENT_IMAGE,
     SERVICE_NAME,
     SOURCE_TEXT,
     SOURCE_TEXTS,
+    SUBPATH,
     SYSCTL_NAME,
     TARGET_PATH,
     TEXT,
@@ -84,8 +88,8 @@ def _omit_from_service(record: msgspec.Struct, field: Field) -> bool:
 
 
 def _omit_from_volume(record: msgspec.Struct, field: Field) -> bool:
-    """Return whether `dump` omits the field: the parser rejects `tmpfs: false`, and earlier ones `backup`."""
-    return (field.name, getattr(record, field.name, None)) in (("tmpfs", False), ("backup", True))
+    """Return whether `dump` omits the field: the parser rejects `tmpfs: false`, and earlier ones the others."""
+    return (field.name, getattr(record, field.name, None)) in (("tmpfs", False), ("backup", True), ("shared", False))
 
 
 COMMAND = Table(
@@ -277,7 +281,7 @@ NETWORK = Table(
 VOLUME = Table(
     Volume,
     "Volume",
-    "A mount. Write exactly one of name, host and tmpfs. A named volume stays on its node, and so do the "
+    "A mount. Write one of name, source, host and tmpfs. A named volume stays on its node, and so do the "
     "replicas that use it.",
     (
         Field(
@@ -286,6 +290,31 @@ VOLUME = Table(
             "The name of a volume that zlayer manages. A new volume starts with the files that the image has at the "
             "target.",
             default_text="none",
+        ),
+        Field(
+            "source",
+            PROJECT_PATH,
+            "A file or folder beside this file, which `zlayer ship` and `zlayer deploy` send with its modes "
+            "([from-compose.md](from-compose.md#mounted-files-and-folders)). A missing one is an empty folder. "
+            "Nothing is sent from outside of this file's folder. A path that a service may write gets the volume "
+            "`name`, or one that is named after it, such as `db--data`; paths below it are in the same volume, except "
+            "that of a database. A path keeps the volume that it has in a stored revision, or that the service had at "
+            "`target`. The files belong to the container's user; with root, they keep their owners. At a terminal, "
+            "more than 100 MiB need a confirmation. A machine sends only changed files, but all of them the first time "
+            "and every 32nd time.",
+            default_text="none",
+        ),
+        Field(
+            "image",
+            SENT_IMAGE,
+            "The files that were sent for `source`. zlayer writes this field.",
+            default_text="none",
+        ),
+        Field(
+            "subpath",
+            SUBPATH,
+            "Mount only this folder or file of the named volume. A missing folder is created; a link is refused.",
+            default_text="the whole volume",
         ),
         Field(
             "host",
@@ -315,6 +344,11 @@ VOLUME = Table(
             Flag(),
             "Give each replica its own volume. An update then stops each replica before its successor starts. An "
             "existing volume keeps its setting.",
+        ),
+        Field(
+            "shared",
+            Flag(),
+            "true: several replicas may write to it at the same time, also during an update. Never for a database.",
         ),
         Field(
             "backup", Flag(), "false: the host folder stays out of backups, and restores leave it alone. Only for host."
@@ -648,6 +682,7 @@ DEPLOYMENT = _DeploymentTable(
             MapOf(SERVICE_NAME, SERVICE),
             "The services by name. The containers of a deployment reach each other by these names.",
         ),
+        COMPOSE_FIELD,
         ENVIRONMENTS_FIELD,
         EXPAND_FIELD,
     ),

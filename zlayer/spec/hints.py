@@ -129,7 +129,6 @@ VOLUME: dict[str, Hint] = {
     "destination": Counterpart("target"),
     "container_path": Counterpart("target"),
     "path": Counterpart("target"),
-    "source": "write name for a named volume, host for a directory of the node",
     "claimName": Counterpart("name"),
     "hostPath": Counterpart("host"),
     "readOnly": Counterpart("read_only"),

@@ -9,6 +9,7 @@ from zlayer.config import SpecLimits
 from zlayer.model.deployment import PRODUCTION, Deployment
 from zlayer.model.previews import PREVIEW, preview_name
 from zlayer.spec.document import Mapping, Node, Scalar, load
+from zlayer.spec.expand.compose import apply_compose, write_node
 from zlayer.spec.expand.environments import (
     apply_environment,
     check_branch,
@@ -50,12 +51,13 @@ class _Asked(NamedTuple):
 class Parsed:
     """A parsed file: the deployment, or None if there are errors; errors and warnings."""
 
-    __slots__ = ("_draft", "_report", "deployment", "errors", "warnings")
+    __slots__ = ("_draft", "_report", "deployment", "errors", "merged", "warnings")
 
     def __init__(self, deployment: Deployment | None, report: Report, draft: Draft | None) -> None:
         self.deployment = deployment
         self.errors: tuple[Mistake, ...] = report.errors()
         self.warnings: tuple[Mistake, ...] = report.warnings()
+        self.merged = ""  # of a file with `compose`: its text with the converted services in place of that field
         self._report = report
         self._draft = draft
 
@@ -99,6 +101,7 @@ def parse(
     environment: str = "",
     branch: str = "",
     preview_host: str = "",
+    converted: str = "",
 ) -> Parsed:
     """Parse a deployment file. Mistakes are returned, not raised.
 
@@ -106,6 +109,7 @@ def parse(
     they are mistakes. `error_pages`: the pages in each folder that the file names in `error_pages`, by status.
     `environment`: the one whose deployment is returned; empty: production. The mistakes are those of all environments.
     `branch`: that of the environment `preview`. `preview_host`: replaces that environment's `host`.
+    `converted`: the deployment file of the compose files that the file names.
     """
     size = len(text)
     if not isinstance(text, str):
@@ -138,14 +142,21 @@ def parse(
         report.error(root.index, (), "the file is empty", "start with version: v1, deployment and services")
         return Parsed(None, report, None)
     asked = _Asked("" if environment == PRODUCTION else environment, branch, preview_host)
-    draft = _read_file(root, asked, report, limits, folder, error_pages)
+    whole, merged = root, ""
+    if isinstance(root, Mapping) and "compose" in root.entries:
+        if (applied := apply_compose(root, converted, DEPLOYMENT.field("services").shape, report)) is None:
+            return Parsed(None, report, None)
+        whole, merged = applied, f"{write_node(applied).lstrip()}\n"
+    draft = _read_file(whole, asked, report, limits, folder, error_pages)
     warn_of_doubts(text, root, report)
     deployment = None
     if draft is not None and not report.failed:
         deployment = cast(Deployment, draft.build())
         check_argument_sizes(deployment, report)
         check_stored_size(deployment, report)
-    return Parsed(None if report.failed else deployment, report, draft)
+    parsed = Parsed(None if report.failed else deployment, report, draft)
+    parsed.merged = merged
+    return parsed
 
 
 def _read_file(

@@ -16,6 +16,7 @@ from zlayer.model.deployment import (
     PerNodeScale,
     TcpCheck,
 )
+from zlayer.model.storage.stored_passwords import DATABASE_FOLDERS
 from zlayer.spec.cron import shortest_interval_s
 from zlayer.spec.document import Scalar
 from zlayer.spec.fields_service import CRON_ONLY, JOB_KINDS, SERVICE_ONLY
@@ -124,9 +125,8 @@ def _check_mounts(service: Draft, report: Report) -> None:
     """Check that each file and volume has exactly one source, and that no two mounts have the same target."""
     mounts = [*service.drafts("files"), *service.drafts("volumes")]
     for draft in mounts:
-        _check_one_kind(
-            draft, ("secret", "content") if draft.path[-2] == "files" else ("name", "host", "tmpfs"), report
-        )
+        own = "source" if draft.is_written("source") else "name"
+        _check_one_kind(draft, ("secret", "content") if draft.path[-2] == "files" else (own, "host", "tmpfs"), report)
     targets: dict[object, str] = {}
     for draft in sorted(mounts, key=lambda draft: draft.index("target")):
         target = draft.get("target")
@@ -158,6 +158,15 @@ def _check_volume(volume: Draft, report: Report) -> None:
         report.error(
             volume.index("tmpfs"), (*volume.path, "tmpfs"), text, "write `tmpfs: true`, or name or host instead of it"
         )
+    for field, needed in (("subpath", "name"), ("image", "source")):
+        if volume.is_written(field) and not volume.is_written(needed):
+            report.error(volume.key_index(field), (*volume.path, field), f"{field} needs {needed}", "remove it")
+    is_written_data = (
+        volume.get("read_only") is False and volume.text("target").removesuffix("/data") in DATABASE_FOLDERS
+    )
+    if volume.is_written("subpath") and is_written_data:
+        text = "a restore or an upgrade replaces the whole volume of a database"
+        report.error(volume.key_index("subpath"), (*volume.path, "subpath"), text, "give the database its own volume")
     host = volume.text("host")
     if volume.is_written("host") and volume.is_written("size"):
         text = "the size of a directory of the node cannot be limited"
@@ -269,8 +278,8 @@ def _single_writer(service: Draft) -> str:
 
 
 def _is_shared_writable(volume: Draft) -> bool:
-    is_place = volume.is_written("name") or volume.is_written("host")
-    return is_place and volume.get("read_only") is False and volume.get("per_replica") is False
+    is_place = any(map(volume.is_written, ("name", "source", "host")))
+    return is_place and all(volume.get(field) is False for field in ("read_only", "per_replica", "shared"))
 
 
 def _name_of(volume: Draft) -> str:

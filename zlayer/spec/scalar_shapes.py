@@ -273,6 +273,13 @@ REDIRECT_TARGET = ParsedScalar(
 URL_PATH = ParsedScalar("a path that starts with /", "write e.g. `/api`", scalars.parse_path_prefix)
 FILE_PATH = ParsedScalar("an absolute path", "write e.g. `/srv/data`", scalars.parse_absolute)
 TARGET_PATH = ParsedScalar("an absolute path below /", "write e.g. `/srv/data`", scalars.parse_below_root)
+PROJECT_PATH = ParsedScalar("a path that starts with ./", "write e.g. `./config`", scalars.parse_source)
+SUBPATH = ParsedScalar("a relative path", "write e.g. `logs/web`", scalars.parse_subpath)
+SENT_IMAGE = ParsedScalar(
+    "the name of an image that was sent",
+    "remove it",
+    pattern=r"zlayer\.local/[a-z0-9][a-z0-9_.-]*/files/[a-z0-9]+(?:-[a-z0-9]+)*:[a-z0-9]{1,64}",
+)
 DEVICE_PATH = ParsedScalar(
     "an absolute path below /dev, or vendor.com/class=name",
     "write e.g. `/dev/fuse`, or `nvidia.com/gpu=all`",

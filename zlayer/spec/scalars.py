@@ -6,6 +6,7 @@ returns a text for which `parse_x` returns the same value.
 
 import base64
 import binascii
+import posixpath
 import re
 from collections.abc import Callable
 from fractions import Fraction
@@ -415,6 +416,22 @@ def parse_absolute(text: str) -> str:
     if any(part in (".", "..") for part in text.split("/")) or "//" in text:
         raise ScalarError("empty, . or .. segments", "write the path without them")
     return text.rstrip("/") or "/"
+
+
+def parse_source(text: str) -> str:
+    """Return a path of the project in its one form: `.`, `./a/b`, `../a` or `~/a`."""
+    if not text.startswith(("./", "../", "~/")) and text not in (".", ".."):
+        fix = "write host for a directory of the node" if text.startswith("/") else "write name for a named volume"
+        raise ScalarError("not a relative path", f"start it with ./; or {fix}")
+    path = posixpath.normpath(text)
+    return path if path == "." or path.partition("/")[0] in ("..", "~") else f"./{path}"
+
+
+def parse_subpath(text: str) -> str:
+    """Return a path below the root of a volume."""
+    if {"", ".", ".."} & {*text.removesuffix("/").split("/")}:
+        raise ScalarError("empty, . or .. segments", "write the path without them, and without / at its start")
+    return text.removesuffix("/")
 
 
 def parse_below_root(text: str) -> str:

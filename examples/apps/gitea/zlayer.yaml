@@ -17,7 +17,7 @@ services:
         timeouts: {request: 1h}
       - {name: tcp-22, protocol: tcp, port: 22, expose: public, listen: 222}
     volumes:
-      - {name: gitea, target: /data}
+      - {source: ./gitea, target: /data}
     health:
       timeout: 30s
       check: {type: http, url: "http://localhost:3000/api/healthz"}

@@ -105,7 +105,7 @@ def test_a_dockerfile_and_a_compose_project_are_served_over_https(
             laptop.paste(f"docker save {name} | zlayer push -", "/root")
         server.path(f"{LAPTOP}/data").mkdir()
         server.path(f"{LAPTOP}/data/rows").write_text("of docker\n")
-        there, data, here, *_ = pasted("from-compose.md")
+        data, there, here, *_ = pasted("from-compose.md")
         laptop.paste(there, "/srv/shop", DOMAIN=HOST)
         laptop.paste(data, "/srv/shop", DOMAIN=HOST)
         laptop.paste(here, "/root")

@@ -181,15 +181,10 @@ def test_a_compose_project_reaches_a_remote_node_without_passwords_in_its_file(
     text = (shop / "zlayer.yaml").read_text()
     shown = f"{text}{dry.stdout}{dry.stderr}{done.stdout}{done.stderr}"
     assert not any(password in shown for password in ("hunter2", "swordfish"))
-    assert "{name: uploads, target: /uploads}" in text
     values = instance.zlayer("exec", "shop/web", "--", "sh", "-c", "echo $SECRET_KEY $DATABASE_URL").stdout
     assert values == "hunter2hunter2 postgres://shop:swordfish@elsewhere.test/shop\n"
     sent_mib = float(done.stderr.partition("sent      1 new layer, ")[2].split()[0])
     assert sent_mib < 0.7 * Path("/usr/bin/busybox").stat().st_size / (1 << 20)
-
-    copy = done.stderr.partition("To copy its files later: ")[2].splitlines()[0]
-    script = f'zlayer() {{ {shlex.join(instance.command())} "$@"; }}; set -e; {copy}'
-    subprocess.run(["sh", "-c", script], check=True, timeout=120)
     assert instance.zlayer("exec", "shop/web", "--", "cat", "/uploads/photo").stdout == "a photo"
 
 

@@ -79,8 +79,8 @@ FACTS: dict[str, dict[str, Any]] = {
     },
     "community": {
         "db.shm_size_bytes": 256 << 20,
-        "web.volumes.0.name": "system",
-        "sidekiq.volumes.0.name": "system",
+        "web.volumes.0.source": "./public/system",
+        "sidekiq.volumes.0.source": "./public/system",
         "sidekiq.endpoints": [],
         "web.endpoints.0.listen_address": "127.0.0.1",
         "streaming.env.DB_HOST": "db",
@@ -97,7 +97,7 @@ FACTS: dict[str, dict[str, Any]] = {
     },
     "laravel": {
         "laravel-test.endpoints.0": ("http", 80, 80),
-        "laravel-test.volumes.0.host": str(PROJECTS / "laravel"),  # not the build context of its image
+        "laravel-test.volumes.0.source": ".",
         "mysql.health.check": CommandCheck(argv=("mysqladmin", "ping", "-ppassword")),
     },
     "media": {
@@ -113,8 +113,8 @@ FACTS: dict[str, dict[str, Any]] = {
         "gotenberg.endpoints": [("tcp", 3000, None)],
     },
     "photos": {
-        "server.volumes.0.name": "library",
-        "database.volumes.0.name": "postgres",
+        "server.volumes.0.source": "./library",
+        "database.volumes.0.source": "./postgres",
         "redis.image.name": "docker.io/valkey/valkey:8-bookworm",
     },
     "rails": {
@@ -124,12 +124,12 @@ FACTS: dict[str, dict[str, Any]] = {
         "db.endpoints": [("tcp", 5432, None)],
     },
     "tables": {"pgadmin.extra_hosts.0": ("postgres_container", "postgres"), "pgadmin.endpoints.0": ("http", 80, 5050)},
-    "upkeep": {"uptime-kuma.volumes.0.name": "data", "uptime-kuma.logs.max_files": 3},
+    "upkeep": {"uptime-kuma.volumes.0.source": "./data", "uptime-kuma.logs.max_files": 3},
     "workflow": {
         "airflow-init.rtype": "job",
         "airflow-init.user": "0:0",
         "airflow-webserver.depends.2.condition": "completed",
-        "airflow-scheduler.volumes.0.name": "dags",
+        "airflow-scheduler.volumes.0.source": "./dags",
         "airflow-scheduler.endpoints": [],
     },
     "backend": {
@@ -268,7 +268,6 @@ def shown(value: Any) -> Any:
 @pytest.mark.parametrize(
     ("name", "line", "told"),
     [
-        ("node-app", 14, "the image already contains"),
         ("static", 9, "TZ"),
         ("django", 38, "its name is shop-db now; the other services still reach it as shop_db"),
         ("edge", 3, "left out: the node routes hosts by itself"),
@@ -432,18 +431,25 @@ services:
     assert hosts(found, "my-db") == {}
 
 
-def test_each_folder_has_its_own_volume() -> None:
-    text = """\
-services:
-  a: {image: a, volumes: ['./a/config:/config', './shared:/shared', 'data:/data']}
-  b: {image: b, volumes: ['./b/config:/config', './shared:/other', './data:/data']}
-volumes: {data: }
-"""
-    services = deployment(of_text(text)).services
-    assert [[one.name for one in services[name].volumes] for name in "ab"] == [
-        ["config", "shared", "data"],
-        ["b-config", "shared", "shop-data"],
-    ]
+def test_a_folder_of_the_project_is_a_source_whatever_its_name() -> None:
+    text = "services: {a: {image: a, volumes: ['./a/../b/:/b', './.pgdata:/pg', '../files:/f', 'data:/data']}}"
+    volumes = deployment(of_text(text)).services["a"].volumes
+    assert [one.source or one.name for one in volumes] == ["./b", "./.pgdata", "../files", "data"]
+
+
+def test_anonymous_volumes_with_the_same_last_name_are_separate() -> None:
+    volumes = deployment(of_text("services: {a: {image: a, volumes: [/x/cache, /y/cache, /z]}}")).services["a"].volumes
+    assert (len({one.name for one in volumes}), volumes[2].name) == (3, "a-z")
+
+
+def test_replicas_share_their_volumes() -> None:
+    service = deployment(of_text("services: {a: {image: a, scale: 3, volumes: ['d:/d', './e:/e']}}")).services["a"]
+    assert (service.scale.replicas, [one.shared for one in service.volumes]) == (3, [True, True])
+
+
+def test_a_default_capability_needs_no_setting() -> None:
+    found = of_text("services: {a: {image: a, cap_add: [CHOWN, NET_ADMIN]}}")
+    assert found.needs.settings == {"allow_capability": ("NET_ADMIN",)}
 
 
 @pytest.mark.parametrize(
@@ -715,17 +721,6 @@ def test_an_invalid_project_is_rejected_with_the_reason(text: str, told: str) ->
 def test_a_servers_image_that_only_waits_has_no_port(command: str, ports: list[int]) -> None:
     found = of_text(f"services:\n  tools:\n    image: postgres:17\n    command: {command}")
     assert [one.port for one in deployment(found).services["tools"].endpoints] == ports
-
-
-@pytest.mark.parametrize(("folder", "is_kept"), [("", False), ("src", False), ("uploads", True), ("var/pdf", True)])
-def test_data_in_the_build_context_stays_mounted_and_source_does_not(folder: str, is_kept: bool) -> None:
-    there = {
-        "/srv/shop/compose.yaml": f"services: {{web: {{build: ., volumes: ['./{folder}:/app/{folder}']}}}}",
-        "/srv/shop/.gitignore": "*.pyc\r\n/var/\r\n\r\n",
-    }
-    disk = Disk(lambda path: there[path].encode() if path in there else None, lambda _: ["a"])
-    volumes = deployment(convert(("/srv/shop/compose.yaml",), disk, {})).services["web"].volumes
-    assert [volume.host for volume in volumes] == [f"/srv/shop/{folder}"] * is_kept
 
 
 @pytest.mark.parametrize("file", [".env", "web.env"])

@@ -146,6 +146,7 @@ def test_compose_file_selects_the_files() -> None:
     [
         ("entrypoint: /backup.sh", ("/backup.sh",), ()),
         ("entrypoint: ''", (), None),
+        (r"""command: sh -c "a \$$B \"c\"" '\d' e\ f "" """, None, ("sh", "-c", 'a $B "c"', r"\d", "e f", "")),
         ("entrypoint: [a]\n    command: b c", ("a",), ("b", "c")),
         ("command: --url=http://x/?a=1&b=2 <none> '*.a|*.b'", None, ("--url=http://x/?a=1&b=2", "<none>", "*.a|*.b")),
     ],
@@ -158,7 +159,6 @@ def test_commands_are_split_like_in_compose(keys: str, entrypoint: Any, args: An
 @pytest.mark.parametrize(
     ("keys", "told"),
     [
-        ("volumes: [{type: volume, source: a, target: /a, volume: {subpath: x}}]", "only whole volumes"),
         ("volumes: [{type: image, source: a, target: /a}]", "mounts of type image are not supported"),
         ("healthcheck: {interval: 5s}", "the image's own health check"),
         ("external_links: [shared_pg:pg]", "shared-pg.DEPLOYMENT.zlayer.internal"),

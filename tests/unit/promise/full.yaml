@@ -110,6 +110,7 @@ services:
       - {name: data, target: /data, size: 1Gi, per_replica: true}
       - {host: /srv, target: /srv, read_only: true, backup: false}
       - {tmpfs: true, target: /tmp}
+      - {name: pages, source: ./www, image: "zlayer.local/full/files/www:1", subpath: a, shared: true, target: /www}
     backup: {schedule: daily, to: [nas], method: postgres, proof: {every: weekly, query: select 1}}
   copied:
     image: {name: web}

@@ -33,6 +33,7 @@ from zlayer.api.routes.losses import describe_as_warnings, find_losses, needs_up
 from zlayer.api.routes.major_upgrades import check_restart, upgrade_data
 from zlayer.api.routes.preconditions import etag, if_match
 from zlayer.api.routes.promotions import find_promotion, name_images
+from zlayer.api.routes.sent_files import require_sent, resolve_sent_files
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.config import ApiLimits
@@ -41,7 +42,7 @@ from zlayer.data import Author
 from zlayer.errors import NotFoundError, StoreUnavailableError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, DeploymentSummary, DeployRequest
 from zlayer.model.deployment import Deployment
-from zlayer.spec import dump, dump_short, parse, require_served, use_built_images
+from zlayer.spec import dump, dump_short, parse, require_served, use_built_images, use_sent_files
 
 log = logging.getLogger(__name__)
 
@@ -120,6 +121,8 @@ class DeploymentRoutes(Controller):
         deployment, image_warnings = await resolve_images(
             deployment, deps, limits.registry_timeout_s, is_limited=bool(caller.deployments), pinned=promotion.digests
         )
+        deployment, unsent = await resolve_sent_files(deployment, deps)
+        require_sent(unsent)
         await deps.secrets.check_logins(deployment)
         await deps.certificates.zones.check_auto_hosts(deployment)
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
@@ -132,8 +135,9 @@ class DeploymentRoutes(Controller):
         )
         upgrades = await upgrade_data(deps, deployment, upgrading) if needs_upgrade(losses) else ()
         revision = None if upgrades else revision  # each upgrade has made a revision
+        has_images = data.built or data.sent
         async with (
-            deps.data.previews.deploying(deployment) if deployment.branch and data.built else contextlib.nullcontext(),
+            deps.data.previews.deploying(deployment) if deployment.branch and has_images else contextlib.nullcontext(),
             deps.data.seeds.copied(deployment, visible_to(request)) as copied,
         ):
             admitted = await deps.admission.admit(
@@ -286,9 +290,12 @@ async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) 
         policy = deps.admission.preview_policy(deployment.base)
         deployment, warnings = await asyncio.to_thread(parse_file, data, deps, policy.host)
         warnings += policy_warnings(deployment, policy)
-        deployment = deps.admission.as_preview(deployment)
+        deployment = deps.admission.as_preview(deps.admission.with_project_volumes(deployment))
+    else:
+        deployment = deps.admission.with_project_volumes(deployment)
     for service in deployment.services.values():
-        check_image(request, service.image.name)
+        for image in (service.image.name, *(volume.image for volume in service.volumes if volume.image)):
+            check_image(request, image)
     warnings += deps.admission.access_warnings(deployment, is_limited=bool(limits_of(request)))
     return deployment, warnings + deps.data.schedule.warnings(deployment) + deps.data.standbys.warnings(deployment)
 
@@ -306,8 +313,8 @@ def parse_file(data: DeployRequest, deps: ServerDeps, preview_host: str = "") ->
         preview_host=preview_host,
     )
     warnings = require_served(parsed)
-    deployment = use_built_images(parsed, data.built)
-    return deployment, tuple(str(warning) for warning in (*parsed.warnings, *warnings))
+    deployment, unsent = use_sent_files(use_built_images(parsed, data.built), data.sent)
+    return deployment, tuple(str(warning) for warning in (*parsed.warnings, *warnings, *unsent))
 
 
 def _log_admitted(request: Caller, admitted: AdmissionResult) -> None:

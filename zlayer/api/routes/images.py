@@ -77,6 +77,7 @@ class ImageRoutes(Controller):
             used_at=record.used_at,
             in_use=record.digest in own_node.image_use().digests,
             layers=list(diff_ids),
+            ports=list(config.exposed_ports),
             entrypoint=list(config.entrypoint),
             cmd=list(config.cmd),
             env=config.env,

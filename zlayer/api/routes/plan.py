@@ -14,6 +14,7 @@ from zlayer.api.routes.image_digests import resolve_images
 from zlayer.api.routes.losses import find_losses
 from zlayer.api.routes.preconditions import if_match
 from zlayer.api.routes.promotions import find_promotion
+from zlayer.api.routes.sent_files import resolve_sent_files
 from zlayer.model.api import DeployRequest
 from zlayer.model.plan import PlanView
 
@@ -41,6 +42,7 @@ async def make_plan(
     )
     # `zlayer ship` asks for the plan before it builds, so the images of these services do not exist yet
     image_warnings = tuple(warning for warning in image_warnings if warning.partition(":")[0] not in data.built)
+    deployment, unsent = await resolve_sent_files(deployment, deps)
     await deps.secrets.check_logins(deployment)
     await deps.certificates.zones.check_auto_hosts(deployment)
     plan = await deps.admission.preview(deployment, if_revision=if_match(request))
@@ -54,4 +56,5 @@ async def make_plan(
         notes=(*taken, *upgrades, *(f"copies {report}" for report in copied.reports), *plan.notes),
         warnings=warnings + image_warnings + copied.warnings,
         waits_for=copied.waits_for,
+        unsent=unsent,
     )

@@ -7,26 +7,32 @@ import time
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
+import msgspec
 
 from zlayer.cli.app.certificate_warnings import warn_of_certificates
 from zlayer.cli.app.consent import YES, Consent
-from zlayer.cli.app.deploy_request import print_mistakes, read_request
+from zlayer.cli.app.deploy_request import print_mistakes, read_project, read_request, with_local_files
 from zlayer.cli.app.dns_warnings import warn_of_dns_records
-from zlayer.cli.app.plan import PLAN_FORMAT, print_plan
+from zlayer.cli.app.plan import PLAN_FORMAT, print_file_plan
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
 from zlayer.cli.colours import has_colours
 from zlayer.cli.connection import connect
 from zlayer.cli.output import format_table, is_terminal, printable, slashed_name
 from zlayer.cli.parameters import DURATION, environment_option
 from zlayer.cli.public_address import public_address, public_addresses
+from zlayer.cli.spec.files import read_bytes
 from zlayer.client.api_client import ApiClient, service_path
 from zlayer.client.deploy import replica_to_check, service_of, wait_for_replicas, wait_for_verdict
 from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ReplicaView, ServiceDetails
 from zlayer.model.decision import Decision
 from zlayer.model.problems import ProblemList
+
+if TYPE_CHECKING:
+    from zlayer.cli.ship.source import Source
 
 LOG_LINES = 20
 MAX_EVENTS = 1000
@@ -59,6 +65,7 @@ def deploy(
     \b
     Examples:
       zlayer deploy shop.yaml
+      zlayer deploy compose.yaml
       zlayer deploy shop.yaml --env staging --timeout 2m
 
     At a terminal it asks about each loss that `zlayer plan` marks with `!`, such as a removed service. Elsewhere, only
@@ -72,13 +79,16 @@ def deploy(
     command exits 1 after 3 s, or with --timeout 124 after at most 15 s.
     """
     client = connect()
-    request = read_request(file, client, environment, is_preview=dry_run)
     if dry_run:
-        return print_plan(client, request, output)
-    consent = Consent(client, yes=yes)
-    consent.review(request)
-    with print_mistakes(request):
-        accepted = consent.deploy(request)
+        return print_file_plan(client, file, environment, output)
+    consent, content = Consent(client, yes=yes), read_bytes(file)
+    if (project := read_project(file, content, client, environment)) is not None:
+        accepted = _deploy_project(client, project, consent, may_ask=not yes)
+    else:
+        request = read_request(file, client, environment, content=content, may_ask=not yes)
+        consent.review(request)
+        with print_mistakes(request):
+            accepted = consent.deploy(request)
     for warning in accepted.warnings:
         click.echo(f"warning: {printable(warning)}", err=True)
     if detach:
@@ -88,6 +98,23 @@ def deploy(
         click.echo(f"{accepted.name} is unchanged at revision {accepted.revision}", err=True)
     follow_deploy(client, accepted, timeout_s=timeout)
     return 0
+
+
+def _deploy_project(client: ApiClient, project: "Source", consent: Consent, *, may_ask: bool) -> DeploymentDetails:
+    """Deploy a compose project, with its passwords as secrets."""
+    from zlayer.cli.ship.compose_secrets import ComposeSecrets, with_stored_secrets  # as in `read_project`
+
+    secrets = ComposeSecrets(client, project.secret_owner, project.secrets)
+    with secrets.removed_on_failure():
+        project = with_stored_secrets(client, project, secrets, lambda form: form.request(is_remote=client.is_remote))
+        request = project.request(is_remote=client.is_remote)
+        request = with_local_files(request, project.path, project.folder, client, may_ask=may_ask)
+        consent.review(request, is_plan_needed=bool(project.secrets))  # a refused file must change no password
+        if has_new_secret := secrets.update_existing():
+            consent.revision = None  # a changed secret makes a revision
+        with print_mistakes(request):
+            accepted = consent.deploy(request)
+    return msgspec.structs.replace(accepted, is_changed=accepted.is_changed or has_new_secret)
 
 
 def follow_deploy(client: ApiClient, accepted: DeploymentDetails, *, timeout_s: float | None = None) -> None:

@@ -5,13 +5,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import click
+import msgspec
 
-from zlayer.cli.app.deploy_request import print_mistakes, read_request
+from zlayer.cli.app.deploy_request import print_mistakes, read_project, read_request, with_local_files
 from zlayer.cli.colours import has_colours
 from zlayer.cli.connection import connect
 from zlayer.cli.exit import CHANGES
 from zlayer.cli.output import printable, slashed_name
 from zlayer.cli.parameters import environment_option
+from zlayer.cli.spec.files import read_bytes
 from zlayer.client.api_client import ApiClient
 from zlayer.model.api import DeployRequest
 from zlayer.model.plan import ChangeKind, FieldChange, PlanView
@@ -40,6 +42,8 @@ PLAN_FORMAT = click.option(
 def plan(file: Path, environment: str, output: str) -> int:
     """Show what deploying FILE (`-`: standard input) would do now, field by field and replica by replica.
 
+    FILE is a deployment file or a compose file.
+
     \b
     Examples:
       zlayer plan shop.yaml
@@ -50,12 +54,30 @@ def plan(file: Path, environment: str, output: str) -> int:
     Exits 0 when there is nothing to do, 3 when there is, 1 when the file would be refused.
     """
     client = connect()
-    return print_plan(client, read_request(file, client, environment, is_preview=True), output)
+    return print_file_plan(client, file, environment, output)
+
+
+def print_file_plan(client: ApiClient, file: Path, environment: str, output: str) -> int:
+    """Print the plan of a deployment file or compose project, and return the exit code."""
+    content = read_bytes(file)
+    if (project := read_project(file, content, client, environment)) is None:
+        return print_plan(client, read_request(file, client, environment, is_preview=True, content=content), output)
+    from zlayer.cli.ship.compose_secrets import ComposeSecrets, print_project_plan  # as in `read_project`
+
+    secrets = ComposeSecrets(client, project.secret_owner, project.secrets)
+    request = with_local_files(project.request(is_remote=client.is_remote), file, project.folder, None)
+    return print_project_plan(
+        client, project, secrets, lambda form: msgspec.structs.replace(request, spec=form.text), output
+    )
 
 
 def print_plan(client: ApiClient, request: DeployRequest, output: str = "text") -> int:
     """Print the plan, and return the exit code."""
-    plan = request_plan(client, request)
+    return show_plan(request_plan(client, request), output)
+
+
+def show_plan(plan: PlanView, output: str) -> int:
+    """Print a plan, and return the exit code."""
     if output == "json":
         click.echo(_json(plan))
     else:
@@ -77,8 +99,6 @@ def _coloured(line: str) -> str:
 
 
 def _json(plan: PlanView) -> str:
-    import msgspec
-
     return msgspec.json.encode(plan).decode()
 
 

@@ -11,7 +11,7 @@ import os
 import stat
 import tarfile
 import unicodedata
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -72,7 +72,11 @@ def make_image(folder: Path, entries: Sequence[SiteEntry]) -> LocalImage:
     large = {entry for entry in by_size if entry.size_bytes > _OWN_LAYER_BYTES}
     groups = [[entry] for entry in entries if entry in large]
     groups.append([entry for entry in entries if entry not in large])
-    layers = [_make_layer(folder, group) for group in groups]
+    return join_layers([make_blob(partial(_write_archive, folder, [*_with_headers(group)])) for group in groups])
+
+
+def join_layers(layers: Sequence[Blob]) -> LocalImage:
+    """Return an image of uncompressed layers without programs, for all processors."""
     return join_platforms({f"linux/{name}": _for_processor(name, layers) for name in _ARCHITECTURES})
 
 
@@ -100,15 +104,15 @@ def _unreadable(exc: OSError) -> InvalidError:
     return InvalidError(f"cannot read {exc.filename}", why=exc.strerror or str(exc), fix="correct it, or remove it")
 
 
-def _make_layer(folder: Path, entries: Sequence[SiteEntry]) -> Blob:
-    members = [*_with_headers(entries)]
+def make_blob(write: Callable[[], Iterator[bytes]]) -> Blob:
+    """Return the blob whose pieces `write` yields: now for the digest, and again when the blob is sent."""
     digest, size_bytes = hashlib.sha256(), 0
-    for piece in _write_archive(folder, members):
+    for piece in write():
         digest.update(piece)
         size_bytes += len(piece)
 
     def open_layer() -> BinaryIO:
-        return io.BufferedReader(_PieceReader(_write_archive(folder, members)), _READ_BYTES)
+        return io.BufferedReader(_PieceReader(write()), _READ_BYTES)
 
     return Blob(f"sha256:{digest.hexdigest()}", size_bytes, open_layer)
 
@@ -136,19 +140,22 @@ def _write_archive(folder: Path, members: Sequence[tuple[bytes, SiteEntry]]) -> 
     for header, entry in members:
         yield header
         if entry.size_bytes:
-            yield from _read_file(folder / entry.name, entry.size_bytes)
+            yield from read_file(folder / entry.name, entry.size_bytes)
             yield bytes(-entry.size_bytes % tarfile.BLOCKSIZE)
     yield bytes(2 * tarfile.BLOCKSIZE)
 
 
-def _read_file(path: Path, size_bytes: int) -> Iterator[bytes]:
+def read_file(path: Path, size_bytes: int) -> Iterator[bytes]:
+    """Yield the pieces of a file that must have this size. Raises InvalidError."""
     try:
         with path.open("rb", buffering=0) as file:
             while size_bytes > 0 and (piece := file.read(min(size_bytes, _READ_BYTES))):
                 size_bytes -= len(piece)
                 yield piece
             if size_bytes > 0 or file.read(1):
-                raise InvalidError(f"{path} has changed while it was read", fix="let the site's build finish first")
+                raise InvalidError(
+                    f"{path} has changed while it was read", fix="let the program that writes it finish first"
+                )
     except OSError as exc:
         raise _unreadable(exc) from exc
 

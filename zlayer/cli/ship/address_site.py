@@ -23,7 +23,7 @@ _PRIVATE = "the app gets plain HTTP: the server has no public IP address, only {
 def with_address_site(client: ApiClient, source: Source) -> Source:
     """Return a new file with an HTTPS endpoint beside its plain one, or with a remark if the address is private.
     Nothing changes without ACME, or for a compose project, which keeps the ports that it publishes."""
-    if source.made_from is None or source.has_secrets:
+    if source.made_from is None or source.compose_files:
         return source
     whole: dict[str, Any] = yaml.safe_load(source.text)
     endpoints = next(iter(whole["services"].values()))["endpoints"]

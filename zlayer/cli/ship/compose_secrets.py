@@ -1,17 +1,23 @@
 """Stores the passwords of a compose project as secrets, so that its deployment file only refers to them."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from urllib.parse import quote
 
 import click
+import msgspec
 
+from zlayer.cli.app.plan import print_plan, request_plan, show_plan
+from zlayer.cli.exit import CHANGES
+from zlayer.cli.ship.source import Source
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.errors import ConflictError, ZlayerError
+from zlayer.model.api import DeployRequest
 from zlayer.model.security.secrets import SecretRequest, SecretView
 
 PATH = "/api/v1/secrets"
+_NOT_ALLOWED = "warning: only a key with the role operator and without --deployment may store secrets, so "
 
 
 class ComposeSecrets:
@@ -37,6 +43,7 @@ class ComposeSecrets:
         except ApiError as exc:
             if exc.status != HTTPStatus.FORBIDDEN:
                 raise
+            self._values = {}
             return False
         return True
 
@@ -70,8 +77,8 @@ class ComposeSecrets:
         """
         names = [name for name in self._values if not (is_used_kept and name in self._used)]
         views = [self._store(name) for name in names if name not in self._created]
-        if names:
-            click.echo(f"stored    secrets {', '.join(names)}", err=True)
+        if changed := [*self._created, *(view.name for view in views if view.is_changed)]:
+            click.echo(f"stored    secrets {', '.join(changed)}", err=True)
         return any(view.is_changed and view.used_by for view in views)
 
     @contextmanager
@@ -88,3 +95,47 @@ class ComposeSecrets:
     def _store(self, name: str) -> SecretView:
         body = SecretRequest(text=self._values[name], grant=(self._deployment,))
         return self._client.send("PUT", f"{PATH}/{quote(name)}", body, SecretView)
+
+
+def with_stored_secrets(
+    client: ApiClient, source: Source, secrets: ComposeSecrets, make_request: Callable[[Source], DeployRequest]
+) -> Source:
+    """Store the missing secrets, and return the file to deploy: that with the passwords if the caller may not store
+    them, and no other user has. Raises ConflictError, ApiError."""
+    if secrets.create_missing() or source.with_passwords is None:
+        return source
+    if _has_secrets(client, source, make_request):
+        click.echo(f"{_NOT_ALLOWED}changed passwords are not deployed", err=True)
+        return source
+    click.echo(f"{_NOT_ALLOWED}the passwords are in the deployment's variables", err=True)
+    return source.with_passwords
+
+
+def print_project_plan(
+    client: ApiClient,
+    source: Source,
+    secrets: ComposeSecrets,
+    make_request: Callable[[Source], DeployRequest],
+    output: str = "text",
+) -> int:
+    """Print the plan without storing a secret, and return the exit code."""
+    if secrets.are_stored() or _has_secrets(client, source, make_request):
+        if source.secrets:
+            click.echo("passwords are not compared", err=True)
+        return print_plan(client, make_request(source), output)
+    if source.needs.secret_files or (source.with_passwords or source).needs.commands != source.needs.commands:
+        click.echo("the node checks the file when the secrets are stored", err=output != "text")
+    else:  # the node refuses references to missing secrets, and a plan could show the passwords
+        plan = request_plan(client, make_request(source.with_passwords or source))
+        show_plan(msgspec.structs.replace(plan, fields=(), is_changed=True), output)
+        click.echo("the node accepts the file", err=output != "text")
+    return CHANGES
+
+
+def _has_secrets(client: ApiClient, source: Source, make_request: Callable[[Source], DeployRequest]) -> bool:
+    """Return whether the deployment may use all secrets, which the caller may be unable to list."""
+    try:
+        client.raw("POST", "/api/v1/plan", body=make_request(source))
+    except ApiError as exc:
+        return not any(name in f"{exc} {exc.details}" for name in source.secrets)
+    return True

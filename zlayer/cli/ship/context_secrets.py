@@ -27,19 +27,20 @@ _NOT_SEARCHED = frozenset({".git", ".venv", "venv", "node_modules", "vendor", "_
 _MAX_FOLDERS = 300  # a longer search would delay each build
 
 
-def list_secret_files(file: Path, deployment: Deployment, made_from: Path | None = None) -> list[Path]:
+def list_secret_files(file: Path, deployment: Deployment, compose_files: tuple[str, ...] = ()) -> list[Path]:
     """Return the files of a project that have passwords, whatever their names. `file`: the deployment file;
-    `made_from`: the compose file, if it has an unusual name."""
+    `compose_files`: those that it names."""
     folder = file.absolute().parent
     services = deployment.services.values()
     sources = [source for one in services if one.image.build for source in one.image.build.secrets.values()]
     files = [folder / Path(source).expanduser() for source in sources if env_source(source)[0] == "text"]
     texts = [(name, value) for one in services for name, value in one.env.items() if env_source(value)[0] == "text"]
-    if any(is_secret_name(name) and is_secret_value(value) and "${S:" not in value for name, value in texts):
+    if not compose_files and any(
+        is_secret_name(name) and is_secret_value(value) and "${S:" not in value for name, value in texts
+    ):
         files.append(file.absolute())
-    with contextlib.suppress(ZlayerError, OSError):  # the deployment file replaces the compose file, which may be stale
-        names = (made_from.name,) if made_from else ()
-        if names := (*usual_files([path.name for path in folder.iterdir()]), *names):
+    with contextlib.suppress(ZlayerError, OSError):  # a deployment file may have replaced a stale compose file
+        if names := compose_files or usual_files([path.name for path in folder.iterdir()]):
             files += _named_by_compose(tuple(str(folder / name) for name in dict.fromkeys(names)))
     return files
 

@@ -33,7 +33,7 @@ class KnownLayers:
         A placeholder is never sent: the node keeps a blob for an hour after it was asked for it.
         """
         try:
-            sizes = msgspec.json.decode(_cache_file(key).read_bytes(), type=dict[str, int])
+            sizes = msgspec.json.decode(cache_file(key).read_bytes(), type=dict[str, int])
         except (OSError, ValueError, RuntimeError):
             return
         for digest, size_bytes in sizes.items():
@@ -47,13 +47,13 @@ class KnownLayers:
         """Remember the layers of a built image, if the cache can be written."""
         sizes = {blob.digest: blob.size_bytes for blob in image.blobs if blob.digest in image.layers}
         with contextlib.suppress(OSError, RuntimeError):
-            file = _cache_file(key)
+            file = cache_file(key)
             file.parent.mkdir(parents=True, exist_ok=True)
             write_atomically(file, msgspec.json.encode(sizes), is_durable=False)
 
 
-def _cache_file(key: str) -> Path:
-    """Raises RuntimeError for a user without a home folder."""
+def cache_file(key: str) -> Path:
+    """Return the file of the user's cache for a key. Raises RuntimeError for a user without a home folder."""
     cache = Path(os.environ.get("XDG_CACHE_HOME", ""))
     folder = cache if cache.is_absolute() else Path.home() / ".cache"
     return folder / "zlayer" / "layers" / f"{hashlib.sha256(key.encode()).hexdigest()[:16]}.json"

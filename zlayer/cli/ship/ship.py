@@ -1,25 +1,28 @@
 """`zlayer ship`: from source to a URL. Builds the images of a project, sends what the node lacks, and deploys."""
 
+import re
 import signal
 import sys
 import time
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
+from functools import cache, partial
 from pathlib import Path
 
 import click
 import msgspec
 
-from zlayer.base.files import write_atomically
+from zlayer.base.files import decode_text, write_atomically
 from zlayer.cli.app.consent import YES, Consent
 from zlayer.cli.app.deploy_request import print_mistakes
-from zlayer.cli.app.plan import print_plan, request_plan
+from zlayer.cli.app.plan import request_plan
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
 from zlayer.cli.output import printable
 from zlayer.cli.parameters import check_environment, environment_option
 from zlayer.cli.ship.address_site import with_address_site
-from zlayer.cli.ship.compose_secrets import ComposeSecrets
+from zlayer.cli.ship.compose_secrets import ComposeSecrets, print_project_plan, with_stored_secrets
+from zlayer.cli.ship.compose_source import read_compose_source, warn_if_stale
 from zlayer.cli.ship.context_secrets import list_secret_files
 from zlayer.cli.ship.follow import follow
 from zlayer.cli.ship.git_note import git_branch, git_note
@@ -27,6 +30,7 @@ from zlayer.cli.ship.image_builds import ImageBuilds
 from zlayer.cli.ship.orders import image_name, shared_builds
 from zlayer.cli.ship.sites import Sites
 from zlayer.cli.ship.source import KEEP_FILES, Source, find_file, read_source
+from zlayer.cli.ship.source_files import SourceFiles
 from zlayer.cli.spec.convert_steps import first_steps
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.errors import InvalidError, ZlayerError
@@ -37,10 +41,7 @@ from zlayer.spec.translate import WEB_PORTS
 
 CURRENT_BRANCH = "HEAD"  # git allows no branch of this name
 HOST_QUESTION = "Host name of the app (empty: the server's address)"
-NO_SECRETS = (
-    "you may not store secrets, so {file} has passwords: keep it out of git. To avoid that, remove {file} and ship "
-    "once with a key that has the role operator and is not limited by --deployment; later, this key is enough"
-)
+_OLDER_CLUSTER = re.compile(rf"{KEEP_FILES}|`sent`|\]\.shared\b|cannot be used yet")  # in a refusal
 
 
 @click.command()
@@ -60,7 +61,12 @@ NO_SECRETS = (
     flag_value=CURRENT_BRANCH,
     help="Deploy a preview of the current git branch, or one with this name.",
 )
-@click.option("--host", help="Serve the app by HTTPS under this name or IP address.")
+@click.option(
+    "--host",
+    "hosts",
+    multiple=True,
+    help="Serve the app by HTTPS under this name or IP address. For a compose project also SERVICE[:PORT]=HOST.",
+)
 @click.option("--port", type=click.IntRange(1, 65535), help="The port on which the program listens in its container.")
 @click.option(
     "--builder", default="", metavar="NAME", help="docker, podman, buildah, nerdctl, or a node. [the first one here]"
@@ -77,7 +83,7 @@ def ship(
     environment: str,
     images_from: str,
     preview: str | None,
-    host: str | None,
+    hosts: tuple[str, ...],
     port: int | None,
     builder: str,
     dry_run: bool,
@@ -88,7 +94,8 @@ def ship(
 
     FILE is a deployment file, a compose file, a Dockerfile or a folder. Without FILE, it is the first of zlayer.yaml,
     compose.yaml, Dockerfile and index.html here. From the last three, zlayer.yaml is written; --host and --port are
-    for that. A folder with index.html becomes a static site, and needs no builder.
+    for that. A compose file is read again each time. A folder with index.html becomes a static site, and needs no
+    builder.
 
     \b
     Examples:
@@ -120,71 +127,53 @@ def ship(
     builds = ImageBuilds(client, builder)
     path = find_file(file)
     branch = git_branch(path.parent) if preview == CURRENT_BRANCH else preview or ""
-    source = _read(path, host, port, builds, (environment, branch), client)
+    source = _read(path, hosts, port, builds, (environment, branch), client)
     if source.made_from is not None and (environment or images_from):
         fix = f"ship it once without --env, --from and --preview; then add `environments` to {source.path.name}"
         raise InvalidError(f"{source.made_from} has no environments", fix=fix)
     deployment = source.parse()
-    secrets = ComposeSecrets(client, deployment.name, source.secrets)
-    if images_from:
-        return _promote(client, source, images_from, dry_run=dry_run, detach=detach, yes=yes)
-    sites = Sites(deployment, source.folder, source.path)
+    secrets = ComposeSecrets(client, source.secret_owner, source.secrets)
+    sites = None if images_from else Sites(deployment, source.folder, source.path)
+    steps = "" if source.made_from is None else _first_steps(source)
     if dry_run:
-        _print_dry_run(client, source, secrets, sites)
+        _print_dry_run(client, source, secrets, sites, images_from)
         return 0
-    steps = _first_steps(source)
     if not steps and source.made_from is not None and client.has_deployment(deployment.name):
         confirm(f"There is a deployment {deployment.name} already. Replace it?", yes=yes)
-    with secrets.removed_on_failure():
-        if not secrets.create_missing() and source.with_passwords is not None:
-            source, secrets = source.with_passwords, ComposeSecrets(client, deployment.name, {})
-            steps = _first_steps(source)
-            click.echo(f"warning: {NO_SECRETS.format(file=source.path.name)}", err=True)
-        with _written_file(source):
-            if steps:
-                secrets.update_existing(is_used_kept=True)
-                click.echo(f"wrote {source.path}. Before the first deploy:\n{steps}  zlayer ship", err=True)
-                return 1
-            request = _make_request(client, source, sites.names)
-            consent = Consent(client, yes=yes)
-            consent.review(request, is_plan_needed=True)  # before the images are built
-            with _reported_interrupt():
-                private = list_secret_files(
-                    source.path, source.parse(), source.made_from if source.has_secrets else None
-                )
+    make_request = partial(_make_request, client, sites=sites.names if sites else {}, images_from=images_from)
+    with secrets.removed_on_failure(), _written_file(source):
+        source = with_stored_secrets(client, source, secrets, make_request)
+        if steps and (steps := _first_steps(source)):
+            secrets.update_existing(is_used_kept=True)
+            click.echo(f"wrote {source.path}. Before the first deploy:\n{steps}  zlayer ship", err=True)
+            return 1
+        files = SourceFiles(deployment, source.folder, may_ask=not yes)  # they may contain the written file
+        request = msgspec.structs.replace(make_request(source), sent=files.names)
+        consent = Consent(client, yes=yes)
+        consent.review(request, is_plan_needed=sites is not None)  # before the images are built
+        with _reported_interrupt():
+            if sites is not None:
+                private = list_secret_files(source.path, source.parse(), source.compose_files)
                 built = builds.build_and_send(deployment, source.folder, private)
                 sites.send(client)
                 request = msgspec.structs.replace(request, built=built | sites.names)
-            started_at = time.monotonic()
-            has_new_secret = secrets.update_existing()
-            if has_new_secret:
-                consent.revision = None  # a changed secret makes a revision
-            for seed in request_plan(client, request).waits_for if branch else ():
-                click.echo(f"waiting   for {printable(seed)}", err=True)
-            with print_mistakes(request):
-                accepted = consent.deploy(request)
+            files.send(client, request)
+        started_at = time.monotonic()
+        has_new_secret = secrets.update_existing()
+        if has_new_secret:
+            consent.revision = None  # a changed secret makes a revision
+        for seed in request_plan(client, request).waits_for if branch else ():
+            click.echo(f"waiting   for {printable(seed)}", err=True)
+        with print_mistakes(request):
+            accepted = consent.deploy(request)
+    if images_from:
+        click.echo(f"taken     {printable(accepted.taken)}; nothing is built", err=True)
     accepted = msgspec.structs.replace(accepted, is_changed=accepted.is_changed or has_new_secret)
     try:
-        _report(client, accepted, started_at, sites.without_page, detach=detach)
+        _report(client, accepted, started_at, sites.without_page if sites else (), detach=detach)
     finally:
         if source.made_from is not None:
-            click.echo(f"wrote {source.path.name}: {source.advice}. Next time: zlayer ship", err=True)
-    return 0
-
-
-def _promote(client: ApiClient, source: Source, images_from: str, *, dry_run: bool, detach: bool, yes: bool) -> int:
-    """Deploy the file with the images of another environment. The node checks that they fit."""
-    request = msgspec.structs.replace(_make_request(client, source, {}), built={}, images_from=images_from)
-    if dry_run:
-        print_plan(client, request)
-        return 0
-    consent = Consent(client, yes=yes)
-    consent.review(request)
-    started_at = time.monotonic()
-    with print_mistakes(request):
-        accepted = consent.deploy(request)
-    click.echo(f"taken     {printable(accepted.taken)}; nothing is built", err=True)
-    _report(client, accepted, started_at, detach=detach)
+            click.echo(f"wrote {source.path.name}: keep it in git. Next time: zlayer ship", err=True)
     return 0
 
 
@@ -206,37 +195,43 @@ def _report(
         follow(client, accepted, started_at, without_page)
 
 
-def _make_request(client: ApiClient, source: Source, sites: Mapping[str, str]) -> DeployRequest:
+def _make_request(client: ApiClient, source: Source, sites: Mapping[str, str], images_from: str = "") -> DeployRequest:
     """Return the request that deploys the file. The names of its images lack their tags until they are built.
 
-    `sites`: the names of the images of its folders, by service.
+    `sites`: the names of the images of its folders, by service. `images_from`: an environment whose images it takes.
     """
     deployment = source.parse()
-    return DeployRequest(
-        spec=source.text,
-        source=str(source.path),
-        folder="" if client.is_remote else str(source.folder),
-        error_pages=source.error_pages,
-        built={name: image_name(deployment.name, name) for _, names in shared_builds(deployment) for name in names}
-        | dict(sites),
-        note=git_note(source.folder),
-        environment=source.environment,
-        branch=source.branch,
+    built = {name: image_name(deployment.name, name) for _, names in shared_builds(deployment) for name in names}
+    request = source.request(is_remote=client.is_remote)
+    return msgspec.structs.replace(
+        request, built={} if images_from else built | dict(sites), images_from=images_from, note=git_note(source.folder)
     )
 
 
 def _read(
-    file: Path, host: str | None, port: int | None, builds: ImageBuilds, target: tuple[str, str], client: ApiClient
+    file: Path,
+    hosts: tuple[str, ...],
+    port: int | None,
+    builds: ImageBuilds,
+    target: tuple[str, str],
+    client: ApiClient,
 ) -> Source:
     """Return the deployment file. Asks for the host of a new one at a terminal. `target`: environment and branch.
 
     Raises InvalidError.
     """
 
+    @cache
+    def find_hosts(is_new: bool) -> tuple[str, ...]:
+        if is_new and not hosts and sys.stdin.isatty():
+            answer = str(click.prompt(HOST_QUESTION, default="", show_default=False, err=True)).strip()
+            return (answer,) if answer else ()
+        return tuple(filter(None, hosts))
+
     def find_host() -> str:
-        if host is None and sys.stdin.isatty():
+        if not hosts and sys.stdin.isatty():
             return str(click.prompt(HOST_QUESTION, default="", show_default=False, err=True)).strip()
-        return host or ""
+        return hosts[-1] if hosts else ""
 
     def find_port(exposed: list[int]) -> int:
         ports = [port] if port else exposed or builds.exposed_ports(file)
@@ -249,24 +244,28 @@ def _read(
             )
         return next((one for one in ports if one in WEB_PORTS), ports[0])
 
-    source = with_address_site(client, read_source(file, find_host, find_port, is_remote=client.is_remote))
-    if source.made_from is None:
+    source = with_address_site(client, read_source(file, find_host, find_port))
+    read = partial(read_compose_source, file, source.text, client, target, find_hosts)
+    if source.made_from is None and (project := read()) is not None:
+        source = (read(copies_files=True) or project) if _is_cluster_older(client, project) else project
+    elif source.made_from is None:
         source = msgspec.structs.replace(source, environment=target[0], branch=target[1])
-        _check_options(source, host, port)
-    elif KEEP_FILES in source.text and _refuses_kept_files(client, source):
+        _check_options(source, hosts[-1] if hosts else None, port)
+        warn_if_stale(source.path)
+    elif KEEP_FILES in source.text and _is_cluster_older(client, source):
         source = source.without_kept_files()
     for remark in source.remarks:
         click.echo(remark, err=True)
     return source
 
 
-def _refuses_kept_files(client: ApiClient, source: Source) -> bool:
-    """Return whether the cluster has a node of an earlier release, which lacks that field. Other mistakes are reported
-    later."""
+def _is_cluster_older(client: ApiClient, source: Source) -> bool:
+    """Return whether the cluster has a node of an earlier release, which lacks fields of the file. Other mistakes are
+    reported later."""
     try:
-        client.raw("POST", "/api/v1/plan", body=_make_request(client, source, {}))
+        client.raw("POST", "/api/v1/plan", body=_make_request(client, source.with_passwords or source, {}))
     except ApiError as exc:
-        return KEEP_FILES in f"{exc} {exc.details}"
+        return _OLDER_CLUSTER.search(f"{exc} {exc.details}") is not None
     except ZlayerError:
         return False
     return False
@@ -294,19 +293,23 @@ def _reported_interrupt() -> Iterator[None]:
 
 @contextmanager
 def _written_file(source: Source) -> Iterator[None]:
-    """Write a new deployment file, and remove it if the block fails: then nothing was deployed.
+    """Write a new deployment file, or one with a new host, and undo that if the block fails: then nothing was deployed.
 
     It is written before the build, because it may be in the build's context. The next build finds the same files.
     """
-    if source.made_from is None:
+    before = source.path.read_bytes() if source.made_from is None else None
+    if before is not None and source.own_text in ("", decode_text(before)):
         yield
         return
-    mode = 0o600 if source.has_secrets else 0o644
-    write_atomically(source.path, source.text.encode(), mode=mode)
+    mode = 0o644 if before is None else source.path.stat().st_mode & 0o777
+    write_atomically(source.path, (source.own_text or source.text).encode(), mode=mode)
     try:
         yield
     except BaseException:
-        source.path.unlink(missing_ok=True)
+        if before is None:
+            source.path.unlink(missing_ok=True)
+        else:
+            write_atomically(source.path, before, mode=mode)
         raise
 
 
@@ -317,21 +320,24 @@ def _first_steps(source: Source) -> str:
     return "".join(f"  {step}\n" for step in first_steps(needs, "SERVER"))
 
 
-def _print_dry_run(client: ApiClient, source: Source, secrets: ComposeSecrets, sites: Sites) -> None:
+def _print_dry_run(
+    client: ApiClient, source: Source, secrets: ComposeSecrets, sites: Sites | None, images_from: str
+) -> None:
     """Print the new deployment file, what would be stored and built, and the node's plan."""
     if source.made_from is not None:
-        click.echo(f"would write {source.path}:\n{source.text}")
+        click.echo(f"would write {source.path}:\n{source.own_text or source.text}")
     if source.secrets:
         click.echo(f"would store the secrets {', '.join(source.secrets)}")
-    for build, services in shared_builds(source.parse()):
+    for build, services in shared_builds(source.parse()) if sites else ():
         click.echo(f"would build {', '.join(services)} in {source.folder / build.context}")
-    if steps := _first_steps(source):  # without them, the node would refuse the file
+    if source.made_from is not None and (steps := _first_steps(source)):  # without them, the node would refuse the file
         click.echo(f"before the first deploy:\n{steps}", nl=False)
-    elif secrets.are_stored():
+        return
+    sent, names = SourceFiles(source.parse(), source.folder).names, sites.names if sites else {}
+
+    def make_request(form: Source) -> DeployRequest:
+        return msgspec.structs.replace(_make_request(client, form, names, images_from), sent=sent)
+
+    if sites is not None and secrets.are_stored():
         click.echo()
-        print_plan(client, _make_request(client, source, sites.names))
-    elif source.needs.secret_files:  # no form of the file works without these secrets
-        click.echo("the node checks the file when the secrets are stored")
-    else:  # the node refuses references to missing secrets, and a plan could show the passwords
-        request_plan(client, _make_request(client, source.with_passwords or source, sites.names))
-        click.echo("the node accepts the file")
+    print_project_plan(client, source, secrets, make_request)

@@ -1,13 +1,20 @@
 """`zlayer export compose`: writes a deployment as a compose file."""
 
+import os
 from pathlib import Path
 from urllib.parse import quote
 
 import click
+import msgspec
 
+from zlayer.cli.app.deploy_request import read_project
 from zlayer.cli.connection import connect
+from zlayer.cli.spec.files import folder_of, read_utf8
+from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
-from zlayer.errors import InvalidError
+from zlayer.errors import InvalidError, ZlayerError
+from zlayer.model.deployment import Deployment
+from zlayer.spec import parse, parse_reference
 
 
 @click.command()
@@ -19,7 +26,8 @@ from zlayer.errors import InvalidError
 def export(form: str, source: str, output: Path | None) -> None:
     """Write a running deployment, or a deployment file, as a compose file.
 
-    What compose cannot do is listed on standard error, and the variables that its `.env` must have.
+    What compose cannot do is listed on standard error, and the variables that its `.env` must have. For a running
+    deployment, `build` comes from zlayer.yaml in this folder.
 
     \b
     Examples:
@@ -28,16 +36,17 @@ def export(form: str, source: str, output: Path | None) -> None:
     """
     del form  # the only one
     from zlayer.convert import to_compose
-    from zlayer.spec import parse
 
     if output is not None and output.exists():
         raise InvalidError(f"{output} exists already", fix="name another file, or remove it")
     file = Path(source)
     if file.is_file():
-        text: str | bytes = file.read_bytes()
+        deployment = _read_file(file)
     else:
         text = connect().raw("GET", f"/api/v1/deployments/{quote(source, safe='')}/spec")
-    exported = to_compose(parse(text, source=source, limits=SpecLimits()).require())
+        file = Path("zlayer.yaml")
+        deployment = _with_builds(parse(text, source=source, limits=SpecLimits()).require(), file)
+    exported = to_compose(deployment, Path(os.path.relpath(file.parent, (output or file).parent)).as_posix())
     if output is None:
         click.echo(exported.text, nl=False)
     else:
@@ -46,3 +55,27 @@ def export(form: str, source: str, output: Path | None) -> None:
         click.echo(remark, err=True)
     if exported.variables:
         click.echo(f"write these variables into .env: {' '.join(exported.variables)}", err=True)
+
+
+def _read_file(file: Path) -> Deployment:
+    """Raises SpecError, InvalidError."""
+    content, folder = read_utf8(file), folder_of(file)
+    if (project := read_project(file, content, None)) is not None:
+        return project.parse()
+    pages = read_error_pages(content.decode(errors="replace"), folder)
+    return parse(content, source=str(file), limits=SpecLimits(), folder=folder, error_pages=pages).require()
+
+
+def _with_builds(deployment: Deployment, file: Path) -> Deployment:
+    """Return a running deployment with `build` and `static` of the project's file: the node has only their results."""
+    try:
+        local = _read_file(file)
+    except (ZlayerError, OSError):
+        return deployment
+    if not f"{deployment.key}-".startswith(f"{local.key}-"):  # or one of its environments
+        return deployment
+    services = dict(deployment.services)
+    for name, own in local.services.items():
+        if name in services and parse_reference(services[name].image.name).deployment:
+            services[name] = msgspec.structs.replace(services[name], image=own.image, static=own.static)
+    return msgspec.structs.replace(deployment, services=services)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 
+from zlayer.cli.app.deploy_request import read_project
 from zlayer.cli.parameters import environment_option
 from zlayer.cli.spec.files import display_name, folder_of, read_utf8
 from zlayer.cli.spec.source_lines import echo_mistakes
@@ -12,7 +13,7 @@ from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
 from zlayer.errors import SpecError
 from zlayer.model.previews import ANY_BRANCH, PREVIEW
-from zlayer.spec import Parsed, check_served, dump, explain, json_schema, parse
+from zlayer.spec import Parsed, SpecInvalidError, check_served, dump, explain, json_schema, parse
 
 FILE = click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path)
 
@@ -41,7 +42,7 @@ def validate(files: tuple[Path, ...]) -> int:
     has_mistakes = False
     for file in files:
         parsed = _parse(file)
-        if parsed.errors:
+        if parsed is None or parsed.errors:
             has_mistakes = True
             continue
         for mistake in check_served(parsed)[0]:
@@ -86,15 +87,22 @@ def dump_command(file: Path, output: str, environment: str) -> None:
       zlayer spec dump shop.yaml -o json
     """
     parsed = _parse(file, environment)
-    if parsed.errors:
+    if parsed is None or parsed.errors:
         raise SpecError(f"{display_name(file)} is not valid", fix="correct the mistakes listed above")
     click.echo(dump(parsed.require(), "json" if output == "json" else "yaml"), nl=False)
 
 
-def _parse(file: Path, environment: str = "") -> Parsed:
-    """Parse a file, and print its mistakes and warnings to stderr, one line each."""
+def _parse(file: Path, environment: str = "") -> Parsed | None:
+    """Parse a file, and print its mistakes and warnings to stderr, one line each. None: a compose project has
+    mistakes."""
     content = read_utf8(file)
     folder = folder_of(file)
+    try:
+        project = read_project(file, content, None, environment)
+    except SpecInvalidError as exc:
+        echo_mistakes(map(str, exc.mistakes), display_name(file), content.decode(errors="replace"))
+        return None
+    content = content if project is None else project.text.encode()
     pages = read_error_pages(content.decode(errors="replace"), folder)
     parsed = parse(
         content,

@@ -33,6 +33,7 @@ from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.control.admission.own_files import unmounted_database_warnings
 from zlayer.control.admission.preview import preview_deploy
 from zlayer.control.admission.previews_core import as_preview, policy_of
+from zlayer.control.admission.project_volumes_core import only_sources, place_project_paths
 from zlayer.control.admission.revisions import AdmissionResult
 from zlayer.control.changes import ANY_REVISION, ChangeWriter
 from zlayer.control.rollout.images_core import ReferencedImages, referenced_images
@@ -104,6 +105,19 @@ class Admission:
         """Return the record of the deployment with this key; None: there is none."""
         stored = self._changes.read()
         return stored.find(stored.tables.deployments, deployment).value
+
+    def with_project_volumes(self, asked: Deployment) -> Deployment:
+        """Return the spec with the volumes of its `source` mounts. A new environment takes production's names, by
+        which previews get their data. Raises ConflictError."""
+        stored, before = self._changes.read(), self.find_record(asked.key)
+        revisions = stored.cache.snapshot(stored.tables.revisions)
+        history = [record.value for key, record in revisions.items() if key[0] == asked.key] if before else []
+        earlier = [revision.spec for revision in sorted(history, key=lambda revision: -revision.revision)]
+        names = {key[1] for key in stored.cache.snapshot(stored.tables.volumes) if key[0] == asked.key}
+        if before is not None:
+            return place_project_paths(asked, [before.spec, *earlier], names)
+        production = self.find_record(asked.base.lower()) if asked.base else None
+        return place_project_paths(asked, [only_sources(production.spec)] if production else [], names)
 
     def find_losses(self, asked: Deployment) -> tuple[Loss, ...]:
         """Return what the records show that `asked` would lose or expose."""

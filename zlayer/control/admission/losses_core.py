@@ -5,7 +5,12 @@ zlayer/api/routes/losses.py has the whole list, with those for which nodes have 
 
 from collections.abc import Collection, Iterator, Mapping
 
-from zlayer.control.admission.misplaced_data_core import find_forgotten_databases, find_moved_data, find_second_servers
+from zlayer.control.admission.misplaced_data_core import (
+    find_forgotten_databases,
+    find_forgotten_paths,
+    find_moved_data,
+    find_second_servers,
+)
 from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.plan import Loss
@@ -32,6 +37,7 @@ def _find_harms(
     yield from find_second_servers(before, after)
     if before is None:
         yield from find_forgotten_databases(after, engines, stored)
+        yield from find_forgotten_paths(after, stored)
     else:
         yield from _find_empty_starts(before, after, stored)
         yield from find_moved_data(before, after, stored)

@@ -3,6 +3,7 @@
 import posixpath
 from collections.abc import Collection, Iterator, Mapping
 
+from zlayer.control.admission.project_volumes_core import find_former_names
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.plan import Loss
 from zlayer.model.storage.written_data import PRODUCTS, Engine, find_database, find_databases
@@ -49,6 +50,13 @@ def find_forgotten_databases(
             service = database.service.name
             what = f"{after.name}/{service} would start empty, without the data in the volume {unused[0]}"
             yield _loss(unused[0], what, f"to keep the data, give the volume of {service} the name {unused[0]}")
+
+
+def find_forgotten_paths(after: Deployment, stored: Collection[str]) -> Iterator[Loss]:
+    """Yield the volumes that a deleted deployment has left, and that may belong to any of several mounted paths."""
+    for name, paths in find_former_names(after, stored).items():
+        what = f"{' and '.join(paths)} would start empty, without the data in the volume {name}"
+        yield _loss(name, what, f"to keep the data, write `name: {name}` beside the `source` that had it")
 
 
 def _group_servers(spec: Deployment) -> dict[tuple[str, Engine], list[str]]:

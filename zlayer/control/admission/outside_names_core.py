@@ -31,6 +31,7 @@ OUTSIDE: Mapping[str, Kind | Literal["app", "host", "secret"]] = MappingProxyTyp
         "Deployment.branch": "app",
         "Deployment.data_from": "app",
         "ImageSpec.name": "image",
+        "Volume.image": "image",
         "ImageSpec.pull_secret": "login",
         "Service.env": "variable",  # and secrets
         "FileSpec.content": "variable",  # and secrets
@@ -129,7 +130,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Update": "strategy max_parallel min_healthy_time_s healthy_deadline_s auto_rollback canary",
         "Canary": "weight_percent hold_s max_error_ratio max_p99_ratio min_requests",
         "Stop": "signal grace_s drain_s",
-        "Volume": "name tmpfs target size_bytes backup",
+        "Volume": "name tmpfs target size_bytes backup source digest subpath shared",
         "Placement": "strategy singleton max_per_node near",
         "LogLimits": "max_size_bytes max_files",
         "ExtraHost": "name ip deployment",
@@ -158,6 +159,8 @@ def find_outside_names(spec: Deployment) -> Iterator[tuple[OutsideName, str]]:
         if service.image.pull_secret is not None:
             yield OutsideName("login", service.image.pull_secret), f"{at}.image.pull_secret"
         yield OutsideName("image", repository_of(service.image.name)), f"{at}.image"
+        for image in (volume.image for volume in service.volumes if volume.image):
+            yield OutsideName("image", repository_of(image)), f"{at}.volumes"
         for place, variable in _find_variables(service):
             yield OutsideName("variable", variable), f"{at}.{place}"
         for endpoint in service.endpoints:

@@ -52,6 +52,7 @@ def _images_of(spec: Deployment) -> Iterator[NeededImage]:
     for name, service in spec.services.items():
         user, image = f"{spec.name}/{name}", service.image
         yield NeededImage(service=user, digest=image.digest, name="" if image.digest else image.name)
+        yield from (NeededImage(service=user, digest=digest) for digest in service.sent_images)
         for site in service.static.former if service.static else ():
             if site.digest:
                 yield NeededImage(service=user, digest=site.digest)

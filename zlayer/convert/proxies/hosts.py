@@ -28,6 +28,7 @@ from zlayer.convert.service_draft import ServiceDraft, deployment_name
 from zlayer.errors import InvalidError
 from zlayer.model.edge.address_hosts import address_of
 from zlayer.spec import parse, write_plain
+from zlayer.spec.translate import WEB_PORTS
 
 _OF_PROXY = re.compile(
     r"caddy(?:_[0-9]+)?(?:\.|$)|traefik\.|com\.github\.nginx-proxy\.|com\.github\.jrcs\.", re.IGNORECASE
@@ -229,7 +230,8 @@ def add_routes(
     found: dict[str, str] = {}
     for draft in drafts:
         text = next((file["content"] for file in draft.fields.get("files", ()) if _is_caddyfile(file)), "")
-        text = text or files[draft.old_name].read("/etc/caddy/Caddyfile") or ""
+        mounted = next((target for target in draft.mounted if target.endswith("Caddyfile")), "/etc/caddy/Caddyfile")
+        text = text or files[draft.old_name].read(mounted) or ""
         if not text or _CADDY.search(files[draft.old_name].image) is None:
             continue
         sites = read_sites(text, draft.fields.get("env", {}), _sources(draft, files[draft.old_name]))
@@ -322,15 +324,19 @@ def _in_one_line(value: object) -> str:
     return value if isinstance(value, str) and _PLAIN.fullmatch(value) else json.dumps(value, ensure_ascii=False)
 
 
-def serve_at(drafts: Sequence[ServiceDraft], targets: Iterable[str], disk: Disk) -> None:
-    """Serve services with public ports by https at these hosts: HOST, or SERVICE=HOST if there are several services.
-    Raises InvalidError."""
+def serve_at(drafts: Sequence[ServiceDraft], targets: Iterable[str], disk: Disk) -> tuple[str, ...]:
+    """Serve services by https at these hosts: HOST, SERVICE=HOST or SERVICE:PORT=HOST. Return them with their services,
+    and with ports that the project does not name. Raises InvalidError."""
+    entries = []
     for text in targets:
-        name, _, host = text.rpartition("=")
+        place, _, host = text.rpartition("=")
+        name, _, port = place.partition(":")
         check_host(host)
         draft = _find_service(drafts, name, host)
-        endpoints = draft.fields["endpoints"]
-        served = min(_public(draft), key=lambda one: (_browser_rank(one), one.get("listen") != _WEB[0]))
+        served = _find_served(draft, port, host)
+        is_pinned = port or not _public(draft)
+        entries.append(f"{draft.old_name}:{served['port']}={host}" if is_pinned else f"{draft.old_name}={host}")
+        endpoints = draft.fields.get("endpoints", [])
         own_tls = [
             endpoint
             for endpoint in endpoints
@@ -347,11 +353,33 @@ def serve_at(drafts: Sequence[ServiceDraft], targets: Iterable[str], disk: Disk)
         if found.pop("canonical_host", None) is not None:  # it would redirect clients from the new host to the old one
             found |= {"name": f"host-{len(endpoints) + 1}", "host": host}
             others.append(served)
+        if any(one["name"] == found["name"] for one in others):
+            found["name"] = f"host-{len(endpoints) + 1}"
         draft.fields["endpoints"] = [found, *others]
         if served.get("tls") == "passthrough":
             continue
         _warn_of_redirect_loop(draft)
         draft.require_setting("acme_agree_terms")
+    return tuple(entries)
+
+
+def _find_served(draft: ServiceDraft, port: str, host: str) -> dict[str, Any]:
+    """Return the public endpoint that gets a host, or a new one. Raises InvalidError."""
+    if port and not (port.isascii() and port.isdigit() and 0 < int(port[:6]) < 1 << 16):
+        raise InvalidError(f"{port[:80]!r} is not a port", where="--host", fix=f"write e.g. {draft.old_name}:80={host}")
+    public = [one for one in _public(draft) if port in ("", str(one["port"]))]
+    served = min(public, key=lambda one: (_browser_rank(one), one.get("listen") != _WEB[0]), default=None)
+    own = [one["port"] for one in draft.fields.get("endpoints", ()) if one["protocol"] != "udp"]
+    ports = [int(port)] if port else [one["port"] for one in public] or own or draft.exposed
+    if served is not None and (len({*ports}) == 1 or served["port"] in WEB_PORTS or served["protocol"] != "tcp"):
+        return served
+    if not ports and draft.project.direct is not None and not draft.context:
+        ports = [*draft.project.direct.exposed_ports(draft.fields["image"]["name"])]
+    if len({*ports}) != 1:
+        why = f"{draft.old_name} has " + (f"the ports {', '.join(map(str, sorted({*ports})))}" if ports else "none")
+        raise InvalidError(f"the port for {host} is unclear", why=why, fix=f"write --host {draft.old_name}:PORT={host}")
+    _speak_http(draft, ports[0])
+    return {"name": "", "protocol": "https", "port": ports[0], "expose": "public"}
 
 
 def check_host(text: str) -> str:
@@ -365,7 +393,7 @@ def _warn_of_redirect_loop(draft: ServiceDraft) -> None:
     """Add a remark if the web server redirects http to https. The node terminates TLS and sends http, so this would be
     a loop."""
     image, item = draft.get("image"), draft.get("volumes") or draft.get("configs") or draft.compose
-    texts = [file.get("content", "") for file in draft.fields.get("files", ())]
+    texts = draft.texts
     if any(_HTTPS_REDIRECT.search(text) for text in texts):
         draft.add_remark(
             item, "", "it redirects http to https: remove the redirect, because the node terminates TLS and sends http"
@@ -378,6 +406,9 @@ def _warn_of_redirect_loop(draft: ServiceDraft) -> None:
 def _find_service(drafts: Sequence[ServiceDraft], name: str, host: str) -> ServiceDraft:
     """Return the service for a host. Web servers take precedence over others. Raises InvalidError."""
     found = [draft for draft in drafts if _public(draft) and name in ("", draft.old_name, draft.name)]
+    if not found:  # a service whose protection would be lost stays closed
+        named = [draft for draft in drafts if name in (draft.old_name, draft.name) and not draft.is_job]
+        found = [draft for draft in named if all(CLOSED not in remark.text for remark in draft.remarks)]
     if found and not name:
         oddities = {draft.old_name: min(map(_browser_rank, _public(draft))) for draft in found}
         found = [draft for draft in found if oddities[draft.old_name] == min(oddities.values())]
@@ -386,7 +417,7 @@ def _find_service(drafts: Sequence[ServiceDraft], name: str, host: str) -> Servi
         why = (
             f"{names} have public ports"
             if found
-            else f"{name} has no public port"
+            else f"{name} has no public port, or is no service"
             if name
             else "no service has a public port"
         )
@@ -396,7 +427,7 @@ def _find_service(drafts: Sequence[ServiceDraft], name: str, host: str) -> Servi
         if closed:
             fix = "convert without --host first"
             raise InvalidError(f"no service can be published at {host}", why=closed[0], fix=fix)
-        fix = f"write --host SERVICE={host}, with a service that has ports"
+        fix = f"write --host SERVICE={host}, with a service of the project"
         raise InvalidError(f"the service for {host} is unclear", why=why, fix=fix)
     return found[0]
 

@@ -121,11 +121,15 @@ class ServerUploads:
 
     async def find_lost_services(self, specs: Sequence[Deployment]) -> list[tuple[str, ...]]:
         """Return for each revision the services whose uploaded image no server has any more."""
-        images = [{name: next(images_of_service(spec, name)) for name in spec.services} for spec in specs]
-        lost = find_lost({image for one in images for image in one.values()}, self.servers(), self.records())
+        images = [
+            {name: [*images_of_service(spec, name)][: 1 + len(one.sent_images)] for name, one in spec.services.items()}
+            for spec in specs
+        ]
+        named = {image for one in images for own in one.values() for image in own}
+        lost = find_lost(named, self.servers(), self.records())
         if lost:  # this server's record follows a push with a delay
             lost -= (await self._images.uploaded.find(lost)).keys()
-        return [tuple(name for name, image in one.items() if image in lost) for one in images]
+        return [tuple(name for name, own in one.items() if not lost.isdisjoint(own)) for one in images]
 
     def find_lacking(self) -> Mapping[str, tuple[Need, ...]]:
         """Return `uploads_core.find_lacking` for the servers that report."""

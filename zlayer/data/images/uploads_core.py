@@ -39,16 +39,17 @@ def list_needs(deployments: Iterable[tuple[tuple[Deployment, ...], float]]) -> N
         for spec in specs:
             for name, service in spec.services.items():
                 for number, image in enumerate(images_of_service(spec, name)):
-                    is_current = spec is specs[0] and number == 0
+                    is_current = spec is specs[0] and number <= len(service.sent_images)
                     if is_current or image not in needs:
                         needs[image] = Need(f"{spec.name}/{name}", is_current, since, service.image.architectures)
     return needs
 
 
 def images_of_service(spec: Deployment, name: str) -> Iterator[RevisionImage]:
-    """Yield the image of a service, then those of its former static sites."""
+    """Yield the image of a service, then those of its `source` mounts and of its former static sites."""
     service = spec.services[name]
     yield RevisionImage(service.image.name, service.image.digest)
+    yield from (RevisionImage(image, digest) for digest, image in service.sent_images.items())
     for site in service.static.former if service.static else ():
         yield RevisionImage(site.image, site.digest)
 

@@ -10,7 +10,8 @@ def added_volumes(before: Service, after: Service) -> tuple[Volume, ...]:
     return tuple(
         volume
         for volume in after.volumes
-        if volume.name is not None and not volume.read_only and not is_mounted(before, volume.target)
+        if volume.name is not None and not (volume.read_only or volume.image or volume.subpath)
+        if not is_mounted(before, volume.target)
     )
 
 

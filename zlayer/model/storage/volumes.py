@@ -1,11 +1,11 @@
 """Which node has the data of a volume. Replicas that mount the volume must run there."""
 
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from typing import Literal, TypeAlias
 
 import msgspec
 
-from zlayer.model.deployment import Service
+from zlayer.model.deployment import Service, Volume
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.host_folders import folder_keys
 
@@ -193,3 +193,16 @@ def bound_volumes(
 def volume_name(key: VolumeKey) -> str:
     """Return the name by which users know a volume: DEPLOYMENT/NAME[/REPLICA]."""
     return "/".join(key)
+
+
+def describe_conflicts(volume: Volume, paths: Sequence[str]) -> tuple[str, str]:
+    """Return problem and fix for files of a `source` that differ on the node and on the sender's machine."""
+    return (
+        f"no change of {volume.source} reaches the node, because {list_some(paths)} has changed there, too",
+        "make both versions equal with `zlayer cp`; or write local data into .zlayerignore",
+    )
+
+
+def list_some(paths: Sequence[str]) -> str:
+    """Return the first path, and the number of the others."""
+    return paths[0] + (f" (and {len(paths) - 1} more)" if len(paths) > 1 else "")

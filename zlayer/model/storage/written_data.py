@@ -103,18 +103,30 @@ def find_database(service: Service) -> Database | None:
     """Return the service as a database server, by its mounts and its image's name. Copies and standbys are none."""
     if service.rtype != "service" or service.follows or service.copy_of:
         return None
+    if found := _find_data(service):
+        return _database(service, *found)
+    return _database(service, "postgres", None) if _POSTGRES_IMAGE.fullmatch(_image_of(service)) else None
+
+
+def find_database_mount(service: Service) -> Volume | None:
+    """Return the mount with the data of a database server."""
+    return found[1] if (found := _find_data(service)) else None
+
+
+def _find_data(service: Service) -> tuple[Engine, Volume] | None:
     mounts = [volume for volume in service.volumes if not (volume.read_only or volume.tmpfs)]
     if own := _find_mount(mounts, service.env.get("PGDATA", "")):
-        return _database(service, "postgres", own)
+        return "postgres", own
     for engine, folder in _FOLDERS.items():
         inner = [volume for volume in mounts if PurePosixPath(volume.target).is_relative_to(folder)]
         if inner:
-            return _database(service, engine, min(inner, key=lambda one: (not one.target.endswith("data"), one.target)))
-    image = service.image.name.partition("@")[0].rpartition("/")[2].partition(":")[0]
-    is_redis = image == "redis" or "redis-server" in " ".join(service.command.entrypoint or ())
-    if is_redis and (own := _find_mount(mounts, "/data")):
-        return _database(service, "redis", own)
-    return _database(service, "postgres", None) if _POSTGRES_IMAGE.fullmatch(image) else None
+            return engine, min(inner, key=lambda one: (not one.target.endswith("data"), one.target))
+    is_redis = _image_of(service) == "redis" or "redis-server" in " ".join(service.command.entrypoint or ())
+    return ("redis", own) if is_redis and (own := _find_mount(mounts, "/data")) else None
+
+
+def _image_of(service: Service) -> str:
+    return service.image.name.partition("@")[0].rpartition("/")[2].partition(":")[0]
 
 
 def find_databases(spec: Deployment) -> dict[str, Database]:
@@ -151,7 +163,7 @@ def plan_unset_logins(
 
 
 def _database(service: Service, engine: Engine, mount: Volume | None) -> Database:
-    is_shared = mount is not None and not mount.per_replica
+    is_shared = mount is not None and not mount.per_replica and not mount.subpath
     return Database(service=service, engine=engine, volume=(mount.name or "") if mount and is_shared else "")
 
 

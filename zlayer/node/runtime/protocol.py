@@ -42,6 +42,9 @@ class Mount(msgspec.Struct, frozen=True):
     read_only: bool = False
     size_bytes: int | None = None  # size of a tmpfs, or of a volume with a disk image
     is_own: bool = False  # a volume that zlayer manages: while empty, it is given to the container's user
+    subpath: str = ""  # the file or folder in `source` that is mounted; no link in it is followed
+    is_file: bool = False  # crun 1.8 fails to make a file read-only recursively
+    is_filled: bool = True  # an empty volume gets the image's files at `target`
 
 
 class DeviceNode(msgspec.Struct, frozen=True):

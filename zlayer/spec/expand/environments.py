@@ -316,7 +316,7 @@ def apply_environment(
     index, host, overrides = key_index(environments, name), child(environments, name, "host"), Mapping(0)
     services = merged = child(root, "services") or Mapping(index)
     for layer in _layers(root, name) if isinstance(services, Mapping) else ():
-        merged = _merge(merged, layer, shape, ("services",), report)
+        merged = merge_services(merged, layer, shape, report)
         overrides = _join(overrides, layer)
     branch = preview_name(branch or ANY_BRANCH)
     deployment, example = _deployment_of(app, name, branch), f"{name}.example.com"
@@ -339,6 +339,11 @@ def apply_environment(
             _check_folders(key, service, child(overrides, key), (name, index), report)
     values = {"deployment": deployment, "services": merged, "environments": None}
     return with_entries(root, values, index)
+
+
+def merge_services(base: Node | None, override: Node, shape: Shape, report: Report) -> Node:
+    """Return `services` with `override` merged over them: maps merge, lists and texts replace, null removes."""
+    return _merge(base, override, shape, ("services",), report)
 
 
 def _join(first: Mapping, second: Node) -> Mapping:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from zlayer.cli.ship.compose_source import read_compose_source
 from zlayer.cli.ship.context_secrets import list_secret_files, secrets_warning
 from zlayer.cli.ship.context_size import LARGE_BYTES, context_warning
 from zlayer.cli.ship.git_note import git_note
@@ -17,7 +18,9 @@ COMPOSE = "services:\n  web: {build: ., ports: ['8080:80']}\n"
 
 
 def read(file: Path, host: str = "") -> Source:
-    return read_source(file, lambda: host, lambda exposed: exposed[0])
+    source = read_source(file, lambda: host, lambda exposed: exposed[0])
+    project = read_compose_source(file, source.text, None, find_hosts=lambda _: [host] * bool(host))
+    return project or source
 
 
 def test_the_deployment_file_comes_before_compose_file_and_dockerfile(tmp_path: Path) -> None:
@@ -44,7 +47,7 @@ def test_a_dockerfile_becomes_a_service(tmp_path: Path) -> None:
 def test_compose_files_are_converted_whatever_their_name(tmp_path: Path) -> None:
     (tmp_path / "stack.yml").write_text(COMPOSE)
     source = read(tmp_path / "stack.yml")
-    assert source.has_secrets
+    assert source.compose_files
     assert source.parse().services["web"].endpoints[0].listen == 8080
     (tmp_path / "own.yaml").write_text(f"version: v1\n{COMPOSE}")  # `deployment` is missing
     assert read(tmp_path / "own.yaml").made_from is None
@@ -88,25 +91,6 @@ def test_passwords_of_a_compose_project_are_not_in_its_file(tmp_path: Path) -> N
         "DATABASE_URL": "postgres://a:${S:shop-database-url-password}@db/a",
     }
     assert "hunter2" in source.with_passwords.text
-
-
-@pytest.mark.parametrize("is_remote", [False, True])
-def test_folders_of_the_project_become_volumes_of_a_remote_node(tmp_path: Path, is_remote: bool) -> None:
-    for name in ("uploads", "my pages"):
-        (tmp_path / name).mkdir()
-        (tmp_path / name / "picture").write_bytes(b"\0")
-    mounts = "./uploads:/a, './my pages:/b:ro', /mnt/media:/c, uploads:/d"
-    text = f"name: shop\nservices:\n  web: {{image: a, volumes: [{mounts}]}}\nvolumes: {{uploads: }}\n"
-    (tmp_path / "compose.yaml").write_text(text)
-    source = read_source(tmp_path / "compose.yaml", str, min, is_remote=is_remote)
-    names = [volume.name for volume in source.parse().services["web"].volumes if volume.name]
-    if is_remote:
-        assert (len({*names}), names[1:]) == (3, ["my-pages", "uploads"])
-        assert source.needs.settings == {"allow_host_path": ("/mnt/media",)}
-        assert source.needs.commands == (f"tar -C '{tmp_path}/my pages' -c . | zlayer volume restore shop/my-pages",)
-    else:
-        assert names == ["uploads"]
-    assert (str(tmp_path) in source.text) is not is_remote
 
 
 def test_a_password_in_a_build_argument_comes_from_dotenv(tmp_path: Path) -> None:
@@ -156,14 +140,15 @@ def test_the_file_of_a_compose_secret_is_stored_without_a_command(tmp_path: Path
     assert (source.needs.commands, len(source.with_passwords.needs.commands)) == ((), 1)
 
 
-@pytest.mark.parametrize("content", [b"SQLite format 3\0", b"", None])
-def test_a_writable_database_file_stops_the_first_deploy(tmp_path: Path, content) -> None:
-    (tmp_path / "compose.yaml").write_text("services:\n  web: {build: ., volumes: ['./data.sqlite:/data.sqlite']}\n")
-    if content is not None:
-        (tmp_path / "data.sqlite").write_bytes(content)
-    source = read(tmp_path / "compose.yaml")
-    assert "each deploy would lose /data.sqlite" in source.remarks[0]
-    assert "keep data.sqlite in a folder" in source.needs.commands[0]
+def test_only_a_database_file_outside_of_the_project_stops_the_first_deploy(tmp_path: Path) -> None:
+    (project := tmp_path / "shop").mkdir()
+    (project / "compose.yaml").write_text("services:\n  web: {image: a, volumes: ['./a.db:/a.db', '../b.db:/b.db']}\n")
+    for path in (project / "a.db", tmp_path / "b.db"):
+        path.write_bytes(b"SQLite format 3\0")
+    source = read(project / "compose.yaml")
+    assert [volume.source for volume in source.parse().services["web"].volumes] == ["./a.db"]
+    assert "each deploy would lose /b.db" in source.remarks[0]
+    assert "keep b.db in a folder" in source.needs.commands[0]
 
 
 def test_a_dockerfile_gives_its_volumes_but_not_the_variables_of_dotenv(tmp_path: Path) -> None:
@@ -181,4 +166,3 @@ def test_an_override_file_and_public_ports_are_named(tmp_path: Path) -> None:
     assert "compose.override.yaml is merged" in remarks
     assert "COMPOSE_PROFILES=assets" in remarks
     assert remarks.endswith("become public: 5678 (web, as plain TCP; if it is a web app, write protocol: http)")
-    assert "env files" in read(tmp_path / "compose.yaml").advice

@@ -102,7 +102,7 @@ def test_a_name_without_a_hash_is_found():
 def test_the_file_of_a_built_site_is_beside_its_folder_and_is_used_again(project):
     write("dist/index.html", "dist/assets/index-BxK3_a9c.js")
     source = source_of("dist")
-    assert (source.path, source.parse().name, source.has_secrets) == (project / "zlayer.yaml", "shop", False)
+    assert (source.path, source.parse().name, source.compose_files) == (project / "zlayer.yaml", "shop", ())
     expected = Static(folder="./dist", fallback="/index.html", immutable=("/assets",))
     assert source.parse().services["web"].static == expected
     source.path.write_text(source.text)

@@ -170,7 +170,7 @@ def _name_of_replica(assignment: Assignment) -> str:
 def _with_owner(mount: Mount, image: StoredImage) -> Mount:
     """Keep the owner of a folder that the image has at the mount point. Otherwise the runtime gives an empty volume to
     the container's user."""
-    if not mount.is_own:
+    if not mount.is_own or not mount.is_filled:
         return mount
     _, entry = look_up(image.layers, mount.target)
     has_owner = entry is not None and entry.is_folder and entry.place.lstat().st_uid != 0

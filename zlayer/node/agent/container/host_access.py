@@ -59,6 +59,7 @@ def build_mounts(service: Service, paths: Paths, deployment: str, replica: int) 
             read_only=volume.read_only,
             size_bytes=volume.size_bytes,
             is_own=volume.name is not None,
+            is_filled=not (volume.source or volume.subpath),
         )
         for volume in service.volumes
     )

@@ -10,6 +10,7 @@ from zlayer.errors import FormatTooNewError
 from zlayer.model.deployment import ImageSpec
 from zlayer.node.agent.replica.former_images import provide_former_files
 from zlayer.node.agent.replica.replica_record import ReplicaRecord
+from zlayer.node.agent.replica.sources import pull_sources
 from zlayer.node.agent.replica.state import STATE, ReplicaState
 from zlayer.node.agent.replica.tasks import wait_for_wake_or_task
 from zlayer.node.agent.services import NodeServices
@@ -32,6 +33,7 @@ async def pull_image(
             image.name, image.pull_policy, progress.note, credential, holder=record.id, digest=digest
         )
         await provide_former_files(record, services, stored)
+        await pull_sources(record, services)
         return stored
 
     pulling = asyncio.create_task(pull(), name=f"pull {image.name}")

@@ -26,6 +26,7 @@ from zlayer.node.agent.container.start_check import build_checked_spec
 from zlayer.node.agent.health.health_tls import any_certificate
 from zlayer.node.agent.replica.init_core import InitProgress, after_try, remaining_s
 from zlayer.node.agent.replica.replica_record import ReplicaRecord
+from zlayer.node.agent.replica.sources import provide_sources
 from zlayer.node.agent.replica.state import ReplicaState
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.agent.volumes.volume_mounts import make_volumes, run_in_volume_thread
@@ -229,7 +230,7 @@ class InitSteps:
         log_path = services.states.log_path(record.id, record.state.attempt)
         spec = await build_checked_spec(name, assignment, self._image, attachment, files, log_path, services)
         await run_in_volume_thread(make_volumes, spec, services.paths)
-        await services.runtime.create(spec)
+        await services.runtime.create(await provide_sources(spec, self._record, services))
         await services.runtime.start(name)
 
     async def _describe_exit(self, container_exit: Exit) -> str:

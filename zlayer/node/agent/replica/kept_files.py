@@ -62,6 +62,10 @@ class KeptFiles:
                 find_former = partial(self._left.find, spec.layers, image_volumes)
         return self._folder if state.assignment.service.keep_files or self._folder.exists() else None, find_former
 
+    def left_for(self) -> frozenset[Path]:
+        """Return the folders of the volumes that start with the replaced replica's files. Blocks. Raises OSError."""
+        return self._left.volumes()
+
     def shared_volumes(self) -> frozenset[Path]:
         """Return the folders of the volumes that the deployment's other services use on this node."""
         others = self._services.replicas.other_services(self._record.state.assignment.allocation)

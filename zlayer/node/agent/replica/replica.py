@@ -36,6 +36,7 @@ from zlayer.node.agent.replica.kept_files import KeptFiles
 from zlayer.node.agent.replica.lifecycle_core import Step, next_step
 from zlayer.node.agent.replica.limits import ContainerLimits
 from zlayer.node.agent.replica.replica_record import FENCED, ReplicaRecord, describe_end
+from zlayer.node.agent.replica.sources import provide_sources
 from zlayer.node.agent.replica.state import KEPT_LOGS, ReplicaState
 from zlayer.node.agent.replica.tasks import run_both, wait_for_wake_or_task
 from zlayer.node.agent.services import NodeServices
@@ -374,12 +375,14 @@ class Replica:
             def prepare_volumes(spec: ContainerSpec) -> tuple[ContainerSpec, tuple[str, ...]]:
                 services.states.take_over_volumes(assignment.allocation, predecessors)
                 lasting, find_former = self._files.prepare(spec, shared)
-                return msgspec.structs.replace(spec, lasting=lasting), make_volumes(spec, services.paths, find_former)
+                new_targets = make_volumes(spec, services.paths, find_former, self._files.left_for())
+                return msgspec.structs.replace(spec, lasting=lasting), new_targets
 
             spec, new_targets = await run_in_volume_thread(prepare_volumes, spec)
             for target in new_targets:
                 record.note_event("volume", suggest_volume(assignment.service, target), "warning")
             if spec.mounts:
+                spec = await provide_sources(spec, record, services)
                 spec, adapted = await run_in_volume_thread(adapt_redis_files, spec)
                 if adapted:
                     record.note_event("volume", adapted)

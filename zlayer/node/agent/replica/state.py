@@ -51,7 +51,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     address4: str = ""
     address6: str = ""
     image_digest: str = ""
-    former_digests: tuple[str, ...] = ()  # images whose hashed files a static site still serves
+    former_digests: tuple[str, ...] = ()  # images of `source` mounts, and with a static site's former files
     exit: ExitRecord | None = None
     last_exit: ExitRecord | None = None
     message: str = ""
@@ -233,6 +233,10 @@ class StateFolder:
     def former_files_of(self, allocation: AllocationId) -> Path:
         """Return the folder with the hashed files of a static site's former revisions."""
         return self.names_of(allocation) / "former"
+
+    def sources_of(self, allocation: AllocationId) -> Path:
+        """Return the folder with the files of the `source` mounts that are in no volume."""
+        return self.names_of(allocation) / "sources"
 
     def volumes_of(self, allocation: AllocationId) -> Path:
         """Return the folder for data in paths that the image declares as volumes and the service does not mount."""

@@ -173,7 +173,7 @@ class _Copier:
             os.utime(name, ns=_times(status), dir_fd=folder, follow_symlinks=False)
         elif stat.S_ISREG(status.st_mode):
             with open_entry(name, NEW_FILE, folder) as written:
-                _copy_content(source, written, status.st_size)
+                copy_content(source, written, status.st_size)
                 os.fchown(written, *self._owner(status))
                 copy_attributes(source, written, status)
         elif stat.S_ISFIFO(status.st_mode):
@@ -183,7 +183,7 @@ class _Copier:
                 os.fchmod(fifo, stat.S_IMODE(status.st_mode))
 
 
-def _copy_content(source: Path, target: int, size: int) -> None:
+def copy_content(source: Path, target: int, size: int) -> None:
     """Copy the data, and keep holes as holes."""
     origin = os.open(source, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
     try:

@@ -13,10 +13,12 @@ from pathlib import Path
 from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.paths import Paths
 from zlayer.errors import HostError, InvalidError, NotFoundError
+from zlayer.model.deployment import Volume
 from zlayer.model.ids import AllocationId
 from zlayer.model.storage.host_folders import folder_path, is_host_folder
 from zlayer.model.storage.volumes import IMAGE_VOLUMES, VolumeKey, VolumeUse, is_image_volume, volume_name
 from zlayer.node.agent.volumes.initial_content import TEMPORARY
+from zlayer.node.agent.volumes.sent_files import find_conflicts, find_sent
 from zlayer.node.agent.volumes.volume_archive import pack, unpack
 from zlayer.node.agent.volumes.volume_content import (
     VolumeReplacement,
@@ -26,6 +28,7 @@ from zlayer.node.agent.volumes.volume_content import (
     remove_volume,
 )
 from zlayer.node.agent.volumes.volume_mounts import remember_volume, run_in_volume_thread
+from zlayer.node.images import StoredImage
 
 FindFolder = Callable[[VolumeKey], Awaitable[Path]]
 PauseReplicas = Callable[[Sequence[AllocationId]], AbstractAsyncContextManager[None]]
@@ -88,6 +91,14 @@ class NodeVolumes:
                 raise
             await asyncio.shield(run_in_volume_thread(replacement.keep))
             await run_in_volume_thread(remember_volume, volume_folder(self._paths, volume), self._paths)
+
+    async def find_conflicts(self, volume: VolumeKey, mount: Volume, image: StoredImage) -> list[str]:
+        """Return the files that have changed both in the volume and in the image of a `source`. Raises HostError."""
+        with disk_errors(volume):
+            folder, sent = volume_folder(self._paths, volume), find_sent(image)
+            if sent is None or not await run_in_volume_thread(open_volume, folder):
+                return []
+            return await run_in_volume_thread(find_conflicts, folder, mount, sent)
 
     async def remove(self, volume: VolumeKey) -> None:
         """Delete the volume and its data. Raises ConflictError, HostError."""

@@ -41,7 +41,7 @@ def adapt_redis_files(spec: ContainerSpec) -> tuple[ContainerSpec, str]:
     with contextlib.ExitStack() as stack:
         try:
             root = stack.enter_context(open_folder(mount.source))
-            folder = stack.enter_context(open_path(root, data.relative_to(mount.target).parts))
+            folder = stack.enter_context(open_path(root, (mount.subpath / data.relative_to(mount.target)).parts))
         except (FileNotFoundError, NotADirectoryError):
             return spec, ""
         return _adapt(spec, settings, folder)

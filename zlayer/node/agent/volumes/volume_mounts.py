@@ -78,9 +78,12 @@ def check_volumes(mounts: Iterable[Mount], paths: Paths) -> None:
             raise HostError("cannot check a volume", where=str(mount.source), why=exc.strerror or str(exc)) from exc
 
 
-def make_volumes(spec: ContainerSpec, paths: Paths, find_former: FindFormer | None = None) -> tuple[str, ...]:
+def make_volumes(
+    spec: ContainerSpec, paths: Paths, find_former: FindFormer | None = None, left_for: Collection[Path] = ()
+) -> tuple[str, ...]:
     """Create, mount and fill the volumes of a container. Return the mount points of new volumes that only the image
-    declares. With `find_former`, an empty named volume starts with the files of the replaced replica.
+    declares. With `find_former`, an empty named volume starts with the files of the replaced replica; that of a
+    `source` only if it is in `left_for`.
 
     Raises ContainerStartError when a host folder is missing, a volume cannot have its size, or the image's content does
     not fit; HostError when the disk reports an error.
@@ -95,7 +98,8 @@ def make_volumes(spec: ContainerSpec, paths: Paths, find_former: FindFormer | No
                 make_folder(mount.source, mode=0o755)
                 with volume_lock:
                     mount_disk(mount.source, mount.size_bytes)
-                    if is_fill_unfinished(mount.source) or not list_volume(mount.source):
+                    is_wanted = mount.is_filled or (find_former is not None and mount.source in left_for)
+                    if is_wanted and (is_fill_unfinished(mount.source) or not list_volume(mount.source)):
                         _fill_from_image(mount, spec, find_former)
             elif not mount.source.is_relative_to(paths.agent):
                 _check_folder(mount.source)

@@ -259,7 +259,7 @@ def _mounts(spec: ContainerSpec, facts: HostFacts) -> list[dict[str, object]]:
     for mount in sorted(spec.mounts, key=lambda mount: mount.target.count("/")):  # outer mounts first
         access = "ro" if mount.read_only else "rw"
         if mount.source is not None:
-            recursive = ["rro"] if mount.read_only and facts.has_recursive_ro else []
+            recursive = ["rro"] if mount.read_only and facts.has_recursive_ro and not mount.is_file else []
             options = ["rbind", "rprivate", "nosuid", "nodev", access, *recursive]
             mounts.append(_mount(mount.target, "bind", str(mount.source), options))
         else:

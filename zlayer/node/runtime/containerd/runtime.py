@@ -34,7 +34,14 @@ from zlayer.errors import (
 from zlayer.node.runtime.bundle.accounts import Account, read_account
 from zlayer.node.runtime.bundle.bundle import LOST_CODE, Bundle, Processes, Record, remove_folder
 from zlayer.node.runtime.bundle.config_writer import ConfigWriter
-from zlayer.node.runtime.bundle.overlay import mount_layers_only, overlay_options, prepare_layers, unmount_root
+from zlayer.node.runtime.bundle.overlay import (
+    mount_layers_only,
+    overlay_options,
+    prepare_layers,
+    unmount_all,
+    unmount_root,
+)
+from zlayer.node.runtime.bundle.subpaths import pin_subpaths
 from zlayer.node.runtime.command import Command, CommandSpec
 from zlayer.node.runtime.containerd import calls
 from zlayer.node.runtime.containerd import messages_pb2 as pb
@@ -111,6 +118,7 @@ class ContainerdEngine:
                     f"container {spec.id} ended before it was started", where=str(bundle.folder), fix="try again"
                 )
             bundle.note_processes(Processes(init, None, pidfd.program_id(pid)))
+            await self._resources.mount_thread.run(partial(unmount_all, bundle))
             self._resources.adopted.add(spec.id)
         except BaseException:
             await asyncio.shield(self.remove(spec.id))
@@ -125,7 +133,7 @@ class ContainerdEngine:
         writable = make_folder(spec.lasting or self._resources.paths.writable / spec.id)
         prepare_layers(bundle.links, writable, spec.layers)
         account = _account(bundle, spec)
-        self._config.write(spec, bundle, account)
+        self._config.write(pin_subpaths(spec, bundle), bundle, account)
         return overlay_options(bundle.links, writable, len(spec.layers), is_lasting=spec.lasting is not None)
 
     async def _create_task(self, spec: ContainerSpec, bundle: Bundle, overlay: tuple[str, ...]) -> int:
@@ -305,6 +313,7 @@ class ContainerdEngine:
                 await self._delete_task(container_id)
             with contextlib.suppress(NotFoundError):
                 await self._daemon.call(calls.DELETE_CONTAINER, pb.DeleteContainerRequest(id=container_id))
+            await self._resources.mount_thread.run(partial(unmount_all, bundle))
             await asyncio.to_thread(self._remove_files, container_id, bundle)
         self._others.discard(container_id)
 

@@ -20,6 +20,7 @@ from zlayer.node.runtime.bundle.accounts import read_account
 from zlayer.node.runtime.bundle.bundle import Bundle, Processes, Record, remove_folder
 from zlayer.node.runtime.bundle.config_writer import ConfigWriter
 from zlayer.node.runtime.bundle.overlay import map_layer_owners, mount_root, prepare_layers, unmount_all, unmount_root
+from zlayer.node.runtime.bundle.subpaths import pin_subpaths
 from zlayer.node.runtime.bundle.user_namespace import UserNamespace, remap_volume_owners
 from zlayer.node.runtime.command import Command, CommandSpec
 from zlayer.node.runtime.linux import pidfd
@@ -114,6 +115,7 @@ class ConmonEngine:
         make_folder(self._resources.paths.oci_state)
         writable = make_folder(spec.lasting or self._resources.paths.writable / spec.id)
         prepare_layers(bundle.links, writable, spec.layers)
+        spec = pin_subpaths(spec, bundle)
         if spec.first_user_id is None:
             mount_root(bundle.rootfs, bundle.links, len(spec.layers), is_lasting=spec.lasting is not None)
             self._config.write(spec, bundle, read_account(bundle.rootfs, spec.user))

@@ -1,0 +1,262 @@
+"""A compose project stays the source, and its mounted paths reach the node."""
+
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from rig.cli.docker_engine import DockerEngine
+from rig.cluster import cluster_of
+from rig.convert.project_folder import ProjectFolder
+from rig.earlier_release import earlier_release
+from rig.instance import ROOT, Instance
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
+
+QUICK = "update: {min_healthy_time: 0s}"
+
+
+def test_edits_of_the_project_are_deployed_and_the_apps_files_stay(shared: Instance, tmp_path: Path) -> None:
+    shop = ProjectFolder(shared, tmp_path)
+    mounts = "./run.sh:/run.sh:ro, ./conf:/conf, ./conf/a:/a:ro, ./state.json:/state.json, ./.new:/new"
+    shop.compose(web=f"user: '1000', environment: {{LEVEL: $LEVEL}}, volumes: [{mounts}]")
+    shop.write({".env": "LEVEL=1", "run.sh": "#!/bin/sh\necho 1", "conf/a": "1\n", "conf/b": "1\n", "state.json": "1"})
+    (shop.path / "run.sh").chmod(0o700)
+    shop.write({"zlayer.yaml": f"compose: [compose.yaml]\nservices: {{web: {{{QUICK}}}}}\n"})
+    shop.type("deploy", "compose.yaml")
+    shop.inside("web", "echo app | tee /conf/b /state.json /new/file")
+    shop.write({".env": "LEVEL=2", "run.sh": "#!/bin/sh\necho 2", "conf/a": "2\n"})
+    shop.type("plan", "zlayer.yaml", code=3)
+    assert "sent      ./conf  1 of 2 files" in shop.type("ship").stderr
+    seen = shop.inside("web", "echo $LEVEL; /run.sh; cat /a /conf/a /conf/b /state.json /new/file")
+    assert seen.split() == ["2", "2", "2", "2", "app", "app", "app"]
+    shop.write({"conf/b": "2\n"})
+    assert "no change of ./conf reaches the node, because b has changed there" in shop.type("ship", code=2).stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("runtime", ["oci", "userns", "containerd"])
+def test_no_path_and_no_link_leads_out_of_the_project(
+    instance: Instance, tmp_path: Path, runtime: str, request: pytest.FixtureRequest
+) -> None:
+    if runtime == "containerd":
+        request.getfixturevalue("daemon")
+    instance.extra += {"userns": ["--userns", "auto"], "containerd": ["--runtime", "containerd"]}.get(runtime, [])
+    instance.start()
+    shop, outside = ProjectFolder(instance, tmp_path), tmp_path / "outside"
+    outside.mkdir()
+    (outside / "key").write_text("private")
+    shop.write({"data/inner/a": "1", "own.conf": "2"})
+    (shop.path / "data" / "link").symlink_to(outside / "key")
+    (shop.path / "keys").symlink_to(outside)
+    shop.compose(web="volumes: ['./keys:/keys:ro']")
+    assert "outside of the project" in shop.type("ship", code=1).stderr
+
+    shop.compose(web="volumes: [./data:/data]", reader="volumes: ['./data/inner:/inner', './own.conf:/own.conf:ro']")
+    shop.type("ship")
+    assert shop.inside("reader", "cat /inner/a /own.conf; echo 3 >/inner/b") == "12"
+    assert shop.inside("web", "cat /data/link /data/inner/b || true") == "3"
+    shop.inside("web", f"mv /data/inner /data/moved && ln -s {outside} /data/inner")
+    refused = instance.zlayer("restart", "shop/reader", "--timeout", "20s", check=False)
+    assert "inner cannot be mounted at /inner" in refused.stderr
+    instance.zlayer("down", "shop")
+    assert [path.name for path in outside.iterdir()] == ["key"]
+    assert (instance.data / "volumes/shop/data/moved/b").exists()
+
+
+@pytest.mark.long
+def test_a_large_folder_takes_little_memory_and_one_changed_file_is_sent_alone(
+    shared: Instance, tmp_path: Path
+) -> None:
+    shop = ProjectFolder(shared, tmp_path)
+    shop.write({f"site/{number % 100}/{number}": f"{number:10}" * 1500 for number in range(20_000)})  # 300 MB
+    shop.compose(web="volumes: ['./site:/site']")
+    argv = [sys.executable, "-m", "zlayer", "ship", "--yes"]
+    watch = "import resource as r, subprocess as s, sys; s.run(sys.argv[1:], check=True); print(r.getrusage(-1)[2])"
+    env = shop.env | {"PYTHONPATH": str(ROOT)}
+    done = subprocess.run([sys.executable, "-c", watch, *argv], cwd=shop.path, env=env, capture_output=True, text=True)
+    assert "20000 of 20000 files" in done.stderr
+    peak_mib = int(done.stdout.split()[-1]) / 1024
+    assert peak_mib < 120
+    shop.write({"site/7/7": "new"})
+    (shop.path / "site/8/8").unlink()
+    [line] = [line for line in shop.type("ship").stderr.splitlines() if line.startswith("sent ")]
+    print(f"{peak_mib:.0f} MiB; {line}")
+    assert "1 of 19999 files" in line
+    assert line.endswith("Ki transferred")
+    assert shop.inside("web", "cat /site/7/7; ls /site/8 | wc -l").split() == ["new199"]
+    shutil.rmtree(tmp_path / "cache")
+    assert "sent " not in shop.type("ship").stderr
+
+
+@pytest.mark.long
+def test_the_folder_comes_back_from_a_backup_on_a_new_machine(instance: Instance, tmp_path: Path) -> None:
+    instance.start()
+    shop = ProjectFolder(instance, tmp_path)
+    shop.compose(web="volumes: ['./data:/data', './app.db:/app.db', './conf:/conf:ro']")
+    shop.write({"data/a": "1\n", "app.db": "", "conf/c": "3\n"})
+    shop.type("ship")
+    shop.inside("web", "echo 2 | tee /data/b /app.db")
+    instance.zlayer("backup", "target", "add", "nas", str(tmp_path / "nas"), "--all")
+    instance.wait(lambda: "1 of 1 good, 1 proven" in instance.zlayer("status", check=False).stdout, "a proof", 200)
+    instance.zlayer("backup", "create")
+    (key := tmp_path / "recovery.key").write_text(instance.zlayer("backup", "key").stdout)
+    instance.stop_server()
+    instance.uninstall()
+    shutil.rmtree(instance.data, ignore_errors=True)
+    restored = instance.run_on_machine(
+        "backup",
+        "restore",
+        "--from",
+        str(tmp_path / "nas"),
+        "--key-file",
+        str(key),
+        "--config-dir",
+        str(instance.config),
+    )
+    assert restored.returncode == 0, restored.stderr
+    instance.start()
+    instance.zlayer("restore", "--all", timeout_s=200)
+    assert shop.inside("web", "cat /data/a /data/b /app.db /conf/c").split() == ["1", "2", "2", "3"]
+    shop.write({"data/a": "4\n"})
+    shop.type("ship")
+    assert shop.inside("web", "cat /data/a /data/b").split() == ["4", "2"]
+
+
+@pytest.mark.long
+def test_the_folder_reaches_a_second_node_from_a_laptop(tmp_path: Path) -> None:
+    with cluster_of(2) as cluster:
+        server = cluster.server
+        server.extra += ["--api-listen", "127.0.0.1"]
+        cluster.start()
+        shop = ProjectFolder(server, tmp_path)
+        shop.env |= {"ZLAYER_SOCKET": "", "XDG_CONFIG_HOME": str(tmp_path / "config")}
+        shop.type(*shlex.split(server.zlayer("ctx", "invite", "lab").stdout)[1:])
+        shop.compose(each="deploy: {mode: global}, volumes: ['./conf:/conf:ro']", web="volumes: ['./data:/data']")
+        shop.write({"conf/a": "1", "data/a": "1\n"})
+        shop.type("ship")
+        server.wait(lambda: len(server.addresses("shop/each")) == 2, "a replica on each node")
+        assert [shop.inside(f"each/{number}", "cat /conf/a") for number in (1, 2)] == ["1", "1"]
+        shop.inside("web", "echo app >/data/b")
+        [volume] = server.json("volume", "ls")
+        server.zlayer("volume", "move", "shop/data", "node-2" if volume["node"] == "node-1" else "node-1")
+        shop.write({"conf/a": "2", "data/a": "2\n"})
+        shop.type("ship")
+        assert shop.inside("web", "cat /data/a /data/b").split() == ["2", "app"]
+        shop.type("rollout", "undo", "shop")
+        assert [shop.inside(f"each/{number}", "cat /conf/a") for number in (1, 2)] == ["1", "1"]
+
+
+@pytest.mark.long
+def test_environments_previews_and_a_limited_key_work_with_a_compose_file(instance: Instance, tmp_path: Path) -> None:
+    instance.extra = ["--api-listen", "127.0.0.1"]
+    instance.start()
+    shop = ProjectFolder(instance, tmp_path)
+    shop.compose(web="environment: {API_TOKEN: $TOKEN}, volumes: ['./a:/a:ro', './data:/data']")
+    shop.write({".env": "TOKEN=hunter2", "a": "1"})
+    shop.type("ship")
+    own = (shop.path / "zlayer.yaml").read_text()
+    shop.write(
+        {"zlayer.yaml": f"{own}services: {{web: {{{QUICK}}}}}\nenvironments: {{staging: {{}}, preview: {{}}}}\n"}
+    )
+    shop.type("ship")
+    shop.write({".env": "TOKEN=swordfish", "a": "2"})
+    shop.type("ship", "--env", "staging")
+    shop.type("ship", "--preview", "try")
+    script = "echo $API_TOKEN $(cat /a)"
+    seen = [shop.inside("web", script, name) for name in ("shop", "shop-staging", "shop-preview-try")]
+    assert seen == ["hunter2 1", "swordfish 2", "swordfish 2"]
+    shop.type("ship", "--from", "staging")
+    assert shop.inside("web", script) == "swordfish 2"
+
+    shop.env |= {"ZLAYER_SOCKET": "", "XDG_CONFIG_HOME": str(tmp_path / "config")}
+    invitation = instance.zlayer("ctx", "invite", "ci", "--role", "deployer", "--deployment", "shop").stdout
+    shop.type(*shlex.split(invitation)[1:])
+    shop.write({"a": "3"})
+    assert "changed passwords are not deployed" in shop.type("ship").stderr
+    assert shop.inside("web", script) == "swordfish 3"
+    assert "swordfish" not in instance.api("GET", "/api/v1/deployments/shop/spec").body.decode()
+
+
+@pytest.mark.long
+def test_a_project_of_an_earlier_release_keeps_all_its_data(instance: Instance, tmp_path: Path) -> None:
+    shop = ProjectFolder(instance, instance.base)
+    shop.program = instance.program = earlier_release(tmp_path / "release", "4e13353f")
+    instance.extra = ["--allow-host-path", str(shop.path)]
+    instance.start()
+    services = {
+        "db": "volumes: ['./db/data:/data', 'named:/named', /anonymous, '../beside:/beside']",
+        "web": "user: root, volumes: ['./web/data:/data', './uploads:/uploads', /x/cache, /y/cache]",
+    }
+    shop.compose(**services)
+    shop.write({"uploads/photo": "\0"})
+    shop.type("ship", code=1)  # it asks for the setting
+    shop.type("ship")
+    targets = {"db": ("data", "named", "anonymous", "beside"), "web": ("data", "uploads", "x/cache")}
+    marks = [(service, f"/{target}/mark") for service in targets for target in targets[service]]
+    for service, mark in marks:
+        shop.inside(service, f"echo {service}{mark} >{mark}")
+
+    shop.program = ROOT
+    newer = ProjectFolder(instance, tmp_path, "newer")  # a new command line with the old node
+    newer.compose(web="volumes: ['./data:/data', './a:/a:ro']")
+    newer.write({"a": "1"})
+    newer.type("ship")
+    newer.inside("web", "echo 2 >/data/b")
+    instance.stop_server()
+    instance.program = ROOT
+    instance.start()
+    assert "unchanged" in shop.type("ship").stderr
+    newer.type("ship")
+    assert newer.inside("web", "cat /a /data/b") == "12"
+
+    (shop.path / "zlayer.yaml").unlink()
+    shop.compose(files="volumes: ['./files/data:/data']", web=services["web"], db=services["db"])
+    shop.type("ship", "--yes")
+    instance.zlayer("restart", "shop")
+    assert [shop.inside(service, f"cat {mark}") for service, mark in marks] == ["".join(mark) for mark in marks]
+    assert shop.inside("files", "ls /data") == ""
+    assert "unchanged" in shop.type("ship").stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("exported", ["shop", "zlayer.yaml"])
+def test_a_shipped_app_runs_under_docker_after_an_export(shared: Instance, tmp_path: Path, exported: str) -> None:
+    shop = ProjectFolder(shared, tmp_path)
+    dockerfile = (
+        'FROM busybox\nARG WORD\nRUN echo $WORD >/word\nSTOPSIGNAL SIGKILL\nCMD ["httpd", "-f", "-h", "/www"]\n'
+    )
+    file = """\
+version: v1
+deployment: shop
+expand: true
+services:
+  web:
+    image: {build: {context: app, args: {WORD: built}}}
+    env: {KEY: "$R:key"}
+    endpoints: [{name: web, protocol: http, port: 80, expose: public}]
+    health: {interval: 1s, check: {type: command, command: [test, -f, /word]}}
+    volumes: [{source: ./www, target: /www, read_only: true}, {name: data, target: /data}]
+  worker:
+    image: {build: {context: app, args: {WORD: built}}}
+    depends: [{service: web}]
+  site: {static: ./www, endpoints: [{name: web, protocol: http}]}
+"""
+    shop.write({"app/Dockerfile": dockerfile, "www/index.html": "page\n", "zlayer.yaml": file})
+    with DockerEngine() as docker:
+        docker.import_busybox()
+        shop.env |= docker.env
+        shop.type("ship")
+        (out := shop.path / "docker").mkdir()
+        said = shop.type("export", "compose", exported, "-o", "docker/compose.yaml").stderr
+        variables = said.partition("write these variables into .env: ")[2].split()
+        (out / ".env").write_text("".join(f"{name}=1\n" for name in variables))
+        docker.run("compose", "up", "--detach", "--wait", folder=out)
+        script = "cat /word; wget -qO- http://web/; wget -qO- http://site:8080/"
+        assert docker.run("compose", "exec", "worker", "sh", "-c", script, folder=out).split() == [
+            "built",
+            "page",
+            "page",
+        ]

@@ -1,0 +1,128 @@
+"""A compose project stays the source: the short zlayer.yaml, its hosts, and what is merged over the services."""
+
+import os
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from zlayer.cli.main import cli
+from zlayer.cli.ship.compose_source import read_compose_source, warn_if_stale
+from zlayer.cli.ship.source import Source
+from zlayer.cli.spec.files import list_names, read_if_exists
+from zlayer.config import SpecLimits
+from zlayer.convert import Direct, Disk, convert
+from zlayer.errors import InvalidError, NotFoundError
+from zlayer.spec import SpecInvalidError, parse
+
+COMPOSE = """\
+services:
+  web: {image: "web:${TAG:-1}", expose: [3000], environment: {API_TOKEN: "${TOKEN}", LEVEL: "${LEVEL}"}}
+  dns: {image: dns, ports: ["53:53", "853:853"]}
+"""
+
+
+@pytest.fixture(autouse=True)
+def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "shop").mkdir()
+    monkeypatch.chdir(tmp_path / "shop")
+    Path("compose.yaml").write_text(COMPOSE)
+    Path(".env").write_text("TOKEN=hunter2\n")
+
+
+def read(name: str, *hosts: str, environment: str = "") -> Source:
+    source = read_compose_source(Path(name), Path(name).read_text(), None, (environment, ""), lambda _: hosts)
+    assert source is not None
+    return source
+
+
+def test_the_new_file_is_short_and_later_edits_of_the_project_count() -> None:
+    own = read("compose.yaml", "web=www.example.com").own_text
+    assert own == (
+        'version: v1\ndeployment: shop\ncompose:\n  files: [compose.yaml]\n  hosts: ["web:3000=www.example.com"]\n'
+        '  requires: [".env"]\n'
+    )
+    Path("zlayer.yaml").write_text(own)
+    Path(".env").write_text("TOKEN=swordfish\nTAG=2\n")
+    for name in ("zlayer.yaml", "compose.yaml"):
+        source = read(name)
+        web = source.parse().services["web"]
+        assert (web.image.name, web.endpoints[0].hosts, web.env["LEVEL"]) == ("web:2", ("www.example.com",), "")
+        assert (source.made_from, source.secrets) == (None, {"shop-api-token": "swordfish"})
+
+
+def test_a_checkout_without_the_env_file_deploys_nothing() -> None:
+    Path("zlayer.yaml").write_text(read("compose.yaml").own_text)
+    Path(".env").unlink()
+    with pytest.raises(NotFoundError, match="passwords would be empty"):
+        read("zlayer.yaml")
+
+
+def test_services_and_environments_are_merged_over_the_converted_ones() -> None:
+    Path("zlayer.yaml").write_text(
+        "deployment: store\ncompose: compose.yaml\nservices:\n  dns: null\n"
+        "  web: {env: {V: 1.10}, files: [{target: /a, content: 'a: b', mode: 0440}]}\n"
+        "environments: {staging: {services: {web: {env: {LEVEL: debug}}}}}\n"
+    )
+    staging = read("zlayer.yaml", environment="staging").parse()
+    [web] = staging.services.values()
+    assert (staging.name, web.files[0].mode, web.files[0].content) == ("store-staging", 0o440, "a: b")
+    assert web.env == {"API_TOKEN": "$S:store-staging-api-token", "LEVEL": "debug", "V": "1.10"}
+
+
+def test_a_mistake_has_the_line_of_the_users_file() -> None:
+    Path("zlayer.yaml").write_text("compose: [compose.yaml]\nservices:\n  web:\n    bakup: {}\n")
+    with pytest.raises(SpecInvalidError, match=r"zlayer\.yaml:4:5: .*backup"):
+        read("zlayer.yaml")
+
+
+def test_a_new_host_changes_only_the_field_compose() -> None:
+    rest = "\n# daily\nservices:\n  web: {backup: {}}  # of uploads\n"
+    Path("zlayer.yaml").write_text(f"# shop\ncompose:\n- compose.yaml\n{rest}")
+    section = 'compose:\n  files: [compose.yaml]\n  hosts: ["dns:3000=a.example.com"]\n'
+    assert read("zlayer.yaml", "dns:3000=a.example.com").own_text == f"# shop\n{section}{rest}"
+
+
+@pytest.mark.parametrize(("host", "said"), [("dns=a.test", "the ports 53, 853"), ("dns:x=a.test", "is not a port")])
+def test_a_port_is_not_guessed(host: str, said: str) -> None:
+    with pytest.raises(InvalidError, match=said):
+        read("compose.yaml", host)
+
+
+def test_the_images_port_counts_if_the_file_has_none() -> None:
+    Path("compose.yaml").write_text("services: {web: {image: web}}")
+    files, disk = (os.path.abspath("compose.yaml"),), Disk(read_if_exists, list_names)  # noqa: PTH100
+    converted = convert(files, disk, {}, hosts=("web=a.test",), direct=Direct(exposed_ports=lambda _: [81]))
+    assert converted.hosts == ("web:81=a.test",)
+
+
+def test_a_password_keeps_its_secret_when_a_service_is_added_above() -> None:
+    Path("compose.yaml").write_text(
+        "services: {new: {image: a, environment: {PASSWORD: one}}, db: {image: a, environment: {PASSWORD: two}}}"
+    )
+    direct = Direct(running_env={"db": {"PASSWORD": "$S:shop-password"}, "new": {"PASSWORD": "$S:of-the-user"}})
+    files = (str(Path("compose.yaml").absolute()),)
+    converted = convert(files, Disk(read_if_exists, list_names), {}, moves_passwords=True, direct=direct)
+    assert converted.secrets == {"shop-password": "two", "shop-password-2": "one"}
+
+
+def test_a_secret_from_a_variable_needs_no_command() -> None:
+    Path("compose.yaml").write_text("services: {web: {image: a, secrets: [t]}}\nsecrets: {t: {environment: TOKEN}}\n")
+    source = read("compose.yaml")
+    assert (source.secrets, source.needs.commands) == ({"shop-t": "hunter2"}, ())
+
+
+def test_validate_takes_a_compose_file_and_the_api_does_not() -> None:
+    result = CliRunner().invoke(cli, ["spec", "validate", "compose.yaml"], obj={})
+    assert (result.exit_code, result.stdout) == (0, "compose.yaml: valid\n")
+    [mistake] = parse("compose: [compose.yaml]", source="zlayer.yaml", limits=SpecLimits()).errors
+    assert "zlayer deploy zlayer.yaml" in str(mistake)
+
+
+def test_a_file_of_an_earlier_release_gets_a_warning_after_an_edit(capsys: pytest.CaptureFixture[str]) -> None:
+    (file := Path("zlayer.yaml")).write_text("version: v1\ndeployment: shop\n")
+    warn_if_stale(file)
+    assert capsys.readouterr().err == ""
+    os.utime(file, (1, 1))
+    warn_if_stale(file)
+    assert "compose.yaml has changed, but zlayer.yaml does not read it" in capsys.readouterr().err

@@ -1,0 +1,102 @@
+"""How a deploy changes the files of a `source` in its volume."""
+
+import itertools
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from zlayer.model.deployment import Volume
+from zlayer.node.agent.volumes.sent_files import LIST, find_subpath, update_files
+from zlayer.node.agent.volumes.sent_files_core import Changes
+from zlayer.node.images import ImageEntry
+
+_numbers = itertools.count()
+
+
+@pytest.fixture
+def volume(tmp_path: Path) -> Path:
+    (tmp_path / "volume").mkdir()
+    return tmp_path / "volume"
+
+
+def send(volume: Path, files: dict[str, str]) -> Changes:
+    folder = volume.with_name(f"image-{next(_numbers)}")
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+    changes = update_files(
+        volume, Volume(source="./a", target="/a", image=folder.name), ImageEntry("/", (folder,)), None
+    )
+    assert changes is not None
+    return changes
+
+
+def content(volume: Path) -> dict[str, str]:
+    return {
+        str(one.relative_to(volume)): one.read_text() for one in volume.rglob("*") if one.is_file() and one.name != LIST
+    }
+
+
+def test_only_the_senders_changes_replace_files(volume: Path) -> None:
+    send(volume, {"a": "1", "b/c": "1", "gone": "1"})
+    (volume / "a").write_text("app")
+    (volume / "gone").unlink()
+    send(volume, {"a": "1", "b/c": "2", "gone": "1", "d/e": "1"})
+    assert content(volume) == {"a": "app", "b/c": "2", "d/e": "1"}
+
+
+def test_a_conflict_changes_nothing_until_both_versions_are_equal(volume: Path) -> None:
+    send(volume, {"control": "1", "table": "1"})
+    (volume / "control").write_text("app")
+    assert send(volume, {"control": "2", "table": "2", "log": "2"}).conflicts == ["control"]
+    assert content(volume) == {"control": "app", "table": "1"}
+    send(volume, {"control": "app", "table": "2"})
+    assert content(volume) == {"control": "app", "table": "2"}
+
+
+def test_files_are_removed_only_from_a_folder_without_data_of_containers(volume: Path) -> None:
+    send(volume, {"a": "1", "b/c": "1", "d": "1"})
+    send(volume, {"a": "1", "b": "a file now"})
+    assert content(volume) == {"a": "1", "b": "a file now"}
+    (volume / "upload").write_text("app")
+    assert send(volume, {"b/c": "a folder again"}).kept == ["a"]
+    assert content(volume) == {"a": "1", "b/c": "a folder again", "upload": "app"}
+
+
+@pytest.mark.parametrize("planted", ["b", "b/c", LIST, f"{LIST}.new"])
+def test_a_link_of_a_container_reaches_nothing(volume: Path, planted: str) -> None:
+    (outside := volume.with_name("outside")).mkdir()
+    (outside / "c").write_text("1")
+    send(volume, {"b/c": "1"})
+    shutil.rmtree(volume / planted) if planted == "b" else (volume / planted).unlink(missing_ok=True)
+    (volume / planted).symlink_to(outside if planted == "b" else outside / "c")
+    send(volume, {"b/c": "2", "b/d": "2"})
+    send(volume, {"other": "1"})
+    assert content(outside) == {"c": "1"}
+
+
+def test_a_forged_list_removes_nothing_outside(volume: Path) -> None:
+    (outside := volume.with_name("outside")).write_text("1")
+    forged = {"../outside": ["blocked", 0], str(outside): ["blocked", 0], "..": ["folder", 0]}
+    (volume / LIST).write_text(json.dumps({"files": forged}))
+    send(volume, {"a": "1"})
+    assert (outside.read_text(), content(volume)) == ("1", {"a": "1"})
+
+
+def test_a_file_stays_a_file_when_the_next_sender_lacks_it(volume: Path) -> None:
+    (file := volume.with_name("files")).write_text("{}")
+    mount = Volume(source="./settings.json", target="/s", image="one")
+    update_files(volume, mount, ImageEntry("/", (file,)), None)
+    assert (content(volume), find_subpath(volume, mount, None)) == ({"settings.json": "{}"}, "settings.json")
+
+
+def test_a_folder_gets_its_mode_also_if_a_path_inside_it_was_sent_first(volume: Path) -> None:
+    (folder := volume.with_name("files")).mkdir(mode=0o750)
+    (folder / "a").write_text("1")
+    update_files(
+        volume, Volume(source="./d/a", subpath="a", target="/a", image="a"), ImageEntry("/", (folder / "a",)), None
+    )
+    update_files(volume, Volume(source="./d", target="/d", image="d"), ImageEntry("/", (folder,)), None)
+    assert volume.stat().st_mode & 0o777 == 0o750

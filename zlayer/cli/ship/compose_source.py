@@ -1,0 +1,210 @@
+"""Makes the deployment file of a compose project, in memory and for each command: the compose files stay the source."""
+
+import contextlib
+import os
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from http import HTTPStatus
+from pathlib import Path
+
+import click
+import msgspec
+import yaml
+
+from zlayer.cli.images.images import TRANSFER_TIMEOUT_S
+from zlayer.cli.ship.source import FILE, Source, check_is_new, is_compose, read_text
+from zlayer.cli.spec.files import list_names, read_if_exists
+from zlayer.client.api_client import ApiClient, ApiError, deployment_path
+from zlayer.client.error_pages import read_error_pages
+from zlayer.config import SpecLimits
+from zlayer.convert import Converted, Direct, Disk, convert, named_files, usual_files
+from zlayer.errors import InvalidError, NotFoundError
+from zlayer.model.deployment import environment_deployment
+from zlayer.model.image_api import ImageDetails, PullRequest
+from zlayer.model.previews import PREVIEW
+from zlayer.spec import Compose, parse, read_compose, read_located, write_plain
+
+_PLAIN_TCP = ", as plain TCP; if it is a web app, write protocol: http"
+_OVERRIDE = "warning: {} is merged with {}, as by docker compose. If it is for development, remove it in " + FILE
+_CHOICES = ("docker compose reads it, too", "its profile is not selected")  # in remarks that are not repeated
+
+
+def read_compose_source(
+    file: Path,
+    text: str,
+    client: ApiClient | None,
+    target: tuple[str, str] = ("", ""),
+    find_hosts: Callable[[bool], Sequence[str]] = lambda _: (),
+    *,
+    copies_files: bool = False,
+) -> Source | None:
+    """Return the project of a compose file, or of a deployment file with `compose`; None for any other file.
+
+    `target`: environment and branch. `find_hosts`: returns further hosts; it is told whether the project is new.
+    `copies_files`: convert as `zlayer convert` does. Raises InvalidError, NotFoundError, SpecError.
+    """
+    path, made_from = file, None
+    if is_compose(text):
+        path = file.parent / FILE
+        text = read_text(path) if path.exists() else ""
+        compose = read_compose(text, str(path))
+        if compose is None or file.resolve() not in ((path.parent / name).resolve() for name in compose.files):
+            if client is not None:  # the deploy would drop what that file says
+                check_is_new(file)
+            text, made_from, compose = "", file, Compose(files=_find_files(file))
+    elif (compose := read_compose(text, str(path))) is None:
+        return None
+    folder = Path(os.path.normpath(path.absolute().parent))
+    if missing := [name for name in compose.requires if not (folder / name).exists()]:
+        raise NotFoundError(
+            f"there is no file {folder / missing[0]}",
+            why=f"{path.name} requires it: without its variables, passwords would be empty",
+            fix="copy it here; or create an empty one, and set the variables in the shell",
+        )
+    hosts = {entry.rpartition("=")[2]: entry for entry in compose.hosts}
+    for entry in find_hosts(made_from is not None):
+        host = entry.rpartition("=")[2]
+        hosts[host] = entry if "=" in entry else hosts.get(host, entry)
+    files = tuple(os.path.normpath(folder / name) for name in compose.files)
+    run = partial(
+        convert, files, Disk(read_if_exists, list_names), os.environ, frozenset(), (*hosts.values(),), str(folder)
+    )
+    name = _name_in(text) or run(direct=Direct(exposed_ports=lambda _: (1,))).deployment
+    owner = environment_deployment(name, target[0]).lower()
+    direct = Direct(
+        deployment=name,
+        secret_owner=owner,
+        is_remote=client is not None and client.is_remote,
+        copies_files=copies_files,
+        running_env=_read_running_env(client, owner) if client is not None and target[0] != PREVIEW else {},
+        exposed_ports=partial(_read_exposed_ports, client),
+    )
+    converted = _with_secret_files(run(moves_passwords=True, direct=direct))
+    own = text
+    if made_from is not None:
+        requires = tuple(os.path.relpath(one, folder) for one in converted.needs.env_files)
+        section = _write_compose(Compose(files=compose.files, hosts=converted.hosts, requires=requires))
+        own = write_plain({"version": "v1", "deployment": name}) + section
+    elif tuple(hosts.values()) != compose.hosts:
+        own = _replace_compose(text, msgspec.structs.replace(compose, hosts=converted.hosts), path)
+    source = Source(path, "", made_from, environment=target[0], branch=target[1], own_text=own, compose_files=files)
+    with_passwords = _complete(source, run(direct=direct))
+    return msgspec.structs.replace(_complete(source, converted), with_passwords=with_passwords, secret_owner=owner)
+
+
+def _find_files(file: Path) -> tuple[str, ...]:
+    """Return the files that docker compose reads together with this one."""
+    folder = file.absolute().parent
+    usual = usual_files([path.name for path in folder.iterdir()])
+    named = tuple(map(os.path.normpath, named_files(str(folder), read_if_exists, os.environ)))
+    return named if file.name in named[:1] else usual if file.name in usual[:1] else (file.name,)
+
+
+def _name_in(text: str) -> str:
+    whole = read_located(text, source="", limits=SpecLimits()).value
+    name = whole["deployment"].value if isinstance(whole, dict) and "deployment" in whole else ""
+    return name if isinstance(name, str) else ""
+
+
+def _complete(source: Source, converted: Converted) -> Source:
+    """Return the source with the merged text. Raises SpecInvalidError with the lines of the user's file."""
+    folder = source.folder
+    parsed = parse(
+        source.own_text,
+        source=str(source.path),
+        limits=SpecLimits(),
+        folder=str(folder),
+        error_pages=read_error_pages(source.own_text, str(folder)),
+        converted=converted.text,
+    )
+    deployment = parsed.require()
+    shown = (one for one in converted.remarks if source.made_from or not any(text in one.text for text in _CHOICES))
+    texts = (str(remark).removeprefix(f"{folder}/") for remark in shown)
+    remarks = [text.replace("add --profile ", "set COMPOSE_PROFILES=") for text in texts]
+    first, *others = (Path(name).name for name in source.compose_files)
+    remarks += [_OVERRIDE.format(name, first) for name in others if source.made_from is not None]
+    ports = [
+        f"{endpoint.listen} ({name}{_PLAIN_TCP if endpoint.protocol == 'tcp' else ''})"
+        for name, service in deployment.services.items()
+        for endpoint in service.endpoints
+        if endpoint.expose == "public" and endpoint.listen and not endpoint.hosts and not endpoint.listen_address
+    ]  # on a laptop, they are often meant for the developer
+    if ports and not source.environment:
+        remarks.append(f"these ports of the server become public: {', '.join(ports)}")
+    source = msgspec.structs.replace(source, text=parsed.merged, remarks=tuple(remarks), needs=converted.needs)
+    used = {name for service in source.parse().services.values() for name in service.secret_places}
+    return msgspec.structs.replace(
+        source, secrets={name: one for name, one in converted.secrets.items() if name in used}
+    )
+
+
+def _write_compose(compose: Compose) -> str:
+    fields = {name: list(value) for name, value in msgspec.structs.asdict(compose).items() if value}
+    return write_plain({"compose": fields if len(fields) > 1 else fields["files"]}, is_short=True)
+
+
+def _replace_compose(text: str, compose: Compose, path: Path) -> str:
+    """Return the file with another value of `compose`. Its other lines stay as they are. Raises InvalidError."""
+    lines = text.splitlines(keepends=True)
+    start = next((number for number, line in enumerate(lines) if line.startswith("compose:")), None)
+    if start is None:
+        fix = f"write in it, below compose: hosts: [{', '.join(compose.hosts)}]"
+        raise InvalidError(f"the host cannot be added to {path}", why="no line starts with `compose:`", fix=fix)
+    end = start + 1
+    for number, line in enumerate(lines[end:], end):
+        if line[:1].isalpha() or line[:1] in "\"'.":
+            break
+        end = number + 1 if line.strip() and not line.lstrip().startswith("#") else end
+    return "".join((*lines[:start], _write_compose(compose), *lines[end:]))
+
+
+def _read_running_env(client: ApiClient, deployment: str) -> Mapping[str, Mapping[str, str]]:
+    """Return `env` of the deployed services, by their names. Raises ApiError."""
+    try:
+        text = client.raw("GET", deployment_path(deployment, "/spec"), query={"defaults": False})
+    except ApiError as exc:
+        if exc.status in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
+            return {}
+        raise
+    services = yaml.load(text, yaml.BaseLoader).get("services") or {}  # noqa: S506 - it makes only texts
+    return {name: service.get("env") or {} for name, service in services.items()}
+
+
+def _read_exposed_ports(client: ApiClient | None, image: str) -> Sequence[int]:
+    """Return the TCP ports that an image exposes; none if the node does not tell them."""
+    if client is None:
+        return ()
+    for _ in range(2):
+        with contextlib.suppress(ApiError):
+            ports = client.get("/api/v1/images/inspect", ImageDetails, reference=image).ports
+            return [int(number) for port in ports if (number := port.removesuffix("/tcp")).isdecimal()]
+        try:
+            client.raw("POST", "/api/v1/images/pull", body=PullRequest(reference=image), timeout_s=TRANSFER_TIMEOUT_S)
+        except ApiError:
+            break
+    return ()
+
+
+def _with_secret_files(converted: Converted) -> Converted:
+    """Return the project with the content of its secrets' files, in place of the commands that store them. The
+    command stays for a file that is missing, empty or binary."""
+    values = dict(converted.secrets)
+    for name, path in converted.needs.secret_files.items():
+        with contextlib.suppress(OSError, UnicodeDecodeError):
+            if raw := read_if_exists(path):
+                values[name] = raw.decode()
+    done = tuple(f"zlayer secret set {name} " for name in values)
+    commands = tuple(command for command in converted.needs.commands if not command.startswith(done))
+    needs = msgspec.structs.replace(converted.needs, commands=commands)
+    return msgspec.structs.replace(converted, needs=needs, secrets=values)
+
+
+def warn_if_stale(file: Path) -> None:
+    """Warn if the compose project beside a zlayer.yaml without `compose` has changed since that was written."""
+    folder = file.parent
+    names = usual_files([path.name for path in folder.iterdir()]) if file.name == FILE else ()
+    written_at = file.stat().st_mtime + 1  # a checkout writes all files at about the same time
+    paths = (folder / name for name in (*names, *[".env"] * bool(names)))
+    if newer := [path.name for path in paths if path.is_file() and path.stat().st_mtime > written_at]:
+        fix = f"write `compose: [{names[0]}]` there, and keep of its services only what compose cannot say"
+        click.echo(f"warning: {newer[0]} has changed, but {FILE} does not read it. Try: {fix}", err=True)

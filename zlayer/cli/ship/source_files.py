@@ -1,0 +1,233 @@
+"""Sends the paths of a project that its services mount (`source`), each as an image.
+
+The image's tag is a hash of names, content and modes, so equal files deploy nothing, from any machine. The user's cache
+lists what was sent last. With that list, an image is the last one plus a layer with the changed files.
+"""
+
+import contextlib
+import hashlib
+import os
+import re
+import stat
+import sys
+import tarfile
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path, PurePosixPath
+from typing import BinaryIO, NamedTuple
+
+import click
+import msgspec
+
+from zlayer.base.files import decode_text, write_atomically
+from zlayer.base.units import format_size
+from zlayer.cli.app.plan import request_plan
+from zlayer.cli.confirm import confirm
+from zlayer.cli.images.folder_image import join_layers, make_blob, read_file
+from zlayer.cli.images.local_images import Blob
+from zlayer.cli.images.push import CONTENT_PATH, send_image
+from zlayer.cli.images.status_line import StatusLine
+from zlayer.cli.output import printable
+from zlayer.cli.ship.ignore_core import IgnoreRules
+from zlayer.cli.ship.known_layers import cache_file
+from zlayer.cli.spec.files import read_if_exists
+from zlayer.client.api_client import ApiClient
+from zlayer.errors import InvalidError
+from zlayer.model.api import DeployRequest
+from zlayer.model.deployment import SENT_PATH, Deployment
+from zlayer.spec.reference import BUILT_REGISTRY
+
+IGNORE_FILE = ".zlayerignore"
+LARGE_BYTES = 100 << 20
+_MAX_LAYERS = 32  # then all files are sent again: a node searches each layer for each file
+_WHITEOUT = ".wh."  # starts the name of a removed file in a layer (OCI image specification, layer.md)
+_LEAVE_OUT = f"write it into {IGNORE_FILE}, so that it is not sent"
+
+
+class _File(NamedTuple):
+    """A file, folder or link."""
+
+    mode: int  # with its type
+    owner: tuple[int, int]
+    size_bytes: int = 0
+    modified_ns: int = 0
+    changed_ns: int = 0
+    content: str = ""  # a hash, or the link's target
+
+    @property
+    def identity(self) -> tuple[object, ...]:
+        """What the tag depends on. The sender's own user is another number on each machine."""
+        is_own = self.owner[0] == getattr(os, "getuid", int)()
+        return self.mode, self.content, None if is_own else self.owner
+
+
+class _Sent(msgspec.Struct, frozen=True):
+    """A file of the cache."""
+
+    files: dict[str, _File] = {}
+    layers: list[tuple[str, int]] = []  # digest and size
+
+
+class SourceFiles:
+    """The mounted paths of a deployment. `names`: those of their images by `source`; empty: it has no files here."""
+
+    def __init__(self, deployment: Deployment, folder: Path, *, may_ask: bool = False) -> None:
+        """Read the paths, which start at `folder`. `may_ask`: before a large one is read. Raises InvalidError."""
+        mounts = [volume for service in deployment.services.values() for volume in service.volumes if volume.source]
+        sources = sorted({volume.source or "" for volume in mounts})
+        ignored = IgnoreRules(decode_text(read_if_exists(str(folder / IGNORE_FILE)) or b"", errors="replace"))
+        self.names: dict[str, str] = {}
+        self._paths: dict[str, tuple[Path, dict[str, _File]]] = {}
+        self._key = deployment.base.lower() or deployment.key
+        for source in sources:
+            try:
+                path = _find_path(folder, source)
+                files = {} if path is None else _list_files(path, PurePosixPath(source), ignored)
+                _add_mount_points(
+                    files, source, sources, is_read=all(v.read_only for v in mounts if v.source == source)
+                )
+                if path is None or not files or (len(files) == 1 and stat.S_ISDIR(files[""].mode)):
+                    # A stored file that was read back names its images, and its folder is not the project's
+                    self.names |= {} if any(one.image for one in mounts if one.source == source) else {source: ""}
+                    continue
+                _add_hashes(files, path, self._read_cache(path).files, source, may_ask=may_ask)
+            except OSError as exc:
+                why = exc.strerror or str(exc)
+                raise InvalidError(f"cannot read {exc.filename}", where=source, why=why, fix=_LEAVE_OUT) from exc
+            tag = hashlib.sha256()
+            for name in sorted(files):
+                tag.update(msgspec.json.encode((name, files[name].identity)))
+            label = "-".join(re.findall("[a-z0-9]+", source.lower()))[-60:].strip("-") or "project"
+            self.names[source] = f"{BUILT_REGISTRY}/{deployment.key}/files/{label}:{tag.hexdigest()[:24]}"
+            self._paths[source] = path, files
+
+    def send(self, client: ApiClient, request: DeployRequest) -> None:
+        """Send the images that the node lacks for the request. Raises InvalidError, ApiError."""
+        unsent = request_plan(client, request).unsent if self._paths else ()
+        for source, (path, files) in self._paths.items():
+            last = self._read_cache(path)
+            if self.names[source] not in unsent:
+                if not last.layers or not _find_changed(last.files, files):
+                    self._write_cache(path, _Sent(files, last.layers))  # so that the files are not read again
+                continue
+            is_usable = 0 < len(last.layers) < _MAX_LAYERS
+            if not (is_usable and all(client.exists(f"{CONTENT_PATH}/{digest}") for digest, _ in last.layers)):
+                last = _Sent()
+            changed = _find_changed(last.files, files)
+            layers = [Blob(digest, size_bytes, _refuse_to_open) for digest, size_bytes in last.layers]
+            layers += [make_blob(partial(_write_layer, path, files, changed))] if changed else []
+            with StatusLine() as line:
+                sent = send_image(client, join_layers(layers), self.names[source], line)
+            self._write_cache(path, _Sent(files, [(layer.digest, layer.size_bytes) for layer in layers]))
+            total = sum(not stat.S_ISDIR(file.mode) for file in files.values())
+            count = sum(name in files and not stat.S_ISDIR(files[name].mode) for name in changed)
+            amount = f"{count} of {total} file{'s' * (total != 1)}; {format_size(sent.sent_bytes)} transferred"
+            click.echo(f"sent      {printable(source)}  {amount}", err=True)
+
+    def _read_cache(self, path: Path) -> _Sent:
+        try:
+            return msgspec.json.decode(cache_file(f"{self._key} {path}").read_bytes(), type=_Sent)
+        except (OSError, ValueError, RuntimeError):
+            return _Sent()
+
+    def _write_cache(self, path: Path, sent: _Sent) -> None:
+        with contextlib.suppress(OSError, RuntimeError):
+            file = cache_file(f"{self._key} {path}")
+            file.parent.mkdir(parents=True, exist_ok=True)
+            write_atomically(file, msgspec.json.encode(sent), is_durable=False)
+
+
+def _find_path(folder: Path, source: str) -> Path | None:
+    """Return the path without links; None: it is outside of the project. The file may be that of a stranger's branch,
+    which must not get the user's other files."""
+    path = Path(os.path.realpath(folder / os.path.expanduser(source)))  # noqa: PTH111 - it raises nothing
+    if path.is_relative_to(os.path.realpath(folder)):
+        return path
+    if source.startswith("./") and path.exists():
+        fix = f"replace the link by a copy (cp -RL), or {_LEAVE_OUT}"
+        raise InvalidError(f"{source} cannot be sent", why=f"it leads to {path}, outside of the project", fix=fix)
+    if path.is_file() or (path.is_dir() and any(path.iterdir())):
+        text = f"warning: {source} is outside of {folder}, so its files are not sent. Try: zlayer cp"
+        click.echo(printable(text), err=True)
+    return None
+
+
+def _list_files(top: Path, source: PurePosixPath, ignored: IgnoreRules) -> dict[str, _File]:
+    """Return the entries by their paths below `top`, which itself has the empty path. Sockets and devices are left
+    out."""
+    files: dict[str, _File] = {}
+    pending = [""] if top.exists() else []
+    while pending:
+        name = pending.pop()
+        path, in_project = top / name, source / name
+        if in_project.parts and ignored.excludes(str(in_project)):
+            continue
+        if path.name.startswith(_WHITEOUT) or not name.isprintable():
+            raise InvalidError(f"{str(path)!r} cannot be sent", why="images cannot have this name", fix=_LEAVE_OUT)
+        status = path.lstat()
+        file = _File(status.st_mode & ~(stat.S_ISUID | stat.S_ISGID), (status.st_uid, status.st_gid))
+        if stat.S_ISDIR(file.mode):
+            files[name] = file
+            pending += [f"{name}/{inner.name}".lstrip("/") for inner in path.iterdir()]
+        elif stat.S_ISLNK(file.mode):
+            files[name] = file._replace(mode=stat.S_IFLNK | 0o777, content=os.readlink(path))  # noqa: PTH115 - a text
+        elif stat.S_ISREG(file.mode):
+            files[name] = _File(file.mode, file.owner, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+    return files
+
+
+def _add_mount_points(files: dict[str, _File], source: str, sources: Sequence[str], *, is_read: bool) -> None:
+    """Add the missing paths below a read-only folder that are mounted, too: the node cannot create them there."""
+    for inner in sources if is_read and "" in files and stat.S_ISDIR(files[""].mode) else ():
+        parts = inner.removeprefix(f"{source}/").split("/") if inner.startswith(f"{source}/") else []
+        for count in range(1, len(parts) + 1):
+            if not stat.S_ISDIR(files.setdefault("/".join(parts[:count]), files[""]).mode):
+                break
+
+
+def _add_hashes(files: dict[str, _File], top: Path, last: Mapping[str, _File], source: str, *, may_ask: bool) -> None:
+    unread = []
+    for name, file in files.items():
+        if name in last and last[name]._replace(content="") == file:
+            files[name] = last[name]
+        elif stat.S_ISREG(file.mode):
+            unread.append(name)
+    if (size_bytes := sum(files[name].size_bytes for name in unread)) > LARGE_BYTES:
+        text = printable(f"{source} has {format_size(size_bytes)} to send. If it is a local database, {_LEAVE_OUT}")
+        if may_ask and sys.stdin.isatty():
+            confirm(f"{text}. Send it?", yes=False)
+        else:
+            click.echo(f"warning: {text}", err=True)
+    for name in unread:
+        with (top / name).open("rb") as opened:
+            files[name] = files[name]._replace(content=hashlib.file_digest(opened, "sha256").hexdigest()[:32])
+
+
+def _find_changed(before: Mapping[str, _File], now: Mapping[str, _File]) -> list[str]:
+    """Return the new and changed entries, and the topmost removed ones."""
+    changed = [name for name in now if name not in before or before[name].identity != now[name].identity]
+    parents = {name: now.get(name.rpartition("/")[0]) for name in before.keys() - now.keys()}
+    return changed + [name for name, parent in parents.items() if parent is not None and stat.S_ISDIR(parent.mode)]
+
+
+def _write_layer(top: Path, files: Mapping[str, _File], changed: Sequence[str]) -> Iterator[bytes]:
+    """Yield a tar archive of the changed entries and their folders."""
+    parents = {name[:end] for name in changed for end, char in enumerate(name) if char == "/"}
+    for name in sorted({"", *parents, *changed}):
+        path, file = PurePosixPath(SENT_PATH, name), files.get(name)
+        if file is None:
+            path, file = path.with_name(f"{_WHITEOUT}{path.name}"), _File(stat.S_IFREG, (0, 0))
+        info = tarfile.TarInfo(str(path))
+        info.mode, (info.uid, info.gid), info.size = stat.S_IMODE(file.mode), file.owner, file.size_bytes
+        info.mtime = max(0, file.modified_ns // 10**9)  # web servers make their ETags of it
+        if not stat.S_ISREG(file.mode):
+            info.type, info.linkname = tarfile.DIRTYPE if stat.S_ISDIR(file.mode) else tarfile.SYMTYPE, file.content
+        yield info.tobuf(tarfile.GNU_FORMAT, "utf-8", "surrogateescape")
+        if file.size_bytes:
+            yield from read_file(top / name, file.size_bytes)
+            yield bytes(-file.size_bytes % tarfile.BLOCKSIZE)
+    yield bytes(2 * tarfile.BLOCKSIZE)
+
+
+def _refuse_to_open() -> BinaryIO:
+    raise InvalidError("the node has removed files that it had a moment ago", fix="try again")

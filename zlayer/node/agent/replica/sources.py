@@ -1,0 +1,142 @@
+"""Gives a container the files of its project: the mounts with `source`. The files of each one arrive as an image."""
+
+import asyncio
+import contextlib
+import errno
+import os
+import shutil
+import stat
+from collections.abc import AsyncIterator, Mapping
+from pathlib import Path
+
+import msgspec
+
+from zlayer.base.files import make_folder, remove_tree
+from zlayer.base.volume_paths import open_folder
+from zlayer.errors import HostError, VolumeRefusedError, ZlayerError
+from zlayer.model.deployment import Volume
+from zlayer.model.storage.volumes import describe_conflicts, list_some
+from zlayer.node.agent.replica.replica_record import ReplicaRecord
+from zlayer.node.agent.services import NodeServices
+from zlayer.node.agent.volumes.initial_content import Owner
+from zlayer.node.agent.volumes.sent_files import find_sent, find_subpath, make_subfolder, update_files, walk_sent
+from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
+from zlayer.node.images import ImageEntry, StoredImage, read_text
+from zlayer.node.runtime import MAX_ACCOUNTS_BYTES, ContainerSpec, Mount, resolve_account
+
+
+async def pull_sources(record: ReplicaRecord, services: NodeServices) -> None:
+    """Get the images before a replaced replica stops, and note them as used. Raises what `Images.ensure` does."""
+    async with _held_images(record, services) as images:
+        if images:
+            digests = dict.fromkeys((*record.state.former_digests, *(image.digest for image in images.values())))
+            record.state = msgspec.structs.replace(record.state, former_digests=tuple(digests))
+
+
+async def provide_sources(spec: ContainerSpec, record: ReplicaRecord, services: NodeServices) -> ContainerSpec:
+    """Put the sent files in their places, and return the container with its final mounts. The volumes must exist.
+
+    Raises VolumeRefusedError, HostError, and what `Images.ensure` does.
+    """
+    service = record.state.assignment.service
+    volumes = {volume.target: volume for volume in service.volumes if volume.source or volume.subpath}
+    if not volumes:
+        return spec
+    folder, warnings = services.states.sources_of(record.id), list[str]()
+    is_copy = bool(service.copy_of or service.follows)  # its volumes have the data of a backup or of another node
+
+    def provide(images: Mapping[str, StoredImage]) -> tuple[Mount, ...]:
+        owner, mounts = _find_owner(spec), []
+        for number, mount in enumerate(spec.mounts):
+            volume = volumes.get(mount.target)
+            try:
+                sent = find_sent(images[volume.digest]) if volume is not None and volume.digest else None
+                if volume is None or (mount.source is None and sent is None):
+                    mounts.append(mount)
+                elif mount.source is None and sent is not None:
+                    place = _link_files(sent, folder / str(number), owner)
+                    mounts.append(msgspec.structs.replace(mount, source=place, is_file=not sent.is_folder))
+                elif mount.source is not None:
+                    if sent is not None and not is_copy:
+                        warnings.extend(_update(mount.source, volume, sent, owner))
+                    subpath = find_subpath(mount.source, volume, sent)
+                    with open_folder(mount.source) as root:
+                        make_subfolder(root, subpath, owner)
+                    mounts.append(msgspec.structs.replace(mount, subpath=subpath, is_own=not subpath))
+            except NotADirectoryError as exc:
+                what = f"the path for {mount.target} leads through a link or file in its volume"
+                raise VolumeRefusedError(what, where=str(mount.source), fix="replace that by a folder") from exc
+            except OSError as exc:
+                raise HostError(f"cannot provide the files of {mount.target}", why=exc.strerror or str(exc)) from exc
+        return tuple(mounts)
+
+    async with _held_images(record, services) as images:
+        mounts = await run_in_volume_thread(provide, images)
+    for warning in warnings:
+        record.note_event("volume", warning, "warning")
+    return msgspec.structs.replace(spec, mounts=mounts)
+
+
+@contextlib.asynccontextmanager
+async def _held_images(record: ReplicaRecord, services: NodeServices) -> AsyncIterator[Mapping[str, StoredImage]]:
+    """Yield the images by the digests in the service's volumes."""
+    names = record.state.assignment.service.sent_images
+    try:
+        pulls = (services.images.ensure(names[one], holder=f"{record.id}/{one}", digest=one) for one in names)
+        yield dict(zip(names, await asyncio.gather(*pulls), strict=True))
+    finally:
+        for digest in names:
+            services.images.release(f"{record.id}/{digest}")
+
+
+def _find_owner(spec: ContainerSpec) -> Owner | None:
+    """Return the container's user. None for root, whose program may switch to the files' owner on the sender."""
+    try:
+        texts = (read_text(spec.layers, path, MAX_ACCOUNTS_BYTES) for path in ("/etc/passwd", "/etc/group"))
+        account = resolve_account(spec.user, *texts)
+    except ZlayerError:  # the user is in a mounted /etc/passwd
+        return None
+    return (account.uid, account.gid) if account.uid else None
+
+
+def _update(folder: Path, volume: Volume, sent: ImageEntry, owner: Owner | None) -> list[str]:
+    """Update the volume's files, and return warnings."""
+    changes = update_files(folder, volume, sent, owner)
+    if changes is not None and changes.conflicts:
+        return [". Try: ".join(describe_conflicts(volume, changes.conflicts))]
+    if changes is not None and changes.kept:
+        return [f"{list_some(changes.kept)} stays on the node, because {volume.source} has data of containers there"]
+    return []
+
+
+def _link_files(sent: ImageEntry, target: Path, owner: Owner | None) -> Path:
+    """Join the layers' files at `target` by hard links, which take no space. No container can write there."""
+    with contextlib.suppress(FileNotFoundError):
+        remove_tree(target)
+    make_folder(target)
+    for path, entry in walk_sent(sent, str(target / "files")):
+        _link_entry(entry, Path(path), owner)
+    return target / "files"
+
+
+def _link_entry(entry: ImageEntry, target: Path, owner: Owner | None) -> None:
+    status = entry.place.lstat()
+    if stat.S_ISLNK(status.st_mode):
+        target.symlink_to(entry.place.readlink())
+        return
+    if entry.is_folder:
+        target.mkdir()
+    elif not stat.S_ISREG(status.st_mode):
+        return
+    else:
+        is_for_all = (status.st_mode >> 6) & 0o5 == status.st_mode & 0o5
+        try:
+            if owner is None or is_for_all:
+                os.link(entry.place, target)
+                return
+        except OSError as exc:
+            if exc.errno not in (errno.EXDEV, errno.EMLINK, errno.EPERM):
+                raise
+        shutil.copy2(entry.place, target)
+    os.chown(target, *(owner or (status.st_uid, status.st_gid)))
+    target.chmod(status.st_mode & 0o1777)
