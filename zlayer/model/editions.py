@@ -73,6 +73,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         **{f"Network.{name}": 4 for name in ("aliases", "internet", "closed_to")},
         "Volume.mode": 4,
         "Volume.owner": 4,
+        **{f"Volume.{name}": 4 for name in ("source", "image", "digest", "subpath", "shared")},
         "DeploymentRecord.unset_logins": 4,
         "StandbyRecord.switchover": 4,
     }

@@ -40,7 +40,7 @@ class Field(msgspec.Struct, frozen=True):
 
 
 def is_unused_new_field(record: msgspec.Struct, field: Field) -> bool:
-    """Return whether the field has its default and is unknown to command lines of earlier releases, which read dumps."""
+    """Return whether the field has its default and is unknown to earlier command lines, which read dumps."""
     return field.name in _NEW_FIELDS and getattr(record, field.target) == _NEW_FIELDS[field.name]
 
 

@@ -5,7 +5,12 @@ zlayer/api/routes/losses.py has the whole list, with those for which nodes have 
 
 from collections.abc import Collection, Iterator, Mapping
 
-from zlayer.control.admission.misplaced_data_core import find_forgotten_databases, find_moved_data, find_second_servers
+from zlayer.control.admission.misplaced_data_core import (
+    find_forgotten_databases,
+    find_forgotten_paths,
+    find_moved_data,
+    find_second_servers,
+)
 from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.plan import Loss
@@ -33,6 +38,7 @@ def _find_harms(
     yield from find_second_servers(before, after)
     if before is None:
         yield from find_forgotten_databases(after, engines, stored)
+        yield from find_forgotten_paths(after, stored)
     else:
         yield from _find_empty_starts(before, after, stored)
         yield from find_moved_data(before, after, stored)
@@ -150,7 +156,7 @@ def _find_published_ports(before: Deployment | None, after: Deployment) -> Itera
 
 
 def _published_ports(spec: Deployment) -> dict[tuple[str, int, str], int]:
-    """Return the public port of each endpoint that forwards bytes from other machines, by service, port and protocol."""
+    """Return the public port of each tcp and udp endpoint for other machines, by service, port and protocol."""
     return {
         (name, endpoint.port, endpoint.protocol): endpoint.listen or endpoint.port
         for name, service in spec.services.items()

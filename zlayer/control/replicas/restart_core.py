@@ -3,8 +3,8 @@
 Containers that exited, that never started, or that failed their health check with `on_unhealthy: restart` are treated
 alike: the next attempt starts after `first_s`, and the delay doubles up to `cap_s`. After `reset_after_s` of running,
 the delay starts again at `first_s`. The first delay is skipped for a container that had run for at least as long: a
-single crash is no loop. The exit code matters only if `restart` is not `always`: 0 completes the replica. The node stops
-an attempt as soon as it sees a later one.
+single crash is no loop. The exit code matters only if `restart` is not `always`: 0 completes the replica. The node
+stops an attempt as soon as it sees a later one.
 
 Without `on_unhealthy`, a replica that was healthy gets `unhealthy_s` to recover before its restart.
 

@@ -44,6 +44,9 @@ class Mount(msgspec.Struct, frozen=True):
     is_own: bool = False  # a volume that zlayer manages: while empty, it is given to the container's user
     mode: int | None = None  # of a tmpfs; None: 0o1777
     owner: str | None = None  # of a tmpfs: `uid[:gid]`
+    subpath: str = ""  # the file or folder in `source` that is mounted; no link in it is followed
+    is_file: bool = False  # crun 1.8 fails to make a file read-only recursively
+    is_filled: bool = True  # an empty volume gets the image's files at `target`
 
 
 class DeviceNode(msgspec.Struct, frozen=True):

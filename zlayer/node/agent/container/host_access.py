@@ -63,6 +63,7 @@ def build_mounts(service: Service, paths: Paths, deployment: str, replica: int) 
             mode=volume.mode,
             owner=volume.owner,
             is_own=volume.name is not None,
+            is_filled=not (volume.source or volume.subpath),
         )
         for volume in service.volumes
     )

@@ -27,6 +27,7 @@ from zlayer.node.runtime.bundle.overlay import (
     unmount_all,
     unmount_root,
 )
+from zlayer.node.runtime.bundle.subpaths import pin_subpaths
 from zlayer.node.runtime.bundle.user_namespace import UserNamespace, remap_volume_owners
 from zlayer.node.runtime.command import Command, CommandSpec
 from zlayer.node.runtime.linux import pidfd
@@ -121,6 +122,7 @@ class ConmonEngine:
         make_folder(self._resources.paths.oci_state)
         writable = make_folder(spec.lasting or self._resources.paths.writable / spec.id)
         prepare_layers(bundle.links, writable, spec.layers)
+        spec = pin_subpaths(spec, bundle)
         if spec.first_user_id is None:
             _mount_root(spec, bundle)
             self._config.write(spec, bundle, read_account(bundle.rootfs, spec.user, spec.groups))
