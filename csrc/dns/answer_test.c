@@ -180,6 +180,18 @@ ZL_TEST(a_container_that_is_not_in_the_table_yet_is_unknown) {
     zl_names_fini(&names);
 }
 
+ZL_TEST(an_alias_may_have_dots_and_an_enclosed_client_asks_no_resolver) {
+    struct zl_names_example changed = ZL_NAMES_EXAMPLE;
+    memcpy(changed.strings + changed.services[0].name_offset, "a\1b", 3);
+    changed.clients[0].networks[0] |= ZL_NAMES_CLIENT_ENCLOSED;
+    ZL_REQUIRE(zl_names_check((const void *)&changed, ZL_NAMES_EXAMPLE_BYTES));
+    example = &changed;
+    check_reply(SHOP, "A.b", ZL_DNS_A, "0 10.200.240.1");
+    check_reply(BLOG, "a.b", ZL_DNS_A, "ask");
+    ZL_REQUIRE(query_as(SHOP, "example.com", ZL_DNS_A, 0, 0)[0] == '3');
+    example = &ZL_NAMES_EXAMPLE;
+}
+
 /* Build a section of one deployment with one service of `count` replicas. */
 static uint8_t *many_replicas(uint32_t count, size_t *bytes) {
     struct zl_names_header header = {.version = ZL_NAMES_VERSION, .deployment_count = 1, .service_count = 1};

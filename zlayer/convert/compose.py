@@ -8,29 +8,43 @@ from types import MappingProxyType
 import msgspec
 
 from zlayer.config import SpecLimits
-from zlayer.convert.command_kind import is_one_shot
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.container_files import ContainerFiles
 from zlayer.convert.mounts import Disk, add_mounts
 from zlayer.convert.needs import Needs, needs_of
-from zlayer.convert.networks import network_remarks, open_external_networks
+from zlayer.convert.networks import enforce_networks, network_remarks, open_external_networks
+from zlayer.convert.older_nodes import remove_new_fields
 from zlayer.convert.omitted_services import omission_remark
 from zlayer.convert.password_secrets import move_passwords
-from zlayer.convert.ports import add_called_ports, add_endpoints, allow_slow_responses
+from zlayer.convert.ports import add_database_endpoint, add_endpoints, allow_slow_responses
 from zlayer.convert.project import Direct, Project, read_project
 from zlayer.convert.proxies.client_filters import withdraw_filtered_ports
 from zlayer.convert.proxies.hosts import route_hosts, serve_at
 from zlayer.convert.remarks import Remark
 from zlayer.convert.service import add_fields
 from zlayer.convert.service_draft import ServiceDraft, deployment_name
-from zlayer.convert.service_names import add_aliases, add_own_names, make_names_unique
+from zlayer.convert.service_names import add_aliases, make_names_unique
 from zlayer.convert.shared_networks import share_networks
 from zlayer.errors import SpecError
 from zlayer.spec import parse, write_plain
 
 _CONDITIONS = {"service_healthy": "healthy", "service_completed_successfully": "completed"}
-_SERVICE_ONLY = ("scale", "update", "health", "endpoints", "errors")  # fields that jobs do not have
-_ORDER = ("rtype", "image", "command", "user", "resources", "env", "files", "endpoints", "scale", "depends", "health")
+_SERVICE_ONLY = ("scale", "update", "health", "endpoints", "restart")  # fields that jobs do not have
+_ORDER = (
+    "rtype",
+    "image",
+    "like_docker",
+    "restart",
+    "command",
+    "user",
+    "resources",
+    "env",
+    "files",
+    "endpoints",
+    "scale",
+    "depends",
+    "health",
+)
 # One segment of the path in an error message, such as `services` or `["a.b"]`
 _SEGMENT = re.compile(r'\["((?:[^"\\]|\\.)*)"\]|([^.\[\]]+)')
 _MIN_SECRET_CHARS = 4  # shorter values are not searched in commands
@@ -71,10 +85,9 @@ def convert(
     project = msgspec.structs.replace(project, name=name, direct=direct)
     drafts = [ServiceDraft(name, service, project) for name, service in project.services.items()]
     make_names_unique(drafts)
-    conditions = _find_conditions(drafts)
+    awaited = {name for draft in drafts for name, condition in _conditions(draft) if condition == "completed"}
     for draft in drafts:
-        condition = conditions.get(draft.old_name)
-        if condition == "completed" or (condition is None and _is_task(draft, drafts)):
+        if draft.old_name in awaited:
             draft.set_field("rtype", "job", draft.compose)
         add_fields(draft, disk)
         add_mounts(draft, disk)
@@ -90,92 +103,47 @@ def convert(
     for draft in drafts if hosts else ():
         withdraw_filtered_ports(draft, ContainerFiles(draft, disk), with_tcp=True)
     hosts = serve_at(drafts, hosts, disk)
-    texts = {draft.old_name: [*_texts(draft)] for draft in drafts}
-    needed = {name for draft in drafts for name in _names(draft)}
     for draft in drafts:
-        others = [text for name, own in texts.items() if name != draft.old_name for text in own]
-        add_called_ports(draft, others, is_needed=draft.old_name in needed)
+        add_database_endpoint(draft)
     for draft in drafts:
         allow_slow_responses(draft)
         _add_depends(draft, {one.old_name: one for one in drafts})
-    add_aliases(drafts, texts)
-    for draft in drafts:
-        add_own_names(draft)
+    add_aliases(drafts)
+    enforce_networks(project, drafts)
     open_external_networks(project, drafts)
     deployment = deployment_name(project.name)
     secrets = move_passwords(drafts, drafts[0].secret_owner) if moves_passwords else {}
     drafts[0].env_files[:0] = [posixpath.join(posixpath.dirname(files[0]), ".env")] * project.has_dotenv
     for draft in drafts if direct is not None and not direct.copies_files else ():
         draft.fields |= {} if draft.is_job else {"keep_files": True}
+    if direct is not None and direct.copies_files:
+        remove_new_fields(drafts)
     converted = _finish(project, drafts, remarks)
     return msgspec.structs.replace(converted, deployment=deployment, secrets=secrets, hosts=hosts)
 
 
-def _names(draft: ServiceDraft) -> Iterable[str]:
-    """Yield the services that this one depends on or links to."""
-    depends, links = draft.get("depends_on"), draft.get("links")
-    yield from depends.map if depends else ()
-    yield from (item.text.partition(":")[0] for item in (links.items if links else ()))
-
-
-def _find_conditions(drafts: list[ServiceDraft]) -> dict[str, str]:
-    """Return the conditions in `depends_on` by service. `completed` takes precedence over others."""
-    found: dict[str, str] = {}
-    for draft in drafts:
-        depends = draft.get("depends_on")
-        for name, item in depends.map.items() if depends else ():
-            condition = _CONDITIONS.get(item.map.get("condition", Item(None)).text, "started")
-            found[name] = condition if found.get(name) != "completed" else "completed"
-    return found
+def _conditions(draft: ServiceDraft) -> Iterable[tuple[str, str]]:
+    """Yield the services in `depends_on`, each with its condition."""
+    depends = draft.get("depends_on")
+    for name, item in depends.map.items() if depends else ():
+        yield name, _CONDITIONS.get(item.map.get("condition", Item(None)).text, "started")
 
 
 def _add_depends(draft: ServiceDraft, others: dict[str, ServiceDraft]) -> None:
     depends = draft.get("depends_on")
-    for name, item in depends.map.items() if depends else ():
+    for name, written in _conditions(draft):
+        item = draft.compose.map["depends_on"].map[name]
         if name not in others:
             draft.add_remark(item, "depends_on", f"{name} was left out, like the service itself")
             continue
-        condition = _CONDITIONS.get(item.map.get("condition", Item(None)).text, "started")
-        if condition == "healthy" and others[name].fields.get("endpoints"):
-            condition = "ready"  # the dependent service will connect immediately
+        is_called = written == "healthy" and others[name].fields.get("endpoints")
+        condition = "ready" if is_called else written  # the dependent service will connect immediately
         draft.add_item("depends", {"service": others[name].name, "condition": condition}, item)
     links = draft.get("links")
     for item in links.items if links else ():  # compose starts linked services first
         linked = others.get(item.text.partition(":")[0])
         if linked is not None and not (depends and linked.old_name in depends.map):
             draft.add_item("depends", {"service": linked.name, "condition": "started"}, item)
-
-
-def _texts(draft: ServiceDraft) -> Iterable[str]:
-    """Yield the texts that may contain addresses of other services. Not names of images, whose tags look like ports."""
-    yield from draft.fields.get("env", {}).values()
-    command = draft.fields.get("command", {})
-    yield from (*command.get("entrypoint", ()), *command.get("args", ()), *draft.texts)
-    yield from _own_texts(draft.compose.map.get("healthcheck", Item(None)))
-
-
-def _is_task(draft: ServiceDraft, others: list[ServiceDraft]) -> bool:
-    """Return whether the service runs once: it is not restarted, or its command is known to exit; and no other service
-    can connect to it."""
-    restart = draft.get("restart")
-    if (restart is None or restart.text not in ("no", "false")) and not (_is_idle(restart) and is_one_shot(draft)):
-        return False
-    if any(draft.get(key) is not None for key in ("ports", "expose", "healthcheck")):
-        return False
-    other_texts = " ".join(text for other in others if other is not draft for text in _own_texts(other.compose))
-    return re.search(rf"(?<![\w-]){re.escape(draft.old_name)}(?![\w-])", other_texts) is None
-
-
-def _is_idle(restart: Item | None) -> bool:
-    """Return whether Docker does not restart the service after it exits with 0."""
-    return restart is None or restart.text.startswith("on-failure")
-
-
-def _own_texts(service: Item) -> Iterable[str]:
-    """Yield the variables, command and health check of a service."""
-    for key in ("environment", "command", "entrypoint", "test"):
-        item = service.map.get(key, Item(None))
-        yield from (one.text for one in (*item.items, *item.map.values()))
 
 
 def _finish(project: Project, drafts: list[ServiceDraft], others: list[Remark]) -> Converted:

@@ -1,88 +1,34 @@
-"""The ports at which the programs of well-known images listen, because compose files often leave them to the image.
+"""The HTTP ports of well-known images, for a proxy's route without a port.
 
-A wrong port would make a service that never becomes healthy: the lists only have ports on which published files agree.
+Proxies take that port from the image. This table serves where the image cannot be read, as in `zlayer convert`.
 """
 
 import re
 
+from zlayer.convert.service_draft import ServiceDraft
+
 # Port → last parts of the images' names, with their owner if others have the same name
-_SERVERS = {  # each container of these images listens, whatever its command
-    80: "caddy httpd nextcloud nginx phpmyadmin wordpress",
-    1025: "mailhog mailpit",
-    2181: "zookeeper",
+_IMAGES = {
+    80: "audiobookshelf bookstack caddy filebrowser freshrss gotify/server heimdall httpd matomo nextcloud nginx"
+    " pgadmin4 phpmyadmin vaultwarden/server whoami wordpress",
     2368: "ghost",
-    2379: "etcd",
-    3000: "grafana",
-    3306: "mariadb mysql mysql-server percona-server",
-    4222: "nats",
-    5432: "pgvector postgis postgres postgresql timescaledb timescaledb-ha",
-    5672: "rabbitmq",
-    6379: "dragonfly keydb redis redis-stack redis-stack-server valkey",
-    7700: "meilisearch",
-    8080: "adminer",
-    8086: "influxdb",
-    8108: "typesense",
-    8123: "clickhouse-server home-assistant",
-    8200: "vault",
-    8500: "consul",
-    9000: "minio",
-    9042: "cassandra",
-    9090: "prometheus",
-    9092: "kafka",
-    9200: "elasticsearch opensearch",
-    11211: "memcached",
-    27017: "mongo mongodb",
-}
-_APPS = {  # a container may also run a worker of the app
-    80: "audiobookshelf bookstack excalidraw filebrowser freshrss gotify/server heimdall it-tools matomo"
-    " mautic pgadmin4 vaultwarden/server whoami",
-    1880: "node-red",
-    1883: "eclipse-mosquitto",
-    2283: "immich-server",
-    3000: "docuseal forgejo gitea grafana-oss hedgedoc homepage linkwarden outline rocket.chat twenty umami",
+    3000: "forgejo gitea grafana hedgedoc homepage outline umami",
     3001: "uptime-kuma",
-    3003: "immich-machine-learning",
     4181: "traefik-forward-auth",
-    4533: "navidrome",
-    5000: "changedetection.io libretranslate registry",
-    5230: "memos",
-    5601: "kibana",
     5678: "n8n",
-    6333: "qdrant",
-    6767: "bazarr",
-    7575: "homarr",
-    7878: "radarr",
-    8000: "paperless-ngx",
-    8055: "directus",
-    8080: "dozzle fireflyiii/core flatnotes guacamole keycloak open-webui searxng signoz stirling-pdf",
+    8080: "adminer keycloak",
     8096: "jellyfin",
-    8181: "tautulli",
-    8191: "flaresolverr",
-    8200: "duplicati",
-    8686: "lidarr",
-    8989: "sonarr",
-    9000: "goauthentik/proxy goauthentik/server portainer-ce sonarqube",
-    9090: "linkding",
+    9000: "goauthentik/proxy goauthentik/server minio",
+    9090: "prometheus",
     9091: "authelia",
-    9100: "node-exporter",
-    9696: "prowlarr",
-    11434: "ollama",
 }
-_SERVER_PORTS = {name: port for port, names in _SERVERS.items() for name in names.split()}
-_PORTS = {name: port for port, names in _APPS.items() for name in names.split()} | _SERVER_PORTS
+_PORTS = {name: port for port, names in _IMAGES.items() for name in names.split()}
 
 
-def last_part(image: str) -> str:
-    """Return the last part of an image's name: `server` for ghcr.io/vaultwarden/server:1."""
-    return re.split(r"[:@]", image.rpartition("/")[2])[0]
-
-
-def server_port(image: str) -> int | None:
-    """Return the port of a server's image, or None."""
-    return 9000 if "fpm" in image else _SERVER_PORTS.get(last_part(image))
-
-
-def usual_port(image: str) -> int | None:
-    """Return the port of a server's or app's image, or None. Only for containers that certainly listen."""
-    owner = image.rpartition("/")[0].rpartition("/")[2]
-    return server_port(image) or _PORTS.get(f"{owner}/{last_part(image)}", _PORTS.get(last_part(image)))
+def default_port(draft: ServiceDraft) -> int | None:
+    """Return the usual HTTP port of the service's image, else the lowest one that it exposes, as Traefik does."""
+    image, direct = str(draft.fields["image"]["name"]), draft.project.direct
+    owner, name = f"//{image}".rsplit("/", 2)[1:]
+    name = re.split(r"[:@]", name)[0]
+    usual = _PORTS.get(f"{owner}/{name}", _PORTS.get(name))
+    return usual or min(direct.exposed_ports(image) if direct is not None and not draft.context else (), default=None)

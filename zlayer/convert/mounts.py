@@ -24,10 +24,6 @@ _MAX_FILE_BYTES = 65_536  # maximum size of a file that is copied to the deploym
 _MAX_FILES = 16  # maximum number of files in a folder that is copied
 _NOT_IN_NAMES = re.compile(r"[^A-Za-z0-9_.-]+")
 _SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
-_DOCKER_DNS = "127.0.0.11"
-_RESOLVER = re.compile(r"^[ \t]*resolver\s+127\.0\.0\.11\b[^;]*;[ \t]*\n?", re.MULTILINE)  # of nginx
-_RESOLVED_SERVER = re.compile(r"(^\s*server\s[^;]*?)\s+resolve(?=[\s;])", re.MULTILINE)
-_VARIABLE_HOST = re.compile(r"_pass\s+(?:\w+://)?[^;/]*\$")  # nginx looks such names up at each request
 _CLOCK = ("/etc/localtime", "/etc/timezone")
 _USUAL_DEVICES = ("/dev/urandom", "/dev/random", "/dev/null", "/dev/zero")  # in every container
 _ZONE = re.compile(r"[A-Za-z]+(?:/[A-Za-z0-9_+-]+)*")
@@ -54,6 +50,7 @@ class Mount(msgspec.Struct, frozen=True):
     read_only: bool = False
     size: str = ""
     subpath: str = ""  # the folder inside the volume that is mounted
+    mode: str = ""  # of a tmpfs
 
 
 def add_mounts(draft: ServiceDraft, disk: Disk) -> None:
@@ -77,9 +74,13 @@ def add_mounts(draft: ServiceDraft, disk: Disk) -> None:
             _add_volume(draft, item, mount)
     tmpfs = draft.get("tmpfs")
     for item in tmpfs.items if tmpfs else ():
-        target, _, options = item.text.partition(":")
-        size = translate.memory(match[1]) if (match := re.search(r"size=([0-9]+[kmgKMG]?)", options)) else None
-        draft.add_item("volumes", {"tmpfs": True, "target": target} | ({"size": size} if size else {}), item)
+        target, _, text = item.text.partition(":")
+        options = {key: value for key, _, value in (option.partition("=") for option in text.split(","))}
+        owner = f"{options.get('uid', 0)}:{options.get('gid', 0)}" if {"uid", "gid"} & options.keys() else ""
+        mode, size = options.get("mode", ""), translate.memory(options.get("size", ""))
+        found = {"tmpfs": True, "target": target, "size": size, "mode": mode and mode[-4:].zfill(4), "owner": owner}
+        found["read_only"] = "ro" in options
+        draft.add_item("volumes", {key: value for key, value in found.items() if value}, item)
     _add_texts(draft, disk, "configs")
     _add_texts(draft, disk, "secrets")
 
@@ -97,6 +98,7 @@ def _mount(item: Item) -> Mount:
             read_only=parts.get("read_only") == "true",
             size=options.get("size", ""),
             subpath=options.get("subpath", ""),
+            mode=options.get("mode", ""),
         )
     source, colon, rest = item.text.partition(":")
     if not colon:
@@ -110,6 +112,8 @@ def _add_volume(draft: ServiceDraft, item: Item, mount: Mount) -> None:
     found: dict[str, Any] = {"target": posixpath.normpath(mount.target)}
     if mount.kind == "tmpfs":
         found = {"tmpfs": True, **found}
+        if re.fullmatch("0o?[0-7]{1,4}|[1-9][0-9]{0,3}", mount.mode):  # a number of YAML: octal only with a leading 0
+            found["mode"] = f"{int(mount.mode, 8 if mount.mode[0] == '0' else 10) & 0o7777:04o}"
     else:
         declared = draft.project.volumes.get(mount.source, Item({}))
         if declared.map.get("external", Item(value=False)).text == "true":
@@ -268,16 +272,8 @@ def _add_file(draft: ServiceDraft, item: Item, target: str, raw: bytes, path: st
         advice = "If the app writes it, move it into a folder with a volume instead"
         draft.add_remark(item, "volumes", f"{target} was left out: copy it into the image, because {why}. {advice}")
         return
-    if _RESOLVER.search(text) is not None and _VARIABLE_HOST.search(text) is None:
-        # Without it, nginx looks names up once. The addresses of services stay the same
-        text = _RESOLVED_SERVER.sub(r"\1", _RESOLVER.sub("", text))
     draft.texts.append(text)
     draft.add_item("files", _file(target, text), item)
-    if _DOCKER_DNS in text:
-        why = (
-            "this is Docker's name server; write hosts without `resolver`, because addresses of services stay the same"
-        )
-        draft.add_remark(item, "volumes", f"{target} contains {_DOCKER_DNS}: {why}")
 
 
 def _add_files(draft: ServiceDraft, item: Item, target: str, path: str, disk: Disk) -> bool:

@@ -1,15 +1,53 @@
-"""Remarks about networks of compose files. On zlayer, each deployment has its own network instead."""
+"""Converts the networks of compose files. A deployment has one network, in which rules keep services apart."""
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from zlayer.convert.compose_tree import Item
+from zlayer.convert.image_ports import default_port
 from zlayer.convert.project import Project
 from zlayer.convert.remarks import Remark
 from zlayer.convert.service_draft import ServiceDraft, deployment_name, service_name
+from zlayer.errors import SpecError
 
 _HOST = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 _CALLED = re.compile(rf"(?:^|//|@|,)({_HOST.pattern})(?=:\d{{2,5}}(?:\D|$)|/)")  # also in postgres://user:pw@HOST/name
+
+
+def enforce_networks(project: Project, drafts: Sequence[ServiceDraft]) -> None:
+    """Close each service to those without a common network, and keep those on internal networks from the internet.
+    Raises SpecError as `_check_addresses` does."""
+    internal = {name for name, one in project.networks.items() if one.map.get("internal", Item(False)).text == "true"}
+    own = [draft for draft in drafts if not {"host", "share"} & draft.fields.get("network", {}).keys()]
+    joined = {draft.name: {*_names(draft)} for draft in own if _names(draft)}
+    for draft in own:
+        _check_addresses(draft)
+        item, names = draft.get("networks") or draft.get("network_mode") or draft.compose, {*_names(draft)}
+        if not names:
+            draft.set_field("network.overlays", {name: {"enabled": False} for name in ("service", "global")}, item)
+        elif strangers := [name for name, others in joined.items() if names.isdisjoint(others)]:
+            draft.set_field("network.closed_to", strangers, item)
+        if names <= internal:
+            draft.set_field("network.internet", False, item)
+            for endpoint in draft.fields.get("endpoints", ()):
+                if endpoint["protocol"] in ("tcp", "udp") and (listen := endpoint.pop("listen", None)) is not None:
+                    del endpoint["expose"]
+                    draft.add_remark(item, "ports", f"{listen} is not published: Docker needs an outer network for it")
+
+
+def _check_addresses(draft: ServiceDraft) -> None:
+    """Raise SpecError for a fixed address or a name server in a project that is about to be deployed: its services
+    would not find each other. `zlayer convert` writes a file to edit, so it only gives a remark."""
+    fixed = (one.map[key] for one in _networks(draft) for key in ("ipv4_address", "ipv6_address") if key in one.map)
+    found = [(item, "networks", "containers have no fixed address; reach the service by its name") for item in fixed]
+    if (servers := draft.get("dns")) is not None and servers.items:
+        found.append((servers, "dns", "the node's DNS service forwards queries to the machine's name servers"))
+    for item, key, why in found:
+        if draft.project.direct is not None:
+            fix = "if the project works without it, remove it, or write `!reset null` for it in an override file"
+            where = f"{item.source}:{item.line}"
+            raise SpecError(f"{key} of {draft.old_name} cannot be deployed", where=where, why=why, fix=fix)
+        draft.add_remark(item, key, f"left out: {why}")
 
 
 def open_external_networks(project: Project, drafts: Sequence[ServiceDraft]) -> None:
@@ -21,6 +59,8 @@ def open_external_networks(project: Project, drafts: Sequence[ServiceDraft]) -> 
     known = {alias for draft in drafts for alias in (draft.name, *draft.aliases)} | {"localhost"}
     for draft in drafts:
         networks = [external[name] for name in _names(draft) if name in external]
+        if networks and not draft.fields.get("endpoints") and (port := default_port(draft)) is not None:
+            draft.add_item("endpoints", {"name": f"tcp-{port}", "protocol": "tcp", "port": port}, draft.compose)
         endpoints = draft.fields.get("endpoints", ())
         if networks and not any(endpoint.get("expose") == "public" for endpoint in endpoints):
             for endpoint in endpoints:
@@ -51,29 +91,16 @@ def _real_name(name: str, declared: Item) -> str:
 
 
 def network_remarks(project: Project, drafts: Sequence[ServiceDraft]) -> Iterator[Remark]:
-    """Yield what changes for services on several, internal and external networks."""
+    """Yield what changes for services on external networks."""
     used = {name: [one.old_name for one in drafts if name in _names(one)] for name in project.networks}
-    several = next((one for one in drafts if one.get("networks")), None)
-    if several is not None and len({name for one in drafts for name in _names(one)}) > 1:
-        text = "the networks are not separate: all services of the deployment reach each other"
-        yield _remark(several, several.compose.map["networks"], text)
     for name, declared in project.networks.items():
-        if not used[name]:
-            continue
-        if declared.map.get("internal", Item(value=False)).text == "true":
-            text = f"{name} is internal, but {_joined(used[name])} can reach the internet: restrict that in a firewall"
-            yield Remark(declared.source, declared.line, f"networks.{name}", text)
-        if _is_external(declared):
+        if used[name] and _is_external(declared):
             text = (
                 f"to reach services of other projects on {name}, use SERVICE.DEPLOYMENT.zlayer.internal, or "
                 '`extra_hosts: ["NAME:SERVICE.DEPLOYMENT"]`, and write `expose: cluster` at their endpoints'
             )
             yield Remark(declared.source, declared.line, f"networks.{name}", text)
     for draft in drafts:
-        for network in _networks(draft):
-            if "ipv4_address" in network.map:
-                text = "left out: containers have no fixed address; reach the service by its name"
-                yield _remark(draft, network.map["ipv4_address"], text)
         links = draft.get("external_links")
         for link in links.items if links else ():
             name, _, alias = link.text.partition(":")
@@ -84,20 +111,14 @@ def network_remarks(project: Project, drafts: Sequence[ServiceDraft]) -> Iterato
             yield Remark(link.source, link.line, f"services.{draft.old_name}.external_links", text)
 
 
-def _remark(draft: ServiceDraft, item: Item, text: str) -> Remark:
-    return Remark(item.source, item.line, f"services.{draft.old_name}.networks", text)
-
-
 def _networks(draft: ServiceDraft) -> Iterable[Item]:
     networks = draft.get("networks")
     return networks.map.values() if networks else ()
 
 
-def _names(draft: ServiceDraft) -> Iterable[str]:
+def _names(draft: ServiceDraft) -> Collection[str]:
     """Return the service's networks; without any, it is on the project's default one."""
-    networks = draft.get("networks")
-    return networks.map if networks else ("default",)
-
-
-def _joined(names: list[str]) -> str:
-    return " and ".join([", ".join(names[:-1]), names[-1]] if len(names) > 1 else names)
+    networks, mode = draft.get("networks"), draft.get("network_mode")
+    if mode is not None and mode.text == "none":
+        return ()
+    return networks.map if networks and networks.map else ("default",)

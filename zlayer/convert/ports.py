@@ -1,32 +1,22 @@
-"""Creates endpoints for `ports`, `expose`, and ports that other services use. Other ports cannot be reached on
-zlayer."""
+"""Creates the endpoints for `ports`, which forward bytes, and for `expose` and databases."""
 
 import ipaddress
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 import msgspec
 
-from zlayer.convert.command_kind import has_own_command, is_client
 from zlayer.convert.compose_tree import Item
-from zlayer.convert.image_ports import last_part, server_port, usual_port
 from zlayer.convert.service_draft import ServiceDraft
-from zlayer.convert.service_names import is_named
-from zlayer.spec import translate
+from zlayer.model.storage.database_ports import database_port
 
 _RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
-_COMMAND_PORT = re.compile(r"(?:0\.0\.0\.0:|(?:--port|--bind|-p|-b)[= ](?:[\w.]*:)?)([0-9]{2,5})\b")
-_HEALTH_PORT = re.compile(r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0)[\"',:\s]+([0-9]{2,5})\b")
-_MAX_PORTS = 50  # maximum number of ports in one range
+_SERVER_COMMAND = re.compile(
+    r"$|-|(?:.*entrypoint\S* )?postgres\b|.*\b(?:mysqld|mariadbd|mongod|\w+-server)\b", re.DOTALL
+)
+_MAX_PORTS = 200  # in one range; each takes two of the proxy's 1028 listeners
 _EVERYWHERE = ("", "0.0.0.0", "::")  # noqa: S104  # compared, not bound
 _PORT_MAX = 65535
-
-# Further ports that clients or the other servers of a cluster use without writing them
-_MORE_PORTS = {"clickhouse-server": (9000,), "minio": (9000,)}
-_PEER_PORTS = {
-    "elasticsearch": (9300,), "opensearch": (9300,), "cassandra": (7000,), "zookeeper": (2888, 3888), "etcd": (2380,),
-    "rabbitmq": (4369, 25672), "nats": (6222,),
-}  # fmt: skip
 
 
 class Port(msgspec.Struct, frozen=True):
@@ -47,39 +37,20 @@ def add_endpoints(draft: ServiceDraft) -> None:
     for port in _ports(draft):
         _add(draft, port)
     expose = draft.get("expose")
-    for item in expose.items if expose else ():
+    for item in (item for item in (expose.items if expose else ()) if "-" not in item.text):  # a range needs none
         for inner in _short(draft, item, "expose"):
-            _add(draft, msgspec.structs.replace(inner, published=None))
+            if inner.kind == "tcp":
+                _add(draft, msgspec.structs.replace(inner, published=None))
 
 
-def add_called_ports(draft: ServiceDraft, texts: Iterable[str], *, is_needed: bool) -> None:
-    """Add endpoints for ports that occur in the texts of other services. `is_needed`: other services depend on this
-    one, so it probably has a port.
-
-    A service without endpoints needs none: its name leads to the container. One with endpoints needs all of its ports
-    there.
-    """
-    if draft.is_job or _is_on_host(draft):
-        return
-    names = sorted({draft.name, *draft.aliases}, key=len, reverse=True)
-    called = re.compile(rf"(?<![\w.-])(?:{'|'.join(map(re.escape, names))}):([0-9]{{2,5}})(?![0-9])")
-    texts = [*texts]
-    found = {int(port) for text in texts for port in called.findall(text)}
-    for port in sorted(port for port in found if port <= _PORT_MAX):
-        _add(draft, Port(port, "tcp", draft.compose))
-    if not draft.fields.get("endpoints"):
-        is_called = is_needed or is_named(draft.old_name, texts)
-        own = health_port(draft) or (_configured_port(draft) if is_called or not has_own_command(draft) else None)
-        image = str(draft.fields.get("image", {}).get("name", ""))
-        usual = own or (None if is_client(draft) else server_port(image))
-        if usual is None:
-            return
-        _add(draft, Port(usual, "tcp", draft.compose))
-    program = last_part(str(draft.fields.get("image", {}).get("name", "")))
-    images = [one.map["image"].text for one in draft.project.services.values() if "image" in one.map]
-    has_peers = sum(f"/{image}".rpartition("/")[2].startswith(program) for image in images) > 1
-    for port in (*_MORE_PORTS.get(program, ()), *(_PEER_PORTS.get(program, ()) if has_peers else ())):
-        _add(draft, Port(port, "tcp", draft.compose))
+def add_database_endpoint(draft: ServiceDraft) -> None:
+    """Add an endpoint for a database's usual port: connections wait there during an update. A wrong one does no harm,
+    since the service's name leads to every port."""
+    port, command = database_port(draft.fields["image"]["name"]), draft.fields.get("command", {})
+    is_server = _SERVER_COMMAND.match(" ".join((*command.get("entrypoint", ()), *command.get("args", ()))))
+    inner = [one["port"] for one in draft.fields.get("endpoints", ()) if "expose" not in one]
+    if port is not None and port not in inner and is_server and not _is_on_host(draft):
+        _append(draft, Port(port, "tcp", draft.compose))
 
 
 def allow_slow_responses(draft: ServiceDraft) -> None:
@@ -105,33 +76,6 @@ def published_at(draft: ServiceDraft, port: int) -> str | None:
 def _is_on_host(draft: ServiceDraft) -> bool:
     mode = draft.get("network_mode")
     return mode is not None and mode.text == "host"
-
-
-def health_port(draft: ServiceDraft) -> int | None:
-    """Return the port in the health check, on which the service certainly listens."""
-    test = draft.compose.map.get("healthcheck", Item({})).map.get("test", Item(None))
-    match = _HEALTH_PORT.search(" ".join(item.text for item in test.items))
-    return _number(match[1]) if match else None
-
-
-def _configured_port(draft: ServiceDraft) -> int | None:
-    """Return the port in the command or the variable PORT, or the one that the Dockerfile exposes.
-
-    Several services may share command, variables and Dockerfile, although only one of them listens.
-    """
-    command = draft.fields.get("command", {})
-    match = _COMMAND_PORT.search(" ".join([*command.get("entrypoint", ()), *command.get("args", ())]))
-    port = match[1] if match else str(draft.fields.get("env", {}).get("PORT", ""))
-    return _number(port) or (draft.exposed[0] if draft.exposed else None)
-
-
-def _number(text: str) -> int | None:
-    return int(text) if text.isdigit() and 0 < int(text) <= _PORT_MAX else None
-
-
-def default_port(draft: ServiceDraft) -> int | None:
-    """Return the port of the image's program if the service certainly listens, or None."""
-    return usual_port(str(draft.fields.get("image", {}).get("name", "")))
 
 
 def _ports(draft: ServiceDraft) -> Iterator[Port]:
@@ -201,24 +145,20 @@ def _range(text: str) -> range:
 
 
 def _add(draft: ServiceDraft, port: Port) -> None:
-    """Add an endpoint for a port of the container. Each additional published port gets another endpoint."""
-    endpoints = draft.fields.get("endpoints", [])
-    known = [
-        endpoint
-        for endpoint in endpoints
-        if endpoint["port"] == port.port and (endpoint["protocol"] == "udp") == (port.kind == "udp")
-    ]
-    if known and port.published is None:
-        if all(one["protocol"] == "https" and not {"tls", "upstream"} & one.keys() for one in known):
-            # The node ends TLS there also for containers, which have always called this port without it
-            draft.add_item("endpoints", {"name": f"http-{port.port}", "protocol": "http", "port": port.port}, port.item)
-        return
-    is_web = port.kind == "tcp" and port.published is not None and port.port in translate.WEB_PORTS
-    is_web = is_web and "fpm" not in str(draft.fields.get("image", {}).get("name", ""))
-    kind = "http" if is_web else port.kind
-    name = f"{kind}-{port.port}" + (f"-{len(known) + 1}" if known else "")
-    found: dict[str, object] = {"name": name, "protocol": kind, "port": port.port}
+    """Add an endpoint for each published port, and one for a port that is not published."""
+    if port.published is not None or not _endpoints_of(draft, port):
+        _append(draft, port)
+
+
+def _append(draft: ServiceDraft, port: Port) -> None:
+    count = len(_endpoints_of(draft, port))
+    name = f"{port.kind}-{port.port}" + (f"-{count + 1}" if count else "")
+    found: dict[str, object] = {"name": name, "protocol": port.kind, "port": port.port}
     if port.published is not None:
-        listen = f"{port.address}:{port.published}" if port.address else port.published
-        found |= {"expose": "public", "listen": listen}
+        found |= {"expose": "public", "listen": f"{port.address}:{port.published}" if port.address else port.published}
     draft.add_item("endpoints", found, port.item)
+
+
+def _endpoints_of(draft: ServiceDraft, port: Port) -> list[dict[str, object]]:
+    same = (one for one in draft.fields.get("endpoints", ()) if one["port"] == port.port)
+    return [one for one in same if (one["protocol"] == "udp") == (port.kind == "udp")]

@@ -20,9 +20,7 @@ _DOCKER_HEALTH: dict[str, object] = {"interval": "30s", "timeout": "30s"}  # Doc
 _UNSET = frozenset({"0", "0s"})  # values for which Docker uses its defaults
 _GIVEN_RUNTIMES = ("nvidia", "runc", "crun")
 _GIVEN_SECURITY = re.compile(r"no-new-privileges|label")
-_RESTART_REMARKS = {
-    "on-failure": "the process is restarted even if it exits with 0; if it is a task that ends, write rtype: job"
-}
+_RESTARTS = {"unless-stopped": "always", "any": "always", "false": "no", "none": "no"}  # → `restart`
 
 
 def _text(value: object) -> object | None:
@@ -120,19 +118,15 @@ _HANDLED = frozenset(  # keys that other functions convert, or that need no rema
     {"image", "build", "environment", "env_file", "depends_on", "healthcheck", "restart", "deploy", "scale", "ports"}
     | {"expose", "volumes", "tmpfs", "configs", "secrets", "networks", "profiles", "extends", "container_name", "links"}
     | {"extra_hosts", "devices", "cap_add", "cap_drop", "privileged", "logging", "develop", "attach"}
-    | {"gpus", "label_file", "external_links", "domainname"}
+    | {"gpus", "label_file", "external_links", "domainname", "tty", "stdin_open", "group_add", "dns"}
 )
 
 _DEPLOY_KEYS = frozenset({"replicas", "resources", "update_config", "restart_policy", "placement", "mode", "labels"})
 
 _REASONS = {
     "network_mode": "the container has its own network, and reaches the internet",
-    "tty": "the process has no terminal; `zlayer exec -it` runs commands with one",
-    "stdin_open": "the process has no input; `zlayer exec -i` runs commands with input",
     "platform": "the node pulls the image for its own platform",
-    "dns": "the node's DNS service forwards queries to the machine's name servers",
     "volumes_from": "write the volumes in both services",
-    "group_add": "write the group in user, after a colon",
     "security_opt": (
         "the profiles of zlayer apply; a capability below cap_add also allows the system calls that need it"
     ),
@@ -146,6 +140,7 @@ _REASONS = {
 def add_fields(draft: ServiceDraft, disk: Disk) -> None:
     """Convert all keys except those for ports and volumes."""
     _add_image(draft, disk)
+    _add_container(draft)
     for key, (place, read) in _SIMPLE.items():
         if (item := draft.get(key)) is not None:
             value = read(item.plain)
@@ -175,7 +170,6 @@ def add_fields(draft: ServiceDraft, disk: Disk) -> None:
             key not in _HANDLED
             and key not in _SIMPLE
             and not _is_given(key, item)
-            and not (key == "group_add" and "devices" in draft.fields)  # the process gets the groups of its devices
             and not key.startswith("x-")
             and item.plain not in (None, False, "", [])
         ):
@@ -192,7 +186,7 @@ def _unset(item: Item) -> Iterator[str]:
 def _is_given(key: str, item: Item) -> bool:
     """Return whether zlayer sets this option for every container, or another function converts it."""
     if key == "network_mode":
-        return item.text in ("host", "bridge", "default") or item.text.startswith(("service:", "container:"))
+        return item.text in ("host", "bridge", "default", "none") or item.text.startswith(("service:", "container:"))
     if key == "security_opt":
         return all(_GIVEN_SECURITY.match(one.text) is not None for one in item.items)
     return key in ("userns_mode", "exclude_from_hc") or (key == "runtime" and item.text in _GIVEN_RUNTIMES)
@@ -210,38 +204,48 @@ def _add_image(draft: ServiceDraft, disk: Disk) -> None:
     add_build(draft, disk)
 
 
+def _add_container(draft: ServiceDraft) -> None:
+    draft.set_field("like_docker", True, draft.compose)
+    for key, stdin in (("stdin_open", "open"), ("tty", "tty")):
+        if (item := draft.get(key)) is not None and _flag(item.value):
+            draft.set_field("stdin", stdin, item)
+    if (groups := draft.get("group_add")) is not None and groups.items:
+        draft.set_field("groups", [item.text for item in groups.items], groups)
+    options = draft.get("security_opt")
+    for item in options.items if options else ():
+        if re.fullmatch("no-new-privileges(?:[:=](?:true|t|1))?", item.text, re.IGNORECASE):
+            draft.set_field("no_new_privileges", True, item)
+
+
 def _add_health(draft: ServiceDraft) -> None:
+    """Without a test, the times apply to the image's check."""
     item = draft.get("healthcheck")
-    if item is None or item.map.get("disable", Item(False)).text == "true":
+    if item is None:
         return
     test = item.map.get("test", Item(None))
-    if (test.items and test.items[0].text == "NONE") or item.map.keys() <= {"disable"}:
+    if item.map.get("disable", Item(False)).text == "true" or (test.items and test.items[0].text == "NONE"):
+        draft.set_field("health.image_check", False, item)
         return
-    known = {key: one.plain for key, one in item.map.items() if key != "start_interval" and one.text not in _UNSET}
+    parts = {key: one for key, one in item.map.items() if key not in ("start_interval", "disable")}
+    known = {key: one.plain for key, one in parts.items() if one.text not in _UNSET and one.plain not in (None, [])}
     if str(known.get("retries", "")).isdigit():
         known["retries"] = int(str(known["retries"]))
-    health = translate.health(_DOCKER_HEALTH | known)
-    if "test" not in known:
-        text = "left out: zlayer does not use the image's own health check; write its command as `test`"
-        draft.add_remark(item, "healthcheck", text)
-    elif health is None:
-        draft.add_remark(item, "healthcheck", "left out: its test is invalid")
-    else:
+    if health := translate.health((_DOCKER_HEALTH if "test" in known else {}) | known):
         draft.set_field("health", health, item)
+    elif known:
+        draft.add_remark(item, "healthcheck", "left out: its test is invalid")
 
 
 def _add_restart(draft: ServiceDraft) -> None:
-    item = draft.get("restart")
-    mode, _, count = item.text.partition(":") if item else ("", "", "")
-    if item is None:
-        return
-    if draft.is_job:
-        if mode == "on-failure":
-            draft.set_field("job.retries", int(count) if count.isdigit() else 3, item)
-    elif mode in ("no", "false"):
-        draft.set_field("errors.on_panic.action", "shutdown", item)
-    elif mode in _RESTART_REMARKS:
-        draft.add_remark(item, "restart", _RESTART_REMARKS[mode])
+    """Without a policy, Docker restarts nothing. A server should restart what fails."""
+    policy = draft.compose.map.get("deploy", Item({})).map.get("restart_policy", Item({})).map
+    item = policy.get("condition") or draft.get("restart") or draft.compose
+    mode, _, count = item.text.partition(":")
+    count = policy["max_attempts"].text if "max_attempts" in policy else count
+    if draft.is_job and mode == "on-failure":
+        draft.set_field("job.retries", int(count) if count.isdigit() else 3, item)
+    elif not draft.is_job and (restart := _RESTARTS.get(mode, mode or "on-failure")) != "always":
+        draft.set_field("restart", restart, item)
 
 
 def _add_deploy(draft: ServiceDraft) -> None:
@@ -262,8 +266,6 @@ def _add_deploy(draft: ServiceDraft) -> None:
     parallelism = update.get("parallelism", Item(None))
     if parallelism.text.isdigit() and int(parallelism.text) and not draft.is_job:
         draft.set_field("update.max_parallel", int(parallelism.text), parallelism)
-    if parts.get("restart_policy", Item({})).map.get("condition", Item(None)).text == "none" and not draft.is_job:
-        draft.set_field("errors.on_panic.action", "shutdown", parts["restart_policy"])
     _add_placement(draft, parts.get("placement", Item({})).map)
     resources = parts.get("resources", Item({})).map
     if "reservations" in resources:

@@ -22,7 +22,7 @@ class ServiceDraft:
         self.project = project
         self.fields: dict[str, Any] = {}
         self.remarks: list[Remark] = []
-        self.texts: list[str] = []  # content of its files, which may contain addresses of other services
+        self.texts: list[str] = []  # content of its files
         self.mounted: dict[str, str] = {}  # paths of this machine that are mounted by `source`, by target
         self.env_files: list[str] = []  # those that exist and are not optional
         self.exposed: list[int] = []  # ports that the Dockerfile exposes

@@ -1,19 +1,16 @@
-"""Converts `network_mode: service:vpn`. Compose publishes the ports of such services at the service with the network;
-zlayer declares each endpoint at the service that listens."""
+"""Converts `network_mode: service:vpn`. As with Compose, the service with the network publishes the ports."""
 
 import re
 from collections.abc import Sequence
 
 from zlayer.convert.compose_tree import Item
-from zlayer.convert.ports import default_port, health_port
 from zlayer.convert.service_draft import ServiceDraft
 
 _SHARED = re.compile(r"(?:service|container):(.+)")
 
 
 def share_networks(drafts: Sequence[ServiceDraft]) -> None:
-    """Set `network.share`, and move endpoints from the service with the network to those that use it."""
-    members: dict[str, list[ServiceDraft]] = {}
+    """Set `network.share`."""
     for draft in drafts:
         mode = draft.get("network_mode")
         match = _SHARED.fullmatch(mode.text) if mode is not None else None
@@ -25,10 +22,7 @@ def share_networks(drafts: Sequence[ServiceDraft]) -> None:
             continue
         draft.set_field("network.share", owner.name, mode)
         draft.fields.pop("scale", None)  # it comes from the other service
-        members.setdefault(owner.old_name, []).append(draft)
-    for owner in drafts:
-        if sharing := members.get(owner.old_name):
-            _move_endpoints(owner, sharing)
+        owner.set_field("health.first_request", False, mode)  # the service that answers may wait for this one
 
 
 def _stop_without_network(draft: ServiceDraft, mode: Item, other: str) -> None:
@@ -41,23 +35,3 @@ def _stop_without_network(draft: ServiceDraft, mode: Item, other: str) -> None:
     draft.set_field("scale", {"mode": "fixed", "replicas": 0}, mode)
     fix = "convert both compose files together, or raise `replicas` to start it with an own network"
     draft.add_remark(mode, "network_mode", f"{text}, so it does not start: {fix}")
-
-
-def _move_endpoints(owner: ServiceDraft, sharing: Sequence[ServiceDraft]) -> None:
-    """An endpoint whose port no service is known for goes to the first one: the address is the same."""
-    listeners = {port: one for one in reversed(sharing) if (port := _own_port(one)) is not None}
-    kept = []
-    for endpoint in owner.fields.pop("endpoints", ()):
-        if endpoint["port"] == _own_port(owner):
-            kept.append(endpoint)
-            continue
-        listener = listeners.get(endpoint["port"])
-        endpoints = (listener or sharing[0]).fields.setdefault("endpoints", [])
-        # The health check uses the first endpoint, which must be the service's own
-        endpoints.insert(0 if listener is not None else len(endpoints), endpoint)
-    if kept:
-        owner.fields["endpoints"] = kept
-
-
-def _own_port(draft: ServiceDraft) -> int | None:
-    return health_port(draft) or default_port(draft)

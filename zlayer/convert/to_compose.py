@@ -87,7 +87,7 @@ class _Export:
 
     def service(self, service: Service) -> dict[str, object]:
         fields: dict[str, object] = self._image(service)
-        fields["restart"] = "unless-stopped" if service.rtype == "service" else "no"
+        fields["restart"] = service.restart.replace("always", "unless-stopped") if service.rtype == "service" else "no"
         if has_runs(service) and not runs_on_deploy(service) and service.name not in self._depended_on:
             fields["profiles"] = ["jobs"]  # `docker compose up` leaves it out
         if service.schedule is not None:
@@ -104,7 +104,7 @@ class _Export:
         if service.static is not None and service.static.folder is not None:
             volumes.append(f"{self._path(service.static.folder)}:{SITE_PATH}:ro")
         fields |= {"volumes": volumes} if volumes else {}
-        tmpfs = [volume.target for volume in service.volumes if volume.tmpfs]
+        tmpfs = [_tmpfs(volume) for volume in service.volumes if volume.tmpfs]
         fields |= {"tmpfs": tmpfs} if tmpfs else {}
         fields |= self._health(service)
         depends = {one.service: {"condition": self._condition(one.service, one.condition)} for one in service.depends}
@@ -117,6 +117,8 @@ class _Export:
                 fields["networks"] = {"default": {"aliases": aliases}}
             else:
                 self._note(service, f"its other names {' '.join(aliases)}")
+        if service.network.closed_to or not service.network.internet:
+            self._note(service, "`network.closed_to` and `internet`: write separate and `internal` networks")
         usual = Service(name=service.name, image=service.image)
         for name, what in _WITHOUT_EQUIVALENT.items():
             if getattr(service, name) != getattr(usual, name):
@@ -165,6 +167,10 @@ class _Export:
             "command": None if command.args is None else [_escape(word) for word in command.args],
             "working_dir": command.workdir,
             "user": service.user,
+            "group_add": [*service.groups] or None,
+            "tty": service.stdin == "tty" or None,
+            "stdin_open": service.stdin != "closed" or None,
+            "security_opt": ["no-new-privileges"] if service.no_new_privileges else None,
             "hostname": service.hostname,
             "environment": {name: self._value(service, name, value) for name, value in service.env.items()} or None,
             "cap_add": [name.removeprefix("CAP_") for name in service.capabilities.add] or None,
@@ -244,14 +250,15 @@ class _Export:
         return {"source": name, "target": file.target, "mode": f"{file.mode:04o}"}
 
     def _aliases(self, name: str) -> list[str]:
-        """Return the names that `extra_hosts` of the other services give this one."""
+        """Return the names that the service has by its aliases, and by `extra_hosts` of the others."""
         hosts = [host for service in self._deployment.services.values() for host in service.extra_hosts]
-        return sorted({host.name for host in hosts if host.ip == name and not host.deployment} - {name})
+        named = {host.name for host in hosts if host.ip == name and not host.deployment}
+        return sorted({*named, *self._deployment.services[name].network.aliases} - {name})
 
     def _health(self, service: Service) -> dict[str, object]:
         check = service.health.check
         if check is None:
-            return {}
+            return {} if service.health.image_check else {"healthcheck": {"disable": True}}
         if not isinstance(check, CommandCheck):
             self._note(service, "the health check: compose runs commands in the container only")
             return {}
@@ -265,6 +272,12 @@ class _Export:
         other = self._deployment.services[name]
         is_checked = condition in ("healthy", "ready") and isinstance(other.health.check, CommandCheck)
         return _CONDITIONS.get(condition, "service_healthy" if is_checked else "service_started")
+
+
+def _tmpfs(volume: Volume) -> str:
+    ids = zip(("uid", "gid"), volume.owner.split(":") if volume.owner else (), strict=False)
+    options = [f"{key}={number}" for key, number in ids] + ([] if volume.mode is None else [f"mode={volume.mode:o}"])
+    return f"{volume.target}:{','.join(options)}".removesuffix(":")
 
 
 def _network_mode(network: Network) -> str | None:

@@ -4,6 +4,7 @@ services:
   migrate:
     rtype: job
     image: {name: django-migrate, build: .}
+    like_docker: true
     command:
       args: [python, manage.py, migrate]
     env:
@@ -14,6 +15,8 @@ services:
       - {service: db, condition: ready}
   web:
     image: {name: django-web, build: .}
+    like_docker: true
+    restart: on-failure
     env:
       DJANGO_SECRET_KEY: "$S:django-django-secret-key"
       DATABASE_URL: "postgres://postgres:${S:django-postgres-password}@db:5432/shop"
@@ -36,6 +39,7 @@ services:
     backup: {}
   worker:
     image: {name: django-worker, build: .}
+    like_docker: true
     command:
       args: [celery, "-A", shop, worker, "--concurrency", "1", "-l", INFO]
     env:
@@ -47,6 +51,7 @@ services:
       - {service: redis, condition: started}
   db:
     image: {name: postgres:18}
+    like_docker: true
     env: {POSTGRES_DB: shop, POSTGRES_USER: postgres, POSTGRES_PASSWORD: "$S:django-postgres-password"}
     endpoints:
       - {name: tcp-5432, protocol: tcp, port: 5432}
@@ -61,5 +66,6 @@ services:
       proof: {query: "select count(*) > 0 from shop_order"}
   redis:
     image: {name: redis:7}
+    like_docker: true
     endpoints:
       - {name: tcp-6379, protocol: tcp, port: 6379}

@@ -3,6 +3,8 @@ deployment: gitea
 services:
   server:
     image: {name: docker.gitea.com/gitea:1.25}
+    like_docker: true
+    network: {aliases: [gitea]}
     env:
       USER_UID: "1000"
       USER_GID: "1000"

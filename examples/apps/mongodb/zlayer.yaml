@@ -3,6 +3,7 @@ deployment: mongodb
 services:
   mongo:
     image: {name: mongo:8}
+    like_docker: true
     env:
       MONGO_INITDB_ROOT_USERNAME: root
       MONGO_INITDB_ROOT_PASSWORD: "$S:mongodb-mongo-initdb-root-password"
@@ -13,6 +14,8 @@ services:
     backup: {}
   client:
     image: {name: mongo:8}
+    like_docker: true
+    restart: on-failure
     command:
       args: [sleep, infinity]
     env:

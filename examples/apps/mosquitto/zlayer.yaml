@@ -3,6 +3,8 @@ deployment: mosquitto
 services:
   mosquitto:
     image: {name: eclipse-mosquitto:2}
+    like_docker: true
+    restart: on-failure
     endpoints:
       # config/mosquitto.conf admits everybody: add a `password_file` there.
       - {name: tcp-1883, protocol: tcp, port: 1883, expose: public, listen: 1883}

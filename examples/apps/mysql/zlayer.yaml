@@ -3,6 +3,7 @@ deployment: mysql
 services:
   db:
     image: {name: mysql:8.4}
+    like_docker: true
     env:
       MYSQL_DATABASE: shop
       MYSQL_USER: shop
@@ -15,6 +16,8 @@ services:
     backup: {method: files}  # a dump needs root's password, which is random here
   client:
     image: {name: mysql:8.4}
+    like_docker: true
+    restart: on-failure
     command:
       args: [sleep, infinity]
     env: {MYSQL_HOST: db, MYSQL_PWD: "$S:mysql-mysql-password"}

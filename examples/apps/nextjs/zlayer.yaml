@@ -8,6 +8,7 @@ services:
         context: next-app
         file: prod.Dockerfile
         args: {NEXT_PUBLIC_SITE_NAME: Shop}
+    like_docker: true
     endpoints:
       - name: https
         protocol: https

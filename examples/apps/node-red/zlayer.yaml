@@ -3,6 +3,8 @@ deployment: node-red
 services:
   node-red:
     image: {name: nodered/node-red:4}
+    like_docker: true
+    restart: on-failure
     env: {TZ: Europe/Amsterdam}
     endpoints:
       # The editor runs any code: set `adminAuth` in /data/settings.js, or add `auth` here.

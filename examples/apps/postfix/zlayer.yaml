@@ -3,6 +3,7 @@ deployment: postfix
 services:
   postfix:
     image: {name: boky/postfix:latest}
+    like_docker: true
     env: {ALLOWED_SENDER_DOMAINS: example.com, RELAYHOST: "[smtp.example.net]:587"}
     endpoints:
       # Not public: this image relays mail for every client that has a private address.
@@ -12,6 +13,8 @@ services:
     backup: {}
   client:
     image: {name: debian:bookworm}
+    like_docker: true
+    restart: on-failure
     command:
       args: [sleep, infinity]
     env: {SMTP_URL: smtp://postfix:587}

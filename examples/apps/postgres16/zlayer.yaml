@@ -3,6 +3,7 @@ deployment: postgres16
 services:
   db:
     image: {name: postgres:16}
+    like_docker: true
     env: {POSTGRES_PASSWORD: "$S:postgres16-postgres-password"}
     endpoints:
       - {name: tcp-5432, protocol: tcp, port: 5432}
@@ -13,6 +14,8 @@ services:
       proof: {query: "select count(*) > 0 from orders"}
   client:
     image: {name: postgres:16}
+    like_docker: true
+    restart: on-failure
     command:
       args: [sleep, infinity]
     env: {PGHOST: db, PGUSER: postgres, PGPASSWORD: "$S:postgres16-postgres-password"}

@@ -3,6 +3,7 @@ deployment: redis
 services:
   redis:
     image: {name: redis:7}
+    like_docker: true
     command:
       args: [sh, "-c", 'exec docker-entrypoint.sh redis-server --save 60 1 --requirepass "$ARG_PASSWORD"']
     env: {ARG_PASSWORD: "$S:redis-redis-url-password"}  # keeps the password out of this file
@@ -13,6 +14,8 @@ services:
     backup: {}
   client:
     image: {name: redis:7}
+    like_docker: true
+    restart: on-failure
     command:
       args: [sleep, infinity]
     env: {REDIS_URL: "redis://default:${S:redis-redis-url-password}@redis:6379"}

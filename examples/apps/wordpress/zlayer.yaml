@@ -3,6 +3,7 @@ deployment: wordpress
 services:
   wordpress:
     image: {name: wordpress:6}
+    like_docker: true
     env:
       WORDPRESS_DB_HOST: db
       WORDPRESS_DB_USER: wordpress
@@ -25,6 +26,7 @@ services:
     backup: {}
   db:
     image: {name: mariadb:10.11}
+    like_docker: true
     env:
       MYSQL_DATABASE: wordpress
       MYSQL_USER: wordpress

@@ -52,14 +52,7 @@ INTENDED = (
 )
 
 # Differences that are not intended. Remove each row with its fix.
-KNOWN = (
-    Difference(r"process no_new_privileges: 0 -> 1", "process"),
-    Difference(r"process open_files: .*", "process"),
-    Difference(r"process ping_groups: .*", "process"),
-    Difference(r"path /(\.dockerenv|etc/mtab): exists -> None", "process"),
-    Difference(r"name (post|smtp|network-\w+-1): resolves -> None", "network"),
-    Difference(r"port mail:1025: answers -> None", "network"),
-)
+KNOWN: tuple[Difference, ...] = ()
 
 
 def with_table(page: str) -> str:

@@ -5,6 +5,9 @@ status() { awk -v key="$1:" '$1 == key {$1 = ""; print substr($0, 2)}' /proc/1/s
 tr '\0' '\n' </proc/1/environ | grep -v '^HOSTNAME=' | sed 's/^/variable /'
 echo "process command=$(tr '\0' '|' </proc/1/cmdline)"
 echo "process user=$(status Uid) $(status Gid)"
+echo "process groups=$(status Groups | tr ' ' '\n' | grep -vx "$(status Gid | cut -d' ' -f1)" | sort -u | xargs)"
+echo "process input=$(readlink /proc/1/fd/0 | sed 's/^\(pipe\|socket\).*/pipe/; s/pts.*/pts/')"
+awk '$2 ~ /^.scratch/ {print $2}' /proc/1/mounts | while read -r path; do echo "mount $path=$(stat -c '%a %u %g' "$path")"; done
 echo "process capabilities=$(status CapBnd)"
 echo "process no_new_privileges=$(status NoNewPrivs)"
 echo "process folder=$(readlink /proc/1/cwd)"
@@ -30,6 +33,7 @@ done
 for name in $NAMES; do
   timeout 2 nc -w 1 "$name" 1 </dev/null 2>&1 | grep -q 'bad address' || echo "name $name=resolves"
 done
+echo "name 127.0.0.11=$(timeout 5 nslookup -type=a "${NAMES%% *}." 127.0.0.11 2>&1 | grep -c '^Name:')"
 for place in $PLACES; do
   timeout 2 wget -qO- "http://$place/" 2>&1 | grep -q 'HTTP/1' && echo "port $place=answers"
 done

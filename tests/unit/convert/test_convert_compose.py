@@ -60,20 +60,20 @@ def test_a_project_becomes_a_valid_supported_file(name: str) -> None:
 # by project: a path in the records, and the expected value
 FACTS: dict[str, dict[str, Any]] = {
     "adblock": {
-        "pihole.endpoints": [("tcp", 53, 53), ("udp", 53, 53), ("http", 80, 80)],
+        "pihole.endpoints": [("tcp", 53, 53), ("udp", 53, 53), ("tcp", 80, 80)],
         "pihole.extra_hosts": [],
-        "unbound.endpoints": [("udp", 5335, None), ("tcp", 5335, None)],
+        "unbound.endpoints": [("tcp", 5335, None)],
         "unbound.image.name": "klutchell/unbound:1.21.1",
     },
     "analytics": {
-        "plausible.extra_hosts.0": ("plausible_db", "plausible-db"),  # the default in its image
+        "plausible-db.network.aliases.0": "plausible_db",  # the default in its image
         "plausible.depends.1.condition": "ready",
         "plausible-events-db.ulimits.nofile.soft": 262144,
         "plausible-events-db.files.0.target": "/etc/clickhouse-server/config.d/low-resources.xml",
-        "plausible-events-db.endpoints": [("tcp", 8123, None), ("tcp", 9000, None)],
+        "plausible-events-db.endpoints": [("tcp", 8123, None)],
     },
     "automation": {
-        "n8n.endpoints": [("http", 5678, 5678), ("https", 5678, None)],
+        "n8n.endpoints": [("tcp", 5678, 5678), ("https", 5678, None)],
         "n8n.endpoints.1.hosts": ("n8n.example.com",),
         "n8n.env.WEBHOOK_URL": "https://n8n.example.com/",
     },
@@ -96,7 +96,7 @@ FACTS: dict[str, dict[str, Any]] = {
         "proxy.image.name": "flask-proxy",
     },
     "laravel": {
-        "laravel-test.endpoints.0": ("http", 80, 80),
+        "laravel-test.endpoints.0": ("tcp", 80, 80),
         "laravel-test.volumes.0.source": ".",
         "mysql.health.check": CommandCheck(argv=("mysqladmin", "ping", "-ppassword")),
     },
@@ -104,13 +104,13 @@ FACTS: dict[str, dict[str, Any]] = {
         "jellyfin.volumes.2.host": "/srv/media",
         "jellyfin.endpoints.1": ("udp", 7359, 7359),
         "qbittorrent.network.share": "gluetun",
-        "qbittorrent.endpoints": [("http", 8080, 8080), ("tcp", 6881, 6881), ("udp", 6881, 6881)],
-        "gluetun.endpoints": [],
+        "gluetun.endpoints": [("tcp", 8080, 8080), ("tcp", 6881, 6881), ("udp", 6881, 6881)],
+        "qbittorrent.endpoints": [],
     },
     "papers": {
         "webserver.env.USERMAP_UID": "1000",
-        "webserver.endpoints.0": ("http", 8000, 8010),
-        "gotenberg.endpoints": [("tcp", 3000, None)],
+        "webserver.endpoints.0": ("tcp", 8000, 8010),
+        "gotenberg.like_docker": True,
     },
     "photos": {
         "server.volumes.0.source": "./library",
@@ -118,12 +118,12 @@ FACTS: dict[str, dict[str, Any]] = {
         "redis.image.name": "docker.io/valkey/valkey:8-bookworm",
     },
     "rails": {
-        "web.endpoints": [("http", 3000, 3000)],
+        "web.endpoints": [("tcp", 3000, 3000)],
         "sidekiq.endpoints": [],  # a worker process built from the web server's Dockerfile; it does not listen
         "sidekiq.env.MALLOC_ARENA_MAX": "2",
         "db.endpoints": [("tcp", 5432, None)],
     },
-    "tables": {"pgadmin.extra_hosts.0": ("postgres_container", "postgres"), "pgadmin.endpoints.0": ("http", 80, 5050)},
+    "tables": {"postgres.network.aliases.0": "postgres_container", "pgadmin.endpoints.0": ("tcp", 80, 5050)},
     "upkeep": {"uptime-kuma.volumes.0.source": "./data", "uptime-kuma.logs.max_files": 3},
     "workflow": {
         "airflow-init.rtype": "job",
@@ -133,7 +133,6 @@ FACTS: dict[str, dict[str, Any]] = {
         "airflow-scheduler.endpoints": [],
     },
     "backend": {
-        "studio.extra_hosts.0": ("studio", "0.0.0.0"),  # its health check uses its own name
         "kong.files.0.target": "/home/kong/temp.yml",
         "rest.env.PGRST_DB_URI": "postgres://authenticator:well-kept@db:5432/postgres",
         "db.depends": (),  # vector only reads Docker's logs
@@ -150,18 +149,18 @@ FACTS: dict[str, dict[str, Any]] = {
     },
     "dns": {
         "adguard.endpoints.1": ("udp", 53, 53),
-        "adguard.endpoints.4": ("http", 80, 3080),
+        "adguard.endpoints.4": ("tcp", 80, 3080),
         "adguard.endpoints.5.listen_address": "127.0.0.1",
     },
     "identity": {
-        "server.endpoints": [("http", 9000, 9000), ("tcp", 9443, 9443)],
+        "server.endpoints": [("tcp", 9000, 9000), ("tcp", 9443, 9443)],
         "worker.endpoints": [],
         "worker.command.args": ("worker",),
         "worker.env.AUTHENTIK_POSTGRESQL__PASSWORD": "well-kept",
     },
     "models": {
         "ollama.devices.0.path": "nvidia.com/gpu=0",
-        "open-webui.endpoints": [("http", 8080, 3000)],
+        "open-webui.endpoints": [("tcp", 8080, 3000)],
     },
     "movies": {"jellyfin.devices.0.path": "/dev/dri", "jellyfin.volumes.1.tmpfs": True},
     "stats": {"umami.init_process": True, "umami.depends.0.condition": "ready"},
@@ -169,17 +168,17 @@ FACTS: dict[str, dict[str, Any]] = {
         "server-db-init.rtype": "job",
         "zabbix-server.depends.0.condition": "completed",
         "zabbix-server.env.DB_SERVER_HOST": "postgres-database",
-        "zabbix-server.extra_hosts.0": ("postgres-database", "postgres-server"),
+        "postgres-server.network.aliases.0": "postgres-database",
         "zabbix-server.resources.reserve.memory_bytes": 512 << 20,
         "zabbix-server.files.1.secret": "watch-POSTGRES_PASSWORD",
     },
     "wiki": {
-        "https-portal.endpoints": [("http", 80, 80), ("tcp", 443, 443)],
+        "https-portal.endpoints": [("tcp", 80, 80), ("tcp", 443, 443)],
         "https-portal.depends.0.condition": "started",
         "redis.files.0.content": "save 60 1\nappendonly yes\n",
     },
     "blog": {
-        "wordpress.endpoints.0": ("http", 80, 8080),
+        "wordpress.endpoints.0": ("tcp", 80, 8080),
         "wordpress.depends.0.condition": "started",
         "db.command.args": ("--character-set-server=utf8mb4", "--collation-server=utf8mb4_unicode_ci"),
         "db.endpoints.0": ("tcp", 3306, None),
@@ -188,21 +187,21 @@ FACTS: dict[str, dict[str, Any]] = {
         "app.stop.grace_s": 90.0,
         "db.files.0.secret": "cloud-db_root",
         "app.volumes.1.size_bytes": 64 << 20,
-        "app.endpoints.0": ("http", 80, 8080),
+        "app.endpoints.0": ("tcp", 80, 8080),
     },
     "django": {
         "migrate.rtype": "job",
         "web.depends.0.condition": "ready",
         "web.depends.2.condition": "completed",
         "web.env.DB_HOST": "shop_db",
-        "web.extra_hosts.0": ("shop_db", "shop-db"),
+        "shop-db.network.aliases.0": "shop_db",
         "worker.endpoints": [],
         "shop-db.env.POSTGRES_DB": "shop_db",
         "worker.scale": FixedScale(replicas=2),
     },
     "edge": {"whoami.endpoints.0.hosts": ("whoami.example.com",), "whoami.endpoints.0.port": 2001},
     "ghost": {"db.volumes.0.name": "db"},
-    "git": {"server.extra_hosts.0": ("gitea-db", "db"), "server.endpoints.1": ("tcp", 22, 2222)},
+    "git": {"db.network.aliases.0": "gitea-db", "server.endpoints.1": ("tcp", 22, 2222)},
     "home": {
         "zigbee2mqtt.devices.0.path": "/dev/ttyACM0",
         "homeassistant.privileged": True,
@@ -227,14 +226,14 @@ FACTS: dict[str, dict[str, Any]] = {
         "app.env.DATABASE_URL": "postgres://app:well-kept@postgres:5432/app",
         "app.env.NODE_ENV": "production",
         "app.env.SESSION_SECRET": "a$b",
-        "app.endpoints.0": ("http", 3000, 3000),
+        "app.endpoints.0": ("tcp", 3000, 3000),
         "postgres.image.name": "postgres:16-alpine",
         "postgres.health.check": CommandCheck(argv=("/bin/sh", "-c", "pg_isready -U ${POSTGRES_USER}")),
     },
-    "objects": {"buckets.rtype": "job", "buckets.command.entrypoint.0": "/bin/sh"},
-    "php": {"php.endpoints.0": ("tcp", 9000, None), "nginx.files.0.mode": 0o444, "nginx.volumes.0.read_only": True},
+    "objects": {"buckets.restart": "on-failure", "buckets.command.entrypoint.0": "/bin/sh"},
+    "php": {"php.endpoints": [], "nginx.files.0.mode": 0o444, "nginx.volumes.0.read_only": True},
     "profiles": {"orders.endpoints.0": ("tcp", 8081, None)},
-    "queue": {"ui.extra_hosts.0": ("broker", "kafka"), "kafka.endpoints.1": ("tcp", 29092, None)},
+    "queue": {"kafka.network.aliases.0": "broker"},
     "search": {"elasticsearch.ulimits.memlock.soft": -1, "elasticsearch.resources.memory_bytes": 1 << 30},
     "static": {"web.files.1.target": "/usr/share/nginx/html/index.html"},
     "swarm": {
@@ -358,27 +357,6 @@ def test_a_port_on_localhost_does_not_become_public() -> None:
     assert (endpoint.listen_address, endpoint.listen) == ("127.0.0.1", 5432)
 
 
-@pytest.mark.parametrize(
-    "more",
-    [
-        "healthcheck: {test: 'curl -f http://localhost:4711/up'}",
-        "healthcheck: {test: [CMD, python3, -c, \"connect(('127.0.0.1', 4711))\"]}",
-        "environment: {PORT: 4711}",
-        "expose: [4711]",
-    ],
-)
-def test_the_port_comes_from_the_services_own_configuration(more: str) -> None:
-    found = of_text(f"services: {{web: {{image: web, depends_on: [own]}}, own: {{image: example/own, {more}}}}}")
-    assert [one.port for one in deployment(found).services["own"].endpoints] == [4711]
-    assert found.remarks == ()
-
-
-def test_the_port_comes_from_the_dockerfile() -> None:
-    text = "services: {web: {image: web, depends_on: [own]}, own: {build: ./own}}"
-    found = of_text(text, **{"own/Dockerfile": "FROM scratch\nEXPOSE 4711/tcp 4712\n"})
-    assert [one.port for one in deployment(found).services["own"].endpoints] == [4711]
-
-
 def test_a_later_file_removes_and_replaces_values() -> None:
     over = "services: {web: {ports: !override ['8081:80'], user: !reset null, labels: !reset {}}}"
     there = {
@@ -401,17 +379,18 @@ def test_an_image_with_a_similar_name_has_no_default_port() -> None:
 
 
 @pytest.mark.parametrize(
-    ("more", "rtype"),
-    [("restart: 'no'", "job"), ("restart: 'no', ports: ['80:80']", "service"), ("user: a", "service")],
+    ("more", "restart"),
+    [
+        ("user: a", "on-failure"),
+        ("restart: 'no'", "no"),
+        ("restart: unless-stopped", "always"),
+        ("restart: 'on-failure:3'", "on-failure"),
+        ("restart: always, deploy: {restart_policy: {condition: none}}", "no"),
+    ],
 )
-def test_a_service_without_restarts_and_clients_is_a_job(more: str, rtype: str) -> None:
-    found = of_text(f"services: {{seed: {{image: example/seed, {more}}}}}")
-    assert deployment(found).services["seed"].rtype == rtype
-
-
-def test_a_service_that_others_use_is_not_a_job() -> None:
-    found = of_text("services: {db: {image: own/db, restart: 'no'}, web: {image: web, environment: {DB_HOST: db}}}")
-    assert deployment(found).services["db"].rtype == "service"
+def test_the_restart_policy_decides_and_not_the_command(more: str, restart: str) -> None:
+    seed = deployment(of_text(f"services: {{seed: {{image: seed, command: manage migrate, {more}}}}}")).services["seed"]
+    assert (seed.rtype, seed.restart) == ("service", restart)
 
 
 def hosts(found: Converted, name: str) -> dict[str, str]:
@@ -426,9 +405,9 @@ services:
   own: {build: ., links: ['my_db:database']}
 """
     found = of_text(text)
-    assert hosts(found, "web") == {"my_db": "my-db", "sql": "my-db"}  # the text of the service is unchanged
-    assert hosts(found, "own") == dict.fromkeys(("my_db", "the-db", "sql", "unused", "database"), "my-db")
-    assert hosts(found, "my-db") == {}
+    aliases = deployment(found).services["my-db"].network.aliases
+    assert aliases == ("my_db", "the-db", "sql", "unused", "shop-my_db-1")
+    assert (hosts(found, "web"), hosts(found, "own")) == ({}, {"database": "my-db"})
 
 
 def test_a_folder_of_the_project_is_a_source_whatever_its_name() -> None:
@@ -465,20 +444,6 @@ def test_a_default_capability_needs_no_setting() -> None:
 def test_a_client_with_a_servers_image_has_no_port(service: str, port: int | None) -> None:
     found = deployment(of_text(f"services: {{own: {{{service}}}, web: {{image: web}}}}"))
     assert [one.port for one in found.services["own"].endpoints] == ([port] if port else [])
-
-
-@pytest.mark.parametrize(
-    ("command", "rtype"),
-    [
-        ("sh -c 'sleep 3; mc mb store/uploads; exit 0;'", "job"),
-        ("python manage.py migrate", "job"),
-        ("sh -c 'python manage.py migrate && gunicorn shop'", "service"),
-        ("npm start", "service"),
-    ],
-)
-def test_a_command_that_is_known_to_exit_makes_a_job(command: str, rtype: str) -> None:
-    found = deployment(of_text(f'services: {{own: {{image: own, command: "{command}"}}}}'))
-    assert found.services["own"].rtype == rtype
 
 
 def test_swarms_placement_is_converted() -> None:
@@ -553,12 +518,6 @@ def test_an_override_file_that_is_not_given_has_a_remark() -> None:
     ]
 
 
-def test_dockers_name_server_in_a_file_has_a_remark() -> None:
-    text = "services: {web: {image: nginx, volumes: ['./a.conf:/etc/nginx/a.conf']}}"
-    found = of_text(text, **{"a.conf": "resolver 127.0.0.11;\nlocation / { proxy_pass http://$app:80; }\n"})
-    assert ["without `resolver`" in one.text for one in found.remarks] == [True]
-
-
 def test_invalid_values_are_left_out_with_a_remark() -> None:
     found = of_text("services:\n  web:\n    image: web\n    user: a b\n    hostname: a!b\n")
     assert deployment(found).services["web"].user is None
@@ -626,13 +585,12 @@ def test_an_image_without_its_variable_is_refused() -> None:
         of_text("services: {web: {image: 'web:${TAG}'}}")
 
 
-def test_nginx_finds_services_without_dockers_name_server() -> None:
-    """As in the example of Nextcloud's image for PHP-FPM."""
+def test_a_file_with_dockers_name_server_stays_as_it_is() -> None:
     text = "services: {web: {image: nginx, volumes: ['./a.conf:/etc/nginx/nginx.conf:ro']}}"
     config = "http {\n  resolver 127.0.0.11 valid=2s;\n  upstream php {\n    server app:9000 resolve;\n  }\n}\n"
     found = of_text(text, **{"a.conf": config})
     (file,) = deployment(found).services["web"].files
-    assert file.content == "http {\n  upstream php {\n    server app:9000;\n  }\n}\n"
+    assert file.content == config
     assert found.remarks == ()
 
 

@@ -536,21 +536,22 @@ def server(image: str, path: str, text: str, *hosts: str) -> Converted:
         ("postgres", "/etc/pg_hba.conf", "host all all 172.16.0.0/12 scram-sha-256", ""),
     ],
 )
-def test_a_server_that_admits_private_networks_is_not_public(image: str, path: str, text: str, network: str) -> None:
+def test_a_server_that_admits_private_networks_gets_no_host(image: str, path: str, text: str, network: str) -> None:
     found = server(image, path, text)
-    assert f"admits {network}" in closed_at(found, 443) if network else len(public(found)) == 2  # 443 is tcp
+    assert len(public(found)) == 2  # at tcp endpoints, it sees its clients
     if network:
-        with pytest.raises(InvalidError):  # a host would make an https endpoint of it
+        with pytest.raises(InvalidError, match=f"admits {network}"):
             server(image, path, text, "a.example")
 
 
 def test_a_variable_that_admits_a_private_network_keeps_a_port_internal() -> None:
     text = "services: {web: {image: web, ports: ['80:80', '127.0.0.1:81:81'], environment: [ENV=192.168.0.0/16]}}"
-    assert "ALLOWED_NETWORKS admits 192.168.0.0/16" in closed_at(converted(text.replace("ENV", "ALLOWED_NETWORKS")), 81)
+    found = converted(text.replace("ENV", "ALLOWED_NETWORKS"), {}, ("a.example",))
+    assert "ALLOWED_NETWORKS admits 192.168.0.0/16" in closed_at(found, None)
     assert len(public(converted(text.replace("ENV", "ALLOWED_HOSTS")))) == 2
 
 
-def closed_at(found: Converted, port: int) -> str:
+def closed_at(found: Converted, port: int | None) -> str:
     """Return the remark about the port that is no longer published, and check that only `port` is."""
     assert [one.listen for one in public(found)] == [port]
     return next(one.text for one in found.remarks if "is not public: " in one.text)
@@ -656,10 +657,7 @@ def test_containers_still_call_a_port_without_tls_after_it_got_a_host() -> None:
     text = "services: {web: {image: web, ports: ['80:8000']}, worker: {image: worker, environment: [API=web:8000]}}"
     found = converted(text, {}, ("a.example",))
     web = parse(found.text, source="file", limits=SpecLimits()).require().services["web"]
-    assert [(one.protocol, one.port, one.expose) for one in web.endpoints] == [
-        ("https", 8000, "public"),
-        ("http", 8000, "internal"),
-    ]
+    assert ([one.protocol for one in web.endpoints], web.inner_endpoints, web.has_every_port) == (["https"], (), True)
 
 
 def test_middlewares_of_one_router_add_to_each_other() -> None:

@@ -31,7 +31,7 @@ def test_the_web_server_gets_the_host_instead_of_its_public_ports() -> None:
     [web] = found["web"]
     assert (web.protocol, web.port, web.hosts, web.expose) == ("https", 8000, ("www.example.com",), "public")
     assert web.listen is None
-    assert [one.listen for one in found["db"]] == [5432]
+    assert [one.listen for one in found["db"]] == [5432, None]
 
 
 def test_a_local_port_is_not_a_candidate_for_the_host() -> None:
@@ -40,6 +40,7 @@ def test_a_local_port_is_not_a_candidate_for_the_host() -> None:
     assert [(one.hosts, one.listen) for one in (*found["web"], *found["db"])] == [
         (("a.example.com",), None),
         ((), 5432),
+        ((), None),
     ]
 
 
@@ -124,7 +125,7 @@ configs:
 """
     [app] = endpoints(text).values()
     assert [(one.protocol, one.path, one.hosts) for one in app] == [
-        ("http", "/", ()),
+        ("tcp", "/", ()),
         ("https", "/api", ("a.example",)),
         ("https", "/", ("a.example",)),
     ]

@@ -73,7 +73,8 @@ def test_an_override_of_a_build_keeps_its_folder() -> None:
         "more.yaml": "services: {web: {build: {target: dev}}}",
         "web/Dockerfile": "FROM a AS dev\nEXPOSE 3000\n",
     }
-    assert [one.port for one in service(project("compose.yaml", "more.yaml", **there)).endpoints] == [3000]
+    build = service(project("compose.yaml", "more.yaml", **there)).image.build
+    assert (build.context.endswith("web"), build.target) == (True, "dev")
 
 
 def test_an_override_may_have_a_service_without_keys() -> None:
@@ -160,7 +161,6 @@ def test_commands_are_split_like_in_compose(keys: str, entrypoint: Any, args: An
     ("keys", "told"),
     [
         ("volumes: [{type: image, source: a, target: /a}]", "mounts of type image are not supported"),
-        ("healthcheck: {interval: 5s}", "the image's own health check"),
         ("external_links: [shared_pg:pg]", "shared-pg.DEPLOYMENT.zlayer.internal"),
     ],
 )
@@ -173,7 +173,6 @@ def test_a_key_that_is_left_out_has_a_remark(keys: str, told: str) -> None:
 @pytest.mark.parametrize(
     ("network", "told"),
     [
-        ("{internal: true}", "web can reach the internet"),
         ("{external: true}", "SERVICE.DEPLOYMENT.zlayer.internal"),
     ],
 )

@@ -149,9 +149,11 @@ def test_traefik_leads_to_the_lowest_port() -> None:
 
 
 def test_a_port_that_only_the_image_has_is_known_for_usual_apps() -> None:
-    text = f"services: {{proxy: {TRAEFIK}, web: {{image: 'lscr.io/linuxserver/sonarr:4', labels: {json.dumps(HOST)}}}}}"
+    text = (
+        f"services: {{proxy: {TRAEFIK}, web: {{image: 'lscr.io/linuxserver/jellyfin:4', labels: {json.dumps(HOST)}}}}}"
+    )
     found = converted(text)
-    assert [one.port for one in public(found)] == [8989]
+    assert [one.port for one in public(found)] == [8096]
     assert not any("port" in one.text for one in found.remarks)
     sso = {f"{WARE}sso.forwardauth.address": "http://web:9091/", f"{ROUTER}middlewares": "sso"}
     assert [one.port for one in public(behind_traefik(HOST | sso))] == [9091]

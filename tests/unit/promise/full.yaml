@@ -9,7 +9,7 @@ services:
     resources: {cpu: 1, memory: 1Gi, pids: 99, cpu_weight: 50, gpus: 1, reserve: {cpu: 0.5, memory: 1Mi}}
     env: {A: b}
     files: [{target: /a, content: a, mode: "0600"}, {target: /b, secret: b}]
-    network: {host_ports: [5432]}
+    network: {host_ports: [5432], aliases: [www], closed_to: [db]}
     scale:
       min: 0
       max: 3
@@ -35,6 +35,11 @@ services:
     sysctls: {net.core.somaxconn: 99}
     init_process: true
     keep_files: true
+    restart: on-failure
+    like_docker: true
+    no_new_privileges: true
+    groups: [video]
+    stdin: tty
     read_only: true
     capabilities: {add: [NET_ADMIN], drop: [CHOWN]}
     devices: [{path: /dev/fuse}]
@@ -109,7 +114,7 @@ services:
     volumes:
       - {name: data, target: /data, size: 1Gi, per_replica: true}
       - {host: /srv, target: /srv, read_only: true, backup: false}
-      - {tmpfs: true, target: /tmp}
+      - {tmpfs: true, target: /tmp, mode: "0700", owner: "1:1"}
       - {name: pages, source: ./www, image: "zlayer.local/full/files/www:1", subpath: a, shared: true, target: /www}
     backup: {schedule: daily, to: [nas], method: postgres, proof: {every: weekly, query: select 1}}
   copied:
@@ -122,7 +127,7 @@ services:
     scale: {mode: fixed, replicas: 1}
     health: {check: {type: command, command: [ls]}}
   agent: {image: {name: web}, network: {host: true}, scale: {mode: per_node}}
-  manual: {image: {name: web}, scale: {mode: manual}}
+  manual: {image: {name: web}, scale: {mode: manual}, network: {internet: false}, health: {image_check: false}}
   folder:
     static: {folder: ., fallback: /index.html, immutable: /assets}
     endpoints: [{name: http, protocol: http}]

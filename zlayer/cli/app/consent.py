@@ -23,12 +23,18 @@ from zlayer.model.plan import UndoRequest
 YES = click.option(
     "-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Confirm removals, upgrades and losses of data."
 )
+ALLOW_MACHINE = click.option(
+    "--allow-machine",
+    is_flag=True,
+    help="Give this deployment the folders, devices and privileges that it asks of nodes. Needs an admin.",
+)
 
 
 class Consent:
-    """What the user of one command has agreed to. `yes`: everything."""
+    """What the user of one command has agreed to. `yes`: all losses. `allows_machine`: rights on the machine."""
 
-    def __init__(self, client: ApiClient, *, yes: bool) -> None:
+    def __init__(self, client: ApiClient, *, yes: bool, allows_machine: bool = False) -> None:
+        self._allows_machine = allows_machine
         self._client = client
         self._yes = yes
         self._can_ask = not yes and sys.stdin.isatty()
@@ -40,7 +46,7 @@ class Consent:
         `is_plan_needed`: then a file that the server would refuse ends the command now. Raises ApiError."""
         if not (self._can_ask or is_plan_needed):
             return
-        plan = request_plan(self._client, request)
+        plan = request_plan(self._client, msgspec.structs.replace(request, allows_machine=self._allows_machine))
         losses = [loss for loss in plan.losses if self._can_ask or loss.confirmed_by]
         if self._yes or not losses:
             return
@@ -55,6 +61,7 @@ class Consent:
 
         def send() -> DeploymentDetails:
             confirmed = msgspec.structs.replace(request, **dict.fromkeys(self._fields, True))
+            confirmed = msgspec.structs.replace(confirmed, allows_machine=self._allows_machine)
             return submit(self._client, confirmed, if_revision=self.revision)
 
         return self._send(send)

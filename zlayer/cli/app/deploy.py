@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from zlayer.cli.app.certificate_warnings import warn_of_certificates
-from zlayer.cli.app.consent import YES, Consent
+from zlayer.cli.app.consent import ALLOW_MACHINE, YES, Consent
 from zlayer.cli.app.deploy_request import print_mistakes, read_project, read_request, with_local_files
 from zlayer.cli.app.dns_warnings import warn_of_dns_records
 from zlayer.cli.app.plan import PLAN_FORMAT, print_file_plan
@@ -57,8 +57,16 @@ print_error_line = partial(click.echo, err=True)
 @click.option("--dry-run", is_flag=True, help="Only show what the deploy would do, as `zlayer plan` does.")
 @PLAN_FORMAT
 @YES
+@ALLOW_MACHINE
 def deploy(
-    file: Path, environment: str, timeout: float | None, detach: bool, dry_run: bool, output: str, yes: bool
+    file: Path,
+    environment: str,
+    timeout: float | None,
+    detach: bool,
+    dry_run: bool,
+    output: str,
+    yes: bool,
+    allow_machine: bool,
 ) -> int:
     """Deploy FILE (`-`: standard input) and wait until every replica is ready.
 
@@ -69,7 +77,8 @@ def deploy(
       zlayer deploy shop.yaml --env staging --timeout 2m
 
     At a terminal it asks about each loss that `zlayer plan` marks with `!`, such as a removed service. Elsewhere, only
-    these need --yes: an upgrade of data, and what destroys data or starts a service without its data.
+    these need --yes: an upgrade of data, what destroys data or starts a service without its data, and a database's
+    public port in a compose file.
 
     Exits 0 when ready, 1 when the deployment failed or was rolled back, 124 on --timeout, or when for longer than
     healthy_deadline no replica gets ready and none fails; 130 when interrupted (the deployment continues).
@@ -81,7 +90,7 @@ def deploy(
     client = connect()
     if dry_run:
         return print_file_plan(client, file, environment, output)
-    consent, content = Consent(client, yes=yes), read_bytes(file)
+    consent, content = Consent(client, yes=yes, allows_machine=allow_machine), read_bytes(file)
     if (project := read_project(file, content, client, environment)) is not None:
         accepted = _deploy_project(client, project, consent, may_ask=not yes)
     else:

@@ -176,6 +176,10 @@ def _service(member: Member, project: Project, facts: Facts, volumes: Mapping[st
     found |= {"domainname": own.domainname, "tty": own.tty, "stdin_open": own.open_stdin}
     if own.healthcheck.test and own.healthcheck.test[0] != "NONE":
         found["healthcheck"] = _health(own.healthcheck)
+    elif own.healthcheck.test:
+        found["healthcheck"] = {"disable": True}
+    if container.host_config.restart_policy.name in ("always", "unless-stopped"):
+        found["restart"] = "always"
     if len(member.containers) > 1:
         found["deploy"] = {"replicas": len(member.containers)}
     labels = {key: value for key, value in own.labels.items() if given.labels.get(key) != value}
@@ -286,10 +290,7 @@ def _has_owner(container: Container) -> bool:
 
 
 def _expose(container: Container, facts: Facts) -> list[str]:
-    """Return the ports for other containers. Images also expose ports on which nobody listens.
-
-    The health check uses the first port, so exposed TCP ports come first.
-    """
+    """Return the ports for other containers. Images also expose ports on which nobody listens."""
     declared = [port for port in container.config.exposed_ports if port.endswith(("/tcp", "/udp"))]
     listening = facts.ports.get(container.id, declared)
     numbers = {port: int(port.partition("/")[0]) for port in listening if port not in declared}

@@ -151,7 +151,7 @@ def switch(
             for move in moves:
                 deployed.append(move)
                 with print_mistakes(move.request):
-                    accepted.append(submit(client, move.request))
+                    accepted.append(submit(client, _with_public_ports(client, move.request)))
             for one in accepted:
                 ready = wait_for_revision(client, one.name, one.revision, timeout_s=wait_s, is_erased=True)
                 check_answers(client, ready, working[one.name])
@@ -303,3 +303,13 @@ def _return(
 
 def _volume_path(deployment: str, volume: str) -> str:
     return f"/api/v1/volumes/{quote(deployment, safe='')}/{quote(volume, safe='')}"
+
+
+def _with_public_ports(client: ApiClient, request: DeployRequest) -> DeployRequest:
+    """Return the request with a yes to public databases, which were public in Docker, unless data is at risk, too."""
+    losses = [loss for loss in request_plan(client, request).losses if loss.confirmed_by]
+    if not losses or any(loss.kind != "service" for loss in losses):
+        return request
+    for loss in losses:
+        click.echo(f"warning: as in Docker, {loss.line}", err=True)
+    return msgspec.structs.replace(request, accepts_losses=True)

@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from zlayer.base.files import decode_text, write_atomically
-from zlayer.cli.app.consent import YES, Consent
+from zlayer.cli.app.consent import ALLOW_MACHINE, YES, Consent
 from zlayer.cli.app.deploy_request import print_mistakes
 from zlayer.cli.app.plan import request_plan
 from zlayer.cli.confirm import confirm
@@ -31,7 +31,7 @@ from zlayer.cli.ship.orders import image_name, shared_builds
 from zlayer.cli.ship.sites import Sites
 from zlayer.cli.ship.source import KEEP_FILES, Source, find_file, read_source
 from zlayer.cli.ship.source_files import SourceFiles
-from zlayer.cli.spec.convert_steps import first_steps
+from zlayer.cli.spec.convert_steps import describe_rights, first_steps
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.errors import InvalidError, ZlayerError
 from zlayer.model.api import DeploymentDetails, DeployRequest
@@ -41,7 +41,8 @@ from zlayer.spec.translate import WEB_PORTS
 
 CURRENT_BRANCH = "HEAD"  # git allows no branch of this name
 HOST_QUESTION = "Host name of the app (empty: the server's address)"
-_OLDER_CLUSTER = re.compile(rf"{KEEP_FILES}|`sent`|\]\.shared\b|cannot be used yet")  # in a refusal
+_MACHINE = "# --allow-machine gives it these rights on the machine, which can amount to root:"
+_OLDER_CLUSTER = re.compile(rf"{KEEP_FILES}|like_docker|`sent`|\]\.shared\b|cannot be used yet")  # in a refusal
 
 
 @click.command()
@@ -78,6 +79,7 @@ _OLDER_CLUSTER = re.compile(rf"{KEEP_FILES}|`sent`|\]\.shared\b|cannot be used y
 )
 @click.option("--detach", is_flag=True, help="Do not wait until it is ready; print name and revision.")
 @YES
+@ALLOW_MACHINE
 def ship(
     file: Path | None,
     environment: str,
@@ -89,6 +91,7 @@ def ship(
     dry_run: bool,
     detach: bool,
     yes: bool,
+    allow_machine: bool,
 ) -> int:
     """Build the images of a project, send them to the node, deploy, and print the URL.
 
@@ -134,7 +137,7 @@ def ship(
     deployment = source.parse()
     secrets = ComposeSecrets(client, source.secret_owner, source.secrets)
     sites = None if images_from else Sites(deployment, source.folder, source.path)
-    steps = "" if source.made_from is None else _first_steps(source)
+    steps = "" if source.made_from is None else _first_steps(source, allows_machine=allow_machine)
     if dry_run:
         _print_dry_run(client, source, secrets, sites, images_from)
         return 0
@@ -143,13 +146,14 @@ def ship(
     make_request = partial(_make_request, client, sites=sites.names if sites else {}, images_from=images_from)
     with secrets.removed_on_failure(), _written_file(source):
         source = with_stored_secrets(client, source, secrets, make_request)
-        if steps and (steps := _first_steps(source)):
+        if steps and (steps := _first_steps(source, allows_machine=allow_machine)):
             secrets.update_existing(is_used_kept=True)
-            click.echo(f"wrote {source.path}. Before the first deploy:\n{steps}  zlayer ship", err=True)
+            command = "zlayer ship" + " --allow-machine" * (allow_machine or _MACHINE in steps)
+            click.echo(f"wrote {source.path}. Before the first deploy:\n{steps}  {command}", err=True)
             return 1
         files = SourceFiles(deployment, source.folder, may_ask=not yes)  # they may contain the written file
         request = msgspec.structs.replace(make_request(source), sent=files.names)
-        consent = Consent(client, yes=yes)
+        consent = Consent(client, yes=yes, allows_machine=allow_machine)
         consent.review(request, is_plan_needed=sites is not None)  # before the images are built
         with _reported_interrupt():
             if sites is not None:
@@ -313,11 +317,13 @@ def _written_file(source: Source) -> Iterator[None]:
         raise
 
 
-def _first_steps(source: Source) -> str:
+def _first_steps(source: Source, *, allows_machine: bool = False) -> str:
     """Return the steps before the first deploy of a compose project, each on a line."""
     settings = {name: values for name, values in source.needs.settings.items() if name != "acme_agree_terms"}
-    needs = msgspec.structs.replace(source.needs, settings=settings, images=())
-    return "".join(f"  {step}\n" for step in first_steps(needs, "SERVER"))
+    steps = first_steps(msgspec.structs.replace(source.needs, settings={}, images=()), "SERVER")
+    if not allows_machine and (rights := describe_rights(settings)):
+        steps.append(f"{_MACHINE} {rights}")
+    return "".join(f"  {step}\n" for step in steps)
 
 
 def _print_dry_run(

@@ -29,6 +29,12 @@ def first_steps(needs: Needs, server: str) -> list[str]:
     ]
 
 
+def describe_rights(settings: dict[str, tuple[str, ...]]) -> str:
+    """Return those of the `allow_…` settings that the node lacks, in one line."""
+    lines = [*setting_steps(Needs(settings=settings))][1:]
+    return "; ".join(line.strip().removeprefix("allow_") for line in lines)
+
+
 def setting_steps(needs: Needs) -> Iterator[str]:
     """Yield the settings that the node needs in addition, merged with its present ones."""
     try:

@@ -10,10 +10,11 @@ import msgspec
 from zlayer.config import SpecLimits
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.container_files import ContainerFiles
+from zlayer.convert.image_ports import default_port
 from zlayer.convert.merge import normalize
 from zlayer.convert.mounts import Disk
 from zlayer.convert.omitted_services import find_omitted
-from zlayer.convert.ports import default_port, published_at
+from zlayer.convert.ports import published_at
 from zlayer.convert.proxies.access_rules import access_of
 from zlayer.convert.proxies.caddy import filled, read_sites
 from zlayer.convert.proxies.caddy_labels import CaddyLabels
@@ -42,7 +43,6 @@ _DROPPED = frozenset(  # fields that the endpoint can do without
     {"canonical_host", "redirects", "headers", "request_headers", "security_headers", "compress", "respond", "cors"}
     | {"error_pages"}
 )
-_WEB_PROTOCOLS = ("http", "https")
 _MOST_MISTAKES = 50
 _TRUST = "servers trusted_proxies"  # in a Caddyfile
 _WEB = (80, 443)  # ports of the machine on which the proxy serves all hosts
@@ -123,12 +123,9 @@ def _find_route(routes: Iterable[Route], host: str, target: str) -> Route | None
 def _open_for_proxy(draft: ServiceDraft) -> None:
     """Make the port of an auth service its first http endpoint, which the proxy asks."""
     endpoints = draft.fields.get("endpoints", [])
-    same_port = [one for one in endpoints if one["port"] == draft.auth_port]
-    found = next((one for one in same_port if one["protocol"] in _WEB_PROTOCOLS), None)
-    if found is None:
-        found = {"name": f"http-{draft.auth_port}", "protocol": "http", "port": draft.auth_port}
-        endpoints = [one for one in endpoints if one["port"] != draft.auth_port or "expose" in one]
-    draft.set_field("endpoints", [found, *(one for one in endpoints if one is not found)], draft.compose)
+    others = [one for one in endpoints if one["port"] != draft.auth_port or "expose" in one]
+    found = {"name": f"http-{draft.auth_port}", "protocol": "http", "port": draft.auth_port}
+    draft.set_field("endpoints", [found, *others], draft.compose)
 
 
 def _check_rules(route: Route) -> Route:
@@ -209,15 +206,10 @@ def _add_other_labels(draft: ServiceDraft, disk: Disk) -> None:
         draft.set_field("labels", labels | draft.fields.get("labels", {}), item)
 
 
-def _speak_http(draft: ServiceDraft, port: int) -> None:
-    """Change the tcp endpoints of a port that serves http to http, and remove its endpoints for containers only: the
-    public endpoint also serves containers."""
+def _remove_inner_endpoint(draft: ServiceDraft, port: int) -> None:
+    """Remove what `expose` made for a port that gets a host: connections of containers would delay each update."""
     endpoints = draft.fields.get("endpoints", ())
-    others = [one for one in endpoints if one["port"] != port or "listen" in one or "expose" in one]
-    for other in others:
-        if other["port"] == port and other["protocol"] == "tcp":
-            other |= {"name": f"http-{port}", "protocol": "http"}
-    draft.fields["endpoints"] = others
+    draft.fields["endpoints"] = [one for one in endpoints if one["port"] != port or "expose" in one]
 
 
 def add_routes(
@@ -307,7 +299,7 @@ def _serve(draft: ServiceDraft, route: Route, item: Item, secrets: LoginSecrets)
         draft.add_remark(item, "", f"{place} is served without {', '.join(dict.fromkeys(route.losses))}")
     secrets.require(draft, route, item)
     if not any(one["port"] == port and "host" in one for one in draft.fields.get("endpoints", ())):
-        _speak_http(draft, port)
+        _remove_inner_endpoint(draft, port)
     # Labels for two proxies, such as Traefik and nginx-proxy, may describe the same route
     if not any({**one, "name": name} == found for one in draft.fields.get("endpoints", ())):
         draft.add_item("endpoints", found, item)
@@ -378,7 +370,7 @@ def _find_served(draft: ServiceDraft, port: str, host: str) -> dict[str, Any]:
     if len({*ports}) != 1:
         why = f"{draft.old_name} has " + (f"the ports {', '.join(map(str, sorted({*ports})))}" if ports else "none")
         raise InvalidError(f"the port for {host} is unclear", why=why, fix=f"write --host {draft.old_name}:PORT={host}")
-    _speak_http(draft, ports[0])
+    _remove_inner_endpoint(draft, ports[0])
     return {"name": "", "protocol": "https", "port": ports[0], "expose": "public"}
 
 
@@ -441,7 +433,7 @@ def _public(draft: ServiceDraft) -> list[dict[str, Any]]:
 def _browser_rank(endpoint: dict[str, Any]) -> tuple[bool, bool]:
     """Return a sort key: endpoints for browsers come first, tcp and local ones last."""
     is_local = str(endpoint.get("listen", "")).startswith(("127.", "[::1]"))
-    return endpoint["protocol"] == "tcp", is_local
+    return endpoint["protocol"] == "tcp" and endpoint["port"] not in WEB_PORTS, is_local
 
 
 def _only_port(draft: ServiceDraft) -> int | None:

@@ -61,7 +61,8 @@ class HealthWatch:
         self._state = state
         self._first_request = first_request
         self._allocation = state.assignment.allocation
-        self._health: Health = choose_health(state.assignment.service, state.image_check)
+        service, is_run = state.assignment.service, bool(self._allocation.run)
+        self._health: Health = service.health if is_run else choose_health(service, state.image_check)
         self._min_healthy_s = state.assignment.service.update.min_healthy_time_s
         self._endpoints = state.assignment.service.endpoints
         self._address = LOOPBACK if state.assignment.service.network.host else state.address4
@@ -244,7 +245,7 @@ class HealthWatch:
     async def _is_early(self) -> bool:
         """Return whether a server without a check has just started, and does not listen yet."""
         ran_s = self._services.clock.now() - self.progress.started_at
-        if self.progress.successes or not 0 <= ran_s < LISTEN_WAIT_S:
+        if self.progress.successes or self._allocation.run or not 0 <= ran_s < LISTEN_WAIT_S:
             return False
         return is_expected_to_listen(self._state.assignment.service) and not await asyncio.to_thread(
             _listens, self._pid

@@ -2,6 +2,13 @@
 x-idle: &idle {image: "probe:1", restart: always, command: [sh, -c, "trap \"exit 1\" TERM USR1; sleep 9999 & wait"]}
 services:
   plain: *idle
+  console:
+    <<: *idle
+    tty: true
+    stdin_open: true
+    group_add: [44]
+    security_opt: [no-new-privileges]
+    tmpfs: ["/scratch:uid=7,gid=8,mode=750"]
   tuned:
     <<: *idle
     command: sh -c "trap 'exit 1' TERM USR1; sleep 9999 & wait" "\$$ONE \"two\" \d" '\three' four\ five ""
