@@ -3,7 +3,6 @@ on several nodes, between deployments, and with the API's roles."""
 
 import json
 import shlex
-import subprocess
 import textwrap
 from pathlib import Path
 from typing import Any
@@ -170,7 +169,7 @@ def test_a_host_serves_visitors_while_containers_call_the_port_itself(shared: In
     assert "port 6379 of cache (Redis) becomes public" in shop.type("ship", code=2).stderr
     shop.type("ship", "--yes")
     shop.type("ship")
-    assert "forwarded" in shared.inside("curl", "-sS", "-H", "Host: shop.test", "http://127.0.0.1/headers").lower()
+    assert b"forwarded" in shared.get("/headers", host="shop.test")[1].lower()
     script = "import urllib.request as u; print(u.urlopen('http://web:8080/headers').read())"
     assert "forwarded" not in shop.inside("app", f'python3 -c "{script}"').lower()
 
@@ -194,8 +193,7 @@ def test_one_consent_of_an_admin_covers_one_deployment(instance: Instance, tmp_p
         return caller
 
     def refusal(caller: ProjectFolder, *words: str) -> str:
-        done: subprocess.CompletedProcess[str] = caller.type("ship", *words, code=1)
-        return done.stderr
+        return caller.type("ship", *words, code=1).stderr
 
     shop, other = ProjectFolder(instance, tmp_path), ProjectFolder(instance, tmp_path, "other")
     limited = log_in("ci", "--role", "deployer", "--deployment", "shop")
@@ -203,7 +201,7 @@ def test_one_consent_of_an_admin_covers_one_deployment(instance: Instance, tmp_p
     assert "zlayer ship --allow-machine" in refusal(shop)
     for caller in (limited, log_in("all", "--role", "deployer")):
         assert "may not give rights on the machine" in refusal(caller, "--allow-machine")
-    assert f"write access to folder {media}" in shop.type("ship", "--allow-machine").stderr
+    assert f"write access to the folder {media}" in shop.type("ship", "--allow-machine").stderr
     mount(shop, media, environment={"VERSION": "2"})
     limited.type("ship")
     assert shop.inside("web", "cat /media/file; echo $VERSION") == "media2"

@@ -230,7 +230,7 @@ FACTS: dict[str, dict[str, Any]] = {
         "postgres.image.name": "postgres:16-alpine",
         "postgres.health.check": CommandCheck(argv=("/bin/sh", "-c", "pg_isready -U ${POSTGRES_USER}")),
     },
-    "objects": {"buckets.restart": "on-failure", "buckets.command.entrypoint.0": "/bin/sh"},
+    "objects": {"buckets.rtype": "job", "buckets.command.entrypoint.0": "/bin/sh"},
     "php": {"php.endpoints": [], "nginx.files.0.mode": 0o444, "nginx.volumes.0.read_only": True},
     "profiles": {"orders.endpoints.0": ("tcp", 8081, None)},
     "queue": {"kafka.network.aliases.0": "broker"},

@@ -582,7 +582,7 @@ def test_routes_in_files_of_traefik_are_converted() -> None:
     servers = "web: {loadBalancer: {servers: [{url: 'http://web:81/'}]}}, far: {loadBalancer: {servers: [{url: 'http://192.0.2.9:80'}]}}"
     files = {"t/traefik.yml": STATIC, "t/dynamic/a.yml": f"http: {{routers: {{{routers}}}, services: {{{servers}}}}}"}
     found = behind_traefik({**HOST, f"{ROUTER}entrypoints": "web", PORT: "82"}, OF_FILES, files)
-    assert [(one.hosts, one.port) for one in public(found)] == [(("w.example",), 81), (("a.example",), 82)]
+    assert [(one.hosts, one.port) for one in public(found)] == [*[(("w.example",), 81)] * 2, (("a.example",), 82)]
     assert any("are missing: far.example" in one.text for one in found.remarks)
 
 

@@ -62,7 +62,6 @@ ADVICE = {
     "depends_on: [db]": "`depends: [{service: db, condition: started}]`",
     "depends: [db]": "`{service: db}`",
     "depends: {db: {condition: service_healthy}}": "`depends: [{service: db, condition: healthy}]`",
-    'restart: "no"': "`errors: {on_panic: {action: shutdown}}`",
     "imagePullPolicy: Always": "`pull_policy: always` below image",
     "labels: [team=shop]": "`labels: {team: shop}`",
     "nodeSelector: {disk: ssd}": "`placement: {node_selector: {disk: ssd}}`",

@@ -14,7 +14,7 @@ from zlayer.cli.parameters import DEPLOYMENT_OR_SERVICE, DURATION, SERVICE, Text
 from zlayer.client.api_client import deployment_path, service_path
 from zlayer.client.target import Target
 from zlayer.errors import InvalidError
-from zlayer.model.api import ServiceDetails
+from zlayer.model.api import DeploymentProgress, ServiceDetails
 
 
 @click.command(epilog=see_also("stop"))
@@ -70,7 +70,7 @@ def _dependents_first(services: Sequence[Target]) -> Sequence[Target]:
     """Return services of one deployment so that the server learns of a dependent's stop before it stops the other."""
     if len(services) == 1:
         return services
-    details = connect().get(deployment_path(services[0].deployment, "/services"), list[ServiceDetails])
+    details = connect().get(deployment_path(services[0].deployment, "/status"), DeploymentProgress).services
     order = [*TopologicalSorter({service.name: service.depends for service in details}).static_order()]
     places = {name: place for place, name in enumerate(order) if any(name in one.depends for one in details)}
     return sorted(services, key=lambda target: -places.get(target.service, len(order)))

@@ -34,7 +34,6 @@ from zlayer.model.network import DOCKER_DNS, FIRST_MACHINE_PORT, PUBLIC_DSCP, UN
 from zlayer.node.network.layout import RETURN_MARK, Layout
 
 Modules = frozenset[str]  # kernel modules
-_SHARES = 64  # into which `every_port` divides the connections of a service; a power of two
 
 
 def direct_rule(paths: Sequence[tuple[str, ...]]) -> str:
@@ -47,24 +46,21 @@ def direct_rule(paths: Sequence[tuple[str, ...]]) -> str:
     return f"dnat ip to ip daddr . tcp dport map {{ {entries} }}" if paths else "return"
 
 
-def every_port_rules(paths: Sequence[tuple[str, ...]]) -> tuple[str, str]:
+def every_port_rules(paths: Sequence[tuple[str, ...]]) -> tuple[str, ...]:
     """Return the rules of the chain `every_port`. `paths`: addresses of services, each with that of a replica.
 
-    The source port chooses among several replicas. Its lowest bit does not count: connect(2) prefers even ports.
+    A service with several replicas needs its own rule: nft cannot look up an address together with a random number.
     """
     replicas: dict[str, list[str]] = {}
     for address, replica in paths:
         replicas.setdefault(address, []).append(replica)
     single = ", ".join(f"{address} : {own[0]}" for address, own in replicas.items() if len(own) == 1)
-    several = ", ".join(
-        f"{address} . {2 * share} : {own[share % len(own)]}"
-        for address, own in replicas.items()
-        for share in range(_SHARES if len(own) > 1 else 0)
-    )
-    return (
-        f"dnat ip to ip daddr map {{ {single} }}" if single else "continue",
-        f"dnat ip to ip daddr . th sport & {2 * (_SHARES - 1)} map {{ {several} }}" if several else "continue",
-    )
+    rules = [f"dnat ip to ip daddr map {{ {single} }}" if single else "continue"]
+    for address, own in replicas.items():
+        if len(own) > 1:
+            entries = ", ".join(f"{number} : {replica}" for number, replica in enumerate(own))
+            rules.append(f"ip daddr {address} dnat ip to numgen random mod {len(own)} map {{ {entries} }}")
+    return tuple(rules)
 
 
 def build_chains(layout: Layout, modules: Modules) -> dict[str, tuple[str, tuple[str, ...]]]:

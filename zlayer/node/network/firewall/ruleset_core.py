@@ -234,9 +234,11 @@ def compute_digest(layout: Layout, modules: Modules = MODULES) -> str:
 
 def is_intact(table: TableState, layout: Layout) -> bool:
     """Whether the rules equal those that `render_table` writes for any kernel. Elements are compared separately."""
+    every_port = len(every_port_rules([key for key, _ in table.elements.get("every4", ())]))
     return any(
         table.digest == compute_digest(layout, modules)
-        and table.rules == {name: len(rules) for name, (_, rules) in build_chains(layout, modules).items()}
+        and table.rules
+        == {name: len(rules) for name, (_, rules) in build_chains(layout, modules).items()} | {"every_port": every_port}
         for modules in KERNELS
     )
 
