@@ -113,6 +113,8 @@ def _zlayer(*words: str) -> str:
 
 def _up(compose: _ComposeCommand) -> str:
     files = compose.files or ("compose.yaml",)
+    if len(files) == 1:
+        return f"{_zlayer('ship', *files)}; to convert it once: {_zlayer('convert', *files, '-o', 'FILE')}"
     return f"convert the compose file: {_zlayer('convert', *files, '-o', 'FILE')}, then `zlayer deploy FILE`"
 
 

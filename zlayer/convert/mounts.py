@@ -177,13 +177,17 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk) -> None
         draft.add_item("devices", {"path": path}, item)
         draft.require_setting("allow_device", path)
         return
-    source = _find_source(draft, mount.source, path)
+    direct = draft.project.direct
+    # What a folder contains later must not take a service away from its volume
+    has_volume = direct is not None and (draft.name, posixpath.normpath(mount.target)) in direct.running_volumes
+    is_relative = not mount.source.startswith("/")
+    is_portable = is_relative or (direct is not None and (direct.is_remote or has_volume or not _exists(path, disk)))
+    source = _find_source(draft, path, is_relative=is_relative) if is_portable else ""
     is_sent = source == "." or source.startswith("./")
     if not is_sent and (_LIVE.match(f"{path}/") or path == "/"):
         _mount_from_node(draft, item, mount, path)
         return
-    direct = draft.project.direct
-    if is_sent and direct is not None and not direct.copies_files:
+    if (is_sent or (source and has_volume)) and direct is not None and not direct.copies_files:
         _add_source(draft, item, mount, source, disk)
         return
     names = disk.list(path)
@@ -207,22 +211,26 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk) -> None
         _mount_from_node(draft, item, mount, path)
 
 
-def _find_source(draft: ServiceDraft, written: str, path: str) -> str:
+def _find_source(draft: ServiceDraft, path: str, *, is_relative: bool) -> str:
     """Return the path as a `source`; empty: it means a path of the node, such as /mnt/media."""
-    project = draft.project
-    relative = posixpath.relpath(path, project.folder)
-    is_inside = relative.partition("/")[0] != ".."
-    source = f"./{relative}" if is_inside and relative != "." else relative
-    if not written.startswith("/"):
-        return source
-    home = project.at_home("~")
-    if project.direct is None or not project.direct.is_remote:
-        return ""
-    return source if is_inside else f"~{path.removeprefix(home)}" if path.startswith(f"{home}/") else ""
+    relative, home = posixpath.relpath(path, draft.project.folder), draft.project.at_home("~")
+    if relative.partition("/")[0] != "..":
+        return f"./{relative}" if relative != "." else relative
+    return relative if is_relative else f"~{path.removeprefix(home)}" if path.startswith(f"{home}/") else ""
+
+
+def _exists(path: str, disk: Disk) -> bool:
+    try:
+        return disk.list(path) is not None or disk.read(path) is not None
+    except OSError:
+        return True
 
 
 def _add_source(draft: ServiceDraft, item: Item, mount: Mount, source: str, disk: Disk) -> None:
-    target, path = posixpath.normpath(mount.target), posixpath.normpath(posixpath.join(draft.project.folder, source))
+    target, path = (
+        posixpath.normpath(mount.target),
+        posixpath.normpath(posixpath.join(draft.project.folder, draft.project.at_home(source))),
+    )
     if draft.project.direct is not None and draft.project.direct.copies_files:
         if disk.list(path) or disk.read(path) is not None:
             where, why = f"{item.source}:{item.line}", "a node has an earlier release"
@@ -333,7 +341,7 @@ def _add_texts(draft: ServiceDraft, disk: Disk, key: str) -> None:
             raw = value.encode() if value is not None else None
         if "file" in declared.map:
             path = draft.project.path(declared.map["file"].text, declared)
-            raw, relative = disk.read(path), _find_source(draft, ".", path)
+            raw, relative = disk.read(path), _find_source(draft, path, is_relative=True)
             if raw is not None and relative.startswith("./") and (raw.startswith(b"#!") or _text_of(raw) is None):
                 _add_source(draft, item, Mount(target, read_only=True), relative, disk)
                 continue

@@ -31,6 +31,7 @@ class Direct(msgspec.Struct, frozen=True, kw_only=True):
     is_remote: bool = False  # the node is another machine
     copies_files: bool = False  # as `zlayer convert` does: nodes of earlier releases cannot receive files
     running_env: Mapping[str, Mapping[str, str]] = {}  # `env` of the deployed services
+    running_volumes: Collection[tuple[str, str]] = ()  # service and target of their named volumes
     exposed_ports: Callable[[str], Sequence[int]] = lambda _: ()  # returns those of an image
 
 

@@ -42,16 +42,17 @@ def use_built_images(parsed: Parsed, built: Mapping[str, str]) -> Deployment:
 def use_sent_files(deployment: Deployment, sent: Mapping[str, str]) -> tuple[Deployment, tuple[str, ...]]:
     """Return the deployment with the image of each `source`, and warnings. `sent`: see `DeployRequest`.
 
-    Raises InvalidError for a read-only path that was not sent, ReferenceInvalidError.
+    Raises InvalidError for a read-only path that was not sent or an image of another deployment, ReferenceInvalidError.
     """
     services, warnings = dict(deployment.services), dict[str, None]()
     for name, service in deployment.services.items():
         volumes = list(service.volumes)
         for index, volume in enumerate(volumes):
+            image = sent.get(volume.source or "", volume.image) or None
+            if image and parse_reference(image).deployment != deployment.key:  # its files may contain passwords
+                fix = "remove `image`, and deploy in the project's folder"
+                raise InvalidError(f"{image} is no image of {deployment.name}", where=volume.source or "", fix=fix)
             if volume.source in sent:
-                image = sent[volume.source or ""] or None
-                if image and parse_reference(image).deployment != deployment.key:
-                    raise InvalidError(f"{image} is no image of {deployment.name}", where=volume.source or "")
                 volumes[index] = msgspec.structs.replace(volume, image=image)
             elif volume.source and not volume.image and not volume.name:
                 text, fix = f"the files of {volume.source} were not sent", "zlayer deploy sends them"

@@ -129,7 +129,7 @@ def test_the_folder_comes_back_from_a_backup_on_a_new_machine(instance: Instance
 def test_the_folder_reaches_a_second_node_from_a_laptop(tmp_path: Path) -> None:
     with cluster_of(2) as cluster:
         server = cluster.server
-        server.extra += ["--api-listen", "127.0.0.1"]
+        server.extra += ["--api-listen", server.address]
         cluster.start()
         shop = ProjectFolder(server, tmp_path)
         shop.env |= {"ZLAYER_SOCKET": "", "XDG_CONFIG_HOME": str(tmp_path / "config")}
@@ -225,9 +225,8 @@ def test_a_project_of_an_earlier_release_keeps_all_its_data(instance: Instance, 
 @pytest.mark.parametrize("exported", ["shop", "zlayer.yaml"])
 def test_a_shipped_app_runs_under_docker_after_an_export(shared: Instance, tmp_path: Path, exported: str) -> None:
     shop = ProjectFolder(shared, tmp_path)
-    dockerfile = (
-        'FROM busybox\nARG WORD\nRUN echo $WORD >/word\nSTOPSIGNAL SIGKILL\nCMD ["httpd", "-f", "-h", "/www"]\n'
-    )
+    dockerfile = 'FROM busybox\nARG WORD\nRUN mkdir /www; echo $WORD >/word\nCMD ["httpd", "-f", "-h", "/www"]\n'
+    dockerfile += "STOPSIGNAL SIGKILL\n"
     file = """\
 version: v1
 deployment: shop

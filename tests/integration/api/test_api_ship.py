@@ -142,12 +142,11 @@ async def test_secrets_of_a_compose_project_replace_no_others(tmp_path: Path) ->
             "ZLAYER_CA": remote.authority_pem,
         }
         done = await ship(api, project, **found, **place, ZLAYER_TOKEN=await remote.token("deployer", "my-shop"))
-        assert (done.code, "you may not store secrets" in done.err) == (0, True), done
-        assert (project / "zlayer.yaml").stat().st_mode & 0o777 == 0o600
-        assert "is not limited by --deployment" in done.err
+        assert (done.code, "the passwords are in the deployment's variables" in done.err) == (0, True), done
+        assert "hunter2" not in (project / "zlayer.yaml").read_text()
         (project / ".env").write_text("A=b\n")
         again = await ship(api, project, **found)
-        assert ".dockerignore:\n  .env\n  zlayer.yaml\n" in again.err, again
+        assert ".dockerignore:\n  .env\n" in again.err, again
 
 
 async def test_a_caller_of_one_deployment_ships_it(tmp_path: Path) -> None:

@@ -57,7 +57,7 @@ KNOWN = (
     Difference(r"process open_files: .*", "process"),
     Difference(r"process ping_groups: .*", "process"),
     Difference(r"path /(\.dockerenv|etc/mtab): exists -> None", "process"),
-    Difference(r"name (post|smtp|network-\w+-1): resolves -> None", "network"),
+    Difference(r"name (post|smtp|(mounts|network|process)-\w+-1): resolves -> None", "network"),
     Difference(r"port mail:1025: answers -> None", "network"),
 )
 

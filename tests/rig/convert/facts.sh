@@ -28,7 +28,7 @@ for target in / $TARGETS; do
 done
 
 for name in $NAMES; do
-  timeout 2 nc -w 1 "$name" 1 </dev/null 2>&1 | grep -q 'bad address' || echo "name $name=resolves"
+  timeout 2 wget -O- "http://$name:1/" 2>&1 | grep -q '^Connecting to' && echo "name $name=resolves"
 done
 for place in $PLACES; do
   timeout 2 wget -qO- "http://$place/" 2>&1 | grep -q 'HTTP/1' && echo "port $place=answers"

@@ -71,6 +71,8 @@ def test_declarations_and_records_have_the_same_fields(path: str, table: Table) 
         recorded -= {"former"}  # set by admission
     if table.record.__name__ == "Endpoint":
         recorded -= {"for_cluster", "listen_address"}  # set by the file's `expose` and `listen`
+    if table.record.__name__ == "Volume":
+        recorded -= {"digest"}  # set by the server
     if table.record.__name__ == "Timeouts":
         recorded -= {"is_idle_written"}  # set by the file's `idle`
     if table.record.__name__ == "Health":

@@ -294,8 +294,7 @@ async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) 
     else:
         deployment = deps.admission.with_project_volumes(deployment)
     for service in deployment.services.values():
-        for image in (service.image.name, *(volume.image for volume in service.volumes if volume.image)):
-            check_image(request, image)
+        check_image(request, service.image.name)
     warnings += deps.admission.access_warnings(deployment, is_limited=bool(limits_of(request)))
     return deployment, warnings + deps.data.schedule.warnings(deployment) + deps.data.standbys.warnings(deployment)
 

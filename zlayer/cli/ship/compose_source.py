@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
+from typing import Any
 
 import click
 import msgspec
@@ -71,12 +72,19 @@ def read_compose_source(
     )
     name = _name_in(text) or run(direct=Direct(exposed_ports=lambda _: (1,))).deployment
     owner = environment_deployment(name, target[0]).lower()
+    running = _read_running(client, owner) if client is not None and target[0] != PREVIEW else {}
     direct = Direct(
         deployment=name,
         secret_owner=owner,
         is_remote=client is not None and client.is_remote,
         copies_files=copies_files,
-        running_env=_read_running_env(client, owner) if client is not None and target[0] != PREVIEW else {},
+        running_env={name: service.get("env") or {} for name, service in running.items()},
+        running_volumes={
+            (name, volume["target"])
+            for name, service in running.items()
+            for volume in service.get("volumes", ())
+            if "name" in volume
+        },
         exposed_ports=partial(_read_exposed_ports, client),
     )
     converted = _with_secret_files(run(moves_passwords=True, direct=direct))
@@ -158,16 +166,15 @@ def _replace_compose(text: str, compose: Compose, path: Path) -> str:
     return "".join((*lines[:start], _write_compose(compose), *lines[end:]))
 
 
-def _read_running_env(client: ApiClient, deployment: str) -> Mapping[str, Mapping[str, str]]:
-    """Return `env` of the deployed services, by their names. Raises ApiError."""
+def _read_running(client: ApiClient, deployment: str) -> Mapping[str, Any]:
+    """Return `services` of the deployed file. Raises ApiError."""
     try:
         text = client.raw("GET", deployment_path(deployment, "/spec"), query={"defaults": False})
     except ApiError as exc:
         if exc.status in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
             return {}
         raise
-    services = yaml.load(text, yaml.BaseLoader).get("services") or {}  # noqa: S506 - it makes only texts
-    return {name: service.get("env") or {} for name, service in services.items()}
+    return yaml.load(text, yaml.BaseLoader).get("services") or {}  # noqa: S506 - it makes only texts
 
 
 def _read_exposed_ports(client: ApiClient | None, image: str) -> Sequence[int]:
@@ -203,8 +210,10 @@ def warn_if_stale(file: Path) -> None:
     """Warn if the compose project beside a zlayer.yaml without `compose` has changed since that was written."""
     folder = file.parent
     names = usual_files([path.name for path in folder.iterdir()]) if file.name == FILE else ()
+    if not names:
+        return
     written_at = file.stat().st_mtime + 1  # a checkout writes all files at about the same time
-    paths = (folder / name for name in (*names, *[".env"] * bool(names)))
+    paths = (folder / name for name in (*names, ".env"))
     if newer := [path.name for path in paths if path.is_file() and path.stat().st_mtime > written_at]:
         fix = f"write `compose: [{names[0]}]` there, and keep of its services only what compose cannot say"
         click.echo(f"warning: {newer[0]} has changed, but {FILE} does not read it. Try: {fix}", err=True)

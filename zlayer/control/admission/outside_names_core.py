@@ -31,7 +31,6 @@ OUTSIDE: Mapping[str, Kind | Literal["app", "host", "secret"]] = MappingProxyTyp
         "Deployment.branch": "app",
         "Deployment.data_from": "app",
         "ImageSpec.name": "image",
-        "Volume.image": "image",
         "ImageSpec.pull_secret": "login",
         "Service.env": "variable",  # and secrets
         "FileSpec.content": "variable",  # and secrets
@@ -71,6 +70,7 @@ OUTSIDE: Mapping[str, Kind | Literal["app", "host", "secret"]] = MappingProxyTyp
 
 # By record, the fields that concern only their deployment. This includes fields that files cannot set, and:
 # - `extra_hosts`, init steps and health checks: they use the container's network, which the firewall limits;
+# - `Volume.image`: a deploy accepts only those of its own deployment;
 # - `BackupPolicy.to`: each deployment has its own repository at a target;
 # - `Overlay.isolated` and `Network.join`: a deploy accepts only their defaults.
 INSIDE: Mapping[str, str] = MappingProxyType(
@@ -130,7 +130,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Update": "strategy max_parallel min_healthy_time_s healthy_deadline_s auto_rollback canary",
         "Canary": "weight_percent hold_s max_error_ratio max_p99_ratio min_requests",
         "Stop": "signal grace_s drain_s",
-        "Volume": "name tmpfs target size_bytes backup source digest subpath shared",
+        "Volume": "name tmpfs target size_bytes backup source image digest subpath shared",
         "Placement": "strategy singleton max_per_node near",
         "LogLimits": "max_size_bytes max_files",
         "ExtraHost": "name ip deployment",
@@ -159,8 +159,6 @@ def find_outside_names(spec: Deployment) -> Iterator[tuple[OutsideName, str]]:
         if service.image.pull_secret is not None:
             yield OutsideName("login", service.image.pull_secret), f"{at}.image.pull_secret"
         yield OutsideName("image", repository_of(service.image.name)), f"{at}.image"
-        for image in (volume.image for volume in service.volumes if volume.image):
-            yield OutsideName("image", repository_of(image)), f"{at}.volumes"
         for place, variable in _find_variables(service):
             yield OutsideName("variable", variable), f"{at}.{place}"
         for endpoint in service.endpoints:

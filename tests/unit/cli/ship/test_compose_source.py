@@ -126,3 +126,22 @@ def test_a_file_of_an_earlier_release_gets_a_warning_after_an_edit(capsys: pytes
     os.utime(file, (1, 1))
     warn_if_stale(file)
     assert "compose.yaml has changed, but zlayer.yaml does not read it" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("direct", "sources"),
+    [
+        (Direct(), [None, None, "~/missing", None]),
+        (Direct(is_remote=True), ["../beside", "~/beside", "~/missing", None]),
+        (Direct(running_volumes={("web", "/a")}), ["../beside", None, "~/missing", None]),
+    ],
+)
+def test_a_folder_outside_of_the_project_is_the_nodes_or_a_volume(tmp_path: Path, direct: Direct, sources) -> None:
+    (tmp_path / "beside").mkdir()
+    (tmp_path / "beside" / "file").touch()
+    mounts = "'../beside:/a', '~/beside:/b', '~/missing:/c', '/mnt/media:/d'"
+    Path("compose.yaml").write_text(f"services: {{web: {{image: a, volumes: [{mounts}]}}}}")
+    files, disk = (str(Path("compose.yaml").absolute()),), Disk(read_if_exists, list_names)
+    text = convert(files, disk, {"HOME": str(tmp_path)}, direct=direct).text
+    volumes = parse(text, source="", limits=SpecLimits()).require().services["web"].volumes
+    assert [volume.source for volume in volumes] == sources
