@@ -31,7 +31,7 @@ for target in / $TARGETS; do
 done
 
 for name in $NAMES; do
-  timeout 2 nc -w 1 "$name" 1 </dev/null 2>&1 | grep -q 'bad address' || echo "name $name=resolves"
+  timeout 2 wget -O- "http://$name:1/" 2>&1 | grep -q '^Connecting to' && echo "name $name=resolves"
 done
 echo "name 127.0.0.11=$(timeout 5 nslookup -type=a "${NAMES%% *}." 127.0.0.11 2>&1 | grep -c '^Name:')"
 for place in $PLACES; do

@@ -8,7 +8,7 @@ services:
     stdin_open: true
     group_add: [44]
     security_opt: [no-new-privileges]
-    tmpfs: ["/scratch:uid=7,gid=8,mode=750"]
+    tmpfs: ["/scratch:uid=7,gid=8,mode=755"]
   tuned:
     <<: *idle
     command: sh -c "trap 'exit 1' TERM USR1; sleep 9999 & wait" "\$$ONE \"two\" \d" '\three' four\ five ""
