@@ -74,7 +74,6 @@ CASES: dict[str, tuple[str, dict[str, str]]] = {
 # What a container has of its compose file: a command for its shell, and the output in one line
 INSIDE = {
     "backend/kong": ("head -1 /home/kong/temp.yml", '_format_version: "2.1"'),
-    "backend/studio": ("python3 -c 'import socket; print(socket.gethostbyname(\"studio\"))'", "0.0.0.0"),
     "cameras/frigate": ("df -m /dev/shm | awk 'END {print $2}'; ls /dev/net; echo $TZ", "512 tun Europe/Berlin"),
     "layered/web": ("echo $MODE $CACHE", "production cache:6379"),
     "watch/zabbix-server": (

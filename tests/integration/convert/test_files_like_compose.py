@@ -67,7 +67,8 @@ def test_a_project_has_the_values_of_docker_compose(name: str, tmp_path: Path) -
     ]
     done = subprocess.run(argv, cwd=folder, env=environment, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
-    converted = convert(files, Disk(read_if_exists, list_names), environment, direct=Direct())
+    direct = None if "ipv4_address" in done.stdout else Direct()  # a deploy refuses fixed addresses
+    converted = convert(files, Disk(read_if_exists, list_names), environment, direct=direct)
     services = parse(converted.text, source=name, limits=SpecLimits(), folder=str(folder)).require().services
     reported = {remark.place for remark in converted.remarks if "left out" in remark.text}
     silent = []

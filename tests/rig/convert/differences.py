@@ -49,6 +49,13 @@ INTENDED = (
         "`SERVICE-NUMBER`",
         "it outlasts updates",
     ),
+    Difference(
+        r"name 127\.0\.0\.11: [2-9] -> 1",
+        "network",
+        "a name has each replica's address",
+        "one address that leads to them",
+        "clients may cache it",
+    ),
 )
 
 # Differences that are not intended. Remove each row with its fix.

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-COMPOSE = "services:\n  web:\n    image: nginx:1.27\n    tty: true\n    environment: {TONE: $TONE}\n"
+COMPOSE = "services:\n  web:\n    image: nginx:1.27\n    platform: linux/amd64\n    environment: {TONE: $TONE}\n"
 
 
 def convert(folder: Path, *argv: str, stdin: str = "", **env: str) -> subprocess.CompletedProcess[str]:
@@ -25,7 +25,7 @@ def test_the_result_goes_to_the_file_and_remarks_to_stderr(tmp_path: Path) -> No
     (tmp_path / "compose.yaml").write_text(COMPOSE)
     done = convert(tmp_path, "compose.yaml", "-o", "shop.yaml", TONE="loud", COMPOSE_PROJECT_NAME="shop")
     assert (done.returncode, done.stdout) == (0, ""), done
-    assert done.stderr.startswith("compose.yaml:4: services.web.tty: ")
+    assert done.stderr.startswith("compose.yaml:4: services.web.platform: ")
     output = tmp_path / "shop.yaml"
     assert output.read_text().startswith("version: v1\ndeployment: shop\n")
     assert "TONE: loud" in output.read_text()

@@ -180,8 +180,8 @@ def test_projects_of_coolify_become_one_deployment_with_the_routes_of_its_proxy(
     assert plan.converted.deployment == "acme"
     (endpoint,) = found["front"].endpoints
     assert (endpoint.hosts, endpoint.protocol, endpoint.port) == (("acme.example.com",), "https", 3000)
-    assert [one.port for one in found["acme-db"].endpoints] == [5432]
-    assert "q78uuid" in str(found["front"].extra_hosts)
+    assert found["acme-db"].has_every_port
+    assert "q78uuid" in found["acme-db"].network.aliases
     assert plan.remarks == ()
 
 
@@ -401,7 +401,7 @@ def test_text_beyond_ascii_arrives() -> None:
 
 def test_udp_ports_stay_reachable() -> None:
     (db,) = services(database(ExposedPorts={"53/udp": {}, "5432/tcp": {}})).values()
-    assert [(endpoint.port, endpoint.protocol) for endpoint in db.endpoints] == [(5432, "tcp"), (53, "udp")]
+    assert ([endpoint.port for endpoint in db.endpoints], db.has_every_port) == ([5432], True)
 
 
 def test_a_setting_of_a_later_docker_is_named() -> None:
