@@ -71,6 +71,8 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "Volume.backup": 4,
         **{f"Service.{name}": 4 for name in ("restart", "like_docker", "groups", "stdin", "granted")},
         **{f"Network.{name}": 4 for name in ("aliases", "internet", "closed_to")},
+        "Service.no_new_privileges": 4,
+        "Health.image_check": 4,
         "Volume.mode": 4,
         "Volume.owner": 4,
         **{f"Volume.{name}": 4 for name in ("source", "image", "digest", "subpath", "shared")},

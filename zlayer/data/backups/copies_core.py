@@ -22,6 +22,7 @@ from zlayer.model.deployment import (
     Resources,
     RunCommand,
     Service,
+    TcpCheck,
     Update,
     Volume,
     env_source,
@@ -80,6 +81,7 @@ def restored_deployment(
             files.append(file)
         else:
             files.append(msgspec.structs.replace(file, secret=None, content=password))
+    network = spec.network
     service = msgspec.structs.replace(
         spec,
         command=_without_replica_set(spec.command),
@@ -89,14 +91,14 @@ def restored_deployment(
         # What the original reserves or demands of its node would keep the copy from running beside it
         resources=msgspec.structs.replace(spec.resources, reserve=Reserve(cpu_millicores=0, memory_bytes=0), gpus=0),
         placement=Placement(node_selector=spec.placement.node_selector, nodes=spec.placement.nodes),
-        network=NO_NETWORKS if is_temporary else Network(overlays=spec.network.overlays),
+        network=NO_NETWORKS if is_temporary else Network(overlays=network.overlays, internet=network.internet),
         secrets={},
         restarts=0,
         endpoints=(),
         depends=(),
         init=Init(),
         errors=ErrorPolicy(),
-        health=Health(),
+        health=Health(image_check=not spec.like_docker),
         scale=FixedScale(replicas=1),
         update=Update(),
         labels={},
@@ -118,13 +120,16 @@ def started_deployment(name: str, spec: Service, *, proven_by: str, source: str)
     and health check, and without network. The service's name leads to the container itself."""
     copy = restored_deployment(name, spec, "", proven_by=proven_by, source=source).services[spec.name]
     own = () if spec.hostname == spec.name else (ExtraHost(name=spec.name, ip="127.0.0.1"),)
+    check = spec.health.check
+    if spec.like_docker:  # the copy has no endpoint from which its node could take the port
+        check = check or next((TcpCheck(port=one.port) for one in spec.endpoints if one.has_http_rules), None)
     service = msgspec.structs.replace(
         copy,
         command=spec.command,
         env=spec.env,
         files=spec.files,
         init=Init(steps=tuple(step for step in spec.init.steps if isinstance(step.action, RunCommand))),
-        health=msgspec.structs.replace(spec.health, on_unhealthy="eject", restarts_late=False),
+        health=msgspec.structs.replace(spec.health, check=check, on_unhealthy="eject", restarts_late=False),
         update=Update(healthy_deadline_s=2 * spec.update.healthy_deadline_s),  # the proof decides, not the rollout
         stop=msgspec.structs.replace(spec.stop, grace_s=0.0, drain_s=0.0),
         extra_hosts=own,

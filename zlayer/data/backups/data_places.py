@@ -85,6 +85,8 @@ class DataPlaces:
         scale = self._cache.find(self._tables.scale, *service_key(deployment, service)).value
         if scale is not None and scale.wanted == 0:
             return scale.reason != WITHOUT_DATA and all(map(_has_stopped, views))
+        if any(view.is_completed for view in views) and all(view.is_completed or _has_stopped(view) for view in views):
+            return True
         return any(
             view.status is not None
             and view.status.phase == "running"

@@ -74,6 +74,8 @@ def judge_start(
         if healthy_s < max(spec.update.min_healthy_time_s, 0.0 if has_check else STEADY_S):
             return None
         return Verdict(text="health check passed" if has_check else "started (no health check)", is_healthy=True)
+    if status is not None and status.is_completed:
+        return Verdict(text="completed")
     ended = status and (status.exit or status.last_exit)
     if ended and ended.oom_killed and spec.resources.memory_bytes is None:
         return Verdict(text="health not tested: the copy ran out of memory; set `resources.memory`")

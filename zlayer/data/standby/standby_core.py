@@ -244,7 +244,7 @@ def standby_deployment(
         depends=(),
         init=Init(steps=(copy,)),
         errors=ErrorPolicy(on_init_failure=OnInitFailure(action="backoff")),
-        health=Health(),
+        health=Health(image_check=not spec.like_docker),
         scale=FixedScale(replicas=1),
         update=Update(strategy="recreate", auto_rollback=False, healthy_deadline_s=COPY_S, min_healthy_time_s=0.0),
         placement=Placement(node_selector=spec.placement.node_selector, nodes=nodes),
