@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from apps.images.publish import write_layout
 from rig.cli.docker_engine import DockerEngine
 from rig.cluster import cluster_of
 from rig.convert.project_folder import ProjectFolder
@@ -123,6 +124,30 @@ def test_the_folder_comes_back_from_a_backup_on_a_new_machine(instance: Instance
     shop.write({"data/a": "4\n"})
     shop.type("ship")
     assert shop.inside("web", "cat /data/a /data/b").split() == ["4", "2"]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_postgresql_in_the_projects_folder_is_proven_and_restored(node: Instance, tmp_path: Path) -> None:
+    write_layout(tmp_path / "image", ["postgres:17"])
+    shop = ProjectFolder(node, tmp_path)
+    compose = f"""\
+services:
+  db:
+    image: oci:{tmp_path}/image
+    environment: {{POSTGRES_PASSWORD: $PASSWORD}}
+    volumes: [./data/db:/var/lib/postgresql/data, ./init.sql:/docker-entrypoint-initdb.d/init.sql]
+    healthcheck: {{test: pg_isready -h 127.0.0.1, interval: 1s, start_period: 5m}}
+"""
+    shop.write({"compose.yaml": compose, ".env": "PASSWORD=swordfish", "init.sql": "create table orders as select 7 n"})
+    shop.type("ship")
+    node.zlayer("backup", "target", "add", "nas", str(tmp_path / "nas"), "--all")
+    node.wait(lambda: "1 of 1 good, 1 proven" in node.zlayer("status", check=False).stdout, "the proof", 300)
+    shop.inside("db", "psql -U postgres -c 'update orders set n = 8'")
+    node.zlayer("restore", "shop/db", "--yes", timeout_s=400)
+    assert shop.inside("db", "psql -U postgres -Atc 'table orders'") == "7"
+    shop.write({".env": "PASSWORD=another-password"})
+    assert "a password inside the database" in shop.type("ship", code=1).stderr
 
 
 @pytest.mark.long
