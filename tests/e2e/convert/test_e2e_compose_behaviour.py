@@ -211,3 +211,15 @@ def test_one_consent_of_an_admin_covers_one_deployment(instance: Instance, tmp_p
     assert "this node does not allow" in refusal(shop)
     mount(other, media)
     assert "this node does not allow" in other.type("deploy", "compose.yaml", code=1).stderr
+
+
+def test_a_completed_service_with_a_granted_folder_is_backed_up(instance: Instance, tmp_path: Path) -> None:
+    instance.start()
+    shop, media = ProjectFolder(instance, tmp_path), tmp_path / "media"
+    media.mkdir()
+    script = "echo row | tee -a /data/table /media/table"
+    write(shop, load=shell(script, user="root", restart="no", volumes=["data:/data", f"{media}:/media"]))
+    shop.type("ship", "--allow-machine")
+    instance.zlayer("backup", "target", "add", "nas", str(tmp_path / "nas"), "--all")
+    instance.wait(lambda: "1 of 1 good, 1 proven" in instance.zlayer("status", check=False).stdout, "a proof", 120)
+    assert (media / "table").read_text() == "row\n"

@@ -75,7 +75,7 @@ def judge_start(
             return None
         return Verdict(text="health check passed" if has_check else "started (no health check)", is_healthy=True)
     if status is not None and status.is_completed:
-        return Verdict(text="completed")
+        return Verdict(text="completed", is_healthy=True)
     ended = status and (status.exit or status.last_exit)
     if ended and ended.oom_killed and spec.resources.memory_bytes is None:
         return Verdict(text="health not tested: the copy ran out of memory; set `resources.memory`")

@@ -177,3 +177,20 @@ def test_missing_and_null_fields_are_empty(process: object) -> None:
 def test_diff_ids_must_match_the_layers(diff_ids: list[str]) -> None:
     with pytest.raises(ManifestInvalidError):
         parse_config(build_config({}, diff_ids), read_manifest(), "image")
+
+
+@pytest.mark.parametrize(
+    ("check", "argv"),
+    [
+        ({"Test": ["CMD", "up", "-q"], "Interval": 2_000_000_000}, ("up", "-q")),
+        ({"Test": ["CMD-SHELL", "up || exit 1"]}, ("/bin/sh", "-c", "up || exit 1")),
+        ({"Test": ["NONE"]}, None),
+        ({"Test": ["CMD"]}, None),
+        ({"Test": "CMD up"}, None),
+        ({"Test": ["CMD", "up"], "Interval": -1}, None),
+        ([], None),
+    ],
+)
+def test_an_invalid_health_check_is_ignored(check: object, argv: tuple[str, ...] | None) -> None:
+    config, _ = parse_config(build_config({"Healthcheck": check}), read_manifest(), "image")
+    assert (config.check and config.check.argv) == argv

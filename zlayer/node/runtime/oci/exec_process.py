@@ -46,7 +46,6 @@ async def process_document(bundle: Bundle, spec: CommandSpec, apparmor: AppArmor
         else []
     )
     changed: dict[str, object] = {
-        "terminal": spec.terminal is not None,
         "args": [REAPER, *spec.argv],
         "env": [*kept_env, *(f"{name}={value}" for name, value in env.items())],
     }
@@ -55,6 +54,8 @@ async def process_document(bundle: Bundle, spec: CommandSpec, apparmor: AppArmor
     if spec.account is not None:
         account = spec.account
         changed["user"] = {"uid": account.uid, "gid": account.gid, "additionalGids": list(account.groups)}
+    if spec.terminal is not None or process.get("terminal"):  # the container's terminal is not the command's
+        changed["terminal"] = spec.terminal is not None
     if spec.terminal is not None:
         changed["consoleSize"] = {"width": spec.terminal.columns, "height": spec.terminal.rows}
     return msgspec.json.encode(process | changed)
