@@ -11,7 +11,7 @@ _MYSQL = 'MYSQL_PWD=$PASSWORD mysql -hdb -umigrations -Dmigrations -NBe "$0"'
 # Each start of a worker leaves a row with the version of its code
 _WORKER = f"set -e; sh -c '{_MYSQL}' \"insert into starts values ('$IMAGE_VARIANT')\"; exec sleep infinity"  # noqa: S608
 _TABLES = "create table if not exists orders (name varchar(40)); create table if not exists starts (version text)"
-_SLOW_MISTAKE = "do sleep(20); alter table missing add price int"
+_SLOW_MISTAKE = "do sleep(20); alter table missing add price int"  # a worker that does not wait starts meanwhile
 
 
 class FailedMigrations(App):

@@ -193,7 +193,7 @@ class InPlaceRestore:
         databases = await self._find_databases(loaded)
         in_folders = [one for one in databases if is_host_folder(one.volume)]
         if any(one.volume not in self._folders.fillable for one in in_folders):
-            # The database stays as it is, with all its volumes
+            # A host folder of the database cannot be filled, so no volume of the database is restored
             found, loaded, databases, in_folders = "", [one for one in loaded if one not in databases], [], []
         names = {part.name for part in backup.files}
         exchanges = [

@@ -22,7 +22,7 @@ from zlayer.model.storage.written_data import find_database
 
 POSTGRES = "PostgreSQL"
 MIB = 1 << 20
-SPARE_BYTES = 64 * MIB  # for the catalogs of the new server
+SPARE_BYTES = 64 * MIB  # disk space for the system catalogs of the new PostgreSQL
 MAX_LOG_BYTES = 200 * MIB  # the new server's write-ahead log: its max_wal_size is a soft limit
 FULL = 0.75  # of a disk image: its file system needs a part, and the server writes its log in files of 16 MiB
 START_S = 600.0  # time for a server to create its files, or to recover
@@ -90,7 +90,7 @@ class VersionChange(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def compare_versions(one: str, other: str) -> int:
-    """Return the sign of `one - other`, by the numbers that both have: 10.11 is after 10.6, and 7 equals 7.2."""
+    """Return the sign of the difference of two versions, by common parts: 10.11 is after 10.6, and 7 equals 7.2."""
     pairs = zip(one.split("."), other.split("."), strict=False)
     return next((1 if int(a) > int(b) else -1 for a, b in pairs if int(a) != int(b)), 0)
 

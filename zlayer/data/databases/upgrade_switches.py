@@ -49,7 +49,7 @@ class UpgradeParts(SwitchParts, frozen=True, kw_only=True):
 
 
 class UpgradeSwitch(Switch[UpgradeRecord]):
-    """One upgrade, or the undo of one."""
+    """The switch of a database's data to another major version, or back."""
 
     changes_image = True
     activity = UPGRADING

@@ -39,7 +39,7 @@ def find_newer_tags(tag: str, tags: Iterable[str]) -> tuple[str, ...]:
         (other[1], name)
         for name in tags
         if (other := _parse(name)) is not None and other[0] == form and other[1] > version
-        if len(str(other[1][0])) <= len(str(version[0])) + 1  # a date, such as 2024.1.1, is another form
+        if len(str(other[1][0])) <= len(str(version[0])) + 1  # excludes date tags, such as 2024.1.1
     )
     same_major = [entry for entry in newer if entry[0][0] == version[0]]
     return tuple(dict.fromkeys(name for _, name in (*same_major[-1:], *newer[-1:])))

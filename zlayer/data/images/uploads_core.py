@@ -80,7 +80,7 @@ def known_uploads(records: Iterable[UploadsRecord], images: Collection[RevisionI
 
 
 def stored_images(records: Iterable[UploadsRecord]) -> frozenset[RevisionImage]:
-    """Return the images that at least one of the servers has."""
+    """Return the uploaded images that are stored on any server."""
     return frozenset(upload.image for record in records for upload in record.stored)
 
 

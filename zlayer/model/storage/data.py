@@ -269,7 +269,7 @@ class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
     stopped_s: float = 0.0  # how long the service was stopped for the exchange of its data
     unchanged_volumes: tuple[str, ...] = ()  # DEPLOYMENT/NAME of the service's volumes that the backup does not contain
     filled_folders: tuple[str, ...] = ()  # paths of the host folders that got files
-    unchanged_folders: tuple[str, ...] = ()  # those of the others; beside the service, of those that did not fit
+    unchanged_folders: tuple[str, ...] = ()  # unfilled host folders; with --beside, the folders that did not fit
     former_files: tuple[str, ...] = ()  # paths of the subfolders that have the replaced files of host folders
     can_undo: bool = True  # False: no named volume was replaced
     later_releases: tuple[str, ...] = ()  # DEPLOYMENT/JOB of each `release` that has run since the backup

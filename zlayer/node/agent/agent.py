@@ -425,7 +425,7 @@ class Agent:
         for allocation in self._replicas.keys() - listed.keys():
             replica = self._replicas[allocation]
             replica.set_assignment(None)
-            if not replica.has_ended:  # as after a restore of the state
+            if not replica.has_ended:  # a restored state may lack a replica that still runs
                 self._strays[allocation] = replica.state.assignment.allocation.deployment
         if not self._has_orders.is_set():
             self._has_orders.set()

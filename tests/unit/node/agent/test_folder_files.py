@@ -56,7 +56,7 @@ def test_a_program_that_writes_by_path_follows_no_link(tmp_path: Path) -> None:
     with open_folder(tmp_path / "folder") as folder:
         mount = mount_without_links(folder)
     if mount is None:
-        pytest.skip("needs Linux 5.14")
+        pytest.skip("a mount that ignores symbolic links needs Linux 5.14")
     try:
         Path(f"/proc/self/fd/{mount}/note").write_text("restored")
         with pytest.raises(OSError, match="symbolic links"):
