@@ -62,6 +62,15 @@ KEPT = {
     "a former copy with the former password": (PLAIN, Step("move", "other"), PASSWORD, Step("move --former")),
     "a lost node with two volumes": (PLAIN, BACKUP, NEW_VOLUME, POWER_OFF),
     "a lost node with a host folder": (PLAIN, BACKUP, Step("edit", "host-folder"), POWER_OFF),
+    "a volume that is added during a copy": (
+        *(COPIED._replace(wait_s=45.0), Step("move", "standby", 150.0), Step("edit", "convert", 6.0)),
+        *(Step("return without folder", "other", 45.0), Step("power off", "other", 2.5), Step("return", "", 6.0)),
+        Step("edit", "new-volume", 150.0),
+    ),
+    "a standby that could convert its data first": (
+        *(STREAMING._replace(wait_s=45.0), Step("move", "standby", 2.5), FAILING_RELEASE._replace(wait_s=1.0)),
+        *(Step("move --from-standby", "standby", 0.3), Step("node rm", "home", 2.5)),
+    ),
     "a renamed database": (PLAIN, RENAME),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
 }

@@ -20,7 +20,9 @@ from datetime import UTC, datetime
 
 import msgspec
 
+from zlayer.control.replicas.deploy_order_core import is_same_image
 from zlayer.data.backups.data_core import id_at
+from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
 from zlayer.data.standby.standby_core import (
     Replication,
@@ -175,10 +177,21 @@ class StandbyStep(Switchover):
         await self._parts.services.admit(copy)
         await self._change(revision=self._revision)
 
+    def _may_follow(self) -> bool:
+        """Return whether the standby may get the service's definition. Another image may convert its copy, and a
+        roll-back keeps an image only once the service itself was ready with it."""
+        deployed = self._cache.find(self._tables.deployments, self._record.copy.lower()).value
+        own = deployed.spec.services.get(self._spec.name) if deployed is not None else None
+        if own is None or is_same_image(own.image, self._spec.image):
+            return True
+        return any(
+            replica.is_ready for replica in find_running(self._tables, self._cache, self._deployment, self._spec)
+        )
+
     async def _watch(self, home: NodeId) -> None:
         """Record whether the standby streams, and build it again when it cannot continue."""
         copy = self._find_copy()
-        if copy is None or self._record.revision != self._revision:
+        if copy is None or (self._record.revision != self._revision and self._may_follow()):
             await self._deploy(home)
             return
         if copy.allocation.node == home:  # the database has moved to the standby's node

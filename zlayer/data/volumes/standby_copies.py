@@ -64,11 +64,13 @@ class StandbyCopies:
                 running = {volumes: task for volumes, task in running.items() if not task.done()}
                 groups, pause_s = self._find_groups(), CHECK_S
                 for group in groups:
-                    if self._is_moving(group.volumes):
-                        if group.volumes in running and not running[group.volumes].cancelling():
-                            running[group.volumes].cancel()
-                        continue
-                    if group.volumes in running:
+                    # A copy that started before an edit of the file has other volumes, but the same record
+                    others = [task for volumes, task in running.items() if {*volumes} & {*group.volumes}]
+                    is_moving = self._is_moving(group.volumes)
+                    for task in others:
+                        if is_moving and not task.cancelling():
+                            task.cancel()
+                    if is_moving or others:
                         continue
                     record = self._find_record(group.volumes)
                     left_s = 0.0
