@@ -2,6 +2,7 @@
 
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_core import BACKUP_CONTENT, find_data_problems, restored_name
+from zlayer.data.backups.data_exchanges import check_restored_passwords
 from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.data_schedule import DataSchedule
 from zlayer.data.backups.repositories import DataTargets, repository_password
@@ -53,6 +54,7 @@ __all__ = [
     "VolumeMoves",
     "Volumes",
     "build_data",
+    "check_restored_passwords",
     "complete_image_use",
     "describe_lacking",
     "describe_upgrade",

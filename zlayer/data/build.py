@@ -19,6 +19,7 @@ from zlayer.data.databases.major_upgrades import MajorUpgrades
 from zlayer.data.databases.passwords import Passwords
 from zlayer.data.databases.seed_volumes import SeedParts
 from zlayer.data.databases.seeds import Seeds
+from zlayer.data.databases.sqlite_losses import SqliteLosses
 from zlayer.data.databases.upgrade_switches import UpgradeParts
 from zlayer.data.databases.written import WrittenData
 from zlayer.data.images.image_updates import ImageUpdates
@@ -72,6 +73,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     parts: DataParts
     uploads: ServerUploads | None = None  # None only in programs for earlier releases
     logins: Logins | None = None  # the same
+    sqlite: SqliteLosses | None = None  # the same
 
     def loops(self, store: Store) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return one turn of each of the leader's loops, by name. `store`: the store with the leader's guarded writes.
@@ -167,6 +169,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         state_uploads=state_uploads,
         parts=parts,
         uploads=uploads,
+        sqlite=SqliteLosses(tables, cache, nodes),
         logins=Logins(tables, cache, parts.clock, nodes, admission, parts.secrets.read_values),
     )
 

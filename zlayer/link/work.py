@@ -353,6 +353,7 @@ class FindDatabases(Call[tuple[VolumeKey, ...]], frozen=True, kw_only=True):
     """Find the volumes that have files of a database server."""
 
     volumes: tuple[VolumeKey, ...]
+    includes_sqlite: bool = False
 
 
 class FindSecret(Call[str], frozen=True, kw_only=True):

@@ -12,7 +12,7 @@ from zlayer.api.problems import problems
 from zlayer.api.routes.major_upgrades import undo_last_upgrade
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
 from zlayer.control import CallerLimits
-from zlayer.data import restored_name
+from zlayer.data import check_restored_passwords, restored_name
 from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.storage.data import (
     BackupRequest,
@@ -259,7 +259,8 @@ async def undo_restore(
     undone = await undo_last_upgrade(deps, deployment, service, caller_name(request), former, limits=limits)
     if undone is None:
         return await deps.data.restores.undo(deployment, service, replica, former)
-    await deps.data.backups.restore_passwords(deployment, service, deps.secrets.read_values)
+    refused = await deps.data.backups.restore_passwords(deployment, service, deps.secrets.read_values)
+    check_restored_passwords(f"{deployment}/{service}", "the former version", refused)
     return undone
 
 

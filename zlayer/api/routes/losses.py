@@ -62,6 +62,12 @@ async def _find_in_specs(deps: ServerDeps, transition: Transition) -> Sequence[L
     return deps.admission.find_losses(transition.after)
 
 
+async def _find_sqlite_losses(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
+    if deps.data.sqlite is None or transition.before is None or transition.after.branch:
+        return ()
+    return await deps.data.sqlite.find(transition.before.spec, transition.after, is_undo=transition.is_undo)
+
+
 async def _check_logins(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
     """No confirmation gives data a login that it lacks. The data of an earlier revision has had that login."""
     if deps.data.logins is not None and not transition.is_undo:
@@ -90,6 +96,7 @@ async def _find_undo_risks(deps: ServerDeps, transition: Transition) -> Sequence
 _FINDERS: Sequence[Callable[[ServerDeps, Transition], Awaitable[Sequence[Loss]]]] = (
     _check_logins,
     _find_in_specs,
+    _find_sqlite_losses,
     _find_upgrades,
     _find_undo_risks,
 )

@@ -56,7 +56,7 @@ class DataExchanges:
         self._running = RunningTime(parts.clock)
         self._active: set[tuple[str, ...]] = set()  # services whose data this process replaces
         self._resumed: dict[tuple[str, ...], RestoreSwitch] = {}  # by record: interrupted ones whose service starts
-        self._changed = cache.changed(tables.data_restores)
+        self._changed = cache.changed(tables.data_restores, tables.deployments)
 
     @property
     def claims(self) -> VolumeClaims:
@@ -165,7 +165,7 @@ class DataExchanges:
                 why=switch.problem,
                 fix=f"zlayer why {name}",
             )
-        _check_passwords(name, record.backup, switch.refused)
+        check_restored_passwords(name, record.backup, switch.refused)
         return switch.ready_at - started_at
 
     async def restart(self, deployment: str, service: str, backup: str, fill: Callable[[], Awaitable[None]]) -> float:
@@ -177,7 +177,7 @@ class DataExchanges:
             Expected(deployment=deployment, service=service, is_confirmed=False), HEALTHY_S
         )
         stopped_s = self._clock.now() - started_at
-        _check_passwords(f"{deployment}/{service}", backup, await self._parts.restore_passwords(deployment, service))
+        check_restored_passwords(f"{deployment}/{service}", backup, await self._parts.restore_passwords(deployment, service))
         return stopped_s
 
     async def undo(self, deployment: str, service: str, replica: int = 0, former: str = "") -> RestoreRecord:
@@ -258,9 +258,28 @@ class DataExchanges:
         for key in self._records():
             try:
                 if (record := self._records().get(key)) is not None and not self._is_held(record):
-                    await (self._resume(key, record) if _is_unfinished(record) else self._expire(key, record, passed_s))
+                    if _is_unfinished(record):
+                        await self._resume(key, record)
+                    elif not await self._follow_rename(key, record):
+                        await self._expire(key, record, passed_s)
             except ZlayerError as exc:  # for example, the service was deleted, or its node does not answer
                 log.warning("restore not tidied up", extra={"service": "/".join(key[:2]), "why": str(exc)})
+
+    async def _follow_rename(self, key: tuple[str, ...], record: RestoreRecord) -> bool:
+        """Give the former data of a removed service to the one that has its volume now. Return whether there is one."""
+        deployed = self._cache.find(self._tables.deployments, key[0]).value
+        services = deployed.spec.services if deployed is not None and key[1] not in deployed.spec.services else {}
+        heirs = [
+            name
+            for name, service in services.items()
+            if service.rtype == "service" and record.volume[1] in data_volume_names(service)
+        ]
+        restores = self._tables.data_restores
+        if len(heirs) != 1 or (stored := self._cache.find(restores, *key)).value != record:
+            return False
+        writes = (restores.op_delete(key), restores.op_put((*service_key(key[0], heirs[0]), *key[2:]), record))
+        await self._cache.write(self._tables, (restores.compare(stored),), writes)
+        return True
 
     def _is_held(self, record: RestoreRecord) -> bool:
         """Return whether a process works on the record: its claim has not ended."""
@@ -311,7 +330,8 @@ def _is_unfinished(record: RestoreRecord) -> bool:
     return record.is_loading or record.is_switching or record.is_starting
 
 
-def _check_passwords(name: str, backup: str, refused: Sequence[str]) -> None:
+def check_restored_passwords(name: str, backup: str, refused: Sequence[str]) -> None:
+    """Raise DataBackupError if a database with older data refuses a present password. `name`: DEPLOYMENT/SERVICE."""
     if refused:
         store = "write it there" if refused[0].startswith("env.") else f"zlayer secret set {refused[0]}"
         raise DataBackupError(

@@ -18,6 +18,7 @@ from zlayer.data.databases.logins_core import (
     LOG_IN,
     PRINT_VARIABLE,
     check_clients,
+    check_redis_clients,
     describe_names,
     find_new_names,
     read_answer,
@@ -90,6 +91,8 @@ class Logins:
             volume, before = self._cache.find(self._tables.volumes, asked.key, name).value, deployed.get(name)
             if volume is None or volume.node is None or volume.is_for_preview:
                 continue
+            if before is not None and database.engine == "redis":
+                check_redis_clients(asked, database, before.service)
             if before is not None and (before.engine, before.login) == (database.engine, database.login):
                 continue
             # The names of a definition that has never run, or was refused, are not those of the data

@@ -4,10 +4,11 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from typing import Literal
+from urllib.parse import quote
 
 from zlayer.errors import ConflictError
-from zlayer.model.deployment import Deployment
-from zlayer.model.storage.database_logins import POSTGRES_ADMIN, POSTGRES_LOGIN, SETTING
+from zlayer.model.deployment import Deployment, Service
+from zlayer.model.storage.database_logins import POSTGRES_ADMIN, POSTGRES_LOGIN, SETTING, read_requirepass
 from zlayer.model.storage.written_data import VARIABLES, Database, Engine, Login, secret_in
 
 # refused: the server has no such login. absent: it does not listen yet. unknown: such as a rule against this address
@@ -141,6 +142,32 @@ def check_clients(asked: Deployment, database: Database, former: Mapping[str, st
                     why=f"the database gets another password, and {other.name} keeps {secret or 'the former one'}",
                     fix=f"give {other.name} the new password, too; or {keep} for {database.service.name}",
                 )
+
+
+def check_redis_clients(asked: Deployment, database: Database, before: Service) -> None:
+    """Raise ConflictError if Redis gets another password, and a service has its URL but that password nowhere."""
+    name, password = database.service.name, _find_redis_password(database.service)
+    if not password or password == _find_redis_password(before):
+        return
+    url, secret = re.compile(rf"\brediss?://([^/@\s]*@)?{re.escape(name)}(?![\w-])"), secret_in(password)
+    for other in (other for other in asked.services.values() if other.name != name):
+        texts = (*other.env.values(), *(file.content or "" for file in other.files), *other.command.words)
+        forms = (password, quote(password, safe=""))
+        has_password = secret in other.secret_places if secret else any(form in text for form in forms for text in texts)
+        if not has_password and any(map(url.search, texts)):
+            is_generated = secret in asked.generated
+            raise ConflictError(
+                f"{asked.name}/{other.name} would be locked out of {name}",
+                where=f"services.{other.name}",
+                why=f"{name} gets a new password, and {other.name} has its URL without that",
+                fix=f'write `"${{URL:{name}}}"` in place of that URL' if is_generated else f"give {other.name} the password",
+            )
+
+
+def _find_redis_password(service: Service) -> str:
+    """Return the password in the server's command, as in `env`; empty: it has none."""
+    password, variable = read_requirepass(service.command.words)
+    return Database(service=service, engine="redis", volume="").find_variable(variable) if variable else password
 
 
 def _without_data(database: Database) -> str:

@@ -29,6 +29,7 @@ from zlayer.data.databases.major_upgrades_core import (
     compare_versions,
     define_loader,
     define_reader,
+    define_return,
     find_full_disk,
     narrow_change,
 )
@@ -298,7 +299,7 @@ class MajorUpgrades:
                 exchanges=kept.exchanges,
                 before=current,
                 before_major=newest.given_major,
-                after=spec or version.spec,
+                after=spec or define_return(name, version.spec, current),
                 after_major=version.major,
                 is_undo=True,
                 revision=revision,

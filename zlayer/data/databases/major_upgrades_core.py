@@ -209,6 +209,30 @@ def narrow_change(change: VersionChange) -> VersionChange:
     return msgspec.structs.replace(change, after=msgspec.structs.replace(change.after, spec=spec, args=args))
 
 
+def define_return(name: str, kept: Service, present: Service) -> Service:
+    """Return the service that runs on kept data while its clients stay as they are: with the image of that data, and
+    with the present name and login. Raises ConflictError if the data lacks the present user or database."""
+    if (kept.name, _find_access(kept)) == (present.name, _find_access(present)):
+        return kept
+    old, new = find_database(kept), find_database(present)
+    if old is not None and new is not None and (old.login.user, old.login.database) != (new.login.user, new.login.database):
+        raise ConflictError(
+            f"the clients of {name} could not log in to its former data",
+            why="they have another user or database by now",
+            fix=f"go back with them: zlayer rollout history {name.partition('/')[0]}, and `rollout undo --to`",
+        )
+    places = {f"env.{variable}" for variable in _DATA_VARIABLES}
+    env = {variable: value for variable, value in present.env.items() if variable not in _DATA_VARIABLES}
+    return msgspec.structs.replace(
+        present,
+        image=kept.image,
+        command=present.command if new is not None and new.engine == "redis" else kept.command,
+        env=env | {variable: value for variable, value in kept.env.items() if variable in _DATA_VARIABLES},
+        filled=tuple(sorted({*present.filled} - places | {*kept.filled} & places)),
+        volumes=kept.volumes,
+    )
+
+
 def _find_access(spec: Service) -> tuple[object, ...]:
     """Return the parts of a definition that the clients of its database depend on."""
     database = find_database(spec)

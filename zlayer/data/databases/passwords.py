@@ -237,8 +237,8 @@ async def set_password(
         return True
     for value in earlier:
         if await _run(nodes, replica, account.change, {NEW_VALUE: value, WANTED_VALUE: wanted}):
-            return await _can_log_in(nodes, replica, account, wanted)
-    return False
+            break
+    return await _can_log_in(nodes, replica, account, wanted)  # the leader's loop may have changed it meanwhile
 
 
 async def _has_database(tables: Tables, cache: WatchCache, nodes: Nodes, deployment: str, spec: Service) -> bool:

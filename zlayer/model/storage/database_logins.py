@@ -3,6 +3,9 @@
 Variables that the tools read themselves take precedence.
 """
 
+import re
+from collections.abc import Sequence
+
 # `setting NAME` prints the variable NAME, or the file that NAME_FILE names
 SETTING = """\
 setting() { eval "value=\\$$1 file=\\$$1_FILE"; if [ -n "$value" ]; then printf %s "$value"; else cat "$file" 2>/dev/null || :; fi; }
@@ -31,3 +34,15 @@ roles() {{ tr '\\0' '\\n' <"$PGDATA/global/1260" | LC_ALL=C grep -aE '^[A-Za-z_]
 is_admin "$PGUSER" || for role in $(roles 2>/dev/null | head -n 30); do is_admin "$role" && break; done
 PGUSER=${{admin:-$PGUSER}}
 """
+_REQUIREPASS = re.compile(r"""--requirepass[ =]+(?:"([^"]*)"|'([^']*)'|([^\s;]+))""")
+_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?", re.ASCII)
+
+
+def read_requirepass(command: Sequence[str]) -> tuple[str, str]:
+    """Return the password in the command of a Redis server, or else the variable that a script has in its place."""
+    if "--requirepass" in command[:-1]:
+        return command[command.index("--requirepass") + 1], ""
+    found = _REQUIREPASS.search("\n".join(command))
+    password = "".join(found.groups("")) if found else ""
+    variable = _VARIABLE.fullmatch(password)
+    return ("", variable[1]) if variable else (password, "")

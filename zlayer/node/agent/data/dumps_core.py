@@ -11,7 +11,7 @@ import msgspec
 
 from zlayer.model.deployment import BackupMethod
 from zlayer.model.storage.data import GLOBALS, DataPart
-from zlayer.model.storage.database_logins import POSTGRES_LOGIN, SETTING
+from zlayer.model.storage.database_logins import POSTGRES_LOGIN, SETTING, read_requirepass
 
 # a file in the data folder → the method
 MARKERS: Mapping[str, BackupMethod] = MappingProxyType(
@@ -105,8 +105,6 @@ for line in $listed; do
 done
 echo $all $lasting
 """
-_REQUIREPASS = re.compile(r"""--requirepass[ =]+(?:"([^"]*)"|'([^']*)'|([^\s;]+))""")
-_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?", re.ASCII)
 # pg_restore empties the search path, so it cannot run a function that names a table without its schema. $1: a database
 # to connect to first
 _LOAD_WITH_SEARCH_PATH = """\
@@ -247,12 +245,7 @@ def count_keys(command: Sequence[str]) -> tuple[str, ...]:
 
 
 def _redis(script: str, command: Sequence[str]) -> tuple[str, ...]:
-    if "--requirepass" in command[:-1]:
-        return ("sh", "-c", script, "sh", command[command.index("--requirepass") + 1], "")
-    found = _REQUIREPASS.search("\n".join(command))  # in a script
-    password = "".join(found.groups("")) if found else ""
-    variable = _VARIABLE.fullmatch(password)
-    return ("sh", "-c", script, "sh", *(("", variable[1]) if variable else (password, "")))
+    return ("sh", "-c", script, "sh", *read_requirepass(command))
 
 
 def dump_commands(method: BackupMethod, databases: Iterable[str] = ()) -> tuple[Dump, ...]:

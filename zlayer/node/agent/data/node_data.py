@@ -51,6 +51,7 @@ from zlayer.node.agent.data.volume_files import (
     read_layout,
 )
 from zlayer.node.agent.volumes.node_volumes import PauseReplicas, disk_errors, volume_folder
+from zlayer.node.agent.volumes.own_files import find_sqlite_files
 from zlayer.node.agent.volumes.volume_archive import pack, unpack
 from zlayer.node.agent.volumes.volume_content import VolumeReplacement, exchange_volumes, open_volume
 from zlayer.node.agent.volumes.volume_mounts import disk_image_path, remember_volume, run_in_volume_thread
@@ -290,11 +291,14 @@ class NodeData:
             raise HostError("the restored data is missing", where=str(folder), why=str(exc)) from exc
         return f"{status.st_dev}:{status.st_ino}"
 
-    async def find_databases(self, volumes: Sequence[VolumeKey]) -> Sequence[VolumeKey]:
-        """Return the volumes that have files of a database server. Raises HostError."""
+    async def find_databases(self, volumes: Sequence[VolumeKey], *, includes_sqlite: bool = False) -> Sequence[VolumeKey]:
+        """Return the volumes that have files of a database server, or also of SQLite. Raises HostError."""
+
+        def has_files(folder: Path) -> bool:
+            return has_database(list_names(folder)) or (includes_sqlite and bool(find_sqlite_files(folder)))
 
         def find() -> Sequence[VolumeKey]:
-            return [key for key in volumes if (folder := self._folders.mount(key)) and has_database(list_names(folder))]
+            return [key for key in volumes if (folder := self._folders.mount(key)) and has_files(folder)]
 
         return await run_in_volume_thread(find)
 
