@@ -25,6 +25,7 @@ from zlayer.api.routes.cluster import CLUSTER_ROUTES
 from zlayer.api.routes.cluster_nodes import NodeRoutes
 from zlayer.api.routes.crons import CronRoutes
 from zlayer.api.routes.data import DATA_ROUTES
+from zlayer.api.routes.databases import DATABASE_ROUTES
 from zlayer.api.routes.deployments import DeploymentRoutes, list_states
 from zlayer.api.routes.dns import DnsRoutes
 from zlayer.api.routes.events import EVENT_ROUTES
@@ -80,6 +81,7 @@ ROUTES: tuple[Any, ...] = (
     *COPY_ROUTES,
     *BACKUP_ROUTES,
     *DATA_ROUTES,
+    *DATABASE_ROUTES,
     NoticeRoutes,
     *EVENT_ROUTES,
     list_problems,

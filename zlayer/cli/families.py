@@ -5,6 +5,7 @@ FAMILIES: tuple[dict[str, str], ...] = (
     {
         "restore": "a service's data, from a backup target",
         "backup restore": "the whole server, without its volumes",
+        "db load": "one database, from a dump",
         "volume restore": "one volume, from a tar file",
     },
     {

@@ -249,11 +249,11 @@ class ApiClient:
         size_bytes: int | None = None,
         timeout_s: float | None = None,
         **query: object,
-    ) -> None:
-        """PUT the bytes of a file, or pieces of unknown total size."""
+    ) -> bytes:
+        """PUT the bytes of a file, or pieces of unknown total size. Return the response's body."""
         connection = self._new_connection(timeout_s)
         with contextlib.closing(connection), self._translated_errors(timeout_s):
-            self._put(connection, path, body, size_bytes, query).read()
+            return self._put(connection, path, body, size_bytes, query).read()
 
     def upload_and_follow(
         self, path: str, file: Readable, /, *, size_bytes: int, **query: object

@@ -8,6 +8,7 @@ from zlayer.data.backups.repositories import DataTargets, repository_password
 from zlayer.data.backups.state_uploads import StateUploads
 from zlayer.data.build import Data, DataParts, build_data
 from zlayer.data.collector import BackupsCollector, DataBackupsCollector, StandbysCollector
+from zlayer.data.databases.access import describe_commands, read_login, require_database
 from zlayer.data.databases.major_upgrades import MajorUpgrades
 from zlayer.data.databases.major_upgrades_core import describe_upgrade, find_undo_losses
 from zlayer.data.databases.upgrade_switches import Author
@@ -54,6 +55,7 @@ __all__ = [
     "Volumes",
     "build_data",
     "complete_image_use",
+    "describe_commands",
     "describe_lacking",
     "describe_upgrade",
     "find_data_problems",
@@ -64,8 +66,10 @@ __all__ = [
     "open_backup",
     "read_key",
     "read_key_file",
+    "read_login",
     "read_view",
     "repository_password",
+    "require_database",
     "restore",
     "restored_name",
     "write_key",

@@ -15,11 +15,20 @@ from zlayer.model.deployment import BackupMethod, ImageSpec
 from zlayer.model.ids import AllocationId
 from zlayer.model.image import ImageConfig
 from zlayer.model.past_logs import LogRange, PastLine
-from zlayer.model.storage.data import DataBackup, DataPart, Repository, RestoreRequest, SaveRequest, SourceLogin
+from zlayer.model.storage.data import (
+    DataBackup,
+    DataPart,
+    DumpLoaded,
+    Repository,
+    RestoreRequest,
+    SaveRequest,
+    SourceLogin,
+)
 from zlayer.model.storage.former_data import FormerStep
 from zlayer.model.storage.major_upgrades import DataFolders, Transferred
 from zlayer.model.storage.volume_moves import FolderSummary
 from zlayer.model.storage.volumes import CopyStep, VolumeKey, VolumeUse
+from zlayer.model.storage.written_data import Engine
 from zlayer.model.why import Listening
 from zlayer.node.images import Credential
 from zlayer.node.runtime import ExecResult, Usage
@@ -290,6 +299,15 @@ class RestoreOtherData(Call[str], frozen=True, kw_only=True):
     place: ContainerRef
     request: RestoreRequest
     source: SourceLogin
+
+
+class LoadDump(Call[DumpLoaded], frozen=True, kw_only=True):
+    """Load a user's dump (the input) into a new server, with the accounts and other databases of the present one."""
+
+    present: ContainerRef
+    new: ContainerRef
+    engine: Engine
+    command: tuple[str, ...] = ()  # of the service; it may have the password
 
 
 class RestoreTable(Call[int], frozen=True, kw_only=True):

@@ -90,6 +90,11 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     args: tuple[str, ...] | None = None
     workdir: str | None = None
 
+    @property
+    def words(self) -> tuple[str, ...]:
+        """The entrypoint and the arguments, without those of the image."""
+        return (*(self.entrypoint or ()), *(self.args or ()))
+
 
 class Reserve(msgspec.Struct, frozen=True, kw_only=True):
     """What a node must have for a replica, without overcommitment. None: the scheduler counts the limit."""

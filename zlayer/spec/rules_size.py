@@ -40,7 +40,7 @@ def check_argument_sizes(deployment: Deployment, report: Report) -> None:
     """Report a variable or an argument with which Linux starts no program."""
     for name, service in deployment.services.items():
         texts = {("env", key): f"{key}={value}" for key, value in service.env.items()}
-        words = (*(service.command.entrypoint or ()), *(service.command.args or ()))
+        words = service.command.words
         texts["command", "args"] = max(words, key=len, default="")
         for place, text in texts.items():
             if (size := len(text.encode())) >= _MAX_ARGUMENT_BYTES:

@@ -30,10 +30,10 @@ class StatusLine:
         if self._width:
             self._write("")
 
-    def show(self, text: str) -> None:
-        """Replace the line, at most once per MIN_INTERVAL_S."""
+    def show(self, text: str, *, is_last: bool = False) -> None:
+        """Replace the line: at most once per MIN_INTERVAL_S, unless no other text will follow."""
         now = time.monotonic()
-        if self._is_shown and now - self._shown_at >= MIN_INTERVAL_S:
+        if self._is_shown and (is_last or now - self._shown_at >= MIN_INTERVAL_S):
             self._shown_at = now
             self._write(text[: shutil.get_terminal_size().columns - 1])  # a line that wraps cannot be erased
 

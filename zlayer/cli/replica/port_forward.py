@@ -4,6 +4,7 @@ import contextlib
 import selectors
 import socket
 import threading
+from collections.abc import Mapping
 
 import click
 
@@ -56,13 +57,19 @@ def port_forward(service: Target, ports: tuple[tuple[int, int], ...], address: s
     """
     client = connect()
     client.raw("GET", service_path(service.deployment, service.service))  # refuses a wrong name at once
-    prepare_decoders()  # each connection has a thread that decodes records
     with contextlib.ExitStack() as stack:
-        selector = stack.enter_context(selectors.DefaultSelector())
-        for local, port in ports:
-            listener = stack.enter_context(_listen(address, local))
-            selector.register(listener, selectors.EVENT_READ, port)
+        listeners = {stack.enter_context(listen(address, local)): port for local, port in ports}
+        for listener, port in listeners.items():
             click.echo(f"{address}:{listener.getsockname()[1]} → {service.deployment}/{service.service} port {port}")
+        forward_forever(client, service, listeners)
+
+
+def forward_forever(client: ApiClient, service: Target, listeners: Mapping[socket.socket, int]) -> None:
+    """Connect each client of a listener to that listener's port in a replica."""
+    prepare_decoders()  # each connection has a thread that decodes records
+    with selectors.DefaultSelector() as selector:
+        for listener, port in listeners.items():
+            selector.register(listener, selectors.EVENT_READ, port)
         while True:
             for key, _ in selector.select():
                 assert isinstance(key.fileobj, socket.socket)  # noqa: S101 - for the type checker
@@ -70,13 +77,14 @@ def port_forward(service: Target, ports: tuple[tuple[int, int], ...], address: s
                 threading.Thread(target=_forward, args=(client, service, key.data, connection), daemon=True).start()
 
 
-def _listen(address: str, port: int) -> socket.socket:
+def listen(address: str, port: int) -> socket.socket:
+    """Return a listening socket. Raises HostError."""
     try:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         return socket.create_server((address, port), family=family, backlog=BACKLOG)
     except OSError as exc:
         raise HostError(
-            f"cannot listen on {address} port {port}", why=exc.strerror or str(exc), fix="use another port: LOCAL:PORT"
+            f"cannot listen on {address} port {port}", why=exc.strerror or str(exc), fix="use another local port"
         ) from exc
 
 

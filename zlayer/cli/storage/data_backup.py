@@ -139,7 +139,7 @@ def restore(
       zlayer restore shop-staging/db --from shop/db
       zlayer restore shop/search/2
       zlayer restore shop/db --beside
-      zlayer exec shop-restored/db -- psql -U postgres
+      zlayer db shell shop-restored/db
       zlayer restore shop/db --table orders
       zlayer restore shop/uploads --file img/a.png
 

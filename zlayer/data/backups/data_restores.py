@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
 
@@ -25,6 +25,7 @@ from zlayer.data.backups.data_core import (
     restored_name,
 )
 from zlayer.data.backups.data_exchanges import DataExchanges
+from zlayer.data.backups.dump_restores import DumpRestore
 from zlayer.data.backups.in_place_restores import InPlaceRestore, RestoreParts
 from zlayer.data.backups.other_source_core import check_receiver
 from zlayer.data.backups.proof_core import Verdict
@@ -65,6 +66,7 @@ from zlayer.model.storage.data import (
     DataPart,
     DataRestored,
     DataRestoreRequest,
+    DumpLoaded,
     ExchangedVolume,
     Proof,
     Repository,
@@ -161,19 +163,24 @@ class DataRestores:
         if is_beside:
             return await self._complete(self._restore_beside(deployment, service, backup_id))
         backup = self._find_backup(deployment, service, backup_id)
-        restore = InPlaceRestore(self._parts, deployment, self._find_service(deployment, service), backup, replica)
+        restore = InPlaceRestore(self._parts, deployment, self.find_service(deployment, service), backup, replica)
         return await self._complete(restore.run(overwrites_folders=overwrites_folders))
 
     async def restore_from(self, deployment: str, service: str, request: DataRestoreRequest) -> DataRestored:
         """Replace the data of a service by a backup of `request.source`, which need not be deployed any more. A
         database keeps its own login. Raises as `restore`, and ForbiddenError for a preview."""
-        spec = self._find_service(deployment, service)
+        spec = self.find_service(deployment, service)
         check_receiver(self._cache.snapshot(self._tables.deployments)[deployment.lower(),].value.spec)
         other, _, name = request.source.partition("/")
         backup = self._find_backup(other, name, request.backup)
         source = await self._loads.read_spec(backup)
         restore = InPlaceRestore(self._parts, deployment, spec, backup, request.replica, source)
         return await self._complete(restore.run(overwrites_folders=request.overwrites_folders))
+
+    async def load(self, deployment: str, service: str, chunks: AsyncIterator[bytes]) -> DumpLoaded:
+        """Replace the application's database by a user's dump. Raises as `restore`."""
+        load = DumpRestore(self._parts, self._backups, deployment, self.find_service(deployment, service), chunks)
+        return await self._complete(load.run())
 
     async def undo(self, deployment: str, service: str, replica: int = 0, former: str = "") -> RestoreRecord:
         """Exchange the service's data and the data that the last restore replaced. Continues when the caller is
@@ -322,7 +329,7 @@ class DataRestores:
     def _in_volume(self, deployment: str, service: str, path: str) -> str:
         """Return a path in the container as VOLUME/PATH; any other path as it is."""
         with contextlib.suppress(NotFoundError):
-            volumes = with_named_folders(self._find_service(deployment, service)).volumes
+            volumes = with_named_folders(self.find_service(deployment, service)).volumes
             for volume in sorted(volumes, key=lambda volume: len(volume.target), reverse=True):
                 if volume.name and not volume.per_replica and f"{path}/".startswith(f"{volume.target}/"):
                     return volume.name + path.removeprefix(volume.target)
@@ -408,7 +415,7 @@ class DataRestores:
             )
         return backup
 
-    def _find_service(self, deployment: str, service: str) -> Service:
+    def find_service(self, deployment: str, service: str) -> Service:
         """Return the service as it is deployed. Raises NotFoundError."""
         record = self._cache.snapshot(self._tables.deployments).get((deployment.lower(),))
         spec = record.value.spec.services.get(service) if record is not None else None

@@ -6,7 +6,7 @@ seconds, and the former data is still there for an undo.
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
@@ -31,8 +31,8 @@ from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import ConflictError, DataBackupError, InvalidError, NotServedError
 from zlayer.link import Nodes
 from zlayer.link.work import FindDatabases, IdentifyVolume
-from zlayer.model.deployment import Service
-from zlayer.model.storage.data import FILE_METHODS, WITHOUT_DATA, DataBackup, DataRestored, ExchangedVolume
+from zlayer.model.deployment import Deployment, Service
+from zlayer.model.storage.data import FILE_METHODS, WITHOUT_DATA, DataBackup, DataRestored, DumpLoaded, ExchangedVolume
 from zlayer.model.storage.host_folders import FORMER_FILES, data_folders, folder_path, is_host_folder
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
 from zlayer.store import Tables, WatchCache, service_key
@@ -62,9 +62,12 @@ class InPlaceRestore:
         backup: DataBackup,
         replica: int,
         source: Service | None = None,
+        *,
+        load: Callable[[Deployment], Awaitable[DumpLoaded]] | None = None,
     ) -> None:
         """`replica`: replace only the data of this one; 0: that of all. `source`: the backup is of this other service.
-        Raises InvalidError."""
+        `load` starts a new server and fills it, in place of the backup's parts. Raises InvalidError."""
+        self._load = load
         self._source = source
         self._options = f" --from {backup.deployment}/{backup.service}" if source is not None else ""
         backup = fit_backup(backup, source, spec) if source is not None else backup
@@ -105,6 +108,8 @@ class InPlaceRestore:
         async with parts.exchanges.loading(deployment, service, loaded, backup.id) as loading:
             if self._is_dump:
                 found, exchanges = await self._load_dump(spec, copy, loaded)
+            elif self._load is not None:  # Redis has written the files
+                await self._fill_server(spec, copy, loaded)
             else:
                 await parts.loads.restore_volumes(backup, spec, copy, {one.kept: one.node for one in exchanges})
                 await self._check_login(exchanges)
@@ -126,7 +131,7 @@ class InPlaceRestore:
             )
         if exchanges:
             undo = f"to go back: zlayer restore {self._name} --undo"
-            await check_keys(parts.tables, parts.cache, self._nodes, deployment, spec, backup, undo)
+            await check_keys(parts.tables, parts.cache, self._nodes, deployment, spec, self._backup, undo)
         exchanged = [one.volume for one in exchanges]
         deployed = parts.cache.find(parts.tables.deployments, deployment.lower()).value
         runs = (stored.value for stored in parts.cache.snapshot(parts.tables.runs).values())
@@ -180,16 +185,7 @@ class InPlaceRestore:
         """Load the dump into a new server, stop that, and add the backup's files. Return what the dump contains, and
         the volumes to exchange: those with the database, and those whose files the backup has."""
         parts, backup = self._parts, self._backup
-        for one in loaded:
-            async with parts.volumes.lock(one.kept, "is being created", one.node):
-                pass  # binds the copy to the node that has the present data
-        defined = parts.loads.define_copy(self._deployment, spec, copy, is_temporary=True)
-        login = find_source_login(backup, self._source) if self._source is not None else None
-        dump = without_parts(backup, folder_parts(backup, spec))
-        found = await parts.loads.restore_database(dump, defined, source=login)
-        if backup.method == "postgres":
-            await write_checkpoints(self._nodes, parts.volumes.user_statuses([loaded[0].kept]))
-        await parts.copies.stop(copy)
+        found = await self._fill_server(spec, copy, loaded)
         databases = await self._find_databases(loaded)
         in_folders = [one for one in databases if is_host_folder(one.volume)]
         if any(one.volume not in self._folders.fillable for one in in_folders):
@@ -207,6 +203,25 @@ class InPlaceRestore:
         others = {one.volume for one in loaded if one not in in_folders}
         await self._stage_parts([key for key in self._folders.fillable if key in others])
         return found, exchanges
+
+    async def _fill_server(self, spec: Service, copy: str, loaded: Sequence[ExchangedVolume]) -> str:
+        """Start a new server on the copy's volumes, load the dump, and stop it. Return what the dump contains."""
+        parts, backup = self._parts, self._backup
+        for one in loaded:
+            async with parts.volumes.lock(one.kept, "is being created", one.node):
+                pass  # binds the copy to the node that has the present data
+        defined = parts.loads.define_copy(self._deployment, spec, copy, is_temporary=True)
+        if self._load is not None:
+            result = await self._load(defined)
+            found, self._backup = result.found, msgspec.structs.replace(backup, keys=result.lasting_keys)
+        else:
+            login = find_source_login(backup, self._source) if self._source is not None else None
+            dump = without_parts(backup, folder_parts(backup, spec))
+            found = await parts.loads.restore_database(dump, defined, source=login)
+        if backup.method == "postgres":
+            await write_checkpoints(self._nodes, parts.volumes.user_statuses([loaded[0].kept]))
+        await parts.copies.stop(copy)
+        return found
 
     async def _find_databases(self, loaded: Sequence[ExchangedVolume]) -> Sequence[ExchangedVolume]:
         """Return the volumes into which the new server has written. Raises DataBackupError, NotServedError."""

@@ -24,7 +24,7 @@ async def check_keys(
     fix: str = "",
 ) -> None:
     """Raise DataBackupError if the running service has no keys, but the backup has some that never expire."""
-    command, counts = (*(service.command.entrypoint or ()), *(service.command.args or ())), []
+    command, counts = service.command.words, []
     for replica in find_running(tables, cache, deployment, service, is_current=False) if backup.keys else ():
         with contextlib.suppress(HostError, TimeoutError):  # it has another password now, or no client
             counts.append(int((await run_command(nodes, replica, count_keys(command), {}, COUNT_S)).split()[0]))

@@ -7,7 +7,7 @@ from typing import Literal
 
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import Deployment
-from zlayer.model.storage.database_logins import POSTGRES_ADMIN, POSTGRES_LOGIN, SETTING
+from zlayer.model.storage.database_logins import MYSQL_SETTING, POSTGRES_ADMIN, POSTGRES_LOGIN
 from zlayer.model.storage.written_data import VARIABLES, Database, Engine, Login, secret_in
 
 # refused: the server has no such login. absent: it does not listen yet. unknown: such as a rule against this address
@@ -16,26 +16,23 @@ Answer = Literal["accepted", "refused", "absent", "unknown"]
 # For an unknown user, MySQL pretends any plugin, also one that is not loaded
 _REFUSED = re.compile(r"authentication ?failed|does not exist|access denied|unknown database|plugin", re.IGNORECASE)
 _ABSENT = re.compile(r"can't connect|connection refused|the database system is|lost connection", re.IGNORECASE)
-_MYSQL = f"""\
-{SETTING}either() {{ value=$(setting "MARIADB_$1"); printf %s "${{value:-$(setting "MYSQL_$1")}}"; }}
-client=$(command -v mariadb || echo mysql)
-"""
 _POSTGRES_NAMES = "user=$(setting POSTGRES_USER); user=${user:-postgres}; name=$(setting POSTGRES_DB)\n"
 
-PRINT_VARIABLE = f'{_MYSQL}case $1 in MYSQL_*) either "${{1#MYSQL_}}" ;; *) setting "$1" ;; esac'  # $1: its name
+PRINT_VARIABLE = f'{MYSQL_SETTING}case $1 in MYSQL_*) either "${{1#MYSQL_}}" ;; *) setting "$1" ;; esac'  # $1: its name
 # These log in as an application does. $1: the container's address. The password is in TESTED_PASSWORD.
 LOG_IN: Mapping[Engine, str] = {
     "postgres": f"""{POSTGRES_LOGIN}{_POSTGRES_NAMES}\
 PGPASSWORD=$TESTED_PASSWORD PGDATABASE=${{name:-$user}} exec psql -Xw -h "$1" -U "$user" -c 'select 1'""",
-    "mysql": f"""{_MYSQL}name=$(either DATABASE)
+    "mysql": f"""{MYSQL_SETTING}name=$(either DATABASE)
 MYSQL_PWD=$TESTED_PASSWORD exec "$client" -h "$1" -u "$(either USER)" -e 'select 1' ${{name:+"--database=$name"}}""",
 }
 # These print `user NAME` and `database NAME` for all that the server has
 LIST_NAMES: Mapping[Engine, str] = {
     "postgres": f"""{POSTGRES_ADMIN}exec psql -XqAtw -d postgres -c "select 'user ' || rolname from pg_roles
 where rolcanlogin union all select 'database ' || datname from pg_database where not datistemplate" """,  # noqa: S608
-    "mysql": f"""{_MYSQL}MYSQL_PWD=$(either ROOT_PASSWORD) exec "$client" -u root -NBe "select concat('user ', user)
-from mysql.user union select concat('database ', schema_name) from information_schema.schemata" """,  # noqa: S608
+    "mysql": f"""{MYSQL_SETTING}MYSQL_PWD=$(either ROOT_PASSWORD) exec "$client" -u root -NBe "
+select concat('user ', user) from mysql.user
+union select concat('database ', schema_name) from information_schema.schemata" """,  # noqa: S608
 }
 # For the data of another deployment: adds the user, and renames the application's database if there is only one
 ADOPT_POSTGRES = f"""\

@@ -215,7 +215,7 @@ def _without_unmasked(copy: Copy) -> Copy:
 def _find_databases(recipe: Recipe, job: Service) -> Sequence[str]:
     """Return the databases in the job's URLs of the server and in its PGDATABASE, else the one that the server's image
     creates. A name may be a reference."""
-    words = (*(job.command.entrypoint or ()), *(job.command.args or ()))
+    words = job.command.words
     texts = (*job.env.values(), *words, *(file.content or "" for file in job.files))
     urls = (url for text in texts for url in _URL.finditer(text) if url["host"] in recipe.hosts)
     named = {unquote(url["database"]) for url in urls} | {job.env.get("PGDATABASE", "")}

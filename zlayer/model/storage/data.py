@@ -7,6 +7,7 @@ for what it runs.
 import re
 from collections.abc import Mapping
 from types import MappingProxyType
+from typing import Literal
 
 import msgspec
 
@@ -273,6 +274,36 @@ class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
     former_files: tuple[str, ...] = ()  # paths of the subfolders that have the replaced files of host folders
     can_undo: bool = True  # False: no named volume was replaced
     later_releases: tuple[str, ...] = ()  # DEPLOYMENT/JOB of each `release` that has run since the backup
+
+
+class DatabaseCommands(msgspec.Struct, frozen=True, kw_only=True):
+    """Commands for a session in a database's replica. They log in by the container's variables."""
+
+    engine: Literal["postgres", "mysql", "mongodb", "redis"]  # MariaDB counts as `mysql`
+    shell: tuple[str, ...]  # starts the engine's client; further words are its arguments
+    dump: tuple[str, ...]  # prints the application's data
+
+
+class DatabaseLogin(msgspec.Struct, frozen=True, kw_only=True):
+    """How the application logs in to its database. Empty: not needed."""
+
+    user: str
+    password: str
+    database: str
+    port: int  # in the container
+
+    def __repr__(self) -> str:
+        return f"DatabaseLogin({self.user!r})"
+
+
+class DumpLoaded(msgspec.Struct, frozen=True, kw_only=True):
+    """A database that has got the data of a user's dump."""
+
+    found: str  # what that data consists of
+    kept: tuple[str, ...] = ()  # other databases of the server, which were copied
+    lasting_keys: int = 0  # of Redis, without those that expire
+    stopped_s: float = 0.0  # how long the service was stopped for the exchange of its data
+    releases: tuple[str, ...] = ()  # DEPLOYMENT/JOB of each `release` that may have to migrate the data
 
 
 class TableRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

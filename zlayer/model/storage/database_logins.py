@@ -8,6 +8,12 @@ SETTING = """\
 setting() { eval "value=\\$$1 file=\\$$1_FILE"; if [ -n "$value" ]; then printf %s "$value"; else cat "$file" 2>/dev/null || :; fi; }
 """  # noqa: E501
 
+# `either NAME` prints the setting MARIADB_NAME, else MYSQL_NAME
+MYSQL_SETTING = f"""\
+{SETTING}either() {{ found=$(setting "MARIADB_$1"); printf %s "${{found:-$(setting "MYSQL_$1")}}"; }}
+client=$(command -v mariadb || echo mysql)
+"""
+
 POSTGRES_TOOLS = """\
 for folder in /usr/lib/postgresql/*/bin; do newest=$folder:$newest; done  # Debian's tools are not in PATH
 PATH=$PATH:$newest

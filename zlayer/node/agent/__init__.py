@@ -2,7 +2,8 @@
 status."""
 
 from zlayer.node.agent.agent import Agent
-from zlayer.node.agent.data.dumps_core import count_keys
+from zlayer.node.agent.data.client_commands_core import open_prompt, print_dump, print_login
+from zlayer.node.agent.data.dumps_core import count_keys, find_method
 from zlayer.node.agent.data.node_data import NodeData, fetch_state
 from zlayer.node.agent.data.node_upgrades import NodeUpgrades
 from zlayer.node.agent.data.target_images import TargetImages
@@ -31,6 +32,10 @@ __all__ = [
     "VolumeCopies",
     "count_keys",
     "fetch_state",
+    "find_method",
     "find_unknown_volumes",
+    "open_prompt",
+    "print_dump",
+    "print_login",
     "read_memory",
 ]

@@ -4,9 +4,9 @@ import asyncio
 import contextlib
 import os
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from types import TracebackType
-from typing import Self
+from typing import Literal, Self
 
 from zlayer.base.aio import cancel_and_wait, read_pipe, write_pipe
 from zlayer.errors import DataBackupError
@@ -29,7 +29,19 @@ class CommandMissingError(CommandFailedError):
 class ContainerCommand:
     """A command in a container whose output or input is a stream. Leaving the context kills it."""
 
-    def __init__(self, runtime: Runtime, container: str, argv: tuple[str, ...], *, has_input: bool = False) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        container: str,
+        argv: tuple[str, ...],
+        *,
+        has_input: bool = False,
+        has_output: bool = False,
+        on_errors: Callable[[bytes], None] = lambda _: None,
+    ) -> None:
+        """`has_output`: the caller reads the output of a command with input. `on_errors` gets its standard error."""
+        self._has_output = has_output or not has_input
+        self._on_errors = on_errors
         self._runtime = runtime
         self._container = container
         self._spec = CommandSpec(argv, has_input=has_input)
@@ -39,8 +51,8 @@ class ContainerCommand:
     async def __aenter__(self) -> Self:
         self._command = await self._runtime.open_command(self._container, self._spec)
         self._exit = asyncio.create_task(self._command.wait(), name="exit of a dump")
-        ignored = ("stderr", "stdout") if self._spec.has_input else ("stderr",)
-        self._readers = [asyncio.create_task(self._keep_end(self._command.outputs[stream])) for stream in ignored]
+        ignored: tuple[Literal["stdout", "stderr"], ...] = ("stderr",) if self._has_output else ("stderr", "stdout")
+        self._readers = [asyncio.create_task(self._keep_end(stream)) for stream in ignored]
         return self
 
     async def __aexit__(
@@ -57,6 +69,11 @@ class ContainerCommand:
         """Whether the command has exited with another code than 0."""
         return self._exit.done() and self._exit.result() != 0
 
+    @property
+    def messages(self) -> str:
+        """The end of the output that the caller does not read, as one line."""
+        return last_text(bytes(self._errors))
+
     async def read(self) -> AsyncIterator[bytes]:
         """Yield the command's output. Call `finish` after the last piece: it may be incomplete."""
         while piece := await read_pipe(self._command.outputs["stdout"], PIECE_BYTES):
@@ -68,19 +85,25 @@ class ContainerCommand:
         with contextlib.suppress(BrokenPipeError):
             await write_pipe(self._command.input, data)
 
+    async def close_input(self) -> None:
+        """Let the command read the end of its input."""
+        await self._command.close_input()
+
     async def finish(self, failure: str, *, may_fail: bool = False) -> None:
         """Close the input and wait for the exit. Raises CommandFailedError for another exit code than 0."""
         if self._spec.has_input:
-            await self._command.close_input()
+            await self.close_input()
         code = await self._exit
         await asyncio.gather(*self._readers)
         if code != 0 and not may_fail:
-            why = self._command.refusal or last_text(bytes(self._errors))
+            why = self._command.refusal or self.messages
             error = CommandMissingError if code == TOOL_MISSING else CommandFailedError
             raise error(failure, why=f"exit code {code}: {why}")
 
-    async def _keep_end(self, descriptor: int) -> None:
-        while piece := await read_pipe(descriptor, PIECE_BYTES):
+    async def _keep_end(self, stream: Literal["stdout", "stderr"]) -> None:
+        while piece := await read_pipe(self._command.outputs[stream], PIECE_BYTES):
+            if stream == "stderr":
+                self._on_errors(piece)
             self._errors += piece
             del self._errors[:-ERROR_BYTES]
 

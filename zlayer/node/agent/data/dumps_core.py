@@ -69,31 +69,29 @@ exec "$@" --username "$user" --authenticationDatabase admin --config /dev/fd/3 3
 password: '$(setting MONGO_INITDB_ROOT_PASSWORD | sed "s/'/''/g")'
 end
 """
-# $1: the user's query
-_MONGODB_QUERY = f"""\
+MONGODB_PROMPT = f"""\
 {SETTING}user=$(setting MONGO_INITDB_ROOT_USERNAME)
-set -- --quiet --eval "$1" "${{MONGO_INITDB_DATABASE:-test}}"
 [ -z "$user" ] || set -- -u "$user" -p "$(setting MONGO_INITDB_ROOT_PASSWORD)" --authenticationDatabase admin "$@"
-exec "$(command -v mongosh || echo mongo)" "$@"
+exec "$(command -v mongosh || echo mongo)" --quiet "${{MONGO_INITDB_DATABASE:-test}}" "$@"
 """
 _MONGODB_READY = 'for address in $(hostname -i); do (exec 3<>"/dev/tcp/$address/27017") && exit; done; exit 1'
 # $1: the password in the server's command. $2: the variable that the command has in its place
-_REDIS_LOGIN = f"""\
+REDIS_LOGIN = f"""\
 {SETTING}password=$1
 [ -z "$2" ] || password=$(setting "$2")
 password=${{REDISCLI_AUTH:-${{password:-$(setting REDIS_PASSWORD)}}}}
 [ -z "$password" ] || export REDISCLI_AUTH="$password"
 cli=$(command -v redis-cli || command -v valkey-cli) || exit 127
 """
-_REDIS = f"""\
-{_REDIS_LOGIN}started=$("$cli" bgsave)
+REDIS_SAVE = f"""\
+{REDIS_LOGIN}started=$("$cli" bgsave)
 case $started in *"saving started"* | *"already in progress"*) ;; *) echo "$started" >&2; exit 1 ;; esac
 while "$cli" info persistence | grep -q rdb_bgsave_in_progress:1; do sleep 0.2; done
 "$cli" info persistence | grep -q rdb_last_bgsave_status:ok
 """
 # A server without a health check may not listen yet
 _COUNT_KEYS = f"""\
-{_REDIS_LOGIN}tries=0 all=0 lasting=0
+{REDIS_LOGIN}tries=0 all=0 lasting=0
 until answer=$("$cli" ping 2>&1) && [ "$answer" = PONG ]; do
   case $answer in *LOADING*) ;; *refused*) [ $((tries += 1)) -lt 100 ] || exit 1 ;; *) exit 1 ;; esac
   sleep 0.2
@@ -130,14 +128,13 @@ _KEEP_LOGIN = (
     *("-c", "update pg_authid set rolpassword = (select rolpassword from login) where rolname = current_user"),
 )
 # The dump replaces all accounts. MariaDB's image has generated one for its health check, with a new password.
-_BEFORE_MYSQL = """\
+KEEP_HEALTH_CHECK = """\
 /*M!100400 create temporary table mysql.kept select * from mysql.global_priv where user = 'healthcheck' */;"""
-_AFTER_MYSQL = f"""
-/*M!100400 replace into mysql.global_priv select * from mysql.kept */;
-flush privileges;
+RETURN_HEALTH_CHECK = "\n/*M!100400 replace into mysql.global_priv select * from mysql.kept */;\nflush privileges;"
+_AFTER_MYSQL = f"""{RETURN_HEALTH_CHECK}
 drop user if exists {CHECKER}@localhost;
 create user {CHECKER}@localhost identified by '{{password}}';
-grant all on *.* to {CHECKER}@localhost;"""  # noqa: S608 - zlayer generates the password
+grant all on *.* to {CHECKER}@localhost;"""
 _AROUND_INPUT = 'before=$1 after=$2; shift 2; { echo "$before"; cat; echo "$after"; } | "$@"'
 _MONGORESTORE = ("mongorestore", "--archive", "--drop")
 _LIST_DATABASES = "select datname from pg_database where datallowconn and datname !~ '^template[01]$' order by datname"
@@ -161,7 +158,7 @@ _COUNT_ROWS = f"""\
 select count(*), coalesce(sum((xpath('/row/n/text()', query_to_xml(
 format('select count(*) as n from %I.%I', nspname, relname), false, true, '')))[1]::text::bigint), 0) {_USER_TABLES}"""  # noqa: S608
 # `table_rows` is only an estimate, and 0 for a new small table
-_COUNT_MYSQL = """\
+COUNT_MYSQL = """\
 set sql_mode = '', group_concat_max_len = 1073741824;
 select concat('select count(*) - 1, sum(n) from (select 0 as n', coalesce(group_concat(
   ' union all select count(*) from `', replace(table_schema, '`', '``'), '`.`', replace(table_name, '`', '``'), '`'
@@ -170,7 +167,7 @@ from information_schema.tables where table_type = 'BASE TABLE'
 and table_schema not in ('mysql', 'information_schema', 'performance_schema', 'sys');
 prepare counting from @counting; execute counting"""
 # The database of the official image's variables, in which the application's tables are
-_QUERY = """\
+OWN_DATABASE = """\
 PGDATABASE=${PGDATABASE:-$(setting POSTGRES_DB)}
 export PGDATABASE="${PGDATABASE:-$PGUSER}"
 """
@@ -238,15 +235,16 @@ def list_databases() -> tuple[str, ...]:
 def save_command(method: BackupMethod, command: Sequence[str] = ()) -> tuple[str, ...]:
     """Return the command that makes a server write its data to its volume; empty: none is needed. `command`: that of
     the service, which may contain the password."""
-    return _redis(_REDIS, command) if method == "redis" else ()
+    return redis_script(REDIS_SAVE, command) if method == "redis" else ()
 
 
 def count_keys(command: Sequence[str]) -> tuple[str, ...]:
     """Return the command that prints how many keys Redis has, and how many of them never expire."""
-    return _redis(_COUNT_KEYS, command)
+    return redis_script(_COUNT_KEYS, command)
 
 
-def _redis(script: str, command: Sequence[str]) -> tuple[str, ...]:
+def redis_script(script: str, command: Sequence[str]) -> tuple[str, ...]:
+    """Return the command that runs a script which starts with REDIS_LOGIN. `command`: that of the service."""
     if "--requirepass" in command[:-1]:
         return ("sh", "-c", script, "sh", command[command.index("--requirepass") + 1], "")
     found = _REQUIREPASS.search("\n".join(command))  # in a script
@@ -266,7 +264,7 @@ def dump_commands(method: BackupMethod, databases: Iterable[str] = ()) -> tuple[
             argv = _mysql("-dump", *words, "--hex-blob", "--flush-privileges", f"--max-allowed-packet={MAX_PACKET}")
             return (Dump(DataPart(name="all databases", file="all.sql"), argv),)
         case "mongodb":
-            argv = _mongodb("mongodump", "--archive")
+            argv = with_mongodb("mongodump", "--archive")
             return (Dump(DataPart(name="all databases", file="all.archive"), argv),)
         case _:
             return ()
@@ -283,11 +281,11 @@ def load_commands(method: BackupMethod, parts: Iterable[DataPart], password: str
             return tuple(map(_postgres_load, parts))
         case "mysql":
             client = _mysql("", f"--max-allowed-packet={MAX_PACKET}")
-            argv = ("sh", "-c", _AROUND_INPUT, "sh", _BEFORE_MYSQL, _AFTER_MYSQL.format(password=password), *client)
+            argv = ("sh", "-c", _AROUND_INPUT, "sh", KEEP_HEALTH_CHECK, _AFTER_MYSQL.format(password=password), *client)
             allow_packets = Load(None, _mysql("", "--execute", f"set global max_allowed_packet = {MAX_PACKET}"))
             return (allow_packets, *(Load(part, argv) for part in parts))
         case "mongodb":  # without the users: mongorestore loads them before the indexes, which ends its own login
-            return tuple(Load(part, _mongodb(*_MONGORESTORE, "--nsExclude=admin.*")) for part in parts)
+            return tuple(Load(part, with_mongodb(*_MONGORESTORE, "--nsExclude=admin.*")) for part in parts)
         case _:
             return ()
 
@@ -300,7 +298,7 @@ def last_commands(method: BackupMethod, parts: Iterable[DataPart], password: str
         case "mysql":
             return (Load(None, _mysql("", "--execute", f"drop user {CHECKER}@localhost", password=password)),)
         case "mongodb":
-            return tuple(Load(part, _mongodb(*_MONGORESTORE, "--nsInclude=admin.*")) for part in parts)
+            return tuple(Load(part, with_mongodb(*_MONGORESTORE, "--nsInclude=admin.*")) for part in parts)
         case _:
             return ()
 
@@ -355,7 +353,7 @@ def count_rows(method: BackupMethod, part: DataPart, password: str = "") -> tupl
     if method == "postgres" and part.file != GLOBALS:
         return _postgres("psql", "--no-psqlrc", "-qAt", "-d", _connection(part.name), "-c", _COUNT_ROWS)
     options = ("--default-character-set=utf8mb4", "--skip-column-names", "--batch")  # names of tables in any script
-    return _mysql("", *options, "--execute", _COUNT_MYSQL, password=password) if method == "mysql" else ()
+    return _mysql("", *options, "--execute", COUNT_MYSQL, password=password) if method == "mysql" else ()
 
 
 def describe_size(tables: int, rows: int) -> str:
@@ -383,9 +381,9 @@ def user_query(method: BackupMethod, query: str, password: str = "") -> tuple[st
         argv = _mysql_query(query, password)
         return (*argv[:2], argv[2].replace('"$@"', '"$@" "${MARIADB_DATABASE:-$MYSQL_DATABASE}"'), *argv[3:])
     if method == "mongodb":
-        return ("sh", "-c", _MONGODB_QUERY, "sh", query)
+        return ("sh", "-c", MONGODB_PROMPT, "sh", "--eval", query)
     argv = _postgres("psql", "--no-psqlrc", "-qAt", "-v", "ON_ERROR_STOP=1", "-c", query)
-    return (*argv[:2], argv[2].replace('exec "$@"', f'{_QUERY}exec "$@"'), *argv[3:])
+    return (*argv[:2], argv[2].replace('exec "$@"', f'{OWN_DATABASE}exec "$@"'), *argv[3:])
 
 
 def _postgres_dumps(databases: Iterable[str]) -> tuple[Dump, ...]:
@@ -438,5 +436,6 @@ def _mysql_query(query: str, password: str) -> tuple[str, ...]:
     return _mysql("", "--skip-column-names", "--batch", "--execute", query, password=password)
 
 
-def _mongodb(*argv: str) -> tuple[str, ...]:
+def with_mongodb(*argv: str) -> tuple[str, ...]:
+    """Return the command that runs a tool of MongoDB as the root user."""
     return ("sh", "-c", _MONGODB, "sh", *argv)

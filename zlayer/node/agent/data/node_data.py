@@ -25,6 +25,7 @@ from zlayer.model.storage.data import (
     BackupContent,
     DataBackup,
     DataPart,
+    DumpLoaded,
     Repository,
     RestoreRequest,
     SaveRequest,
@@ -32,10 +33,12 @@ from zlayer.model.storage.data import (
 )
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.volumes import VolumeKey
+from zlayer.model.storage.written_data import Engine
 from zlayer.node.agent.data.data_folders import DataFolders
 from zlayer.node.agent.data.dump_load import DumpLoad
 from zlayer.node.agent.data.dumps_core import has_database
 from zlayer.node.agent.data.folder_fills import FolderFills
+from zlayer.node.agent.data.foreign_load import ForeignLoad
 from zlayer.node.agent.data.local_copy import COPY, copy_to_new_volume, find_secret, survey_volume
 from zlayer.node.agent.data.replica_save import NOT_SAVED, ReplicaSave
 from zlayer.node.agent.data.restic import NO_REPOSITORY, Restic
@@ -142,6 +145,13 @@ class NodeData:
             restic = self._restic(request.repository)
             await restic.prepare()
             return await DumpLoad(self._runtime, restic, container).restore(request, source)
+
+    async def load(
+        self, engine: Engine, present: str, new: str, command: Sequence[str], chunks: AsyncIterator[bytes]
+    ) -> DumpLoaded:
+        """See `ForeignLoad`. Raises InvalidError, DataBackupError, ConflictError without space."""
+        async with self._restoring(0):
+            return await ForeignLoad(self._runtime, engine, present, new, command).run(chunks)
 
     def _restoring(self, size_bytes: int) -> contextlib.AbstractAsyncContextManager[None]:
         """Guard a step of a restore. It may use the reserve: for a proof or a seed, `NodeRoom` stops it earlier."""

@@ -10,7 +10,7 @@ import msgspec
 
 from zlayer.model.deployment import BackupMethod
 from zlayer.model.storage.data import GLOBALS, DataPart, SourceLogin
-from zlayer.model.storage.database_logins import POSTGRES_LOGIN, SETTING
+from zlayer.model.storage.database_logins import MYSQL_SETTING, POSTGRES_LOGIN
 from zlayer.node.agent.data.dumps_core import CHECKER, MAX_PACKET, Load, last_commands
 
 # $1, $2: the other service's user and database. The rest: all databases of the dump
@@ -45,13 +45,12 @@ end
 """  # noqa: S608, E501 - only constants are inserted
 # $1, $2: the same. $3: the password of CHECKER, which may change accounts, but grant nothing
 _MYSQL = f"""\
-{SETTING}set -e
-read_variable() {{ found=$(setting "MARIADB_$1"); printf %s "${{found:-$(setting "MYSQL_$1")}}"; }}
+{MYSQL_SETTING}set -e
 text() {{ printf "'%s'" "$(printf %s "$1" | sed "s/'/''/g")"; }}
 name() {{ printf '`%s`' "$(printf %s "$1" | sed 's/`/``/g')"; }}
-client=$(command -v mariadb || echo mysql) dump=$(command -v mariadb-dump || echo mysqldump)
+dump=$(command -v mariadb-dump || echo mysqldump)
 sql() {{ {{ echo "set sql_mode = 'NO_BACKSLASH_ESCAPES';"; cat; }} | "$client" --user="${{1:-root}}" --binary-mode -N; }}
-old=$1 from=$2 user=$(read_variable USER) to=$(read_variable DATABASE) root=${{MYSQL_PWD:-$(read_variable ROOT_PASSWORD)}}
+old=$1 from=$2 user=$(either USER) to=$(either DATABASE) root=${{MYSQL_PWD:-$(either ROOT_PASSWORD)}}
 remote="alter user if exists root@'%' identified by $(text "$root")"
 [ -n "$root" ] || remote="drop user if exists root@'%'"
 export MYSQL_PWD="$3"
@@ -69,7 +68,7 @@ fi
 for account in "$old" "$user"; do
   [ -n "$account" ] || continue
   state="account lock"
-  [ "$account" != "$user" ] || state="identified by $(text "$(read_variable PASSWORD)")"
+  [ "$account" != "$user" ] || state="identified by $(text "$(either PASSWORD)")"
   sql <<end
 create user if not exists $(text "$account")@'%' $state; alter user $(text "$account")@'%' $state;
 end

@@ -85,8 +85,7 @@ class ReplicaSave:
         self._restic = restic
         self._container = container
         self._request = request
-        command = request.spec.command
-        self._command = (*(command.entrypoint or ()), *(command.args or ()))
+        self._command = request.spec.command.words
 
     async def run(self) -> DataBackup:
         """Store all parts except the description, and return the backup with them and its method.

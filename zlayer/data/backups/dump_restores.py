@@ -1,0 +1,64 @@
+"""Replaces the application's database by a user's dump, as a restore in place whose data comes from the client."""
+
+from collections.abc import AsyncIterator
+
+import msgspec
+
+from zlayer.data.backups.data_backups import DataBackups
+from zlayer.data.backups.in_place_restores import InPlaceRestore, RestoreParts
+from zlayer.data.databases.access import require_database
+from zlayer.errors import InvalidError
+from zlayer.link.work import ContainerRef, LoadDump
+from zlayer.model.deployment import Deployment, Service
+from zlayer.model.storage.data import DataBackup, DataPart, DumpLoaded
+
+
+class DumpRestore:
+    """One load."""
+
+    def __init__(
+        self, parts: RestoreParts, backups: DataBackups, deployment: str, spec: Service, chunks: AsyncIterator[bytes]
+    ) -> None:
+        """Raises InvalidError."""
+        self._parts = parts
+        self._backups = backups
+        self._deployment = deployment
+        self._chunks = chunks
+        self._database = require_database(deployment, spec)
+        self._loaded = DumpLoaded(found="")
+        if not self._database.volume or spec.copy_of:
+            raise InvalidError(
+                f"{deployment}/{spec.name} cannot get the data of a dump",
+                why="it is a restored copy" if spec.copy_of else "its data is not in one named volume",
+                fix=f"run SQL in the present database: zlayer db shell {deployment}/{spec.name} < FILE",
+            )
+
+    async def run(self) -> DumpLoaded:
+        """Load the dump, and wait until the service runs. Raises as `DataRestores.restore`."""
+        database = self._database
+        self._backups.find_replica(self._deployment, database.service.name)  # refuses before anything is created
+        # Like a backup without files, so the present ones stay; as old as any, so each `release` is later
+        backup = DataBackup(
+            id="the dump",
+            deployment=self._deployment,
+            service=database.service.name,
+            method=database.engine,
+            made_at=0.0,
+            parts=(DataPart(name=database.volume, file=""),),
+        )
+        restore = InPlaceRestore(self._parts, self._deployment, database.service, backup, 0, load=self._load)
+        restored = await restore.run(overwrites_folders=False)
+        return msgspec.structs.replace(self._loaded, stopped_s=restored.stopped_s, releases=restored.later_releases)
+
+    async def _load(self, copy: Deployment) -> DumpLoaded:
+        service = self._database.service
+        new = await self._parts.copies.start(copy, service.name)
+        present, _ = self._backups.find_replica(self._deployment, service.name)
+        call = LoadDump(
+            present=ContainerRef.of(present),
+            new=ContainerRef.of(new),
+            engine=self._database.engine,
+            command=service.command.words,
+        )
+        self._loaded = await self._parts.nodes.ask(new.node, call, self._chunks)
+        return self._loaded

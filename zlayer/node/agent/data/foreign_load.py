@@ -1,0 +1,252 @@
+"""Loads a user's dump into a new database server, which then replaces the present one.
+
+The dump has only the application's data. The accounts and all other databases come from the present server.
+"""
+
+import asyncio
+import contextlib
+import re
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+
+from zlayer.base.aio import cancel_and_wait
+from zlayer.errors import DataBackupError, InvalidError
+from zlayer.model.storage.data import DataPart, DumpLoaded
+from zlayer.model.storage.dump_formats_core import (
+    GZIP,
+    HEAD_BYTES,
+    TAIL_BYTES,
+    DumpFormat,
+    Gunzip,
+    check_complete,
+    find_format,
+)
+from zlayer.model.storage.written_data import Engine
+from zlayer.node.agent.data import foreign_load_core as commands
+from zlayer.node.agent.data.client_commands_core import print_login
+from zlayer.node.agent.data.container_command import CommandFailedError, ContainerCommand, run_command
+from zlayer.node.agent.data.dump_load import READY_S, wait_for_server
+from zlayer.node.agent.data.dumps_core import (
+    Dump,
+    Load,
+    count_keys,
+    count_rows,
+    describe_size,
+    list_databases,
+    update_statistics,
+)
+from zlayer.node.agent.data.foreign_sql_core import Lines, MysqlDump, PostgresDump, PsqlErrors
+from zlayer.node.runtime import Runtime
+
+NOT_LOADED = "the dump was not loaded"
+
+
+class ForeignLoad:
+    """One load. `present` and `new`: the containers of both servers. `command`: that of the service."""
+
+    def __init__(self, runtime: Runtime, engine: Engine, present: str, new: str, command: Sequence[str]) -> None:
+        self._runtime = runtime
+        self._engine = engine
+        self._present = present
+        self._new = new
+        self._command = command
+
+    async def run(self, chunks: AsyncIterator[bytes]) -> DumpLoaded:
+        """Load the dump, and return what the server has then. Raises InvalidError, DataBackupError."""
+        head, chunks = await _peek(chunks)
+        kind = find_format(self._engine, head)
+        async with contextlib.aclosing(_unpack(chunks, is_gzip=head.startswith(GZIP))) as pieces:
+            if self._engine == "redis":
+                return await self._load_keys(pieces)
+            if problem := await wait_for_server(self._runtime, self._new, self._engine, READY_S):
+                raise DataBackupError("the new database server did not start in time", why=problem)
+            if self._engine == "mongodb":
+                return await self._load_collections(pieces)
+            await self._copy_accounts()
+            await self._run(commands.empty_database(self._engine), "the new database server refused a command")
+            await self._load_sql(kind, pieces)
+        return await (self._finish_postgres() if self._engine == "postgres" else self._finish_mysql())
+
+    async def _load_keys(self, pieces: AsyncIterator[bytes]) -> DumpLoaded:
+        await self._run(count_keys(self._command), "the new database server did not start")
+        report = await self._feed(commands.read_dump("redis", "rdb", self._command), pieces)
+        keys, expiring = (int(next(iter(re.findall(rf"(\d+) {word}", report)), 0)) for word in ("keys read", "expires"))
+        if not keys:
+            raise InvalidError("the dump has no keys")
+        return DumpLoaded(found=f"{keys} keys" if keys != 1 else "1 key", lasting_keys=keys - expiring)
+
+    async def _load_collections(self, pieces: AsyncIterator[bytes]) -> DumpLoaded:
+        initial = await self._list_others(self._new)
+        for name in initial:  # the image's scripts have created them
+            await self._run(commands.drop_mongodb(name), "the new database server refused a command")
+        await self._feed(commands.read_dump("mongodb", "mongorestore", ()), pieces)
+        if not (loaded := await self._list_others(self._new)):
+            raise InvalidError("the dump has no collections")
+        kept = await self._copy_databases(
+            [name for name in await self._list_others(self._present) if name not in loaded]
+        )
+        await self._copy_accounts()  # last, because that ends the login of the tool
+        return DumpLoaded(found=", ".join(loaded), kept=kept)
+
+    async def _load_sql(self, kind: DumpFormat, pieces: AsyncIterator[bytes]) -> None:
+        argv, errors = commands.read_dump(self._engine, kind, ()), PsqlErrors()
+        dump = PostgresDump() if self._engine == "postgres" else MysqlDump()
+        text = self._read_archive(pieces) if kind == "pg_restore" else _check_ends(pieces)
+        async with (
+            ContainerCommand(self._runtime, self._new, argv, has_input=True, on_errors=errors.feed) as client,
+            contextlib.aclosing(text),
+            contextlib.aclosing(_cut_at_lines(text)) as blocks,
+        ):
+            async for block in blocks:
+                statements, roles = dump.read(block)
+                if roles:
+                    await self._run(commands.create_roles(roles), NOT_LOADED)
+                await client.write(statements)
+                if errors.problem or client.has_failed:
+                    break
+            with contextlib.suppress(*([CommandFailedError] if errors.problem else [])):
+                await client.finish(NOT_LOADED)
+        if errors.problem:
+            raise DataBackupError(NOT_LOADED, why=errors.problem)
+
+    async def _read_archive(self, pieces: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+        """Yield an archive of pg_dump as SQL."""
+        argv = commands.ARCHIVE_AS_SQL
+        async with ContainerCommand(self._runtime, self._new, argv, has_input=True, has_output=True) as converter:
+
+            async def write() -> None:
+                try:
+                    async for piece in pieces:
+                        await converter.write(piece)
+                        if converter.has_failed:
+                            break
+                finally:
+                    await converter.close_input()
+
+            writing = asyncio.create_task(write(), name="input of pg_restore")
+            try:
+                async for piece in converter.read():
+                    yield piece
+                await writing
+            finally:
+                await cancel_and_wait(writing)
+            try:
+                await converter.finish("the archive cannot be read")
+            except CommandFailedError as exc:
+                if "unsupported version" in exc.why:
+                    exc.fix = (
+                        "it is of a later PostgreSQL: export it by `pg_dump --format=plain`, or deploy that version"
+                    )
+                raise
+
+    async def _finish_postgres(self) -> DumpLoaded:
+        own = (await self._run(print_login("postgres", ()), NOT_LOADED)).split("\0")[2]
+        sizes = {name: await self._count(name) for name in await self._list_postgres(self._new)}
+        loaded = [name for name, (tables, _) in sizes.items() if tables]
+        if not loaded:
+            raise InvalidError("the dump has no tables")
+        if own not in loaded:  # the dump has created its own database
+            if len(loaded) > 1:
+                why = f"it has {', '.join(loaded)}, and the application uses {own}"
+                raise InvalidError("the dump has several databases", why=why, fix="export only one: pg_dump DATABASE")
+            await self._run(commands.rename_to_application(loaded[0]), NOT_LOADED)
+            sizes[own], loaded = sizes[loaded[0]], [own]
+        others = [name for name in await self._list_postgres(self._present) if name not in loaded]
+        kept = await self._copy_databases(others)
+        with contextlib.suppress(CommandFailedError):  # autovacuum does it later
+            await self._run(update_statistics("postgres"), "the tables were not analyzed")
+        await self._copy_accounts(is_last=True)
+        tables, rows = (sum(sizes[name][place] for name in loaded) for place in (0, 1))
+        return DumpLoaded(found=describe_size(tables, rows), kept=tuple(name for name in kept if name != "postgres"))
+
+    async def _finish_mysql(self) -> DumpLoaded:
+        tables, rows = map(int, re.findall(r"\d+", await self._run(commands.count_mysql_rows(), NOT_LOADED)))
+        if not tables:
+            raise InvalidError("the dump has no tables")
+        await self._run(commands.create_definers(), "the owners of views and triggers were not created")
+        kept = await self._copy_databases(await self._list_others(self._present))
+        return DumpLoaded(found=describe_size(tables, rows), kept=kept)
+
+    async def _count(self, database: str) -> tuple[int, int]:
+        printed = await self._run(count_rows("postgres", DataPart(name=database, file="")), NOT_LOADED)
+        tables, rows = map(int, re.findall(r"\d+", printed))
+        return tables, rows
+
+    async def _list_postgres(self, container: str) -> list[str]:
+        listed = await run_command(self._runtime, container, list_databases(), "the databases cannot be listed")
+        return [name for name in listed.split("\0") if name]
+
+    async def _list_others(self, container: str) -> list[str]:
+        argv = commands.list_other_databases(self._engine)
+        listed = await run_command(self._runtime, container, argv, "the databases cannot be listed")
+        return [name for name in listed.splitlines() if name]
+
+    async def _copy_accounts(self, *, is_last: bool = False) -> None:
+        await self._copy(*commands.copy_accounts(self._engine, is_last=is_last))
+
+    async def _copy_databases(self, names: Sequence[str]) -> tuple[str, ...]:
+        for name in names:
+            await self._copy(*commands.copy_database(self._engine, name))
+        return tuple(names)
+
+    async def _copy(self, dump: Dump, load: Load) -> None:
+        failure = f"{dump.part.name} of the present server cannot be copied"
+        async with (
+            ContainerCommand(self._runtime, self._present, dump.argv) as source,
+            ContainerCommand(self._runtime, self._new, load.argv, has_input=True) as target,
+        ):
+            async for piece in source.read():
+                await target.write(piece)
+            await source.finish(failure)
+            await target.finish(failure, may_fail=load.may_fail)
+
+    async def _feed(self, argv: tuple[str, ...], pieces: AsyncIterator[bytes]) -> str:
+        """Run a command with the dump as its input, and return the end of its messages."""
+        async with ContainerCommand(self._runtime, self._new, argv, has_input=True) as command:
+            async for piece in pieces:
+                await command.write(piece)
+                if command.has_failed:
+                    break
+            await command.finish(NOT_LOADED)
+            return command.messages
+
+    async def _run(self, argv: tuple[str, ...], failure: str) -> str:
+        return await run_command(self._runtime, self._new, argv, failure)
+
+
+async def _peek(chunks: AsyncIterator[bytes]) -> tuple[bytes, AsyncIterator[bytes]]:
+    """Return the first bytes of a stream, and the whole stream."""
+    head = b""
+    while len(head) < HEAD_BYTES and (chunk := await anext(chunks, b"")):
+        head += chunk
+
+    async def read_all() -> AsyncIterator[bytes]:
+        yield head
+        async for chunk in chunks:
+            yield chunk
+
+    return head, read_all()
+
+
+async def _unpack(chunks: AsyncIterator[bytes], *, is_gzip: bool) -> AsyncGenerator[bytes, None]:
+    gunzip = Gunzip()
+    async for chunk in chunks:
+        for piece in gunzip.feed(chunk) if is_gzip else (chunk,):
+            yield piece
+    if is_gzip:
+        gunzip.finish()
+
+
+async def _check_ends(pieces: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+    """Yield SQL without a byte order mark. Raises InvalidError at the end if it is incomplete."""
+    head = tail = b""
+    async for piece in pieces:
+        yield piece if head else piece.removeprefix(b"\xef\xbb\xbf")
+        head, tail = (head + piece[:TAIL_BYTES])[:TAIL_BYTES], (tail + piece[-TAIL_BYTES:])[-TAIL_BYTES:]
+    check_complete(head, tail)
+
+
+async def _cut_at_lines(pieces: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+    lines = Lines()
+    async for piece in pieces:
+        yield lines.feed(piece)
+    yield lines.finish()

@@ -1,0 +1,161 @@
+"""Which commands load a user's dump into a new server, and bring over what else the present server has. Pure."""
+
+import json
+from collections.abc import Sequence
+
+from zlayer.model.storage.data import DataPart
+from zlayer.model.storage.dump_formats_core import DumpFormat
+from zlayer.model.storage.written_data import Engine
+from zlayer.node.agent.data.client_commands_core import (
+    MYSQL_DUMP,
+    NEEDS_DATABASE,
+    REDIS_FILE,
+    open_prompt,
+    with_mysql,
+    with_postgres,
+)
+from zlayer.node.agent.data.dumps_core import (
+    COUNT_MYSQL,
+    KEEP_HEALTH_CHECK,
+    MAX_PACKET,
+    REDIS_LOGIN,
+    RETURN_HEALTH_CHECK,
+    Dump,
+    Load,
+    dump_commands,
+    last_commands,
+    load_commands,
+    redis_script,
+    with_mongodb,
+)
+
+_PSQL = 'psql -XqAtw -v ON_ERROR_STOP=1 -v app="$PGDATABASE"'
+# The image's scripts may have created tables and further databases
+_EMPTY_POSTGRES = f"""exec {_PSQL} -d template1 <<'end'
+select format('drop database %I', datname) from pg_database where not datistemplate \\gexec
+select distinct format('create database %I template template0', name)
+from unnest(array[:'app', 'postgres']) name \\gexec
+end
+"""  # noqa: S608 - only constants
+# An option reaches the server as text, also with quotes in it
+_CREATE_ROLES = f"""for role; do {_PSQL} -d postgres -v role="$role" <<'end' || exit
+select format('create role %I', :'role') where not exists (select from pg_roles where rolname = :'role') \\gexec
+end
+done"""  # noqa: S608
+_RENAME_POSTGRES = f"""exec {_PSQL} -d template1 -v loaded="$1" <<'end'
+drop database :"app";
+alter database :"loaded" rename to :"app";
+select 'create database postgres template template0'
+where not exists (select from pg_database where datname = 'postgres') \\gexec
+end
+"""  # noqa: S608
+_MYSQL = f'"$client" --user="$user" --binary-mode --default-character-set=utf8mb4 --max-allowed-packet={MAX_PACKET}'
+_IF_ROOT = '[ "$user" = root ] || exit 0\n'  # without its password, nobody has created further accounts
+_QUOTED_DATABASE = """name=$(printf '`%s`' "$(printf %s "$database" | sed 's/`/``/g')")\n"""
+_EMPTY_MYSQL = f"""{NEEDS_DATABASE}{_QUOTED_DATABASE}\
+[ "$user" != root ] || {_MYSQL} -e 'set global max_allowed_packet = {MAX_PACKET}' || exit
+exec {_MYSQL} -e "drop database if exists $name; create database $name"
+"""
+# A view, trigger or routine runs with the rights of its definer, who must exist
+_DEFINERS = " union ".join(
+    f"select definer from information_schema.{kind}s where {schema}_schema = database()"  # noqa: S608
+    for kind, schema in (("view", "table"), ("trigger", "trigger"), ("routine", "routine"), ("event", "event"))
+)
+_LIST_DEFINERS = f"""\
+select concat('create user ', account, ' account lock; grant all on * to ', account, ';') from (
+  select concat(quote(left(definer, char_length(definer) - char_length(substring_index(definer, '@', -1)) - 1)), '@',
+    quote(substring_index(definer, '@', -1))) as account from ({_DEFINERS}) as used
+  where binary definer not in (select binary concat(user, '@', host) from mysql.user)) as missing"""  # noqa: S608
+_CREATE_DEFINERS = f"""{_IF_ROOT}\
+statements=$({_MYSQL} --database="$database" -Nr -e "$1") || exit
+printf %s "$statements" | {_MYSQL} --database="$database"
+"""
+_OTHER_MYSQL = """select schema_name from information_schema.schemata
+where schema_name not in ('mysql', 'sys', 'information_schema', 'performance_schema', database())"""
+_MONGODB_NAMES = "db.getMongo().getDBNames().filter(n => !['admin', 'config', 'local'].includes(n)).join('\\n')"
+# The server must not write its own, empty data over the file
+_LOAD_RDB = f"""\
+{REDIS_LOGIN}{REDIS_FILE}"$cli" config set save '' >/dev/null; "$cli" config set appendonly no >/dev/null
+logs=$(read_config appenddirname) log=$(read_config appendfilename)
+rm -rf "./${{logs:-appendonlydir}}" "./${{log:-appendonly.aof}}"
+cat >"./$file" && chown "$(stat -c %u:%g .)" "./$file" || exit
+checked=$("$(command -v redis-check-rdb || echo valkey-check-rdb)" "./$file") || {{ echo "$checked" >&2; exit 1; }}
+echo "$checked" >&2
+"""
+ARCHIVE_AS_SQL = with_postgres("exec pg_restore -f -")
+
+
+def empty_database(engine: Engine) -> tuple[str, ...]:
+    """Return the command that leaves the application's database without tables; empty: none is needed."""
+    return {"postgres": with_postgres(_EMPTY_POSTGRES), "mysql": with_mysql(_EMPTY_MYSQL)}.get(engine, ())
+
+
+def read_dump(engine: Engine, kind: DumpFormat, command: Sequence[str]) -> tuple[str, ...]:
+    """Return the command whose input is the dump; for an archive of PostgreSQL, the output of ARCHIVE_AS_SQL."""
+    if kind == "rdb":
+        return redis_script(_LOAD_RDB, command)
+    if kind == "mongorestore":
+        return with_mongodb("mongorestore", "--archive", "--drop", "--stopOnError", "--nsExclude=admin.*")
+    if engine == "mysql":
+        return with_mysql(f'exec {_MYSQL} --comments --database="$database"')
+    return with_postgres("LC_ALL=C PGCLIENTENCODING=UTF8 exec psql -Xqw --echo-errors -v VERBOSITY=verbose -f -")
+
+
+def create_roles(roles: Sequence[str]) -> tuple[str, ...]:
+    """Return the command that creates those roles of PostgreSQL that are missing. They cannot log in."""
+    return with_postgres(_CREATE_ROLES, *roles)
+
+
+def create_definers() -> tuple[str, ...]:
+    """Return the command that creates, locked, the missing accounts of MySQL that own views, triggers and routines."""
+    return with_mysql(_CREATE_DEFINERS, _LIST_DEFINERS)
+
+
+def rename_to_application(loaded: str) -> tuple[str, ...]:
+    """Return the command that makes a database of PostgreSQL the application's."""
+    return with_postgres(_RENAME_POSTGRES, loaded)
+
+
+def count_mysql_rows() -> tuple[str, ...]:
+    """Return the command that prints the numbers of tables and rows in the application's database."""
+    query = COUNT_MYSQL.replace("table_schema not in", "table_schema = database() and table_schema not in")
+    return with_mysql(f'exec {_MYSQL} --database="$database" -NBe "$1"', query)
+
+
+def list_other_databases(engine: Engine) -> tuple[str, ...]:
+    """Return the command that prints a line for each database of MySQL except the application's, or of MongoDB."""
+    if engine == "mysql":
+        return with_mysql(f'exec {_MYSQL} --database="$database" -NBre "$1"', _OTHER_MYSQL)
+    return (*open_prompt(engine, ()), "--eval", f"print({_MONGODB_NAMES})")
+
+
+def drop_mongodb(name: str) -> tuple[str, ...]:
+    """Return the command that removes a database of MongoDB."""
+    return (*open_prompt("mongodb", ()), "--eval", f"db.getSiblingDB({json.dumps(name)}).dropDatabase()")
+
+
+def copy_accounts(engine: Engine, *, is_last: bool) -> tuple[Dump, Load]:
+    """Return the commands that print the accounts of a server, and that give them to another one. Until `is_last`,
+    PostgreSQL keeps the password of its variables."""
+    part = DataPart(name="the accounts", file="")
+    if engine == "postgres":
+        dump = dump_commands(engine)[0]
+        return dump, (last_commands if is_last else load_commands)(engine, [dump.part])[0]
+    if engine == "mysql":
+        dump_argv = with_mysql(f"{_IF_ROOT}set -- --databases mysql\n{MYSQL_DUMP}")
+        script = f'{_IF_ROOT}{{ echo "$1"; cat; echo "$2"; }} | {_MYSQL}'
+        return Dump(part, dump_argv), Load(part, with_mysql(script, KEEP_HEALTH_CHECK, RETURN_HEALTH_CHECK))
+    return Dump(part, with_mongodb("mongodump", "--archive", "--db=admin")), last_commands(engine, [part])[0]
+
+
+def copy_database(engine: Engine, name: str) -> tuple[Dump, Load]:
+    """Return the commands that print a database, and that load it into another server."""
+    if engine == "postgres":
+        dump = dump_commands(engine, [name])[1]
+        return dump, load_commands(engine, [dump.part])[0]
+    part = DataPart(name=name, file="")
+    if engine == "mysql":
+        dump_argv = with_mysql(MYSQL_DUMP, "--add-drop-database", "--databases", "--", name)
+        return Dump(part, dump_argv), Load(part, with_mysql(f"exec {_MYSQL}"))
+    load_argv = with_mongodb("mongorestore", "--archive", "--drop", "--stopOnError")
+    return Dump(part, with_mongodb("mongodump", "--archive", f"--db={name}")), Load(part, load_argv)
