@@ -7,13 +7,12 @@ removal continues. Names alone would not do: an unrelated deployment may be call
 import contextlib
 import logging
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Sequence
 
 import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.control import Admission
-from zlayer.control.certificates.secret_sealer import ACME
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import ConflictError, NotFoundError, PreconditionFailedError, ZlayerError
 from zlayer.link import Nodes
@@ -29,11 +28,6 @@ log = logging.getLogger(__name__)
 
 _CHECK_S = 60.0  # between two checks for expired previews, and two tries of a removal
 _ASLEEP = "the preview is asleep; a request starts it again"
-
-
-def _hosts_of(specs: Iterable[Deployment]) -> set[str]:
-    services = (service for spec in specs for service in spec.services.values())
-    return {host for service in services for endpoint in service.endpoints for host in endpoint.hosts}
 
 
 class Previews:
@@ -127,7 +121,6 @@ class Previews:
             return
         await self._remove_volumes(key)
         await self._remove_images(key)
-        await self._remove_certificates(record.value.spec)
         unchanged = tables.deployments.compare(record)
         for (name,), secret in self._cache.snapshot(tables.secrets).items():
             if name.startswith(generated_prefix(key)) and set(secret.value.may_use) <= {key}:
@@ -148,15 +141,6 @@ class Previews:
                     await self._nodes.ask(node, RemoveVolume(volume=key))
                 await self._volumes.remove_formers(key)
                 lock.is_removed = True
-
-    async def _remove_certificates(self, preview: Deployment) -> None:
-        """The issuer would keep those of ACME until they expire. One for a wildcard stays."""
-        revisions = self._cache.snapshot(self._tables.revisions).items()
-        own = _hosts_of([preview, *(one.value.spec for key, one in revisions if key[0] == preview.key)])
-        specs = (one.value.spec for one in self._cache.snapshot(self._tables.deployments).values())
-        for host in own - _hosts_of(spec for spec in specs if spec.key != preview.key):
-            if self._cache.find(self._tables.certificates, ACME, host).value is not None:
-                await self._cache.write(self._tables, (), (self._tables.certificates.op_delete((ACME, host)),))
 
     async def _remove_images(self, deployment: str) -> None:
         """Nodes that do not answer keep their copies, until they prune unused images."""

@@ -16,6 +16,7 @@ SEED_MARK = "zlayer-seed"  # a file in PostgreSQL's data folder: the server does
 MAX_NAME_CHARS = 30
 NAME_PATTERN = rf"[a-z0-9](?:[a-z0-9-]{{0,{MAX_NAME_CHARS - 2}}}[a-z0-9])?"
 _HASH_CHARS = 4
+_MAX_LABEL_CHARS = 63  # RFC 1035 section 2.3.4
 
 
 class PreviewLogin(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,6 +48,15 @@ def preview_name(branch: str) -> str:
     start = re.sub(r"[^a-z0-9]+", "-", branch.lower()).strip("-")[: MAX_NAME_CHARS - _HASH_CHARS - 1].rstrip("-")
     digest = hashlib.sha256(branch.encode(errors="backslashreplace")).hexdigest()[:_HASH_CHARS]
     return f"{start}-{digest}" if start else digest
+
+
+def side_host(name: str, host: str) -> str:
+    """Return the further host of an environment for `name`, which is SERVICE or SERVICE-ENDPOINT. It differs from the
+    environment's `host` in its first label only. A name that does not fit there is cut, and gets a hash."""
+    room = _MAX_LABEL_CHARS - len(host.partition(".")[0]) - 1
+    if len(name) > room > _HASH_CHARS + 1:
+        name = f"{name[: room - _HASH_CHARS - 1].rstrip('-')}-{hashlib.sha256(name.encode()).hexdigest()[:_HASH_CHARS]}"
+    return f"{name}-{host}"
 
 
 def preview_deployment(base: str, branch: str) -> str:

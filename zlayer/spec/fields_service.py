@@ -471,7 +471,9 @@ SERVICE = ServiceTable(
             "read like an `EnvironmentFile` of systemd, except that `export NAME=value` works too and a backslash "
             "outside quotes stays. `$S:name` is replaced by a secret, see `zlayer secret set`. Inside a longer text, "
             "write `${E:NAME}` and `${S:name}`. With `expand`, `$R:name` and `${R:name}` are a secret that zlayer "
-            "generates, `${URL:service}` is a service's URL, and `${HOST:service}` its public host. A second `$` "
+            "generates, `${URL:service}` is a service's URL, and `${HOST:service}` its public host. A database "
+            "also has `${URL:service:SCHEME}`, and `${URL:service.PART}` for host, port, user, password and database. "
+            "A second `$` "
             "before any of them keeps the text as it is. Values keep the text that is written: `1.10` stays `1.10`. "
             "Names contain neither spaces nor =. In the user or password of a URL, special characters of a secret are "
             "percent-encoded.",

@@ -100,13 +100,13 @@ async def test_the_cron_of_a_preview_has_no_next_run(tmp_path):
         assert f"zlayer cron trigger {NAME}/tidy" in own["problem"]
 
 
-async def test_the_certificates_of_a_removed_preview_are_deleted(tmp_path):
-    kept = ["*.preview.example.net", "b.preview.example.net", "shop.example.com"]
+async def test_the_certificates_of_a_removed_preview_serve_its_next_start(tmp_path):
+    kept = ["*.preview.example.net", "b.preview.example.net", "cart.preview.example.net", "shop.example.com"]
     async with production(tmp_path) as api:
         await ship(api)
         await ship(api, branch="b")
         fields = {"chain_pem": "", "not_before": 0, "not_after": 4e9, "serial": "1", "issuer": "", "issued_at": 0}
-        for host in (*kept, "cart.preview.example.net"):
+        for host in kept:
             record = CertificateRecord(source=ACME, name=host, names=(host,), key=SEALED, **fields)
             await api.cache.write(api.tables, (), [api.tables.certificates.op_put((ACME, host), record)])
         await api.request("DELETE", f"{PATH}/{NAME}")

@@ -11,11 +11,13 @@ from rig.waiting import DEADLINE_S
 from zlayer.config import SpecLimits
 from zlayer.data.previews import Previews
 from zlayer.errors import ConflictError
+from zlayer.model.cluster import ClusterSettings
 from zlayer.model.previews import preview_name
 from zlayer.model.records import ScaleRecord
 from zlayer.model.security.access import ApiKeyRequest
 from zlayer.model.storage.volumes import VolumeRecord
 from zlayer.spec import parse
+from zlayer.store import CLUSTER
 
 FILE = """\
 version: v1
@@ -113,6 +115,9 @@ async def test_a_branch_gets_nothing_outside_its_preview(tmp_path):
         "privileged: true": "all privileges",
         "volumes: [{host: /srv/shop, target: /data}]": "the folder /srv/shop",
         "devices: [/dev/fuse]": "/dev/fuse",
+        "ulimits: {rtprio: 99}": "has no such `rtprio`",
+        "ulimits: {memlock: -1}": "has no such `memlock`",
+        f"endpoints: [{{{public}, protocol: http, host: fix-cart.preview.example.net}}]": "cannot have the host",
         "capabilities: {add: [SYS_ADMIN]}": "SYS_ADMIN",
         "network: {host_ports: [5432]}": "port 5432",
         "env: {A: $E:TOKEN}": "no variable of the node",
@@ -251,3 +256,42 @@ async def test_the_job_that_masks_data_does_not_run_on_its_source(tmp_path):
         assert "add the job" in (await ship(api, text)).json["fix"]  # it has no database to prepare
         with pytest.raises(ConflictError, match="would change the real data"):
             await api.deps().jobs.trigger("shop.mask")
+
+
+async def test_a_branch_keeps_no_more_logs_and_stops_no_slower_than_production(tmp_path):
+    async with production(tmp_path) as api:
+        shipped = await ship(api, with_web("logs: {max_size: 1Gi}, stop: {grace: 30m}, ulimits: {nofile: 65536}"))
+        assert shipped.status == 201, shipped.json
+        web = api.deployments.record(NAME).spec.services["web"]
+        assert (web.logs, web.stop.grace_s) == (api.deployments.record("shop").spec.services["web"].logs, 60)
+
+
+async def test_a_long_name_of_a_service_fits_the_host_of_a_long_branch(tmp_path):
+    endpoint = "{name: web, protocol: http, host: api.example.com, port: 80, expose: public}"
+    service = f"  {'a' * 35}: {{image: {{name: registry.test/web:v1}}, endpoints: [{endpoint}]}}\n"
+    text = FILE.replace("environments:", f"{service}environments:")
+    async with production(tmp_path, text) as api:
+        shipped = await ship(api, text, "dependabot/npm_and_yarn/express-5.1.0")
+        assert shipped.status == 201, shipped.json
+
+
+async def test_a_range_that_contains_the_containers_is_a_warning(tmp_path):
+    text = FILE.replace("port: 80, expose: public", "port: 80, expose: public, allow: [10.0.0.0/8]")
+    async with serving(tmp_path) as api:
+        await api.use_newest_edition()
+        settings = ClusterSettings(
+            address_range="10.200.0.0/16", service_range="10.200.240.0/20", ula_prefix="fd00::/48"
+        )
+        await api.cache.write(api.tables, (), [api.tables.settings.op_put(CLUSTER, settings)])
+        assert "add `deny: [10.200.0.0/16]`" in str((await ship(api, text, "")).json["warnings"])
+        denied = await ship(api, text.replace("allow: [10", "deny: [10.200.0.0/16], allow: [10"), "")
+        assert "deny" not in str(denied.json["warnings"])
+
+
+async def test_a_branch_cannot_prevent_the_change_of_a_shared_secret(tmp_path):
+    database = "  db: {postgres: 17, env: {POSTGRES_PASSWORD: $S:shared}}\n"
+    async with production(tmp_path) as api:
+        await api.request("PUT", "/api/v1/secrets/shared", {"text": "x", "grant": ["shop-preview"]})
+        assert (await ship(api, FILE.replace("environments:", f"{database}environments:"))).status == 201
+        rotated = await api.request("PUT", "/api/v1/secrets/shared", {"text": "y"})
+        assert (rotated.status, rotated.json["locked_out"]) == (201, [f"{NAME}/db"])

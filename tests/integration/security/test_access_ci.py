@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import os
+import shlex
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -24,6 +25,11 @@ from zlayer.model.security.access import KeyLogin, TrustRequest, ci_audience
 from zlayer.security.access import IssuerKeyFetcher
 
 pytestmark = pytest.mark.root
+
+ROOT = Path(__file__).parents[3]
+GITLAB_JOB = {"sub": "project_path:acme/shop:ref_type:branch:ref:main", "project_path": "acme/shop", "project_id": "42"}
+GITLAB_JOB |= {"ref": "main", "ref_type": "branch", "ref_protected": "true", "pipeline_source": "push"}
+SYSTEM_CAS = Path("/etc/ssl/certs/ca-certificates.crt")
 
 
 class Ci:
@@ -310,3 +316,47 @@ async def test_an_api_key_works_in_other_cis(ci: Ci, tmp_path: Path) -> None:
     assert deployed.code == 0, deployed
     lacking = await ci.remote.plane.zlayer("status", **server)
     assert (lacking.code != 0, "id-token: write" in lacking.err) == (True, True), lacking
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(("provider", "client"), [("github", f"file://{ROOT}"), ("gitlab", "wheel")])
+async def test_the_printed_steps_install_the_client_and_deploy(
+    ci: Ci, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, provider: str, client: str
+) -> None:
+    (folder := tmp_path / "app").mkdir()
+    (folder / "zlayer.yaml").write_text(shop(expose="internal"))
+    monkeypatch.chdir(folder)
+    rule = [provider, "acme/shop", "--deployment", "shop", "--issuer", ci.issuer.url, "--issuer-ca", str(ci.issuer.ca)]
+    zlayer = shlex.join([sys.executable, "-m", "zlayer", "--socket", str(ci.remote.plane.socket)])
+    printed = yaml.safe_load(
+        await run_script(f"{zlayer} access trust add {shlex.join(rule)} --client {client}", folder)
+    )
+    if provider == "github":
+        steps = printed["jobs"]["deploy"]["steps"][1:]
+        lines, variables = [step["run"] for step in steps], steps[-1]["env"]
+        variables["ACTIONS_ID_TOKEN_REQUEST_URL"] = f"{ci.issuer.url}/token?api-version=2.0"
+        variables["ACTIONS_ID_TOKEN_REQUEST_TOKEN"] = REQUEST_SECRET
+    else:
+        job = printed["deploy shop"]
+        lines, variables = [line for line in job["script"] if not line.startswith("apk ")], job["variables"]
+        ci.issuer.job = GITLAB_JOB
+        variables["ZLAYER_ID_TOKEN"] = ci.issuer.token(job["id_tokens"]["ZLAYER_ID_TOKEN"]["aud"])
+    (trusted := tmp_path / "trusted.pem").write_bytes(SYSTEM_CAS.read_bytes() + ci.issuer.ca.read_bytes())
+    variables |= {name: value for name, value in os.environ.items() if name.startswith("PIP_")}
+    path = f"{folder}/.local/bin:/usr/bin:/bin"
+    await run_script("\n".join(lines), folder, **variables, PATH=path, SSL_CERT_FILE=str(trusted))
+    assert [one.name for one in ci.remote.plane.deployments.list()] == ["shop"]
+
+
+@pytest.mark.parametrize("provider", ["github", "gitlab"])
+async def test_the_branches_of_bots_get_no_preview(ci: Ci, provider: str) -> None:
+    rule = (provider, "acme/shop", "--deployment", "shop", "--previews", "--issuer", ci.issuer.url)
+    added = await ci.remote.plane.zlayer("access", "trust", "add", *rule, "--client", "https://git.example/z@v1")
+    printed = yaml.safe_load(added.out)
+    assert "git+https://git.example/z@v1#subdirectory=client" in added.out
+    if provider == "github":
+        assert printed[True]["push"]["branches"][:3] == ["**", "!dependabot/**", "!renovate/**"]  # YAML reads `on` so
+        assert printed["jobs"]["remove"]["steps"][-1]["run"] == 'zlayer down shop --preview="$BRANCH"'
+    else:
+        assert printed["preview shop"]["rules"][0]["if"].endswith(r"!~ /^(dependabot|renovate)\//")

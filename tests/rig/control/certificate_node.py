@@ -102,12 +102,15 @@ class CertificateNode:
 
     # -- for tests -------------------------------------------------------------------------------------------------
 
-    async def declare(self, *hosts: str, name: str = "shop", **endpoint: Any) -> None:
+    async def declare(self, *hosts: str, name: str = "shop", branch: str = "", **endpoint: Any) -> None:
         """Write a deployment whose only service has a public https endpoint for `hosts`."""
         given = {"name": "web", "protocol": "https", "port": 8443, "hosts": hosts, "tls": "auto", "expose": "public"}
         service = Service(name="web", image=ImageSpec(name="web:1"), endpoints=(Endpoint(**{**given, **endpoint}),))
         record = DeploymentRecord(
-            spec=Deployment(name=name, services={"web": service}), revision=1, created_at=0.0, updated_at=0.0
+            spec=Deployment(name=name, branch=branch, services={"web": service}),
+            revision=1,
+            created_at=0.0,
+            updated_at=0.0,
         )
         address = VirtualAddress(deployment=name, service="web", address4="10.200.240.1", address6="fd00::1")
         # first, because the service's own certificate contains the address

@@ -348,3 +348,58 @@ def test_a_static_site_has_a_url_and_keeps_its_folder_in_an_environment():
     own = "environments: {s: {services: {site: {static: {fallback: /index.html}}}}}"
     web, site = read(file(f"{A}env: {{A: '${{URL:site}}'}}}}\n{site}", own), "s").services.values()
     assert (web.env["A"], site.static.folder, site.static.fallback) == ("http://site:8080", "./dist", "/index.html")
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        (
+            "${URL:db:postgresql+asyncpg}?ssl=disable",
+            "postgresql+asyncpg://a%20b:${S:shop/db}@db:5432/shop?ssl=disable",
+        ),
+        ("${URL:db:jdbc:postgresql}", "jdbc:postgresql://db:5432/shop"),
+        ("${URL:db.host}:${URL:db.port}/${URL:db.database}", "db:5432/shop"),
+        ("${URL:db.user}", "a b"),
+        ("${URL:db.password}", "${S:shop/db}"),
+    ],
+)
+def test_each_form_of_a_url_waits_for_the_database(written, value):
+    services = (
+        f'db: {{postgres: 17, env: {{POSTGRES_USER: "a b"}}}}\nweb: {{image: {{name: a}}, env: {{U: "{written}"}}}}'
+    )
+    web = read(file(services)).services["web"]
+    assert (web.env["U"], waits(web)) == (value, {"db": "ready"})
+
+
+@pytest.mark.parametrize(
+    ("written", "advice"),
+    [("db.name", "host port user password database"), ("db:PG SQL", "postgresql+asyncpg"), ("web.port", "${URL:web}")],
+)
+def test_a_wrong_form_of_a_url_names_the_right_ones(written, advice):
+    [error] = parsed(
+        file(f'db: {{postgres: 17}}\nweb: {{image: {{name: a}}, env: {{U: "${{URL:{written}}}"}}}}')
+    ).errors
+    assert advice in error.fix
+
+
+def test_an_environment_leads_to_its_own_hosts_or_warns():
+    api = """{name: api, protocol: https, port: 80, expose: public, host: api.example.com,
+      cors: {origins: ["https://shop.example.com", "https://other.example"]},
+      redirects: {/login: "https://shop.example.com/login", /old: "https://shop.example.com.example"}}"""
+    env = """{SITE: "https://shop.example.com/", DB: "pg://u:p@db.shop.zlayer.internal:5432", MAIL: me@shop.example.com,
+      OWN: shop.example.com, CDN: cdn.shop.example.com}"""
+    services = (
+        f"web: {{image: {{name: a}}, endpoints: [{WEB}], env: {env}}}\napi: {{image: {{name: a}}, endpoints: [{api}]}}"
+    )
+    staging = "environments: {staging: {host: staging.example.com, services: {web: {env: {OWN: shop.example.com}}}}}"
+    result = parsed(file(services, staging), "staging")
+    [endpoint] = result.require().services["api"].endpoints
+    assert endpoint.cors.origins == ("https://staging.example.com", "https://other.example")
+    assert [one.to for one in endpoint.redirects.values()] == [
+        "https://staging.example.com/login",
+        "https://shop.example.com.example",
+    ]
+    assert sorted(warning.text.split()[0] for warning in result.warnings) == [
+        "db.shop.zlayer.internal",
+        "shop.example.com",
+    ]

@@ -40,7 +40,8 @@ class SecretRoutes(Controller):
         """
         view, is_changed = await deps.secrets.put(name.removeprefix("/"), data, deps.data.passwords.check)
         log_write(request, "put-secret", "", secret=view.name, version=view.version, may_use=view.may_use)
-        response = msgspec.structs.replace(view, is_changed=is_changed)
+        locked_out = deps.data.passwords.find_locked_out(view.name) if is_changed else ()
+        response = msgspec.structs.replace(view, is_changed=is_changed, locked_out=locked_out)
         return Response(response, status_code=201 if is_changed else 200)
 
     @delete("/{name:path}", status_code=204, responses=problems(404, 409))

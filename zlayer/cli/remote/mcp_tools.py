@@ -15,12 +15,15 @@ from pathlib import Path
 import click
 
 from zlayer.cli.ship.ship import ship
+from zlayer.cli.ship.sites import BY_AGENT
 from zlayer.errors import InvalidError
 
 RESULT_BYTES = 16_000
 HEAD_BYTES = 4_000  # of a longer output; the rest is its end, which has the result or the error
 READ_S = 120.0
 DEPLOY_S = 3600.0
+CALL_S = 50.0  # clients with the TypeScript SDK cancel a call after 60 s
+RESULT_KEPT_S = 120.0
 GRACE_S = 5.0
 
 
@@ -30,6 +33,7 @@ class AgentTools:
     def __init__(self, options: Sequence[str], folder: Path) -> None:
         self._options = options
         self._folder = folder.resolve()
+        self._unfinished: dict[tuple[str, ...], _Command] = {}  # by command line
 
     async def status(self, deployment: str = "") -> str:
         """Show problems with their fixes, services and their URLs; with `deployment`, each of its replicas."""
@@ -59,7 +63,8 @@ class AgentTools:
     async def ship(self, path: str = ".", options: list[str] | None = None, accepts_losses: bool = False) -> str:
         """Build the project, deploy it, wait until it is ready, and return its URLs. `path`: its folder or file.
         `options`: words of the command line, such as ["--preview"] or ["--env", "staging"].
-        `accepts_losses`: confirm a loss of data for which an earlier call was refused; ask the user first."""
+        `accepts_losses`: confirm a loss of data for which an earlier call was refused; ask the user first.
+        After 50 s, the result is "not finished yet": the work continues, and the same call waits for it."""
         words = [*["--yes"] * accepts_losses, *(options or ())]
         try:
             given, rest, _ = ship.make_parser(click.Context(ship)).parse_args([*words])
@@ -85,12 +90,56 @@ class AgentTools:
     ) -> str:
         """Return the command's output. `good`: the exit codes of a command that has done its work."""
         # -P: a folder `zlayer` in the project must not replace the package
-        argv = [sys.executable, "-P", "-m", "zlayer", *self._options, *words, "--", *filter(None, [argument])]
+        argv = (sys.executable, "-P", "-m", "zlayer", *self._options, *words, "--", *filter(None, [argument]))
         if any("\0" in word for word in argv):
             raise InvalidError("an argument contains a NUL character")
+        command = self._unfinished.pop(argv, None) or _Command(argv, self._folder, within_s)
+        try:
+            await asyncio.wait([command.task], timeout=CALL_S)
+        except asyncio.CancelledError:
+            command.task.cancel()
+            raise
+        if not command.task.done():
+            self._keep(argv, command)
+            raise InvalidError(f"not finished yet: repeat exactly this call to keep waiting\n{command.take_output()}")
+        code = command.task.result()
+        if code is None:
+            raise InvalidError(f"`zlayer {words[0]}` did not end within {within_s:.0f} s")
+        if code not in good:
+            raise InvalidError(f"exit code {code}\n{command.take_output()}")
+        return command.take_output()
+
+    def _keep(self, argv: tuple[str, ...], command: "_Command") -> None:
+        """Keep a command for the next equal call. Long after its end, such a call means a new run."""
+
+        def forget() -> None:
+            if self._unfinished.get(argv) is command:
+                del self._unfinished[argv]
+
+        self._unfinished[argv] = command
+        command.task.add_done_callback(lambda _: asyncio.get_running_loop().call_later(RESULT_KEPT_S, forget))
+
+
+class _Command:
+    """A child process that may outlast the call which started it. `task` returns its exit code; None: it timed out."""
+
+    def __init__(self, argv: Sequence[str], folder: Path, within_s: float) -> None:
+        self._kept = bytearray()
+        self._left_out = 0
+        self.task = asyncio.create_task(self._run(argv, folder, within_s), name="command of an agent")
+
+    def take_output(self) -> str:
+        """Return at most RESULT_BYTES of the output since the last call."""
+        kept, left_out, self._kept, self._left_out = self._kept, self._left_out, bytearray(), 0
+        if left_out:
+            kept[HEAD_BYTES:HEAD_BYTES] = f"\n[{left_out} bytes are left out]\n".encode()
+        return kept.decode(errors="replace")
+
+    async def _run(self, argv: Sequence[str], folder: Path, within_s: float) -> int | None:
         child = await asyncio.create_subprocess_exec(
             *argv,
-            cwd=self._folder,
+            cwd=folder,
+            env={**os.environ, BY_AGENT: "1"},
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
@@ -99,14 +148,16 @@ class AgentTools:
         try:
             async with asyncio.timeout(within_s):
                 assert child.stdout is not None  # noqa: S101  # it is a pipe
-                text, code = await _read_ends(child.stdout), await child.wait()
+                while chunk := await child.stdout.read(1 << 16):
+                    self._kept += chunk
+                    surplus = max(0, len(self._kept) - RESULT_BYTES + 200)
+                    del self._kept[HEAD_BYTES : HEAD_BYTES + surplus]
+                    self._left_out += surplus
+                return await child.wait()
         except TimeoutError:
-            raise InvalidError(f"`zlayer {words[0]}` did not end within {within_s:.0f} s") from None
+            return None
         finally:
             _stop(child)
-        if code not in good:
-            raise InvalidError(f"exit code {code}\n{text}")
-        return text
 
 
 def ship_options() -> str:
@@ -118,19 +169,6 @@ def ship_options() -> str:
 
 def _option(name: str, value: object) -> list[str]:
     return [f"--{name}={value}"] if value else []
-
-
-async def _read_ends(stream: asyncio.StreamReader) -> str:
-    """Read to the end, and return at most RESULT_BYTES of it."""
-    kept, left_out = bytearray(), 0
-    while chunk := await stream.read(1 << 16):
-        kept += chunk
-        surplus = max(0, len(kept) - RESULT_BYTES + 100)
-        del kept[HEAD_BYTES : HEAD_BYTES + surplus]
-        left_out += surplus
-    if left_out:
-        kept[HEAD_BYTES:HEAD_BYTES] = f"\n[{left_out} bytes are left out]\n".encode()
-    return kept.decode(errors="replace")
 
 
 def _stop(child: asyncio.subprocess.Process) -> None:

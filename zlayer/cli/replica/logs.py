@@ -1,5 +1,6 @@
 """`zlayer logs DEPLOYMENT[/SERVICE]`: the output of one service's replicas, or of all services."""
 
+import re
 import sys
 
 import click
@@ -13,6 +14,12 @@ from zlayer.client.watch import MAX_RESTART_S
 
 RANGE_LINES = 10_000  # instead of the default of --lines, with --since or --until
 _COLOURS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # ANSI colours without red, which means an error
+
+# ECMA-48: SGR, any other control sequence, a control string, and single controls except tab and line feed
+_CONTROL = re.compile(
+    r"(?P<colour>\x1b\[[0-9;:]*m)|\x1b\[[0-?]*[ -/]*[@-~]|\x1b[\]PX^_][^\x07\x1b\n]*(?:\x07|\x1b\\)?"
+    r"|[\x00-\x08\x0b-\x1f\x7f-\x9f]"
+)
 
 
 @click.command()
@@ -55,6 +62,7 @@ def logs(
     target = combine_target(service, deployment, instance)
     path, replica = logs_path(target), target.replica or None
     colour = ServiceColours().colour if not target.service and has_colours() else bytes
+    clean = for_terminal if sys.stdout.isatty() else bytes
     if follow and until:
         raise click.UsageError("--follow cannot be combined with --until")
     if since and until and until >= since:
@@ -67,18 +75,24 @@ def logs(
             connect(), path, lines, since, replica=replica, previous=previous, on_disconnect=print_disconnect
         )
         for line in followed:
-            sys.stdout.buffer.write(colour(line if timestamps else without_timestamp(line)))
+            sys.stdout.buffer.write(colour(clean(line if timestamps else without_timestamp(line))))
             sys.stdout.buffer.flush()
         return
     printed = 0
     for line in connect().lines(
         path, lines=lines, since_s=since, until_s=until, previous=previous, timestamps=timestamps, instance=replica
     ):
-        sys.stdout.buffer.write(colour(line))
+        sys.stdout.buffer.write(colour(clean(line)))
         printed += 1
     sys.stdout.buffer.flush()
     if is_whole_range and printed >= lines:
         click.echo(f"these are the last {lines} lines; for earlier ones, use --until or a larger --lines", err=True)
+
+
+def for_terminal(line: bytes) -> bytes:
+    """Return a line of a log with its colours, and without whatever else a terminal would obey."""
+    text = _CONTROL.sub(lambda found: found["colour"] or "", line.decode(errors="replace"))
+    return (text.replace("\n", "\x1b[0m\n") if "\x1b" in text else text).encode()
 
 
 def print_disconnect() -> None:

@@ -235,6 +235,9 @@ def _store(name: str, value: Value, grant: tuple[str, ...]) -> None:
     elif not view.may_use:
         text += f": zlayer secret grant {view.name} DEPLOYMENT"
     click.echo(text)
+    for database in view.locked_out:
+        advice = f"zlayer down {database.partition('/')[0]}, then ship it again"
+        click.echo(f"warning: the preview's database {database} keeps the former password. Try: {advice}", err=True)
 
 
 def _format_users(may_use: tuple[str, ...]) -> str:

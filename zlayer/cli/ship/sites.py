@@ -1,5 +1,6 @@
 """Sends the folders of a deployment's static sites to the node, as images."""
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -16,6 +17,8 @@ from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import Deployment
 from zlayer.model.edge.static import Static
+
+BY_AGENT = "ZLAYER_BY_AGENT"  # `zlayer mcp` sets this variable for its commands
 
 
 class Sites:
@@ -35,6 +38,8 @@ class Sites:
             if service.static is None or service.static.folder is None:
                 continue
             site = folder / Path(service.static.folder).expanduser()
+            if deployment.branch or os.environ.get(BY_AGENT):
+                _check_inside(site, folder, f"services.{name}.static")
             entries = _list_checked(site, service.static, file, f"services.{name}.static")
             for mistake in find_mistakes([entry.name for entry in entries], service.static, service.endpoints):
                 click.echo(f"warning: services.{name}.static: {printable(mistake)}", err=True)
@@ -51,6 +56,19 @@ class Sites:
                 sent = send_image(client, image, self.names[name], line)
             amount = f"{format_size(sent.sent_bytes)} transferred" if sent.new_layers else "the node had them"
             click.echo(f"sent      {name}  {_describe(entries)}; {amount}", err=True)
+
+
+def _check_inside(site: Path, folder: Path, where: str) -> None:
+    """Nobody has reviewed the file of a branch or of a coding agent, so it publishes nothing else of this machine."""
+    own = folder.resolve()
+    project = next((one for one in (own, *own.parents) if (one / ".git").exists() and one != Path.home()), own)
+    if not site.resolve().is_relative_to(project):
+        raise InvalidError(
+            f"{site.resolve()} is outside of the project {project}",
+            where=where,
+            why="a preview and a coding agent publish only the project's own files",
+            fix="build the site into a folder of the project",
+        )
 
 
 def _list_checked(site: Path, static: Static, file: Path, where: str) -> list[SiteEntry]:

@@ -415,6 +415,20 @@ def trusted_proxy_warnings(spec: Deployment, trusted: Sequence[str]) -> tuple[st
     return tuple(warnings)
 
 
+def container_range_warnings(spec: Deployment, address_range: str) -> tuple[str, ...]:
+    """Return a warning for each endpoint whose `allow` admits all containers by a wider range, such as a VPN's."""
+    containers = ip_network(address_range) if address_range else None
+    return tuple(
+        f"{spec.name}/{service.name}/{endpoint.name}: {network} in `allow` also admits the containers of all "
+        f"deployments and previews, which have addresses in {containers}: add `deny: [{containers}]`"
+        for service in spec.services.values()
+        for endpoint in service.endpoints
+        if containers is not None and not any(_overlap(ip_network(text), containers) for text in endpoint.deny)
+        for network in map(ip_network, endpoint.allow)
+        if _overlap(network, containers) and 0 < network.prefixlen < containers.prefixlen
+    )
+
+
 def auth_service_warnings(spec: Deployment, others: Mapping[str, Deployment]) -> tuple[str, ...]:
     """Return a warning for each endpoint whose auth service does not exist, or is the app itself. `others`: the
     deployments of the cluster by key."""

@@ -4,6 +4,7 @@ The file of a branch is not trusted, whoever deploys it. `as_preview` replaces w
 `check_preview` refuses the rest.
 """
 
+import math
 from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
@@ -21,13 +22,16 @@ from zlayer.model.deployment import (
     Endpoint,
     FixedScale,
     Health,
+    LogLimits,
     Reserve,
     Resources,
     Scale,
     Service,
+    Stop,
+    Ulimit,
 )
 from zlayer.model.edge.http_rules import BasicAuth
-from zlayer.model.previews import NONE, PREVIEW, SEED_MARK, PreviewPolicy, is_postgres
+from zlayer.model.previews import NONE, PREVIEW, SEED_MARK, PreviewPolicy, is_postgres, side_host
 from zlayer.model.records import DeploymentRecord
 from zlayer.model.security.certificates import service_host
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN
@@ -36,6 +40,9 @@ _IDLE_S = 900.0
 _MEMORY_BYTES = 512 << 20
 _CPU_WEIGHT = 20
 _MAX_SHOWN = 5
+_STOP_S = 60.0  # a drain of the node waits for each replica
+# Priorities above those of other containers, and kernel resources that are counted by user across containers
+_SHARED_ULIMITS = frozenset({"rtprio", "nice", "memlock", "msgqueue", "sigpending"})
 _MORE_CONTAINERS = 5  # than production has services and parallel runs
 # The image sets its password only in an empty volume. As a part of the health check, this is repeated after a kill,
 # and is done before the server's clients start. The arguments are the check itself.
@@ -73,6 +80,8 @@ def as_preview(
             service,
             resources=_limit_resources(service.resources, production.services.get(name)),
             endpoints=tuple(_guard_endpoint(endpoint, policy) for endpoint in service.endpoints),
+            logs=_limit_logs(service.logs, production.services.get(name)),
+            stop=_limit_stop(service.stop, production.services.get(name)),
             scale=_scale_of(service),
             backup=BackupPolicy(schedule="never") if service.volumes or service.backup else None,
             standby=None,
@@ -113,6 +122,17 @@ def _limit_resources(asked: Resources, in_production: Service | None) -> Resourc
         cpu_weight=_CPU_WEIGHT,
         reserve=Reserve(),
     )
+
+
+def _limit_logs(asked: LogLimits, in_production: Service | None) -> LogLimits:
+    most = in_production.logs if in_production is not None else LogLimits()
+    return asked if asked.max_size_bytes * asked.max_files <= most.max_size_bytes * most.max_files else most
+
+
+def _limit_stop(asked: Stop, in_production: Service | None) -> Stop:
+    most = in_production.stop if in_production is not None else Stop()
+    grace_s, drain_s = min(asked.grace_s, max(most.grace_s, _STOP_S)), min(asked.drain_s, max(most.drain_s, _STOP_S))
+    return msgspec.structs.replace(asked, grace_s=grace_s, drain_s=drain_s)
 
 
 def _guard_endpoint(endpoint: Endpoint, policy: PreviewPolicy) -> Endpoint:
@@ -158,11 +178,12 @@ def check_preview(
     _check_sum(spec, production.spec)
     others = [record.spec for key, record in records.items() if key != spec.key]
     taken = {*api_hosts, *(host for other in others for _, endpoint in _endpoints(other) for host in endpoint.hosts)}
-    refusals = dict(_refuse_names(spec, production.spec))
+    own = _own_hosts(spec, production.spec, policy)
+    refusals = dict(_refuse_names(spec, production.spec)) | dict(_refuse_limits(spec, production.spec))
     refusals |= {where: why for why, where in refuse_proxy_headers(spec, others, config)}
     for service, endpoint in _endpoints(spec):
         if why := _refuse_endpoint(endpoint, production.spec, policy) or _refuse_hosts(
-            spec, service, endpoint, policy, taken
+            spec, service, endpoint, own, taken
         ):
             refusals[f"services.{service}.endpoints.{endpoint.name}"] = why
     if shown := list(refusals)[:_MAX_SHOWN]:
@@ -260,27 +281,47 @@ def _refuse_names(spec: Deployment, production: Deployment) -> Iterator[tuple[st
                 yield f"{at}.extra_hosts", f"it cannot reach the services of {host.deployment}"
 
 
+def _refuse_limits(spec: Deployment, production: Deployment) -> Iterator[tuple[str, str]]:
+    """Yield place and reason for each limit that would let a preview take what the node's other containers need."""
+    for service in spec.services.values():
+        allowed = production.services[service.name].ulimits if service.name in production.services else {}
+        for name in filter(_SHARED_ULIMITS.__contains__, service.ulimits):
+            if _height(service.ulimits[name]) > _height(allowed.get(name)):
+                yield f"services.{service.name}.ulimits.{name}", f"production's {service.name} has no such `{name}`"
+
+
+def _height(limit: Ulimit | None) -> float:
+    return 0 if limit is None else math.inf if limit.hard < 0 else limit.hard
+
+
 def _refuse_endpoint(endpoint: Endpoint, production: Deployment, policy: PreviewPolicy) -> str:
     if endpoint.is_public and not endpoint.has_http_rules:
         return "only endpoints whose requests the proxy reads can be public"
     ports = {(one.listen, one.listen_address) for _, one in _endpoints(production) if one.has_http_rules}
     if endpoint.is_public and (endpoint.listen, endpoint.listen_address) not in {(None, ""), *ports}:
         return f"production does not listen on port {endpoint.listen}"
+    if endpoint.tls == "on_demand" and all(one.tls != "on_demand" for _, one in _endpoints(production)):
+        return "production orders no certificates on demand, and the authority limits their number"
     if _guard_endpoint(endpoint, policy) != endpoint:
         return "production requires another `auth` or `allow` by now"
     return ""
 
 
-def _refuse_hosts(
-    spec: Deployment, service: str, endpoint: Endpoint, policy: PreviewPolicy, taken: Collection[str]
-) -> str:
+def _own_hosts(spec: Deployment, production: Deployment, policy: PreviewPolicy) -> frozenset[str]:
+    """Return the hosts that the names of services and endpoints give a preview. Others may be those of a branch."""
     own = spec.branch + policy.host.removeprefix("*")
-    if endpoint.is_public and not (policy.host and endpoint.hosts):
+    endpoints = (*_endpoints(spec), *_endpoints(production))
+    names = (name for service, endpoint in endpoints for name in (service, f"{service}-{endpoint.name}"))
+    return frozenset({own, *(side_host(name, own) for name in names)} if policy.host else ())
+
+
+def _refuse_hosts(
+    spec: Deployment, service: str, endpoint: Endpoint, own: Collection[str], taken: Collection[str]
+) -> str:
+    if endpoint.is_public and not (own and endpoint.hosts):
         return f"the revision of production has no environments.{PREVIEW}.host"
     for host in endpoint.hosts:
-        name = host.removeprefix("*.")
-        is_own = bool(policy.host) and (name == own or (name.endswith(f"-{own}") and name.count(".") == own.count(".")))
-        if not is_own and (endpoint.is_public or host != service_host(spec.name, service)):
+        if host.removeprefix("*.") not in own and (endpoint.is_public or host != service_host(spec.name, service)):
             return f"it cannot have the host {host}"
         if host in taken:
             return f"{host} is in use"

@@ -9,7 +9,7 @@ from zlayer.model.edge.address_hosts import address_of, is_public_address
 from zlayer.model.edge.dns_zones import find_zone
 from zlayer.model.edge.zone import is_reserved
 from zlayer.model.records import DeploymentRecord, VirtualAddress
-from zlayer.model.security.certificates import ANY_HOST, service_host, wanted_certificate_ids
+from zlayer.model.security.certificates import ANY_HOST, covering_wildcard, service_host, wanted_certificate_ids
 
 # public authorities issue no certificates for these names (RFC 6761, 6762)
 _PRIVATE_SUFFIXES = (".internal", ".local", ".localhost")
@@ -63,6 +63,14 @@ def desired_certificates(
                 endpoint_path = (f"{record.spec.name}/{service.name}/{endpoint.name}",)
                 for host, id_ in wanted_certificate_ids(record.spec.name, service.name, endpoint).items():
                     kind, _, name = id_.partition("/")
+                    # An authority issues few certificates for a domain, and publishes their names
+                    is_of_preview = kind == "host" and bool(record.spec.branch) and endpoint.is_public
+                    if is_of_preview and is_issuable(wildcard := covering_wildcard(host), zones):
+                        shared = DesiredCertificate(
+                            id=f"host/{wildcard}", name=wildcard, by="acme", names=(wildcard,), endpoints=endpoint_path
+                        )
+                        _add(certificates, shared)
+                        continue
                     if kind == "manual":
                         _add(
                             certificates,

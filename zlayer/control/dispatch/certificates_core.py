@@ -4,6 +4,7 @@ A host gets the certificate that ACME issued, else that of the cluster CA. An is
 has expired or when its renewal fails: clients get a warning then, but no refused connection.
 """
 
+import itertools
 from collections.abc import Iterable
 
 import msgspec
@@ -19,6 +20,7 @@ from zlayer.model.security.certificates import (
     SealedMaterial,
     SignInProvider,
     authorities_of,
+    covering_wildcard,
     wanted_certificate_ids,
 )
 
@@ -99,8 +101,9 @@ def _sign_in_providers(state: ClusterState, names: frozenset[str]) -> tuple[Sign
 def _record_of(id_: str, state: ClusterState) -> KeyedRecord[CertificateRecord] | None:
     kind, _, name = id_.partition("/")
     sources: Iterable[CertificateSource] = ("manual",) if kind == "manual" else _ISSUED
-    for source in sources:
-        record = state.certificates.get((source, name))
+    names = (name, covering_wildcard(name)) if kind == "host" else (name,)  # a preview has no certificate of its own
+    for stored_name, source in itertools.product(names, sources):
+        record = state.certificates.get((source, stored_name))
         if record is not None and record.value.revoked_at is None:
             return record
     return None

@@ -132,10 +132,9 @@ class BackupLoads:
 
     async def add_files(self, backup: DataBackup, parts: Collection[DataPart], keys: Sequence[VolumeKey]) -> None:
         """Add these files of the backup to volumes into which its dump was loaded, and which nothing uses now."""
-        repository = await self.open(backup)
         for key in keys:
             for part in (part for part in parts if part.name == key[1]):
-                call = AddFiles(repository=repository, part=part, volume=key, method=backup.method)
+                call = AddFiles(repository=await self.open(backup), part=part, volume=key, method=backup.method)
                 async with self._volumes.lock(key, RESTORING):
                     await self._nodes.ask(self._volumes.node_of(key), call)
 

@@ -71,7 +71,7 @@ class Passwords:
         not get it. Raises UnreachableError. `may_be_stopped`: only healthy databases count."""
         tables, cache = self._tables, self._cache
         records = [record.value for record in cache.snapshot(tables.deployments).values()]
-        specs = [record.spec for record in records if not record.deleting]
+        specs = [one.spec for one in records if not (one.deleting or _is_borrowed_by_preview(one.spec, secret))]
         for deployment in specs:
             for spec in deployment.services.values():
                 accounts = [] if spec.follows or spec.copy_of else list(find_accounts(spec, secret))
@@ -94,6 +94,17 @@ class Passwords:
                             fix=f"change it there first: {start}`zlayer exec -it {name} -- {account.client}`, and "
                             f"type `{account.statement}`. Then store the same value: zlayer secret set {secret}",
                         )
+
+    def find_locked_out(self, secret: str) -> tuple[str, ...]:
+        """Return the databases of previews that keep the former value of a secret as their password."""
+        specs = (record.value.spec for record in self._cache.snapshot(self._tables.deployments).values())
+        return tuple(
+            f"{spec.name}/{service.name}"
+            for spec in specs
+            if _is_borrowed_by_preview(spec, secret)
+            for service in spec.services.values()
+            if find_database(service) and any(find_accounts(service, secret))
+        )
 
     async def watch(self) -> None:
         """One turn of the leader's loop that changes passwords."""
@@ -157,6 +168,11 @@ class Passwords:
         )
         writes = (tables.deployments.op_put(record.key, done), tables.op_put_decision(event))
         await self._cache.write(tables, (tables.deployments.compare(record),), writes)
+
+
+def _is_borrowed_by_preview(spec: Deployment, secret: str) -> bool:
+    """The file of a branch is not trusted, so it cannot prevent the change of a secret that is not its own."""
+    return bool(spec.branch) and secret not in spec.generated
 
 
 async def restore_passwords(

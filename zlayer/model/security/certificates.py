@@ -167,6 +167,11 @@ def certificate_ids(deployment: str, service: str, endpoint: Endpoint) -> dict[s
     return {ANY_HOST: service_certificate_id(deployment, service)}
 
 
+def covering_wildcard(host: str) -> str:
+    """Return the wildcard whose certificate is valid for the host (RFC 9525 section 6.3)."""
+    return f"*.{host.partition('.')[2]}"
+
+
 def service_certificate_id(deployment: str, service: str) -> str:
     """Return the ID of the certificate for the service's own names and addresses."""
     return f"service/{service_host(deployment, service)}"

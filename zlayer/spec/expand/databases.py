@@ -15,6 +15,7 @@ from zlayer.spec.mistakes import Path, Report
 from zlayer.spec.shapes import ParsedScalar
 from zlayer.spec.tables import Field
 
+URL_PARTS = ("host", "port", "user", "password", "database")
 _VERSION = r"[1-9][0-9]?(?:\.[0-9]+){0,2}(?:-[a-z0-9][a-z0-9.-]{0,40})?"
 _POSTGRES_IN_TAG = re.compile(r"(?:^|pg)([12][0-9])(?![0-9])")  # 17-3.5 (PostGIS), 0.8.0-pg17 (pgvector)
 _POSTGRES_HOME = "/var/lib/postgresql"
@@ -164,19 +165,29 @@ def expand_database(name: str, service: Mapping, app: str, report: Report) -> Ma
     return service
 
 
-def database_url(name: str, service: Mapping) -> str:
-    """Return the URL of an expanded database, with references in the place of secrets."""
+def database_parts(name: str, service: Mapping) -> dict[str, str]:
+    """Return each of URL_PARTS of an expanded database, with references in the place of secrets."""
     engine = ENGINES[engine_of(service)]
     user, password, database = (
-        _in_url(text_of(service, "env", variable)) for variable in (engine.user, engine.password, engine.database)
+        _in_braces(text_of(service, "env", variable)) for variable in (engine.user, engine.password, engine.database)
     )
     own = (text_of(one, "port") for one in items_of(service, "endpoints") if text_of(one, "name") == engine.endpoint)
-    return f"{engine.scheme}://{user or 'default'}:{password}@{name}:{next(own, engine.port)}/{database or 0}"
+    values = (name, next(own, str(engine.port)), user or "default", password, database or "0")
+    return dict(zip(URL_PARTS, values, strict=True))
+
+
+def database_url(name: str, service: Mapping, scheme: str = "") -> str:
+    """Return the URL of an expanded database. `scheme`: in place of the engine's; JDBC takes the login apart."""
+    host, port, user, password, database = map(_in_url, database_parts(name, service).values())
+    login = "" if scheme.startswith("jdbc:") else f"{user}:{password}@"
+    return f"{scheme or ENGINES[engine_of(service)].scheme}://{login}{host}:{port}/{database}"
+
+
+def _in_braces(value: str) -> str:
+    return f"${{{reference[1]}}}" if (reference := _WHOLE_REFERENCE.fullmatch(value)) else value
 
 
 def _in_url(value: str) -> str:
-    if reference := _WHOLE_REFERENCE.fullmatch(value):
-        return f"${{{reference[1]}}}"
     parts = re.split(r"(\$\{[ESR]:[^{}]+\})", value)
     return "".join(part if place % 2 else quote(part, safe="") for place, part in enumerate(parts))
 

@@ -1,7 +1,6 @@
 """Makes the file of an environment: its name, its overrides merged over the services, and its own hosts."""
 
 import re
-from collections.abc import Iterator
 
 import msgspec
 
@@ -15,10 +14,9 @@ from zlayer.model.previews import (
     preview_deployment,
     preview_name,
 )
-from zlayer.model.security.certificates import service_host
-from zlayer.spec.document import Mapping, Node, Scalar, Sequence
+from zlayer.spec.document import Mapping, Node, Scalar
+from zlayer.spec.expand.environment_hosts import EnvironmentHosts, separate_service
 from zlayer.spec.expand.nodes import child, items_of, key_index, make_node, maps_of, text_of, value_of, with_entries
-from zlayer.spec.expand.references import hosts_of, is_public_http
 from zlayer.spec.fields_image import BUILD
 from zlayer.spec.mistakes import Path, Report, did_you_mean, show_text
 from zlayer.spec.scalar_shapes import NETWORK, SECRET_NAME, SERVICE_NAME, duration
@@ -31,7 +29,6 @@ MAX_ENVIRONMENTS = 20  # each is checked like a file of its own
 _MAX_DEPLOYMENT_CHARS = 63
 _OF_ZLAYER = re.compile(r"restored|proof-.*|.*-standby")  # zlayer gives its own copies of a deployment these endings
 _KEY_OF_TEXT: dict[Shape | None, str] = {BUILD: "context", STATIC: "folder"}  # maps that may be written as a text
-_WITHOUT_PROXY_HEADER = {"in": None, "both": "out", "both_v1": "out_v1"}  # only public endpoints receive one
 
 
 class Environment(msgspec.Struct, frozen=True, kw_only=True):
@@ -324,9 +321,10 @@ def apply_environment(
         wildcard, example = preview_host or text_of(host), '"*.preview.example.net"'
         host = make_node(branch + wildcard[1:], host.index if host else index) if wildcard else None
     if isinstance(merged, Mapping):
-        hosts = _Hosts(app, deployment, host, services)
+        hosts = EnvironmentHosts(app, deployment, host, services)
         separate = {
-            key: _separate(key, service, child(overrides, key), hosts) for key, service in maps_of(merged).items()
+            key: separate_service(key, service, child(overrides, key), hosts)
+            for key, service in maps_of(merged).items()
         }
         merged = with_entries(merged, separate, index)
         if hosts.missing:
@@ -337,6 +335,7 @@ def apply_environment(
             report.error(host.index, ("environments", name, "host"), text, f"write another, e.g. `host: {example}`")
         for key, service in separate.items():
             _check_folders(key, service, child(overrides, key), (name, index), report)
+            hosts.warn_of_variables(key, service, child(overrides, key), name, report)
     values = {"deployment": deployment, "services": merged, "environments": None}
     return with_entries(root, values, index)
 
@@ -387,79 +386,6 @@ def _is_misspelt(key: Scalar, service: Node, services: Node | None, shape: Shape
 
 def _tag_of(node: Node | None, shape: Variant) -> str:
     return text_of(node, shape.tag) or shape.default_tag
-
-
-class _Hosts:
-    """Gives each public host of production its counterpart in an environment. Endpoints that share a host still do.
-
-    A counterpart differs from the environment's host in its first label only, so one wildcard certificate covers all.
-    """
-
-    def __init__(self, app: str, deployment: str, host: Node | None, services: Node) -> None:
-        self.app = app
-        self.deployment = deployment
-        self.missing = ""  # the first service that needs the environment's host, if there is none
-        self._host = text_of(host).lower() or "environment.invalid"
-        self._index = host.index if host is not None else None
-        self._counterparts: dict[str, str] = {}  # "": of endpoints without a host
-        self._first: dict[str, str] = {}  # by service
-        for key, service in maps_of(services).items():
-            for endpoint in filter(is_public_http, items_of(service, "endpoints")):
-                self._assign(key, endpoint)
-        self.of_production = frozenset(self._counterparts) - {""}
-
-    def replace(self, service: str, endpoint: Mapping, *, is_override: bool) -> Mapping:
-        """Return a public endpoint with its host in the environment. Hosts that only the environment has stay."""
-        hosts = hosts_of(endpoint)
-        if is_override and hosts and self._counterparts.keys().isdisjoint(hosts):
-            return endpoint
-        host = self._first[service] if is_override and not hosts and service in self._first else None
-        host = host or self._assign(service, endpoint)
-        self.missing = self.missing or (service if self._index is None else "")
-        node = make_node(host, endpoint.index if self._index is None else self._index)
-        return with_entries(endpoint, {"host": node, "canonical_host": None}, endpoint.index)
-
-    def _assign(self, service: str, endpoint: Node) -> str:
-        hosts = hosts_of(endpoint) or [""]
-        counterpart = next((self._counterparts[host] for host in hosts if host in self._counterparts), "")
-        if not counterpart:
-            label = f"{service}-{text_of(endpoint, 'name')}" if service in self._first else service
-            counterpart = f"{label}-{self._host}" if self._counterparts else self._host
-            counterpart = f"*.{counterpart}" if all(host.startswith("*.") for host in hosts) else counterpart
-        for host in hosts:
-            self._counterparts.setdefault(host, counterpart)
-        self._first.setdefault(service, counterpart)
-        return counterpart
-
-
-def _separate(name: str, service: Mapping, override: Node | None, hosts: _Hosts) -> Mapping:
-    """Return the service without what only production may have, unless the environment asks for it."""
-    values: dict[str, object] = {} if child(override, "standby") else {"standby": None}
-    if isinstance(child(service, "endpoints"), Sequence):
-        values["endpoints"] = [*_endpoints(name, service, hosts, is_override=bool(child(override, "endpoints")))]
-    return with_entries(service, values, service.index)
-
-
-def _endpoints(name: str, service: Mapping, hosts: _Hosts, *, is_override: bool) -> Iterator[Node]:
-    own_name = service_host(hosts.app, name)
-    for endpoint in items_of(service, "endpoints"):
-        if not isinstance(endpoint, Mapping):
-            yield endpoint
-            continue
-        values: dict[str, object] = {}
-        auth, (asked, _, owner) = child(endpoint, "auth"), text_of(endpoint, "auth", "forward").partition(".")
-        if isinstance(auth, Mapping) and owner.lower() == hosts.app.lower():
-            values["auth"] = with_entries(auth, {"forward": f"{asked}.{hosts.deployment}"}, auth.index)
-        if is_public_http(endpoint):
-            yield hosts.replace(name, with_entries(endpoint, values, endpoint.index), is_override=is_override)
-            continue
-        if own_name in (names := hosts_of(endpoint)):
-            values["host"] = [service_host(hosts.deployment, name) if host == own_name else host for host in names]
-        if text_of(endpoint, "expose") == "public" and not is_override:  # production has the port
-            header = text_of(endpoint, "proxy_protocol")
-            values |= {"expose": None, "listen": None}
-            values |= {"proxy_protocol": _WITHOUT_PROXY_HEADER[header]} if header in _WITHOUT_PROXY_HEADER else {}
-        yield with_entries(endpoint, values, endpoint.index)
 
 
 def _check_folders(name: str, service: Mapping, override: Node | None, at: tuple[str, int], report: Report) -> None:

@@ -12,7 +12,7 @@ from zlayer.model.edge.static import DEFAULT_PORT
 from zlayer.model.security.certificates import service_host
 from zlayer.model.security.secrets import generated_prefix
 from zlayer.spec.document import Mapping, Node, Scalar
-from zlayer.spec.expand.databases import database_url, engine_of
+from zlayer.spec.expand.databases import URL_PARTS, database_parts, database_url, engine_of
 from zlayer.spec.expand.nodes import child, items_of, make_node, maps_of, text_of, with_dependencies, with_entries
 from zlayer.spec.mistakes import Path, Report, did_you_mean
 from zlayer.spec.shapes import MAX_HINTED_ERRORS
@@ -22,6 +22,7 @@ _WHOLE = re.compile(r"\$+R:")
 _INSIDE_TEXT = re.compile(r"(?<!\$)\$R:[A-Za-z0-9]")
 _WITHOUT_BRACES = re.compile(r"\$(URL|HOST):([a-z][a-z0-9-]*)")
 _SECRET = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}")
+_SCHEME = re.compile(r"(jdbc:)?[a-z][a-z0-9+._-]{0,40}")  # RFC 3986 section 3.1; drivers of SQLAlchemy have _
 _MAX_ADDED_CHARS = 1 << 20  # by all URLs and hosts of a deployment: a short file must not fill the memory
 _SCHEMES = {"websocket": "ws"}
 _USUAL_PORTS = {"http": "80", "ws": "80", "https": "443"}
@@ -50,9 +51,10 @@ class References:
 
         def expand_text(node: Scalar, path: Path) -> str:
             for match in REFERENCE.finditer(node.text):
-                other = self._services.get(match["name"]) if match["kind"] == "URL" and not match["escape"] else None
-                if other is not None and engine_of(other) and match["name"] != name:
-                    databases.setdefault(match["name"], ("ready", node.index))
+                named = _service_in(match["kind"], match["name"])
+                other = self._services.get(named) if match["kind"] == "URL" and not match["escape"] else None
+                if other is not None and engine_of(other) and named != name:
+                    databases.setdefault(named, ("ready", node.index))
             try:
                 return self._expand_variable(node.text) if path[0] == "env" else self._expand_inside(node.text)
             except _ReferenceError as error:
@@ -80,8 +82,12 @@ class References:
         if kind == "R":
             return f"${{S:{self._secret(name)}}}"
         if (kind, name) not in self._values:
-            service = self._find_service(kind, name)
-            self._values[kind, name] = _host_of(name, service) if kind == "HOST" else self._url_of(name, service)
+            named = _service_in(kind, name)
+            service, form = self._find_service(kind, named), name.removeprefix(named)
+            if form:
+                self._values[kind, name] = self._expand_inside(_database_form(named, service, form))
+            else:
+                self._values[kind, name] = _host_of(name, service) if kind == "HOST" else self._url_of(name, service)
         self._added_chars += len(self._values[kind, name])
         if self._added_chars > _MAX_ADDED_CHARS:
             raise _ReferenceError(f"URLs and hosts add more than {_MAX_ADDED_CHARS} characters", "write fewer of them")
@@ -116,6 +122,27 @@ class References:
         raise _ReferenceError(f"{name} has no URL, because it has no endpoint", f"declare its port in {name}.endpoints")
 
 
+def _service_in(kind: str, name: str) -> str:
+    """Return the service that a reference names: `db` for `db.port` and `db:postgresql`."""
+    return re.split(r"[.:]", name)[0] if kind == "URL" else name
+
+
+def _database_form(name: str, service: Mapping, form: str) -> str:
+    """Return a part of a database's URL for `.PART`, and the URL with another scheme for `:SCHEME`."""
+    if not engine_of(service):
+        text = f"{name} has no line such as `postgres: 17`, so its URL has no parts and no other scheme"
+        raise _ReferenceError(text, f"write ${{URL:{name}}}")
+    if form.startswith(":"):
+        if not _SCHEME.fullmatch(form[1:]):
+            text = f"found no valid scheme after ${{URL:{name}:"
+            raise _ReferenceError(text, f"write e.g. ${{URL:{name}:postgresql+asyncpg}}, and options after the brace")
+        return database_url(name, service, form[1:])
+    if form[1:] not in URL_PARTS:
+        text = f"found an unknown part after ${{URL:{name}."
+        raise _ReferenceError(text, f"write one of {' '.join(URL_PARTS)}, e.g. ${{URL:{name}.port}}")
+    return database_parts(name, service)[form[1:]]
+
+
 def warn_of_references(services: Mapping, report: Report) -> None:
     """Warn of texts that are meant as references, in a file whose references are not expanded."""
     for name, service in maps_of(services).items():
@@ -123,7 +150,7 @@ def warn_of_references(services: Mapping, report: Report) -> None:
             kinds = (
                 match["kind"]
                 for match in REFERENCE.finditer(node.text)
-                if match["kind"] == "R" or match["name"] in services.entries
+                if match["kind"] == "R" or _service_in(match["kind"], match["name"]) in services.entries
             )
             if kind := "R" if path[0] == "env" and node.text.startswith("$R:") else next(kinds, ""):
                 form = "$R:" if kind == "R" else f"${{{kind}:…}}"

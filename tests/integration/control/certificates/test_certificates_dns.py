@@ -42,6 +42,20 @@ async def test_a_wildcard_in_a_known_zone_gets_a_certificate(tmp_path: Path) -> 
             assert served == {f"ns.{ZONE}.": frozenset()}  # the record was removed
 
 
+async def test_ten_previews_order_one_certificate(tmp_path: Path) -> None:
+    hosts = [f"branch-{number}.preview.{ZONE}" for number in range(10)]
+    with loopback_only(), NameServer() as server, Pebble(name_server=f"{server.address}:53") as pebble:
+        node = CertificateNode(tmp_path, config_for(pebble))
+        async with node.running(pebble):
+            await add_zone(node, zone_at(server))
+            for number, host in enumerate(hosts):
+                await node.declare(host, name=f"shop-preview-branch-{number}", branch=f"branch-{number}")
+            await node.until(lambda: node.is_issued(f"*.preview.{ZONE}"), "the issued certificate")
+            issued = node.cache.find(node.tables.certificates, "acme", f"*.preview.{ZONE}").value.chain_pem
+            await node.until(lambda: {node.shown(f"host/{host}") for host in hosts} == {issued}, "all hosts")
+            assert pebble.orders() == 1
+
+
 @pytest.mark.long
 async def test_a_host_behind_a_firewall_gets_a_certificate(tmp_path: Path) -> None:
     host = f"www.{ZONE}"

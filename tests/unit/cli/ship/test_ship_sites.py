@@ -11,7 +11,7 @@ from zlayer.cli.ship.site_core import find_immutable, find_mistakes, find_unhash
 from zlayer.cli.ship.sites import Sites
 from zlayer.cli.ship.source import find_file, read_source
 from zlayer.errors import InvalidError, NotFoundError
-from zlayer.model.deployment import Endpoint
+from zlayer.model.deployment import Deployment, Endpoint, ImageSpec, Service
 from zlayer.model.edge.static import Static
 
 
@@ -124,6 +124,18 @@ def test_the_file_of_a_built_site_is_beside_its_folder_and_is_used_again(project
 def test_the_file_is_in_the_folder_of_the_project(project, site, others, expected):
     write(f"{site}/index.html", *others)
     assert source_of(site).path == project / expected / "zlayer.yaml"
+
+
+@pytest.mark.parametrize("folder", ["../keys", "link"])
+def test_a_preview_publishes_no_folder_outside_of_its_repository(project, folder):
+    write("../keys/index.html")
+    Path("link").symlink_to("../keys")
+    web = Service(name="web", image=ImageSpec(name="site"), static=Static(folder=folder))
+    preview = Deployment(name="shop-preview-cart", branch="cart", services={"web": web})
+    with pytest.raises(InvalidError, match="is outside of the project"):
+        Sites(preview, project, project / "zlayer.yaml")
+    write("../.git/HEAD")
+    assert list(Sites(preview, project, project / "zlayer.yaml").names) == ["web"]
 
 
 def test_the_file_in_a_plain_site_is_not_published(project):

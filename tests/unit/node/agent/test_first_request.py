@@ -225,7 +225,8 @@ async def test_the_request_is_the_one_of_the_proxy() -> None:
         await judge(port, fields)
     [head] = heads
     assert head.startswith(b"PROXY UNKNOWN\r\nGET /b/ HTTP/1.1\r\nHost: shop.example.com\r\n")
-    assert b"\r\nX-Forwarded-Proto: https\r\n" in head
+    for header in (b"X-Forwarded-Proto: https", b"X-Forwarded-For: 127.0.0.1", b"Accept-Language: en"):
+        assert b"\r\n%b\r\n" % header in head
     assert b"\r\nX-Tenant: one\r\n" in head
 
 

@@ -19,6 +19,13 @@ MAX_REDIRECTS = 8
 _REDIRECTS = (301, 302, 303, 307, 308)
 # By version: a PROXY header without addresses, as for health checks (haproxy's proxy-protocol.txt, 2.1 and 2.2)
 _PROXY_HEADERS = (b"", b"PROXY UNKNOWN\r\n", b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0")
+# Browsers and the proxy always send these, so an app may fail without them
+_VISITOR_HEADERS = {
+    "User-Agent": "zlayer-health",
+    "Accept": "*/*",
+    "Accept-Language": "en",
+    "X-Forwarded-For": "127.0.0.1",
+}
 _UPGRADE_HEADERS = {  # RFC 6455 section 4.1; the key is any 16 bytes in base64
     "Connection": "Upgrade",
     "Upgrade": "websocket",
@@ -68,7 +75,7 @@ def make_request(service: str, endpoint: Endpoint, address: str) -> Request:
     """Return the request for the endpoint's path, as the proxy would send it to a replica at `address`."""
     host = endpoint.canonical_host or next(iter(endpoint.hosts), "localhost" if endpoint.is_public else service)
     host = host.replace("*", "www")
-    headers = {"Host": host, "User-Agent": "zlayer-health", "Accept": "*/*", "X-Forwarded-Host": host}
+    headers = {"Host": host, **_VISITOR_HEADERS, "X-Forwarded-Host": host}
     # Without this header, many apps only redirect to https, and so hide their errors
     headers["X-Forwarded-Proto"] = "https" if endpoint.ends_tls else "http"
     headers |= {name.title(): value for name, value in endpoint.request_headers.items()}
@@ -92,7 +99,7 @@ def request_for_route(route: Route, backend: Backend) -> Request:
         address=backend.address4 or backend.address6,
         port=backend.port,
         target=quote("/" if route.strip_prefix else route.path, safe="/%"),
-        headers={"Host": host, "User-Agent": "zlayer-health", "Accept": "*/*", "X-Forwarded-Proto": "https"},
+        headers={"Host": host, **_VISITOR_HEADERS, "X-Forwarded-Host": host, "X-Forwarded-Proto": "https"},
         proxy_header=_PROXY_HEADERS[protocol.proxy_out],
         is_tls=protocol.upstream == "tls",
         server_name=protocol.upstream_tls.server_name,
