@@ -73,8 +73,9 @@ class EnvironmentHosts:
                 is_internal = host == service_host(self.app, other)
                 if is_internal or host in self.of_production:
                     fix = f"write `{other}`" if is_internal else "write `${URL:SERVICE}` or `${HOST:SERVICE}`"
-                    text = f"{host} is a host of production, also in the environment {environment}"
-                    report.warn(value.index, ("services", name, "env", variable), text, f"{fix}, or override it there")
+                    text = f"{host} is a host of production, and environments keep it"
+                    path = ("environments", environment, "services", name, "env", variable)
+                    report.warn(value.index, path, text, f"{fix}, or override the variable")
                     break
 
     def _assign(self, service: str, endpoint: Node) -> str:
