@@ -69,3 +69,18 @@ def test_kept_files_outlast_a_crash_and_a_reboot_and_a_database_among_them_is_a_
     assert "SQLite" not in node.deploy(deployment("lab", echo=service(keep_files=True, volumes=STORAGE))).stderr
     assert add_row(node) == 4
     assert "SQLite" not in node.zlayer("status").stdout
+
+
+@pytest.mark.long
+def test_an_undo_and_a_second_deploy_of_a_volume_name_the_database_that_they_hide(node: Instance) -> None:
+    with_volume = deployment("lab", echo=service(volumes=STORAGE))
+    node.deploy(deployment("lab", echo=service()))
+    node.deploy(with_volume)
+    assert (add_row(node), add_row(node)) == (1, 2)
+    assert "would start empty" in node.zlayer("rollout", "undo", "lab", check=False).stderr
+    node.zlayer("rollout", "undo", "lab", "--yes")
+    assert add_row(node) == 1
+    node.wait(lambda: "app.sqlite3 is in no volume" in node.zlayer("status").stdout, "the warning", 300)
+    assert "would lose its SQLite database /srv/storage/app.sqlite3" in node.deploy(with_volume, check=False).stderr
+    node.deploy(with_volume.replace('"storage"', '"storage-2"').replace("name: storage", "name: storage-2"))
+    assert add_row(node) == 2

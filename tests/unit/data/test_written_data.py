@@ -7,7 +7,13 @@ from zlayer.config import SpecLimits
 from zlayer.control.admission.admission_core import carry_over
 from zlayer.control.replicas.dependencies_core import gate_of_passwords
 from zlayer.control.secrets.secrets_core import with_versions
-from zlayer.data.databases.logins_core import check_clients, find_new_names, read_answer, refuse_names
+from zlayer.data.databases.logins_core import (
+    check_clients,
+    check_redis_clients,
+    find_new_names,
+    read_answer,
+    refuse_names,
+)
 from zlayer.data.databases.major_upgrades_core import check_upgrade, describe_upgrade
 from zlayer.data.databases.other_versions_core import Series, find_image_series, find_series, find_series_change
 from zlayer.data.databases.written import read_description
@@ -152,3 +158,17 @@ def test_a_new_series_is_an_upgrade_and_an_earlier_one_is_refused():
         check_upgrade(change("10.11", "10.6"))
     with pytest.raises(ConflictError, match="data of MySQL, which MariaDB cannot read"):
         change("8.4", "11.4", "MySQL")
+
+
+def test_redis_gets_no_password_that_a_client_lacks():
+    before = parsed("image: {name: redis}, volumes: [{name: db, target: /data}]", web="env: {U: redis://db/0}")
+
+    def check(web):
+        asked = parsed("redis: 7", web=web)
+        check_redis_clients(asked, database(asked), before.services["db"])
+
+    for web in (None, "env: {U: redis://db/0, PASSWORD: $R:db}", "env: {U: redis://db-2/0}"):
+        check(web)
+    with pytest.raises(ConflictError, match=r"shop/web would be locked out of db") as refused:
+        check("env: {U: 'redis://db:6379/0'}")
+    assert "${URL:db}" in refused.value.fix

@@ -28,7 +28,7 @@ from zlayer.model.deployment import Service
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import ExchangedVolume, RestoreRecord
 from zlayer.model.storage.deletion_core import KEPT_S, DataCopy, decide_deletion
-from zlayer.model.storage.host_folders import is_host_folder
+from zlayer.model.storage.host_folders import data_volume_names, is_host_folder
 from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 from zlayer.store import VolumeClaims, node_name, service_key
@@ -177,7 +177,9 @@ class DataExchanges:
             Expected(deployment=deployment, service=service, is_confirmed=False), HEALTHY_S
         )
         stopped_s = self._clock.now() - started_at
-        check_restored_passwords(f"{deployment}/{service}", backup, await self._parts.restore_passwords(deployment, service))
+        check_restored_passwords(
+            f"{deployment}/{service}", backup, await self._parts.restore_passwords(deployment, service)
+        )
         return stopped_s
 
     async def undo(self, deployment: str, service: str, replica: int = 0, former: str = "") -> RestoreRecord:

@@ -215,7 +215,11 @@ def define_return(name: str, kept: Service, present: Service) -> Service:
     if (kept.name, _find_access(kept)) == (present.name, _find_access(present)):
         return kept
     old, new = find_database(kept), find_database(present)
-    if old is not None and new is not None and (old.login.user, old.login.database) != (new.login.user, new.login.database):
+    if (
+        old is not None
+        and new is not None
+        and (old.login.user, old.login.database) != (new.login.user, new.login.database)
+    ):
         raise ConflictError(
             f"the clients of {name} could not log in to its former data",
             why="they have another user or database by now",

@@ -51,7 +51,7 @@ class SqliteLosses:
                     if (await measure_volume(self._nodes, node, key)).is_empty:
                         continue
             name = f"{spec.name}/{service.name}"
-            what = f"{name} would lose the SQLite database {hidden} of its container: volume {volume.name} has earlier data"
+            what = f"{name} would lose its SQLite database {hidden}: the volume {volume.name} has earlier data"
             fix = f"to keep that database, give the volume a new name; to save it: zlayer cp {name}:{volume.target} ."
             return [Loss(kind="volume", name=volume.name or "", what=what, fix=fix, confirmed_by="accepts_losses")]
         return []
@@ -62,7 +62,7 @@ class SqliteLosses:
                 async with asyncio.timeout(ASK_S):
                     found = await self._nodes.ask(node, FindDatabases(volumes=(key,), includes_sqlite=True))
                 if found:
-                    what = f"{spec.name}/{service.name} would start empty, without the database in the volume {volume.name}"
+                    what = f"{spec.name}/{service.name} would start empty, without the database in the volume {key[1]}"
                     fix = "that revision has no such volume; to keep the data, deploy its file with the volume"
                     return [Loss(kind="volume", name=key[1], what=what, fix=fix, confirmed_by="accepts_losses")]
         return []
