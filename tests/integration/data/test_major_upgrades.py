@@ -268,18 +268,10 @@ async def test_an_image_that_converts_its_files_gets_a_copy_and_the_original_is_
         assert (image_of(plane), node.volumes[DATA]) == ("postgres:16", ("16", "rows"))
 
 
-async def test_the_former_version_returns_with_the_present_name_and_login(tmp_path: Path) -> None:
+async def test_the_former_version_returns_under_the_new_name_of_its_service(tmp_path: Path) -> None:
     async with with_database(tmp_path) as (plane, node):
         assert (await deploy(plane, shop(17))).status == 201
-        edited = shop(17).replace("volumes:", "env: {POSTGRES_PASSWORD: $R:db}, volumes:").replace("  db:", "  pg:")
-        assert (await deploy(plane, f"expand: true\n{edited}")).status == 201
-        await wait_until_served(plane, node)
+        await plane.deployed(shop(17).replace("  db:", "  pg:"))
         await plane.deps().data.restores.turn()
         undone = await plane.request("POST", "/api/v1/deployments/shop/services/pg/restore/undo", {})
-        assert undone.status == 200, undone.json
-        env = plane.deployments.record("shop").spec.services["pg"].env
-        assert (image_of(plane, "pg"), env, node.volumes[DATA][0]) == (
-            "postgres:16",
-            {"POSTGRES_PASSWORD": "$S:shop/db"},
-            "16",
-        )
+        assert (undone.status, image_of(plane, "pg"), node.volumes[DATA][0]) == (200, "postgres:16", "16")

@@ -9,6 +9,7 @@ from zlayer.data.databases.major_upgrades_core import (
     check_upgrade,
     define_loader,
     define_reader,
+    define_return,
     describe_upgrade,
     find_change,
     find_server,
@@ -185,3 +186,10 @@ def test_an_upgrade_with_the_same_login_takes_the_options_of_the_new_version() -
     login, removed = {"POSTGRES_PASSWORD": "$S:pw"}, Command(args=("-c", "old_snapshot_threshold=1min"))
     found = change(server(16, env=login, command=removed), server(17, env=login))
     assert (narrow_change(found), advise_earlier_deploy(found)) == (found, "")
+
+
+def test_former_data_returns_with_its_image_and_the_login_that_the_clients_have_now() -> None:
+    kept, present = service(17, env={"POSTGRES_PASSWORD": "$S:a"}), service(18, TOP, env={"POSTGRES_PASSWORD": "$S:b"})
+    assert define_return("shop/db", kept, present) == service(17, env={"POSTGRES_PASSWORD": "$S:b"})
+    with pytest.raises(ConflictError, match="could not log in"):
+        define_return("shop/db", kept, service(18, TOP, env={"POSTGRES_USER": "other"}))
