@@ -1,14 +1,17 @@
 """Reaches a node's unix socket through ssh's own forwarding: a user who may log in there needs no port and no token.
 
 One ssh process serves all connections of a command. Its remote command reads from a pipe that this process holds, so
-ssh ends with this process, even after SIGKILL.
+ssh ends with this process, even after SIGKILL. Where sshd forwards nothing (`AllowTcpForwarding no`), each connection
+is a further command of the same login, which relays its standard streams to the socket.
 """
 
+import base64
 import contextlib
 import getpass
 import os
 import re
 import select
+import shlex
 import shutil
 import socket
 import subprocess
@@ -16,7 +19,7 @@ import sys
 import tempfile
 import threading
 import time
-from pathlib import Path
+from collections.abc import Sequence
 from typing import IO
 from urllib.parse import unquote, urlsplit
 
@@ -36,11 +39,37 @@ _OPTIONS = {
     "ConnectTimeout": CONNECT_TIMEOUT_S,
     "ServerAliveInterval": 15,
     "ServerAliveCountMax": 3,
-    "ControlMaster": "no",  # a shared master process would outlive this command, and keep the forwarded socket
-    "ControlPath": "none",
+    "ControlPersist": "no",  # the master process would outlive this command, and keep the forwarded socket
     "RequestTTY": "no",
     "PermitLocalCommand": "no",
 }
+_POLL_S = 0.005
+_PROBE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+# Needs only the standard library, so that it works with nodes of any release. PATH stands for the socket.
+_RELAY = """
+import contextlib, os, socket, sys, threading
+api = socket.socket(socket.AF_UNIX)
+try:
+    api.connect(PATH)
+except OSError as exc:
+    sys.exit(exc.strerror)
+
+def send():
+    with contextlib.suppress(OSError):
+        while data := os.read(0, 1 << 16):
+            api.sendall(data)
+        api.shutdown(socket.SHUT_WR)
+
+threading.Thread(target=send, daemon=True).start()
+with contextlib.suppress(OSError):
+    while data := api.recv(1 << 16):
+        sys.stdout.buffer.write(data)
+        sys.stdout.buffer.flush()
+os._exit(0)
+"""
+_FIND_PYTHON = (
+    'own=$(dirname "$(readlink -f /usr/local/bin/zlayer)")/python3; exec "$(command -v "$own" || echo python3)"'
+)
 
 
 class SshTransport:
@@ -57,6 +86,8 @@ class SshTransport:
         self._folder: tempfile.TemporaryDirectory[str] | None = None
         self._ssh: subprocess.Popen[bytes] | None = None
         self._stderr: IO[bytes] | None = None
+        self._is_forwarded = True
+        self._relays: list[subprocess.Popen[bytes]] = []
 
     def open(self, timeout_s: float | None) -> socket.socket:
         """Connect through ssh. Starts ssh at the first call, and again when it has exited, for example after a laptop
@@ -66,6 +97,8 @@ class SshTransport:
                 self.close()
             if self._folder is None:
                 self._start_ssh()
+            if not self._is_forwarded:
+                return self._start_relay(timeout_s)
         assert self._folder is not None  # noqa: S101  # _start_ssh sets it
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
@@ -97,12 +130,9 @@ class SshTransport:
             assert ssh.stdout is not None  # noqa: S101
             with contextlib.suppress(OSError):
                 ssh.stdin.close()
-            ssh.terminate()
-            try:
-                ssh.wait(EXIT_TIMEOUT_S)
-            except subprocess.TimeoutExpired:
-                ssh.kill()
-                ssh.wait()
+            for process in (*self._relays, ssh):
+                _end(process)
+            self._relays = []
             ssh.stdout.close()
         if self._stderr is not None:
             self._stderr.close()
@@ -113,40 +143,48 @@ class SshTransport:
 
     # -- parts ---------------------------------------------------------------------------------------------------------
 
-    def _start_ssh(self) -> None:
+    def _command(self, script: str, *options: str) -> list[str]:
+        """Return the command line that runs a script on the node. Raises MissingToolError."""
         program = shutil.which("ssh")
         if program is None:
             raise MissingToolError("there is no ssh here", where=self.where, fix="install OpenSSH's client")
+        assert self._folder is not None  # noqa: S101  # _start_ssh sets it
+        settings = {**_OPTIONS, "ControlPath": f"{self._folder.name}/login"}
+        argv = [program, *(word for name, value in settings.items() for word in ("-o", f"{name}={value}")), *options]
+        return [*argv, *(("-p", str(self._port)) if self._port else ()), "--", self._destination, script]
+
+    def _start_ssh(self) -> None:
         self._folder = tempfile.TemporaryDirectory(prefix="zl-", dir=socket_parent())  # of mode 0700
         self._stderr = tempfile.TemporaryFile()  # noqa: SIM115  # `close` closes it
-        argv = [program, *(word for name, value in _OPTIONS.items() for word in ("-o", f"{name}={value}"))]
-        if self._port:
-            argv += ["-p", str(self._port)]
-        argv += ["-L", f"{_local_socket(self._folder.name)}:{self._remote_socket}", "--", self._destination]
-        argv.append(f"echo {_READY.decode()}; exec cat >/dev/null")
+        local, script = _local_socket(self._folder.name), f"echo {_READY.decode()}; exec cat >/dev/null"
         try:  # without start_new_session, so that ssh can ask for a password at the terminal
+            argv = self._command(script, "-o", "ControlMaster=yes", "-L", f"{local}:{self._remote_socket}")
             self._ssh = subprocess.Popen(
                 argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._stderr, close_fds=True
             )
-            self._await_login(self._ssh)
+            with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+                self._is_forwarded = self._await_login(self._ssh, probe, local) and _is_answered(probe)
         except BaseException:
             self.close()
             raise
 
-    def _await_login(self, ssh: subprocess.Popen[bytes]) -> None:
-        """Return when the socket is forwarded: ssh sets up forwarding before it runs the remote command."""
+    def _await_login(self, ssh: subprocess.Popen[bytes], probe: socket.socket, local: str) -> bool:
+        """Return whether the probe was sent. That happens while ssh starts the remote command, so it adds no round
+        trip."""
         limit_s = INTERACTIVE_LOGIN_TIMEOUT_S if sys.stdin.isatty() else LOGIN_TIMEOUT_S
-        deadline = time.monotonic() + limit_s
+        deadline, output, is_sent = time.monotonic() + limit_s, b"", False
         assert ssh.stdout is not None  # noqa: S101  # a pipe
-        output = b""
         while _READY not in output:
-            if not select.select([ssh.stdout], [], [], max(0.0, deadline - time.monotonic()))[0]:
+            is_sent = is_sent or _send_probe(probe, local)
+            if time.monotonic() > deadline:
                 raise TimedOutError(
                     f"ssh did not log in within {limit_s:g} s",
                     where=self.where,
                     why=self._last_message(),
                     fix=f"try it by hand: ssh {self._destination}",
                 )
+            if not select.select([ssh.stdout], [], [], _POLL_S)[0]:
+                continue
             piece = os.read(ssh.stdout.fileno(), 4096)
             if not piece:
                 ssh.wait()
@@ -157,13 +195,27 @@ class SshTransport:
                     fix=f"try it by hand: ssh {self._destination}",
                 )
             output = (output + piece)[-4096:]  # a login script may print something first
-        if not Path(_local_socket(self._folder.name if self._folder else "")).is_socket():
-            raise UnreachableError(
-                "ssh does not forward the node's socket",
-                where=self.where,
-                why=self._last_message(),
-                fix="check its options in ~/.ssh/config",
-            )
+        return is_sent or _send_probe(probe, local)
+
+    def _start_relay(self, timeout_s: float | None) -> socket.socket:
+        """Return a connection whose other end is the standard input and output of a relay on the node."""
+        self._relays = [relay for relay in self._relays if relay.poll() is None]
+        code = base64.b64encode(_RELAY.replace("PATH", repr(self._remote_socket)).encode()).decode()
+        script = f'echo {_READY.decode()}; {_FIND_PYTHON} -I -c "$(echo {code} | base64 -d)"'
+        argv = self._command(in_any_shell(script), "-o", "ControlMaster=no", "-o", "ClearAllForwardings=yes")
+        near, far = socket.socketpair()
+        try:
+            with far:
+                self._relays.append(subprocess.Popen(argv, stdin=far, stdout=far, stderr=self._stderr, close_fds=True))
+            near.settimeout(LOGIN_TIMEOUT_S)
+            output = b""
+            while not output.endswith(_READY + b"\n") and (byte := near.recv(1)):  # after a login script's output
+                output = output[-100:] + byte
+            near.settimeout(timeout_s)
+        except BaseException:
+            near.close()
+            raise
+        return near
 
     def _last_message(self) -> str:
         """Return the last line that ssh wrote to its standard error."""
@@ -173,6 +225,41 @@ class SshTransport:
         text = os.pread(self._stderr.fileno(), 2000, max(0, size - 2000)).decode(errors="replace")
         lines = [line.strip() for line in text.split("\n") if line.strip()]
         return "".join(char if char.isprintable() else " " for char in lines[-1]) if lines else ""
+
+
+def in_any_shell(script: str, prefix: Sequence[str] = ()) -> str:
+    """Return the remote command that runs a script of sh(1). The login shell may be fish or csh, so the script travels
+    as one word without quotes. `prefix`: a command such as sudo."""
+    word = base64.b64encode(script.encode()).decode()
+    return shlex.join([*prefix, "sh", "-c", f'eval "$(echo {word} | base64 -d)"'])
+
+
+def _send_probe(probe: socket.socket, local: str) -> bool:
+    """Return False while ssh does not listen."""
+    if probe.connect_ex(local) != 0:
+        return False
+    with contextlib.suppress(OSError):  # sshd has refused it already
+        probe.sendall(_PROBE)
+    return True
+
+
+def _is_answered(probe: socket.socket) -> bool:
+    """Return False if the connection was closed without an answer. A slow node counts as reached."""
+    if not select.select([probe], [], [], CONNECT_TIMEOUT_S)[0]:
+        return True
+    try:
+        return bool(probe.recv(1))
+    except OSError:
+        return False
+
+
+def _end(process: subprocess.Popen[bytes]) -> None:
+    process.terminate()
+    try:
+        process.wait(EXIT_TIMEOUT_S)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
 
 
 def parse_ssh_url(url: str) -> tuple[str, int, str]:

@@ -1,6 +1,7 @@
 """`zlayer db` with real servers: dumps of other hosts load, and bad ones change nothing."""
 
 import gzip
+import shlex
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
@@ -197,3 +198,25 @@ def test_mongodb_keeps_its_users_and_other_databases(start: Callable[..., Databa
         "print(db.orders.getIndexes().length, db.getSiblingDB('queue').jobs.countDocuments(), db.getUser('app').user)"
     )
     assert db.ask("", "--eval", facts) == "2 1 app"
+
+
+def test_a_dump_of_1_gb_passes_in_little_memory_and_shows_its_progress(
+    start: Callable[..., Database], tmp_path: Path
+) -> None:
+    db, file = start("large", "postgres:17", postgres=17), tmp_path / "large.sql"
+    db.ask("create table pages as select n, repeat(md5(n::text), 32000) as body from generate_series(1, 1000) n")
+    status = Path(f"/proc/{db.node.server_pid()}/status")
+
+    def read_peak_kb() -> int:
+        return int(status.read_text().partition("VmHWM:")[2].split()[0])
+
+    before_kb = read_peak_kb()
+    for argv, word in (((f"dump {db.name} >{file}"), "dumped"), (f"load {db.name} {file} --yes", "loaded")):
+        typed = f"/usr/bin/time -f 'peak %M' {shlex.join(db.node.command())} db {argv}"
+        shown = subprocess.run(["script", "-qec", typed, "/dev/null"], capture_output=True, timeout=900, check=True)
+        assert shown.stdout.count(word.encode()) > 5
+        client_kb, server_kb = int(shown.stdout.rpartition(b"peak")[2]), read_peak_kb() - before_kb
+        print(f"{word}: {file.stat().st_size >> 20} MiB; client {client_kb >> 10} MiB, node +{server_kb >> 10} MiB")
+        assert client_kb + server_kb < 100_000
+    assert (file.stat().st_size > 10**9, db.ask("select count(*) from pages", "-At")) == (True, "1000")
+    file.unlink()

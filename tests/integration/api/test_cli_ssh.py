@@ -85,7 +85,7 @@ async def test_a_missing_node_is_reported_with_the_message_of_ssh(tmp_path: Path
     async with serving(tmp_path, controllers=False) as api:
         api.socket.unlink()
         done = await zlayer(sshd, api, "status")
-    assert (done.code, "zlayer does not answer" in done.err, "open failed" in done.err) == (1, True, True), done
+    assert (done.code, "zlayer does not answer" in done.err, "No such file" in done.err) == (1, True, True), done
 
 
 async def test_a_host_with_another_key_gets_no_request(tmp_path: Path, sshd: Sshd) -> None:
@@ -93,3 +93,13 @@ async def test_a_host_with_another_key_gets_no_request(tmp_path: Path, sshd: Ssh
         with sshd.replaced():
             done = await zlayer(sshd, api, "status")
     assert (done.code, "ssh cannot log in" in done.err, "verification failed" in done.err) == (1, True, True), done
+
+
+async def test_a_server_that_forwards_nothing_is_reached_by_the_same_login(tmp_path: Path) -> None:
+    (file := tmp_path / "shop.yaml").write_text(shop())
+    (tmp_path / "ssh").mkdir()
+    with Sshd(tmp_path / "ssh", "AllowTcpForwarding no") as hardened:
+        async with serving(tmp_path) as api:
+            done = await zlayer(hardened, api, "deploy", str(file))
+            assert (done.code, api.deployments.get("shop").status) == (0, "ready"), done
+        assert (hardened.sessions(), hardened.clients()) == (1, [])

@@ -3,7 +3,6 @@
 Keys, jump hosts, aliases and known host keys are those of the user's ssh. Host keys are always checked.
 """
 
-import base64
 import contextlib
 import os
 import shlex
@@ -13,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 from zlayer.cli.remote.machine_core import explain_login_failure, remote_error
-from zlayer.client.ssh_transport import parse_ssh_url, socket_parent
+from zlayer.client.ssh_transport import in_any_shell, parse_ssh_url, socket_parent
 from zlayer.errors import MissingToolError, ZlayerError
 
 SSH_FAILED = 255  # the exit code of ssh(1) when ssh itself fails
@@ -70,9 +69,7 @@ class SshShell:
 
         `text` or `file`: its standard input. Raises ZlayerError with the script's own message, or that of ssh.
         """
-        # The login shell may be fish or csh, so the script travels as one word without quotes.
-        word = base64.b64encode(f"exec 2>&1\n{script}".encode()).decode()
-        command = shlex.join([*self.become_root, "sh", "-c", f'eval "$(echo {word} | base64 -d)"'])
+        command = in_any_shell(f"exec 2>&1\n{script}", self.become_root)
         with tempfile.TemporaryFile() as messages, tempfile.TemporaryFile() as source:
             source.write(text.encode())
             source.seek(0)
@@ -96,4 +93,5 @@ class SshShell:
     def _error(self, exit_code: int, output: str, messages: str) -> ZlayerError:
         if exit_code == SSH_FAILED:
             return explain_login_failure(messages, self.host, self._typed, self._port)
-        return remote_error(output, exit_code, self.host)
+        # The script writes its errors to its output. So messages are of ssh or the login, such as an expired password.
+        return remote_error(output if output.strip() else messages, exit_code, self.host)

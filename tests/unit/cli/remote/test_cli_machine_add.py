@@ -20,6 +20,7 @@ from zlayer.cli.remote.machine_core import (
     remote_error,
 )
 from zlayer.cli.remote.machine_setup import Finding
+from zlayer.cli.remote.ssh_shell import SshShell
 from zlayer.client.contexts import Context, edit_contexts
 from zlayer.client.ssh_transport import parse_ssh_url
 from zlayer.errors import ConfigError, ConflictError, UnreachableError, ZlayerError
@@ -156,6 +157,14 @@ def test_an_error_of_the_machine_keeps_its_parts() -> None:
     assert remote_error(problems, 1, "web-2").why == "PROBLEM  port 80  nginx"
     assert remote_error("sh: 1: Syntax error\n", 2, "web-2").why == "sh: 1: Syntax error"
     assert remote_error("", 137, "web-2").why == "it exited with 137"
+
+
+def test_a_login_that_refuses_commands_shows_its_message(tmp_path, monkeypatch) -> None:
+    (tmp_path / "ssh").write_text("#!/bin/sh\necho 'Password change required but no TTY available.' >&2; exit 1")
+    (tmp_path / "ssh").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with SshShell("ssh://root@web-1") as shell, pytest.raises(ZlayerError, match="Password change required"):
+        shell.run("true")
 
 
 def test_a_node_that_answers_more_than_known_is_read() -> None:
