@@ -44,7 +44,7 @@ Other commands (zlayer COMMAND --help explains one):
   Change        start stop freeze thaw maintenance run cron cp port-forward
   Files         validate spec convert import export
   Images        images push login logout
-  Data          volume secret backup restore keys
+  Data          db volume secret backup restore keys
   Access        access sign-in certificate dns ctx
   Cluster       machine node cluster join token upgrade
   This machine  serve setup config doctor drill uninstall
