@@ -146,12 +146,15 @@ fmt: setup-test ## format Python and C in place
 	$(PYTHON) -m ruff check --fix .
 	.venv/bin/clang-format -i $$(git ls-files 'csrc/*.c' 'csrc/*.h')
 
-bench: bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-connections bench-dns bench-api bench-scheduler bench-operations ## all benchmarks; `make bench-proxy` and so on run a single one
+bench: bench-proxy bench-visitors bench-images bench-runtime bench-lifecycle bench-netlink bench-connections bench-dns bench-api bench-scheduler bench-operations ## all benchmarks; `make bench-proxy` and so on run a single one
 BENCH = @packaging/bootstrap.sh node build example test bench && $(PYTHON) -m benchmarks
 bench-proxy: need-privileges
 	@packaging/bootstrap.sh bench && packaging/debian13.sh nginx haproxy
 	$(BENCH) proxy $(BENCH_ARGS)
 	$(if $(findstring --case,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks proxy-connections $(BENCH_ARGS))
+.PHONY: bench-visitors
+bench-visitors: need-privileges
+	$(BENCH) visitors $(BENCH_ARGS)
 bench-images: need-privileges
 	$(BENCH) images $(BENCH_ARGS)
 bench-runtime: need-privileges

@@ -47,7 +47,8 @@ def main() -> int:
     folder = Path(tempfile.mkdtemp(prefix="zb-", dir="/var/tmp"))
     folder.chmod(0o755)
     try:
-        plan = Plan(tuple(options.case), options.rounds, options.quick, folder, _say, options.earlier, options.together)
+        cases, modes = tuple(options.case), (options.earlier, options.together, options.alone)
+        plan = Plan(cases, options.rounds, options.quick, folder, _say, *modes)
         notes = Notes()
         result = measure(options.name, plan, notes, load_before)
     except MeasureError as exc:
@@ -57,7 +58,7 @@ def main() -> int:
         shutil.rmtree(folder, ignore_errors=True)
     out = options.out or (RESULTS if _is_whole(options) else SCRATCH)
     path = write_result(out, result)
-    if result.cases:
+    if result.cases and not options.alone:
         path.with_suffix(".svg").write_text(CHARTS.get(options.name, chart_of)(result))
     if out == RESULTS:
         PAGE.write_text(page())
@@ -104,6 +105,7 @@ def _options() -> argparse.Namespace:
         help="compare with an earlier build, not the peers: its zlayer-dataplane (proxy, dns) or its checkout",
     )
     parser.add_argument("--together", action="store_true", help="with --earlier: load both builds at the same time")
+    parser.add_argument("--alone", action="store_true", help="measure only zlayer")
     parser.add_argument("--out", type=Path, help="folder of the results [benchmarks/results for a whole run]")
     options = parser.parse_args()
     unknown = set(options.case) - set(GOALS[options.name])
@@ -119,7 +121,7 @@ def _options() -> argparse.Namespace:
         parser.error(f"{options.name}: --earlier needs the folder of a checkout in which zlayer has been built")
     if options.name == "scheduler-agents" and options.earlier and not options.together:
         parser.error("scheduler-agents: add --together; the leases of simulated nodes expire between their rounds")
-    options.is_subset = bool(options.case)
+    options.is_subset = bool(options.case) or options.alone
     options.case = options.case or list(GOALS[options.name])
     options.rounds = options.rounds or (QUICK_ROUNDS if options.quick else FULL_ROUNDS)
     if options.rounds < 1:

@@ -12,6 +12,7 @@ COLOURS = {
     "haproxy": "#2a6db0",
     "haproxy-3.0": "#7fb2e5",
     "caddy": "#b0762a",
+    "h2o": "#3aa6c9",
     "ctr": "#575fb3",
     "podman": "#892ca0",
     "compose": "#1d63ed",
@@ -63,7 +64,7 @@ def _bar(case: CaseResult, name: str, y: int, scale: float) -> list[str]:
         ' stroke="#000" stroke-width="2"/>',
         text(LEFT + max(q3, case.must.get(name, 0)) * scale + 6, middle + 4, f"{median:.2f}", 12),
     ]
-    if name in case.must:
+    if case.must.get(name):
         x = LEFT + case.must[name] * scale
         parts.append(
             f'<line x1="{x:.1f}" y1="{y + 1}" x2="{x:.1f}" y2="{y + ROW - 1}" stroke="#c00" stroke-width="2"/>'

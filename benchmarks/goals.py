@@ -10,9 +10,11 @@ import msgspec
 class Goal(msgspec.Struct, frozen=True):
     """The required ratio to one contestant. `must` is missed only if the upper quartile of the ratios is below it."""
 
-    must: float
+    must: float  # 0: there is only a stretch goal
     stretch: float | None = None
 
+
+_PROXIES = ("nginx", "haproxy", "caddy", "h2o")  # with their default settings
 
 GOALS: dict[str, dict[str, dict[str, Goal]]] = {
     "proxy": {
@@ -48,6 +50,24 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
     },
     # CPU time per request for numbers of busy connections: a curve without goals
     "proxy-connections": {f"c{count}": {} for count in (1, 4, 16, 64, 256, 1000, 2000, 4000)},
+    "visitors": {
+        **{
+            f"urgent-{congestion}": {**dict.fromkeys(_PROXIES, Goal(1.3)), "nginx-tuned": Goal(0.0, 0.95)}
+            for congestion in ("cubic", "bbr")
+        },
+        "chromium-images": dict.fromkeys(_PROXIES, Goal(5.0, 15.0)),
+        "chromium-download": dict.fromkeys(_PROXIES, Goal(1.5, 2.2)),
+        "page-beside-uploads": {"nginx": Goal(0.95)},
+        "page-beside-downloads": {"nginx": Goal(0.95)},
+        "slow-upload": {"limit-60s": Goal(1.0)},  # the link needs 42 s, and a failure counts as 70 s
+        "fast-download": {"nginx": Goal(0.97, 1.0)},
+        "rush-2x": {"limit-capacity": Goal(0.85, 0.95)},
+        "rush-2x-wait": {"limit-1.5s": Goal(1.0, 2.5)},  # stretch: 0.6 s
+        "rush-2x-after": {"limit-all": Goal(1.0)},
+        "rush-10x": {"limit-capacity": Goal(0.0, 0.95)},
+        "rush-10x-wait": {"limit-1.5s": Goal(0.0, 2.5)},
+        "rush-10x-after": {"limit-all": Goal(0.0, 1.0)},
+    },
     # Pulls and starts have no stretch goals: the ratio to their contestant `floor` shows what is left to gain
     "images": {
         "pull-8x64m": {"ctr": Goal(2.0), "podman": Goal(2.0)},
@@ -129,6 +149,7 @@ LIMITS: dict[str, float] = {
     "limit-150ms": 150.0,
     "limit-200ms": 200.0,
     "limit-1s": 1000.0,
+    "limit-1.5s": 1500.0,
     "limit-3s": 3.0,
     "limit-10s": 10.0,
     "limit-15s": 15.0,
@@ -137,6 +158,8 @@ LIMITS: dict[str, float] = {
     "limit-105mb": 105.0,
     "limit-0.6%": 0.6,
     "limit-200us": 200.0,
+    "limit-capacity": 1.0,  # the ratio is the share of the app's capacity that was served
+    "limit-all": 1.0,  # the ratio is the share of visitors that were served
     "c1m-3750": 1e6 / 3750,  # placements per second of Nomad's benchmark with a million containers
 }  # in the unit of the case with this limit
 
@@ -147,6 +170,8 @@ def verdict(goal: Goal, median: float, q3: float) -> str:
     """Return the verdict for a ratio, in one or two words."""
     if goal.stretch is not None and median >= goal.stretch:
         return "stretch"
+    if goal.must == 0:
+        return "below stretch"
     if median >= goal.must:
         return "must"
     return "within noise" if q3 >= goal.must else "MISSED"

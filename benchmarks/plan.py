@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 import msgspec
 
@@ -27,6 +27,7 @@ class Plan(msgspec.Struct, frozen=True):
     say: Callable[[str], None]
     earlier: str = ""  # path of an earlier build, which replaces all other contestants
     is_together: bool = False  # whether the contestants of a round run at the same time
+    is_alone: bool = False  # whether only zlayer is measured
 
 
 class Sample(msgspec.Struct, frozen=True):
@@ -64,6 +65,19 @@ class Case(Protocol):
 
     def contestants(self, plan: Plan) -> contextlib.AbstractContextManager[Sequence[Contestant]]:
         """Start all contestants, zlayer first; stop them at the end of the context."""
+
+
+@runtime_checkable
+class PacedCase(Protocol):
+    """A case whose time is decided by an emulated link or a sleeping app, so that its rounds are long and alike."""
+
+    @property
+    def most_rounds(self) -> int:
+        """The number of rounds in a complete run."""
+
+    @property
+    def is_together(self) -> bool:
+        """Whether the contestants of a round run at the same time."""
 
 
 class Notes(msgspec.Struct):

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from benchmarks.figures import Round
-from benchmarks.plan import Case, Contestant, MeasureError, Plan, Sample
+from benchmarks.plan import Case, Contestant, MeasureError, PacedCase, Plan, Sample
 
 CASE_QUICK_S = 60.0
 ORDER_SEED = 1  # the same orders in every run; with this seed, successors are well mixed within nine rounds
@@ -22,15 +22,19 @@ def run_case(case: Case, plan: Plan) -> list[Round]:
     begun = time.monotonic()
     drawn = random.Random(ORDER_SEED)
     limit_s, least = (CASE_QUICK_S, 1) if plan.is_quick else (case.limit_s, LEAST_ROUNDS)
-    with case.contestants(plan) as contestants:
+    rounds, is_together = plan.rounds, plan.is_together
+    if isinstance(case, PacedCase):
+        rounds, is_together = min(rounds, case.most_rounds), is_together or case.is_together
+    with case.contestants(plan) as started:
+        contestants = started[:1] if plan.is_alone else started
         measured: list[Round] = []
-        while len(measured) < plan.rounds:
+        while len(measured) < rounds:
             one_begun = time.monotonic()
-            measured.append(_round(contestants, drawn, is_together=plan.is_together))
+            measured.append(_round(contestants, drawn, is_together=is_together))
             took_s = time.monotonic() - one_begun
-            plan.say(_line(case, len(measured), plan.rounds, measured[-1]))
+            plan.say(_line(case, len(measured), rounds, measured[-1]))
             left_s = limit_s - (time.monotonic() - begun)
-            if len(measured) >= min(least, plan.rounds) and took_s > left_s:
+            if len(measured) >= min(least, rounds) and took_s > left_s:
                 break
     return measured
 

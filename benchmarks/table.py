@@ -42,7 +42,7 @@ def _rows(case: CaseResult) -> list[Sequence[str]]:
     rows: list[Sequence[str]] = [(case.case, case.unit, *_spread("zlayer", case.zlayer), *[""] * 6)]
     for name, spread in case.peers.items():
         ratio = [f"{by[name]:.2f}" for by in (case.ratio, case.ratio_q1, case.ratio_q3)]
-        must = f"{case.must[name]:.2f}" if name in case.must else ""
+        must = f"{case.must[name]:.2f}" if case.must.get(name) else ""
         stretch = f"{case.stretch[name]:.2f}" if name in case.stretch else ""
         rows.append(("", "", *_spread(name, spread), *ratio, must, stretch, case.verdict.get(name, "")))
     return rows

@@ -3,7 +3,7 @@
 # build/benchmarks. Static, so that the origin also runs as the only file of an image.
 OUT ?= ../../build/benchmarks
 CFLAGS_ALL := -std=gnu11 -O2 -g -D_GNU_SOURCE -Wall -Wextra -Wconversion -Wshadow -Wvla -Werror $(CFLAGS)
-PROGRAMS := $(OUT)/origin $(OUT)/open_loop $(OUT)/tunnels $(OUT)/udp_floor $(OUT)/tls_clients $(OUT)/app
+PROGRAMS := $(OUT)/origin $(OUT)/open_loop $(OUT)/tunnels $(OUT)/udp_floor $(OUT)/tls_clients $(OUT)/app $(OUT)/link
 
 all: $(PROGRAMS)
 

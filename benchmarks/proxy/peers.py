@@ -112,15 +112,17 @@ def _scheme(kind: Kind) -> Literal["http", "https"]:
 
 def versions(peers: Sequence[Peer]) -> dict[str, str]:
     """Return the versions of all contestants, as each program prints it."""
-    found = {}
-    for peer in peers:
-        argv = [tool(peer.program, peer.package), peer.say_version]
-        done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=CALL_S)
-        version = VERSION.search(done.stdout or done.stderr)
-        if version is None:
-            raise MeasureError(f"{peer.program} does not say its version: {(done.stderr or done.stdout)[-500:]}")
-        found[peer.name] = version[0]
+    found = {peer.name: version_of(peer.program, peer.package, peer.say_version) for peer in peers}
     return found | {"zlayer-dataplane": output_of([str(binary_path()), "--version"], timeout_s=CALL_S).strip()}
+
+
+def version_of(program: str, package: str, option: str) -> str:
+    """Return the version that the program prints with this option. Raises MeasureError."""
+    done = subprocess.run([tool(program, package), option], capture_output=True, text=True, check=False, timeout=CALL_S)
+    version = VERSION.search(done.stdout or done.stderr)
+    if version is None:
+        raise MeasureError(f"{program} does not say its version: {(done.stderr or done.stdout)[-500:]}")
+    return version[0].removesuffix(")")
 
 
 # -- zlayer ----------------------------------------------------------------------------------------------------------

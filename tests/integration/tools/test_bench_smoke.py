@@ -126,3 +126,14 @@ def test_an_update_is_measured_beside_compose_and_swarm(tmp_path: Path) -> None:
     [case] = msgspec.json.decode((tmp_path / "lifecycle-docker.json").read_bytes(), type=Result).cases
     assert set(case.peers) == {"compose", "swarm"}
     assert all(used.median > 0 for used in case.beside["cpu s"].values())
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_a_download_takes_at_least_as_long_as_its_link_needs(tmp_path: Path) -> None:
+    words = ["visitors", "--rounds", "1", "--case", "fast-download", "--alone", "--out", str(tmp_path)]
+    done = subprocess.run([sys.executable, "-m", "benchmarks", *words], cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    [case] = msgspec.json.decode((tmp_path / "visitors.json").read_bytes(), type=Result).cases
+    assert case.zlayer.median > 20e6 * 8 / 100e6
+    assert not case.peers

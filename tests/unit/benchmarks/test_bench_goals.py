@@ -27,10 +27,14 @@ def test_without_a_stretch_goal_the_best_verdict_is_must() -> None:
     assert verdict(Goal(1.0), 9.0, 9.0) == "must"
 
 
+def test_a_goal_without_a_must_is_never_missed() -> None:
+    assert [verdict(Goal(0.0, 0.95), ratio, ratio) for ratio in (0.1, 0.95)] == ["below stretch", "stretch"]
+
+
 def test_no_stretch_is_easier_than_its_must() -> None:
     for cases in GOALS.values():
         for goals in cases.values():
-            assert all(goal.stretch is None or goal.stretch > goal.must > 0 for goal in goals.values())
+            assert all(goal.stretch is None or goal.stretch > goal.must >= 0 for goal in goals.values())
 
 
 def test_all_planned_cases_have_goals() -> None:

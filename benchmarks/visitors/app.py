@@ -1,0 +1,39 @@
+"""The WSGI app behind every proxy. It reads the request's body, and answers /N with N bytes. Runs on Debian's Python."""
+
+import os
+import struct
+import time
+from collections.abc import Callable, Iterable
+from typing import Any
+
+WORK_S = 0.1  # of /work
+NOISE = os.urandom(1 << 20)
+PICTURE = struct.pack("<2sI4xIIiiHH24x", b"BM", 600_054, 54, 40, 500, 400, 1, 24) + NOISE[:600_000]
+PAGE = b"""<!doctype html><link rel=icon href=data:,><body><script>
+if (location.search == "?images")
+  for (let n = 0; n < 12; n++) document.body.append(Object.assign(new Image(), {src: `/picture?${n}`}));
+else fetch("/20000000").then((response) => response.blob());
+setTimeout(async () => {
+  console.log("clicked");
+  const begun = performance.now();
+  const body = await (await fetch("/20000")).blob();
+  console.log("answered", body.size, performance.now() - begun);
+}, 2000);
+</script>"""
+FILES = {"page": ("text/html", PAGE), "picture": ("image/bmp", PICTURE)}
+
+
+def application(environ: dict[str, Any], respond: Callable[[str, list[tuple[str, str]]], object]) -> Iterable[bytes]:
+    """Answer one request."""
+    while environ["wsgi.input"].read(1 << 16):
+        pass
+    name = environ["PATH_INFO"][1:]
+    if name in FILES:
+        media_type, body = FILES[name]
+        respond("200 OK", [("Content-Type", media_type), ("Content-Length", str(len(body)))])
+        return [body]
+    if name == "work":
+        time.sleep(WORK_S)
+    size = int(name) if name.isdigit() else 2
+    respond("200 OK", [("Content-Type", "application/octet-stream"), ("Content-Length", str(size))])
+    return (NOISE[: size - done] for done in range(0, size, len(NOISE)))

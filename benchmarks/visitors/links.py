@@ -1,0 +1,56 @@
+"""A visitor in a separate network namespace, behind an emulated link (benchmarks/load/link.c)."""
+
+import contextlib
+import subprocess
+from collections.abc import Iterator
+
+import msgspec
+from rig.namespaces import Namespaces
+
+from benchmarks.children import child, load_tool, output_of, wait_until
+from benchmarks.visitors.sites import HOST, Site
+
+RTT_MS = 80
+QUEUE_MS = 80
+
+
+class Visitor(msgspec.Struct, frozen=True):
+    """The far end of a link. `address`: that of the site on this link."""
+
+    space: Namespaces
+    address: str
+
+    def start_curl(self, path: str, limit_s: float, *options: str) -> "subprocess.Popen[str]":
+        """Start a request; `finish_curl` returns its result."""
+        argv = ["curl", "-sk", "--noproxy", "*", "-o", "/dev/null", "-m", str(limit_s), *options]
+        argv += ["-w", "%{http_code} %{time_total}", "--connect-to", f"::{self.address}:", f"https://{HOST}{path}"]
+        return subprocess.Popen(self.space.enter(argv), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
+
+
+def finish_curl(process: "subprocess.Popen[str]") -> float | None:
+    """Return the request's seconds; None unless it got status 200 and the whole body. curl has its own time limit."""
+    status, seconds = process.communicate()[0].split()
+    return float(seconds) if process.returncode == 0 and status == "200" else None
+
+
+@contextlib.contextmanager
+def linked_visitor(site: Site, mbit: float, congestion: str = "cubic", number: int = 0) -> Iterator[Visitor]:
+    """Connect a visitor to the site. `number` distinguishes the links of one site. Raises MeasureError.
+
+    The routes of both ends name the congestion control, so the machine's own choice does not matter.
+    """
+    name, near, far = f"link{number}", f"203.0.113.{2 * number + 1}", f"203.0.113.{2 * number + 2}"
+    log = site.folder / f"{name}.log"
+    log.write_text("")
+    with contextlib.closing(Namespaces()) as space:
+        words = (name, site.space.pid, space.pid, mbit, RTT_MS, QUEUE_MS)
+        with child(["nice", "-n", "-15", load_tool("link"), *map(str, words)], log):
+            wait_until(lambda: "ready" in log.read_text(), "the link", log)
+            for end, own, other, algorithm in ((site.space, near, far, congestion), (space, far, near, "cubic")):
+                script = (
+                    f"ip addr add {own}/32 dev {name} && ip link set {name} up txqueuelen 5000 && "
+                    f"ip route add {other} dev {name} congctl {algorithm} && "
+                    "sysctl -qw net.ipv4.tcp_no_metrics_save=1"  # a connection must learn nothing from the last round
+                )
+                output_of(end.enter(["sh", "-c", script]), timeout_s=10)
+            yield Visitor(space, near)
