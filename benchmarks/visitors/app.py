@@ -1,4 +1,4 @@
-"""The WSGI app behind every proxy. It reads the request's body, and answers /N with N bytes. Runs on Debian's Python."""
+"""The WSGI app behind every proxy. It reads the request's body, and answers /N with N bytes."""
 
 import os
 import struct

@@ -1,6 +1,6 @@
 """`python crowd.py HOST PORT PATIENCE_S RATE:SECONDS…`: visitors arrive at random, each on a new loopback connection.
 
-Prints a JSON list with a pair for each visitor: the second of its arrival, and its wait, or null if it got no status 200.
+Prints a JSON list with a pair for each visitor: the second of its arrival, and its wait, or null without status 200.
 """
 
 import asyncio
