@@ -44,8 +44,6 @@ static void add_directive(struct zl_cache_control *c, struct zl_str name, struct
         c->is_no_cache = true;
     else if (IS(name, "must-revalidate") || IS(name, "proxy-revalidate"))
         c->must_revalidate = true;
-    else if (IS(name, "must-understand"))
-        c->must_understand = true;
     else if (IS(name, "public") && argument.ptr == NULL)
         c->is_public = true;
     else if (IS(name, "immutable") && argument.ptr == NULL)

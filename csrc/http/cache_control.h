@@ -16,7 +16,6 @@ struct zl_cache_control {
     bool forbids_storing; /* private, no-store, or a quote without its end, which may hide one of them */
     bool is_no_cache;
     bool must_revalidate; /* also proxy-revalidate */
-    bool must_understand;
     bool is_immutable;
 };
 

@@ -87,6 +87,14 @@ bool zl_cache_next_group(struct zl_str *rest, struct zl_str *group) {
     return true;
 }
 
+bool zl_cache_has_tags(const struct zl_header *field) {
+    struct zl_str name = field->name;
+    const struct zl_str end = ZL_STR("cache-tag");
+    name.len -= name.len > 0 && zl_ascii_lower(name.ptr[name.len - 1]) == 's';
+    return (name.len >= end.len && zl_str_eq_nocase(zl_str_of(name.ptr + name.len - end.len, end.len), end)) ||
+           ZL_FIELD_IS(field, "cache-groups") || ZL_FIELD_IS(field, "surrogate-key") || ZL_FIELD_IS(field, "xkey");
+}
+
 void zl_cache_write_tags(const struct zl_headers *h, struct zl_text *out) {
     for (const struct zl_header *field = h->headers; field < h->headers + h->count; field++) {
         size_t start = out->len;
@@ -95,7 +103,7 @@ void zl_cache_write_tags(const struct zl_headers *h, struct zl_text *out) {
                 zl_text_put(out, group);
                 zl_text_put(out, ZL_STR("\n"));
             }
-        } else if (ZL_FIELD_IS(field, "cache-tag") || ZL_FIELD_IS(field, "surrogate-key")) {
+        } else if (zl_cache_has_tags(field)) {
             zl_text_put(out, field->value);
             zl_text_put(out, ZL_STR("\n"));
             for (uint8_t *p = out->out + start; p < out->out + out->len; p++)

@@ -17,7 +17,10 @@ size_t zl_cache_write_head(const struct zl_response *r, const struct zl_cache_te
 /* Write the stored head with the fields of a 304 (RFC 9111 §3.2). */
 void zl_cache_merge_heads(const struct zl_response *stored, const struct zl_response *update, struct zl_text *out);
 
-/* Write the response's tags, one per line: those of Cache-Groups (RFC 9875), Cache-Tag and Surrogate-Key. */
+/* Return whether the field is Cache-Groups (RFC 9875), Surrogate-Key or xkey, or ends with Cache-Tag or Cache-Tags. */
+bool zl_cache_has_tags(const struct zl_header *field);
+
+/* Write the tags of all such fields of a response, one per line. */
 void zl_cache_write_tags(const struct zl_headers *h, struct zl_text *out);
 
 /* Take the next string off a list of strings (RFC 9651 §3.1), without its quotes. Returns false at the end. */

@@ -13,14 +13,19 @@ static const struct zl_str BYPASSING[] = {
     ZL_STR_INIT("x-original-url"),         ZL_STR_INIT("x-rewrite-url"), ZL_STR_INIT("if-match"),
     ZL_STR_INIT("if-unmodified-since"),
 };
-static const struct zl_str CREDENTIALS[] = {
-    ZL_STR_INIT("cookie"),           ZL_STR_INIT("authorization"),         ZL_STR_INIT("x-api-key"),
-    ZL_STR_INIT("x-auth-token"),     ZL_STR_INIT("x-client-cert-subject"), ZL_STR_INIT("x-client-cert-fingerprint"),
-    ZL_STR_INIT("x-forwarded-user"), ZL_STR_INIT("x-forwarded-email"),
-};
-/* Frameworks build links from these fields, and from those that start with X-Forwarded-. */
-static const struct zl_str KEYED[] = {ZL_STR_INIT("host"), ZL_STR_INIT("x-host"), ZL_STR_INIT("x-original-host"),
-                                      ZL_STR_INIT("x-url-scheme"), ZL_STR_INIT("front-end-https")};
+/* No list of names is complete, so these two have parts of names; a name starts and ends with '-'. A field that matches
+ * by mistake only costs hits. The first: the field may tell the app who the client is. */
+static const char *const CREDENTIAL_PARTS[] = {"cookie",        "auth",
+                                               "token",         "key",
+                                               "secret",        "jwt",
+                                               "session",       "-client-cert",
+                                               "-remote-user-", "-forwarded-user-",
+                                               "passw",         "-forwarded-email-"};
+/* Frameworks choose the page or build its links by such fields: SCRIPT_NAME, X-Original-Uri, X-Middleware-Prefetch. */
+static const char *const KEYED_PARTS[] = {"-x-forwarded-", "-host-",   "-scheme-", "-proto",   "-https-",
+                                          "-uri-",         "-url-",    "-path-",   "-prefix-", "-script-",
+                                          "-route-",       "-invoke-", "-nextjs-", "-base-",   "-middleware-"};
+#define NAME_MAX_BYTES 64 /* a request with a longer name bypasses the cache */
 
 static uint8_t fold_char(uint8_t c) { return c == '_' || c == '.' ? '-' : zl_ascii_lower(c); }
 
@@ -99,9 +104,38 @@ static void put_forwarded(struct zl_text *t, struct zl_str rest) {
     }
 }
 
-static bool is_forwarding(struct zl_str name) {
-    const struct zl_str start = ZL_STR("x-forwarded-");
-    return name.len > start.len && is_same_name(zl_str_of(name.ptr, start.len), start);
+static bool has_part(const char *name, const char *const *parts, size_t count) {
+    for (size_t i = 0; i < count; i++)
+        if (strstr(name, parts[i]) != NULL)
+            return true;
+    return false;
+}
+
+/* Most fields of browsers; this saves the search for parts. */
+static bool is_plain(struct zl_str name) {
+    static const struct zl_str PLAIN[] = {
+        ZL_STR_INIT("accept"),     ZL_STR_INIT("accept-encoding"), ZL_STR_INIT("accept-language"),
+        ZL_STR_INIT("user-agent"), ZL_STR_INIT("referer"),         ZL_STR_INIT("priority"),
+    };
+    return IS_AMONG(name, PLAIN) || (name.len > 7 && is_same_name(zl_str_of(name.ptr, 7), ZL_STR("sec-ch-"))) ||
+           (name.len > 10 && is_same_name(zl_str_of(name.ptr, 10), ZL_STR("sec-fetch-")));
+}
+
+static void read_other_field(const struct zl_header *field, struct zl_cache_traits *traits, struct zl_text *context) {
+    char name[NAME_MAX_BYTES + 3] = "-";
+    if (field->name.len > NAME_MAX_BYTES) {
+        traits->bypasses = true;
+        return;
+    }
+    for (size_t i = 0; i < field->name.len; i++)
+        name[i + 1] = (char)fold_char(field->name.ptr[i]);
+    name[field->name.len + 1] = '-';
+    if (has_part(name, CREDENTIAL_PARTS, COUNT(CREDENTIAL_PARTS)))
+        traits->has_credentials = true;
+    /* A public entry is the same for all users, also if the proxy names them. */
+    if (has_part(name, KEYED_PARTS, COUNT(KEYED_PARTS)) && strcmp(name, "-x-forwarded-user-") != 0 &&
+        strcmp(name, "-x-forwarded-email-") != 0)
+        put_keyed(context, field);
 }
 
 bool zl_cache_is_condition(const struct zl_header *field) {
@@ -120,16 +154,16 @@ struct zl_cache_traits zl_cache_read_request(const struct zl_request *r, struct 
             continue;
         if (field->id == ZL_HEADER_FORWARDED)
             put_forwarded(context, field->value);
-        else if (IS_AMONG(field->name, CREDENTIALS))
-            traits.has_credentials = true;
-        else if (is_forwarding(field->name) || IS_AMONG(field->name, KEYED))
-            put_keyed(context, field);
         else if (IS_AMONG(field->name, BYPASSING))
             traits.bypasses = true;
         else if (zl_cache_is_condition(field))
             traits.is_conditional = true;
         else if (ZL_FIELD_IS(field, "cache-control"))
             zl_cache_control_add(&control, field->value);
+        else if (field->id == ZL_HEADER_COOKIE)
+            traits.has_credentials = true;
+        else if (!is_plain(field->name))
+            read_other_field(field, &traits, context);
     }
     traits.forbids_storing = control.forbids_storing;
     traits.bypasses = traits.bypasses || context->is_cut;

@@ -3,7 +3,9 @@
 
 #include "http/cache_control.h"
 #include "http/date.h"
-#include "proxy/cache/text.h"
+#include "proxy/cache/head.h"
+
+#define UNCHECKED_S 60u /* see check_early */
 
 /* Fields with directives, in the order of precedence. */
 enum source { OWN, CDN, COMMON, SOURCES };
@@ -13,7 +15,7 @@ struct summary {
     struct zl_cache_control controls[SOURCES];
     uint8_t is_valid[SOURCES], is_invalid[SOURCES]; /* has such a field */
     struct zl_str date, expires, age;               /* the first of each */
-    bool has_cookie, has_validator, has_pragma, is_stream;
+    bool has_cookie, has_validator, has_pragma, has_tags, is_stream;
 };
 
 static void add_control(struct summary *s, enum source source, struct zl_str value) {
@@ -58,27 +60,19 @@ static void summarize(const struct zl_headers *h, struct summary *s) {
             s->has_pragma = s->has_pragma || zl_str_has_token(field->value, ZL_STR("no-cache"));
         else if (ZL_FIELD_IS(field, "content-type"))
             s->is_stream = s->is_stream || is_event_stream(field->value);
+        else if (zl_cache_has_tags(field))
+            s->has_tags = true;
     }
 }
 
-static bool is_listed(unsigned status, const uint16_t *list, size_t count) {
-    for (size_t i = 0; i < count; i++)
-        if (status == list[i])
+/* The statuses that RFC 9110 §15.1 calls cacheable, and temporary redirects. Others concern one request or client, or
+ * are failures, which have the lifetime that the app set before it failed. */
+static bool is_storable_status(unsigned status) {
+    static const uint16_t STORABLE[] = {200, 203, 204, 300, 301, 302, 307, 308, 404, 405, 410, 414, 501};
+    for (size_t i = 0; i < sizeof STORABLE / sizeof *STORABLE; i++)
+        if (status == STORABLE[i])
             return true;
     return false;
-}
-
-/* Return whether the status concerns the resource, and not only this request or client (also RFC 6585). */
-static bool is_storable_status(unsigned status) {
-    static const uint16_t OF_REQUEST[] = {206, 304, 401, 406, 407, 408, 411, 412, 413,
-                                          416, 417, 421, 425, 426, 428, 429, 431, 511};
-    return status >= 200 && status < 600 && !is_listed(status, OF_REQUEST, sizeof OF_REQUEST / sizeof *OF_REQUEST);
-}
-
-/* RFC 9111 §5.2.2.3: the statuses whose rules for caching are implemented. */
-static bool is_understood(unsigned status) {
-    static const uint16_t KNOWN[] = {200, 203, 204, 300, 301, 302, 307, 308, 404, 405, 410, 414, 501};
-    return is_listed(status, KNOWN, sizeof KNOWN / sizeof *KNOWN);
 }
 
 static int64_t clamp_seconds(int64_t seconds) {
@@ -119,6 +113,17 @@ static void allow_stale(struct zl_cache_terms *terms, const struct zl_cache_cont
         terms->outage_s = stale_s;
 }
 
+/* Frameworks send a long s-maxage by default, and expect their own platform to purge a page that changes: Next.js after
+ * revalidatePath. So the app is asked again early. If it fails then, the response answers as long as it has allowed. */
+static void check_early(struct zl_cache_terms *terms) {
+    int64_t rest_s = (int64_t)terms->lifetime_s - (int64_t)(terms->first_age_ms / 1000) - UNCHECKED_S;
+    if (rest_s <= 0)
+        return;
+    terms->lifetime_s -= (uint32_t)rest_s;
+    terms->error_s = (uint32_t)clamp_seconds(terms->error_s + rest_s);
+    terms->outage_s = (uint32_t)clamp_seconds(terms->outage_s + rest_s);
+}
+
 enum zl_cache_result zl_cache_judge(const struct zl_response *r, const struct zl_cache_circumstances *c,
                                     struct zl_cache_terms *terms) {
     struct summary s;
@@ -147,6 +152,8 @@ enum zl_cache_result zl_cache_judge(const struct zl_response *r, const struct zl
         .has_own_lifetime = is_default || source == OWN,
     };
     allow_stale(terms, control, c->stale_s);
+    if (source == COMMON && control->s_maxage_s != ZL_SECONDS_ABSENT && !terms->is_immutable && !s.has_tags)
+        check_early(terms);
     if (terms->lifetime_s == 0 && terms->refresh_s == 0 && terms->error_s == 0 && !s.has_validator)
         return ZL_CACHE_NO_LIFETIME;
     /* Frameworks send `public` and `s-maxage` by default, also behind their own login: Next.js with every prerendered
@@ -154,8 +161,6 @@ enum zl_cache_result zl_cache_judge(const struct zl_response *r, const struct zl
     bool is_for_all = source == OWN || (terms->is_public && c->defaults.is_public);
     if (c->has_credentials && !is_for_all)
         return ZL_CACHE_CREDENTIALS;
-    if (control->must_understand && !is_understood(r->status))
-        return ZL_CACHE_STATUS;
     return is_storable_status(r->status) && !s.is_stream ? ZL_CACHE_STORED : ZL_CACHE_STATUS;
 }
 

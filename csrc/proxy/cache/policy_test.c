@@ -48,6 +48,36 @@ ZL_TEST(the_app_decides_how_long_expired_responses_answer) {
     ZL_EQ(terms_of("Cache-Control: max-age=5, stale-while-revalidate=8, proxy-revalidate").refresh_s, 0);
 }
 
+ZL_TEST(a_long_s_maxage_is_checked_each_minute_unless_the_app_can_purge) {
+    struct zl_cache_terms terms = terms_of("Cache-Control: s-maxage=1000");
+    ZL_REQUIRE(terms.lifetime_s == 60 && terms.outage_s == 940 && terms.error_s == 940 && terms.refresh_s == 0);
+    ZL_EQ(terms_of("Cache-Control: s-maxage=1000\r\nAge: 100").lifetime_s, 160);
+    ZL_EQ(terms_of("Cache-Control: s-maxage=1000, immutable").lifetime_s, 1000);
+    ZL_EQ(terms_of("Cache-Control: s-maxage=1000\r\nCache-Tags: a").lifetime_s, 1000);
+    ZL_EQ(terms_of("Cache-Control: max-age=1000").lifetime_s, 1000);
+    ZL_EQ(terms_of("Zlayer-Cache-Control: s-maxage=1000").lifetime_s, 1000);
+}
+
+ZL_TEST(no_failure_is_stored) {
+    static const uint16_t STATUSES[] = {400, 403, 409, 422, 500, 502, 503, 504};
+    struct zl_response r;
+    struct zl_cache_terms terms;
+    parse(&r, "Cache-Control: public, max-age=600");
+    for (size_t i = 0; i < sizeof STATUSES / sizeof *STATUSES; i++) {
+        r.status = STATUSES[i];
+        ZL_EQ(zl_cache_judge(&r, &(struct zl_cache_circumstances){.now_s = NOW_S}, &terms), ZL_CACHE_STATUS);
+    }
+}
+
+ZL_TEST(tags_come_from_the_fields_of_other_caches) {
+    uint8_t room[512];
+    struct zl_text tags = {.out = room, .capacity = sizeof room};
+    struct zl_response r;
+    parse(&r, "Cache-Tags: a b\r\nxkey: c\r\nX-Cache-Tags: d,e\r\nCache-Tag: f\r\nETag: g\r\ns: h");
+    zl_cache_write_tags(&r.fields, &tags);
+    ZL_EQ_STR(zl_text_since(&tags, 0), "a\nb\nc\nd\ne\nf\n");
+}
+
 ZL_TEST(a_stored_head_has_no_fields_of_the_connection) {
     uint8_t room[512];
     struct zl_text head = {.out = room, .capacity = sizeof room};
@@ -71,6 +101,7 @@ ZL_TEST(a_304_replaces_all_fields_of_a_name_except_those_of_the_body) {
 /* --- keys --- */
 
 static uint8_t room[4096];
+static struct zl_cache_traits traits; /* of the last call of context_of */
 
 static struct zl_str context_of(const char *fields) {
     static char head[512];
@@ -78,7 +109,7 @@ static struct zl_str context_of(const char *fields) {
     struct zl_request r;
     int bytes = snprintf(head, sizeof head, "GET /a?b HTTP/1.1\r\nHost: h\r\n%s\r\n", fields);
     ZL_REQUIRE(zl_request_parse(&r, (const uint8_t *)head, (size_t)bytes, &zl_cache_head_limits) > 0);
-    zl_cache_read_request(&r, &context);
+    traits = zl_cache_read_request(&r, &context);
     return zl_text_since(&context, 0);
 }
 
@@ -86,6 +117,22 @@ ZL_TEST(the_context_has_no_address_of_a_client) {
     ZL_EQ_STR(context_of("X-Forwarded-For: 1.1.1.1\r\nX-Real-IP: 1.1.1.1\r\nAccept: */*\r\n"), "/a\nhost:h");
     ZL_EQ_STR(context_of("Forwarded: for=1.1.1.1;proto=https, By=x\r\n"), "/a\nhost:h\nforwarded:for;proto=https,By");
     ZL_EQ_STR(context_of("Forwarded: for=a host=evil\r\n"), "/a\nhost:h\nforwarded:for=a host=evil");
+}
+
+ZL_TEST(fields_that_may_choose_the_page_are_part_of_the_key) {
+    ZL_EQ_STR(context_of("SCRIPT_NAME: /a\r\nX-Script-Name: /b\r\n"), "/a\nhost:h\nscript_name:/a\nx-script-name:/b");
+    ZL_EQ_STR(context_of("X-Scheme: a\r\nX-Original-Uri: b\r\n"), "/a\nhost:h\nx-scheme:a\nx-original-uri:b");
+    ZL_EQ_STR(context_of("X-Security: a\r\nUpgrade-Insecure-Requests: 1\r\nSec-Fetch-User: ?1\r\n"), "/a\nhost:h");
+    ZL_REQUIRE(!traits.has_credentials && !traits.bypasses);
+}
+
+ZL_TEST(fields_that_may_name_a_user_are_credentials) {
+    static const char *const FIELDS[] = {"Private-Token: a\r\n", "apikey: a\r\n", "X_Auth_User: a\r\n",
+                                         "Authorization: a\r\n", "Cookie: a\r\n", "X-Forwarded-User: a\r\n"};
+    for (size_t i = 0; i < sizeof FIELDS / sizeof *FIELDS; i++) {
+        ZL_EQ_STR(context_of(FIELDS[i]), "/a\nhost:h");
+        ZL_REQUIRE(traits.has_credentials);
+    }
 }
 
 static struct zl_str filter(struct zl_str query) { return zl_cache_filter_query(query, ZL_STR("utm_*\nref\n"), room); }

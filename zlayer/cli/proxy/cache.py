@@ -34,7 +34,8 @@ def cache() -> None:
 def purge(service: Target, tags: tuple[str, ...], paths: tuple[str, ...]) -> None:
     """Remove stored responses of SERVICE on all nodes; without an option, all of them.
 
-    Tags are those of the response headers Cache-Groups, Cache-Tag and Surrogate-Key. Returns when every node has
+    Tags are those of the response headers Cache-Groups, Surrogate-Key and xkey, and of those whose names end with
+    Cache-Tag or Cache-Tags. Returns when every node has
     applied the purge.
 
     \b

@@ -135,7 +135,7 @@ MISSES = {  # why the response was not stored, and what changes that
         "if all may see the page, send `Zlayer-Cache-Control: max-age=60`, or set `public: true` in `cache.paths`",
     ),
     "vary": ("the response has `Vary: *`, or the fields that it names are too long", ""),
-    "status": ("the response is a part, a stream, or has a status that concerns only its request", ""),
+    "status": ("the response is a part, a stream, or has a status such as 403 or 500", ""),
     "too-large": ("the response is too large, or memory is short", "below 8 MiB, raise the setting cache_memory"),
     "revision": ("a canary or a draining replica answered", ""),
     "failed": ("no complete response arrived", ""),

@@ -23,6 +23,7 @@ RERUNS_MAX = 30
 EXPECTED_FAILURES = (
     "age-parse-.*",  # the package is older than RFC 9111, which changed how an invalid Age is read
     "stale-close-.*",  # these take the proxy's own 502 for a stale response
+    "status-(299|303|400|499|500|502|503|504|599)-stale",  # these need a stored response with such a status
     "headers-store-Set-Cookie",  # responses with cookies are never stored
     "304-etag-update-response-Set-Cookie",
     "headers-store-Transfer-Encoding",  # the proxy answers an unknown transfer coding with 502
