@@ -331,8 +331,8 @@ ENDPOINT = _EndpointTable(
             "Send a browser's requests to the same replica, by a cookie of the proxy. `lb` selects the replica for "
             "the first request, and when that replica is gone. Apps do not get the cookie `zlayer-replica-...`, and "
             "the cache ignores it. It is not set on responses that the cache stores, on those that a CDN may store "
-            "(max-age or s-maxage above 0), or on the response that opens a WebSocket. Only for public http, https "
-            "and websocket endpoints.",
+            "(max-age or s-maxage above 0), or on the response that opens a WebSocket. It has SameSite=Lax; with TLS "
+            "and `cors.credentials`, SameSite=None. Only for public http, https and websocket endpoints.",
         ),
         Field(
             "upstream",

@@ -141,11 +141,14 @@ static bool is_shareable(const struct zl_exchange *x, const struct zl_headers *h
 }
 
 /* The proxy's own cache never sees this line. A CDN would give the cookie to all clients, or not store the response. */
-static void add_sticky_cookie(struct lines *l, const struct zl_exchange *x, const struct zl_headers *h) {
+static void add_sticky_cookie(struct lines *l, const struct zl_exchange *x, const struct zl_snapshot_http_rule *first,
+                              const struct zl_headers *h) {
     char line[ZL_STICKY_LINE_BYTES];
     bool is_secure = !zl_conn_is_plain(x->client.conn);
+    bool is_for_other_sites = first != NULL && zl_http_rules_allow_credentials(first);
     if (!is_shareable(x, h, zl_str_of(l->text, l->bytes)))
-        add_lines(l, zl_str_of(line, zl_sticky_write(x->record.endpoint_key, x->record.backend_key, is_secure, line)));
+        add_lines(l, zl_str_of(line, zl_sticky_write(x->record.endpoint_key, x->record.backend_key, is_secure,
+                                                     is_for_other_sites, line)));
 }
 
 struct zl_str zl_own_fields_of_response(struct zl_thread *t, struct zl_exchange *x, struct zl_response *r) {
@@ -168,7 +171,7 @@ struct zl_str zl_own_fields_of_response(struct zl_thread *t, struct zl_exchange 
         forbid_caching(&l, &r->fields);
     add_saved_fields(&l, x, &r->fields);
     if (x->response.is_from_new_backend)
-        add_sticky_cookie(&l, x, &r->fields);
+        add_sticky_cookie(&l, x, first, &r->fields);
     if (first != NULL)
         l.bytes += zl_http_rules_write_cors(s, first, x->response.cors_origin, &r->fields, l.text + l.bytes);
     return zl_str_of(l.text, l.bytes);

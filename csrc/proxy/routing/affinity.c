@@ -63,10 +63,12 @@ uint64_t zl_sticky_read(const struct zl_headers *request, uint64_t endpoint_key)
     return key;
 }
 
-size_t zl_sticky_write(uint64_t endpoint_key, uint64_t backend_key, bool is_secure, char out[ZL_STICKY_LINE_BYTES]) {
+size_t zl_sticky_write(uint64_t endpoint_key, uint64_t backend_key, bool is_secure, bool is_for_other_sites,
+                       char out[ZL_STICKY_LINE_BYTES]) {
     char *end = put_name(put_text(out, ZL_STR("Set-Cookie: ")), endpoint_key);
     end = put_hex(put_text(end, ZL_STR("=")), backend_key, VALUE_DIGITS);
-    end = put_text(end, ZL_STR("; Path=/; HttpOnly; SameSite=Lax"));
+    end = put_text(end, ZL_STR("; Path=/; HttpOnly; SameSite="));
+    end = put_text(end, is_for_other_sites && is_secure ? ZL_STR("None") : ZL_STR("Lax")); /* None needs Secure */
     return (size_t)(put_text(end, is_secure ? ZL_STR("; Secure\r\n") : ZL_STR("\r\n")) - out);
 }
 

@@ -28,8 +28,10 @@ uint64_t zl_affinity_of_request(const struct zl_snapshot *snapshot, const struct
 /* Return the key of the backend that the request's cookie for this endpoint names; 0: none, or the value is invalid. */
 uint64_t zl_sticky_read(const struct zl_headers *request, uint64_t endpoint_key);
 
-/* Write the Set-Cookie line that names a backend, and return its length. */
-size_t zl_sticky_write(uint64_t endpoint_key, uint64_t backend_key, bool is_secure, char out[ZL_STICKY_LINE_BYTES]);
+/* Write the Set-Cookie line that names a backend, and return its length. `is_for_other_sites`: browsers also send the
+ * cookie with requests of their pages. */
+size_t zl_sticky_write(uint64_t endpoint_key, uint64_t backend_key, bool is_secure, bool is_for_other_sites,
+                       char out[ZL_STICKY_LINE_BYTES]);
 
 /* Return whether the request has other cookies than sticky ones. Only those tell an app who the client is. */
 bool zl_sticky_has_other_cookies(const struct zl_headers *request);

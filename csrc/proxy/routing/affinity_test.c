@@ -78,12 +78,18 @@ static uint64_t sticky_key_of(const char *cookies, bool *has_others) {
     return zl_sticky_read(&r.fields, UINT64_C(0x11111111000000ab));
 }
 
+ZL_TEST(a_sticky_cookie_for_other_sites_needs_tls) {
+    char line[ZL_STICKY_LINE_BYTES];
+    ZL_REQUIRE(memmem(line, zl_sticky_write(1, 2, true, true, line), "SameSite=None; Secure", 21) != NULL);
+    ZL_REQUIRE(memmem(line, zl_sticky_write(1, 2, false, true, line), "SameSite=Lax\r\n", 14) != NULL);
+}
+
 ZL_TEST(a_sticky_cookie_is_read_as_it_was_written) {
     static const char LINE[] =
         "Set-Cookie: zlayer-replica-000000ab=f000000000000019; Path=/; HttpOnly; SameSite=Lax; Secure\r\n";
     char line[ZL_STICKY_LINE_BYTES];
     bool has_others;
-    size_t bytes = zl_sticky_write(UINT64_C(0x11111111000000ab), UINT64_C(0xf000000000000019), true, line);
+    size_t bytes = zl_sticky_write(UINT64_C(0x11111111000000ab), UINT64_C(0xf000000000000019), true, false, line);
     ZL_REQUIRE(zl_str_eq(zl_str_of(line, bytes), ZL_STR(LINE)));
     ZL_REQUIRE(sticky_key_of("zlayer-replica-0=1; zlayer-replica-000000ab=f000000000000019", &has_others) ==
                UINT64_C(0xf000000000000019));

@@ -420,6 +420,11 @@ static bool remove_cors_fields(struct zl_headers *h) {
     return has_vary;
 }
 
+bool zl_http_rules_allow_credentials(const struct zl_snapshot_http_rule *first) {
+    const struct zl_snapshot_http_rule *rule = find_kind(first, ZL_RULE_CORS);
+    return rule != NULL && (rule->flags & ZL_RULE_CREDENTIALS) != 0;
+}
+
 size_t zl_http_rules_write_cors(const struct zl_snapshot *s, const struct zl_snapshot_http_rule *first, uint16_t place,
                                 struct zl_headers *h, char out[ZL_CORS_FIELDS_BYTES]) {
     const struct zl_snapshot_http_rule *rule = find_kind(first, ZL_RULE_CORS);

@@ -58,6 +58,9 @@ size_t zl_http_rules_write_other_cookies(struct zl_str cookies, char *out, size_
 /* Return whether the auth service of these rules is zlayer's own sign-in process. */
 bool zl_http_rules_use_gate(const struct zl_snapshot_http_rule *first);
 
+/* Return whether pages of other origins may send requests with cookies. */
+bool zl_http_rules_allow_credentials(const struct zl_snapshot_http_rule *first);
+
 /* Return the place in ZL_RULE_CORS, from 1 on, of the origin that sends this request; 0: its pages may not read the
  * response. *matched: the origin if that place has a pattern, else empty. The caller then writes
  * Access-Control-Allow-Origin. */
