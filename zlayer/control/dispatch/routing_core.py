@@ -23,7 +23,7 @@ from urllib.parse import unquote
 import msgspec
 
 from zlayer.config import Config
-from zlayer.control.dispatch.cache_routing_core import cache_state
+from zlayer.control.dispatch.cache_routing_core import RunningVersions, cache_state
 from zlayer.control.dispatch.canary_routing_core import with_canary
 from zlayer.control.dispatch.cluster_state_core import (
     ClusterState,
@@ -158,7 +158,7 @@ def routing_of(state: ClusterState, config: Config) -> Routing:
 def _route_sources(
     deployment: str, index: ServiceIndex, auth_endpoints: Mapping[str, str], memo: Memo[ServiceKey, _Replicas]
 ) -> Iterable[tuple[ServiceKey, _RouteSource]]:
-    state = index.state
+    state, versions = index.state, RunningVersions(index)
     users_since = state.deployments[deployment].users_since if deployment in state.deployments else {}
     for key, service in index.routed_services.items():
         views = index.replicas.get(key, [])
@@ -181,7 +181,7 @@ def _route_sources(
                 pause=state.pauses.get(key),
                 scale=state.scales.get(key),
                 canary=state.canaries.get(key),
-                cache=cache_state(state, key, service, (view for view, _ in replicas)),
+                cache=cache_state(state, key, service, (view for view, _ in replicas), versions),
                 former_ports=index.former_ports(deployment, service),
                 auth_endpoints={asked: auth_endpoints[asked] for asked in auth_services(service)},
                 users_since=users_since.get(key[1], {}),

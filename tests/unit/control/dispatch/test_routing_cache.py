@@ -38,9 +38,12 @@ def replica(revision: int, **more: object) -> AllocationView:
     return AllocationView(allocation=replace(allocation, node=NODE, **more), status=status)
 
 
-def route_of(*views: AllocationView, current: Service = NEW, deleting: bool = False, **more: object) -> Route:
+def route_of(
+    *views: AllocationView, current: Service = NEW, deleting: bool = False, app: Service | None = None, **more: object
+) -> Route:
     """Return the public route while `current` is the second revision."""
-    specs = [Deployment(name="shop", services={"web": service}) for service in (OLD, current)]
+    others = {"app": app} if app else {}
+    specs = [Deployment(name="shop", services={"web": service, **others}) for service in (OLD, current)]
     state = ClusterState(
         revision=7,
         deployments={
@@ -106,6 +109,24 @@ def test_responses_of_the_former_revision_answer_until_its_last_replica_drains()
     after = cache_of(replica(1, draining_since=1.0), replica(2))
     assert (after.workloads, after.sources, after.created_at) == ((new,), {"a2": new}, 5.0)
     assert cache_of().workloads == (new,)
+
+
+def test_an_update_of_another_service_invalidates_responses_but_its_scaling_and_sleep_do_not() -> None:
+    app = replace(NEW, name="app", endpoints=())
+
+    def workload_beside(*workloads: str, draining: str = "") -> str:
+        views = [replica(1, service="app", workload=workload) for workload in workloads]
+        views += [replica(1, service="app", workload=draining, draining_since=1.0)] if draining else []
+        state = cache_of(replica(2), *views, app=app)
+        assert state.workloads == (state.sources["a2"],)
+        return state.workloads[0]
+
+    new = fingerprint(app)
+    steps = [workload_beside("old"), workload_beside("old", new), workload_beside(new, draining="old")]
+    assert len({*steps, workload_beside(new)}) == 4
+    assert workload_beside(new) == workload_beside(new, new) == workload_beside(new, draining=new) == workload_beside()
+    site = replace(NEW, static=Static(path="/site"))
+    assert cache_of(current=site, app=app).workloads == (fingerprint(site),)
 
 
 def test_responses_of_a_canary_neither_are_stored_nor_answer() -> None:
