@@ -299,3 +299,39 @@ def test_a_pattern_for_the_origins_below_a_domain_is_converted() -> None:
     found = behind_traefik({**HOST, f"{ROUTER}middlewares": "x", **option})
     assert [one.cors.origins for one in public(found)] == [("https://*.example.com",)]
     assert not any("Regex" in one.text for one in found.remarks)
+
+
+@pytest.mark.parametrize(
+    ("labels", "is_sticky", "lost"),
+    [
+        ({"sticky.cookie": "true", "passhostheader": "true"}, True, ""),
+        ({"sticky.cookie": "false"}, False, ""),
+        ({"sticky.cookie.name": "id", "sticky.cookie.secure": "false"}, True, "sticky.cookie.name"),
+        ({"passhostheader": "false"}, False, "passhostheader"),
+    ],
+)
+def test_settings_of_traefiks_balancer_are_converted_or_named(
+    labels: dict[str, str], is_sticky: bool, lost: str
+) -> None:
+    own = {f"traefik.http.services.w.loadbalancer.{key}": value for key, value in labels.items()}
+    found = behind_traefik(HOST | own | {"traefik.http.services.w.loadbalancer.server.port": "80"})
+    assert [one.sticky for one in public(found)] == [is_sticky]
+    assert [one.text.partition("loadbalancer.")[2] for one in found.remarks if "loadbalancer" in one.text] == [lost][
+        : bool(lost)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("policy", "is_sticky", "is_hashed"),
+    [
+        ("cookie id", True, False),
+        ("ip_hash", False, True),
+        ("header X-User", False, True),
+        ("least_conn", False, False),
+    ],
+)
+def test_caddys_policy_is_converted(policy: str, is_sticky: bool, is_hashed: bool) -> None:
+    site = f"a.example {{\n reverse_proxy web:80 {{\n lb_policy {policy}\n }}\n}}\n"
+    labels = {"reverse_proxy": "{{upstreams 80}}", "reverse_proxy.lb_policy": policy}
+    for found in (with_caddy(site), behind_caddy_labels(**labels)):
+        assert [(one.sticky, one.lb == "hash") for one in public(found)] == [(is_sticky, is_hashed)]

@@ -19,7 +19,7 @@ _SILENT = frozenset(
     {"log", "log_skip", "skip_log", "log_name", "log_append", "root"}
 )  # directives without an effect on requests; `root` is for `file_server`, which has no equivalent
 _SILENT_OF_PROXY = frozenset(  # options that need no equivalent
-    {"flush_interval", "lb_policy", "lb_retries", "lb_try_duration", "lb_try_interval", "fail_duration", "max_fails"}
+    {"flush_interval", "lb_retries", "lb_try_duration", "lb_try_interval", "fail_duration", "max_fails"}
 )
 _SILENT_OPTIONS = frozenset(  # global options of Caddy that need no equivalent
     {"email", "acme_ca", "acme_ca_root", "acme_eab", "acme_dns", "admin", "debug", "log", "storage", "grace_period"}
@@ -98,11 +98,12 @@ def read_site(site: Line, sources: ImportSources) -> Site:
         if upstream is None:
             others.append(" ".join(line.words[:2]))
             continue
-        others += [
-            one.words[0]
-            for one in line.inner
-            if one.words[0] not in _SILENT_OF_PROXY and not _HEADERS_UP.fullmatch(" ".join(one.words))
-        ]
+        balancing: dict[str, Any] = {}
+        for one in line.inner:
+            if one.words[0] == "lb_policy" and (fields := _convert_policy(one.words[1:])) is not None:
+                balancing = fields
+            elif one.words[0] not in _SILENT_OF_PROXY and not _HEADERS_UP.fullmatch(" ".join(one.words)):
+                others.append(one.words[0])
         routes.append(
             Route(
                 hosts=hosts,
@@ -115,6 +116,7 @@ def read_site(site: Line, sources: ImportSources) -> Site:
                 is_safe=is_safe,
                 listen="".join(ports - {usual}),
                 options=_below(found)
+                | balancing
                 | ({"tls_options": options} if options and is_safe else {})
                 | ({"error_pages": pages} if pages else {}),
                 users=found.rules.users,
@@ -267,3 +269,17 @@ def _client_auth(line: Line, sources: ImportSources) -> dict[str, str]:
     if not kind or not found or len(found) < len(texts):
         return {}
     return {"client_auth": kind, "client_ca": "".join(found)}
+
+
+def _convert_policy(words: Sequence[str]) -> dict[str, Any] | None:
+    """Return the endpoint's fields for `lb_policy`; None: it keeps requests together in a way that zlayer lacks."""
+    match words:
+        case ["cookie", *_]:
+            return {"sticky": True}
+        case ["ip_hash" | "client_ip_hash"]:
+            return {"lb": "hash", "hash_on": "ip"}
+        case ["header", name]:
+            return {"lb": "hash", "hash_on": f"header:{name}"}
+        case ["random" | "random_choose" | "round_robin" | "weighted_round_robin" | "least_conn", *_]:
+            return {}
+    return None

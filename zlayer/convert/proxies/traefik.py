@@ -52,6 +52,9 @@ _EXACT = re.compile(rf"{_HIDDEN.pattern}(?<!/)", re.ASCII)
 _MOST_PATHS = 64  # alternatives
 _UPSTREAMS = {"http": {}, "h2c": {"upstream": "h2c"}, "https": {"upstream": "tls"}}
 _CLIENT_AUTH = {"requireandverifyclientcert": "required", "verifyclientcertifgiven": "optional"}
+_STICKY = re.compile(r"stickiness|sticky(?:\.cookie)?")
+# Settings below `loadbalancer` that are converted, or that zlayer's proxy follows anyway
+_HARMLESS_OF_BALANCER = re.compile(r"servers?\b.*|responseforwarding\..*|sticky\.cookie\.(?:secure|httponly)")
 _NO_CLIENT_AUTH = ("noclientcert", "requestclientcert")
 
 
@@ -137,7 +140,8 @@ class Traefik:
         if not rule or router.get("service", "").endswith("@internal"):
             return  # the default rule is not evaluated
         guards = [f"Traefik's configuration {place} cannot be read" for place in self._unread]
-        owner, port, options = self._service(draft, router, guards)
+        losses: list[str] = []
+        owner, port, options = self._service(draft, router, guards, losses)
         try:
             read = parse_first_version if router.get("rulesyntax") == "v1" else parse_rule
             requests = [_requests(one) for alternative in read(rule) for one in _single_paths(alternative)]
@@ -176,14 +180,14 @@ class Traefik:
                     options=options | effects.options,
                     guards=tuple(dict.fromkeys([*own, *guards_of_rule])),
                     unmatched=() if own else unmatched,
-                    losses=tuple(effects.losses),
+                    losses=(*losses, *effects.losses),
                     users=effects.users,
                     priority=int(priority) if priority.isdigit() and int(priority) else len(rule),
                 )
                 yield _redirected(_stripped(route, effects.stripped), effects.patterns), redirects
 
     def _service(
-        self, draft: ServiceDraft, router: Settings, guards: list[str]
+        self, draft: ServiceDraft, router: Settings, guards: list[str], losses: list[str]
     ) -> tuple[ServiceDraft, int, dict[str, Any]]:
         """Return the service that a router leads to, its port (0: unknown), and endpoint fields."""
         labels = traefik_labels(draft)
@@ -210,7 +214,15 @@ class Traefik:
             guards.append(f"its service {name} does not lead to one service of this project")
         exposed = [one["port"] for one in owner.fields.get("endpoints", ()) if one["protocol"] != "udp"]
         port = int(number) if number.isdigit() else min(exposed, default=0)  # as Traefik does
-        return owner, port, dict(_UPSTREAMS.get(scheme, {}))
+        options: dict[str, Any] = dict(_UPSTREAMS.get(scheme, {}))
+        for key, value in subtree(service, "loadbalancer").items():
+            if key.startswith("stick"):  # `stickiness` in Traefik 1. Each setting of the cookie turns it on
+                options |= {} if _STICKY.fullmatch(key) and value.lower() == "false" else {"sticky": True}
+            if _STICKY.fullmatch(key) or _HARMLESS_OF_BALANCER.fullmatch(key):
+                continue
+            if key != "passhostheader" or not is_true(value):
+                losses.append(f"loadbalancer.{key}")
+        return owner, port, options
 
     def _add_error_pages(self, effects: Effects) -> None:
         """Add the pages of `errors`. Traefik also shows them in place of the app's own errors."""
