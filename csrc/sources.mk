@@ -391,6 +391,7 @@ FILES_SOURCES = \
     files/fields.c \
     files/guards.c \
     files/media_type.c \
+    files/rules.c \
     files/site.c \
 
 FILES_TESTS = \
@@ -398,6 +399,7 @@ FILES_TESTS = \
 
 FILES_FUZZ = \
     files/fields_fuzz.c \
+    files/rules_fuzz.c \
 
 FILES_BENCH =
 FILES_NEEDS = http base

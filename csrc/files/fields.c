@@ -8,7 +8,16 @@ static bool has_hidden_segment(const char *name) {
     return starts_hidden || strstr(name, "/.") != NULL;
 }
 
-bool zl_files_decode_name(struct zl_str path, char name[ZL_FILE_NAME_MAX_BYTES]) {
+static bool has_dot_segment(const char *name) {
+    for (size_t len; *name != '\0'; name += len + (name[len] == '/')) {
+        len = strcspn(name, "/");
+        if (len <= 2 && strspn(name, ".") == len)
+            return true;
+    }
+    return false;
+}
+
+bool zl_files_decode_dot_name(struct zl_str path, char name[ZL_FILE_NAME_MAX_BYTES]) {
     size_t len = 0;
     for (size_t at = 0; at < path.len; at++) {
         uint8_t c = path.ptr[at];
@@ -27,7 +36,11 @@ bool zl_files_decode_name(struct zl_str path, char name[ZL_FILE_NAME_MAX_BYTES])
         name[len++] = (char)c;
     }
     name[len] = '\0';
-    return !has_hidden_segment(name);
+    return !has_dot_segment(name);
+}
+
+bool zl_files_decode_name(struct zl_str path, char name[ZL_FILE_NAME_MAX_BYTES]) {
+    return zl_files_decode_dot_name(path, name) && !has_hidden_segment(name);
 }
 
 bool zl_files_is_below(const char *name, const char *folder) {

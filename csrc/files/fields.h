@@ -12,6 +12,9 @@
  * segment starts with a dot. The only such segment that is served is /.well-known (RFC 8615). */
 bool zl_files_decode_name(struct zl_str path, char name[ZL_FILE_NAME_MAX_BYTES]);
 
+/* The same, but of the segments that start with a dot, only "." and ".." are refused. */
+bool zl_files_decode_dot_name(struct zl_str path, char name[ZL_FILE_NAME_MAX_BYTES]);
+
 /* Return whether the name is the folder or lies below it. Slashes around `folder` are ignored. */
 bool zl_files_is_below(const char *name, const char *folder);
 

@@ -29,7 +29,7 @@ bool zl_guards_admit(struct zl_str guards, const char *asked, const char *file) 
     size_t longest = 0;
     bool has_login = asked != NULL;
     for (struct zl_str guard; zl_str_next_token(&guards, &guard);) {
-        if (guard.len == 0 || !zl_files_decode_name(zl_str_of(guard.ptr + 1, guard.len - 1), path))
+        if (guard.len == 0 || !zl_files_decode_dot_name(zl_str_of(guard.ptr + 1, guard.len - 1), path))
             continue; /* no file that is served has such a name */
         uint8_t kind = guard.ptr[0];
         size_t len = strlen(path);

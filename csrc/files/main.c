@@ -248,6 +248,9 @@ int main(int argc, char **argv) {
         return 2;
     }
     site.root_fd = open_folder(argv[optind]);
+    int error = zl_site_load_rules(&site);
+    if (error != 0)
+        fail("cannot read", ZL_RULES_FILE, strerror(error));
     if (site.fallback != NULL && !site.is_changing && !zl_site_has_file(&site, site.fallback))
         fail("cannot serve the fallback", site.fallback, "the site has no such file; correct `static.fallback`");
     serve();

@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "files/media_type.h"
 
-#include "base/str.h"
-
 #define UTF8 "; charset=utf-8"
 
 static const struct {
@@ -74,6 +72,21 @@ static const struct {
     {"pptx", "application/vnd.openxmlformats-officedocument.presentationml.presentation"},
 };
 
+/* Protocols prescribe these names below /.well-known, and their types. */
+static const char *const WELL_KNOWN[][2] = {
+    {"apple-app-site-association", "application/json"},
+    {"matrix/server", "application/json"},
+    {"matrix/client", "application/json"},
+    {"matrix/support", "application/json"},
+    {"nodeinfo", "application/json"},
+    {"openid-configuration", "application/json"},
+    {"oauth-authorization-server", "application/json"},
+    {"webauthn", "application/json"},
+    {"webfinger", "application/jrd+json"},
+    {"host-meta", "application/xrd+xml"},
+    {"atproto-did", "text/plain" UTF8},
+};
+
 const char *zl_files_media_type(const char *name) {
     const char *dot = strrchr(name, '.');
     for (size_t i = 0; dot != NULL && i < sizeof TYPES / sizeof *TYPES; i++) {
@@ -81,7 +94,19 @@ const char *zl_files_media_type(const char *name) {
         if (zl_str_has_token(extensions, zl_str_of(dot + 1, strlen(dot + 1))))
             return TYPES[i].type;
     }
-    /* iOS requires this name, and this type */
-    return strcmp(name, ".well-known/apple-app-site-association") == 0 ? "application/json"
-                                                                       : "application/octet-stream";
+    for (size_t i = 0; strncmp(name, ".well-known/", 12) == 0 && i < sizeof WELL_KNOWN / sizeof *WELL_KNOWN; i++)
+        if (strcmp(name + 12, WELL_KNOWN[i][0]) == 0)
+            return WELL_KNOWN[i][1];
+    return ZL_FILES_UNKNOWN_TYPE;
+}
+
+const char *zl_files_image_type(struct zl_str start) {
+    if (zl_str_starts_with(start, ZL_STR("\x89PNG\r\n")))
+        return "image/png";
+    if (zl_str_starts_with(start, ZL_STR("\xff\xd8\xff")))
+        return "image/jpeg";
+    if (zl_str_starts_with(start, ZL_STR("GIF87a")) || zl_str_starts_with(start, ZL_STR("GIF89a")))
+        return "image/gif";
+    bool is_webp = start.len >= 12 && memcmp(start.ptr, "RIFF", 4) == 0 && memcmp(start.ptr + 8, "WEBP", 4) == 0;
+    return is_webp ? "image/webp" : ZL_FILES_UNKNOWN_TYPE;
 }

@@ -4,16 +4,18 @@
 #define ZL_FILES_SITE_H
 
 #include "files/etag.h"
+#include "files/rules.h"
 #include "http/request.h"
 
 #define ZL_SITE_IMMUTABLE_MAX  64
-#define ZL_SITE_HEAD_MAX_BYTES (ZL_TARGET_MAX_BYTES + 1024) /* a redirect repeats the target */
+#define ZL_SITE_HEAD_MAX_BYTES (ZL_TARGET_MAX_BYTES + 3 * ZL_RULES_FIELDS_BYTES) /* a redirect repeats the query */
 
 /* All texts are borrowed for as long as the site is served. */
 struct zl_site {
     int root_fd;
     int former_fd;        /* folder with the hashed files of former revisions; -1: none */
     const char *fallback; /* name of the page for unknown paths; NULL: none */
+    struct zl_str rules;  /* see rules.h */
     const char *immutable[ZL_SITE_IMMUTABLE_MAX];
     size_t immutable_count;
     bool is_changing; /* files may change without a deploy, so the proxy must ask for each request */
@@ -27,6 +29,9 @@ struct zl_site_answer {
     size_t head_bytes;
     char head[ZL_SITE_HEAD_MAX_BYTES];
 };
+
+/* Map the site's rules into memory for good, if it has any. Returns 0, or errno. */
+int zl_site_load_rules(struct zl_site *site);
 
 /* Return whether the site has a readable file with this name. */
 bool zl_site_has_file(const struct zl_site *site, const char *name);

@@ -43,7 +43,7 @@ def headers_of(*endpoints):
     return {name: value for name, value in rules.request_headers.items() if value}
 
 
-ROOT, LOST = "path: /", "404.html"
+ROOT, LOST, FALLBACK = "path: /", "404.html", "index.html"  # a missing name without an extension gets the fallback
 # The endpoint that gets the request and the site's other endpoints; the file that answers each path
 CASES = {
     "login": (
@@ -53,34 +53,34 @@ CASES = {
     "members": ((f"path: /members, {LOGIN}", ROOT), {"/members": "members.html", "/members/a": "members/a.html"}),
     "addresses": (
         (ROOT, f"path: /report.html, {OFFICE}"),
-        dict.fromkeys(("/report", "/report.html.gz", "/report.html.br"), LOST),
+        dict.fromkeys(("/report.html.gz", "/report.html.br"), LOST) | {"/report": FALLBACK},
     ),
     "deny": ((ROOT, "path: /report, deny: [192.0.2.1]"), dict.fromkeys(("/report.html", "/report.html.gz"), LOST)),
-    "index": ((ROOT, f"path: /docs/index.html, {LOGIN}"), dict.fromkeys(("/docs", "/docs/", "/docs/index"), LOST)),
+    "index": ((ROOT, f"path: /docs/index.html, {LOGIN}"), dict.fromkeys(("/docs", "/docs/", "/docs/index"), FALLBACK)),
     "hidden": (
         ("hidden: [/draft.html, /docs/index.html, /gr%C3%B6%C3%9Fe%201%2C5.html]",),
-        dict.fromkeys(("/draft", "/docs/", "/gr%C3%B6%C3%9Fe%201,5"), LOST) | {"/docs/plan": "docs/plan.html"},
+        dict.fromkeys(("/draft", "/docs/", "/gr%C3%B6%C3%9Fe%201,5"), FALLBACK) | {"/docs/plan": "docs/plan.html"},
     ),
     "hidden beside a login": (
         (f"path: /members, {LOGIN}", "hidden: [/members.html]"),
         {"/members": "members.html"},
     ),
-    "hidden at another endpoint": (("path: /draft", "hidden: [/draft.html]"), {"/draft": LOST}),
+    "hidden at another endpoint": (("path: /draft", "hidden: [/draft.html]"), {"/draft": FALLBACK}),
     "open paths": (
         ("auth: {basic: users, except: [/.well-known, /about, /.git]}",),
         dict.fromkeys(("/.well-known/a", "/about/a", "/.git/a", "/about%2fa"), PLAIN_404)
-        | {"/about": "about.html", "/": "index.html", "/missing": LOST},
+        | {"/about": "about.html", "/": "index.html", "/missing": FALLBACK, "/missing.js": LOST},
     ),
     "an open 404 page": (("auth: {basic: users, except: [/open, /404.html]}",), {"/open/a": LOST}),
     "an open endpoint": (("path: /about", LOGIN), {"/about": "about.html", "/about/a": PLAIN_404}),
-    "the same login": ((f"path: /docs, {LOGIN}, {OFFICE}", LOGIN), {"/docs/a": LOST}),
+    "the same login": ((f"path: /docs, {LOGIN}, {OFFICE}", LOGIN), {"/docs/a": FALLBACK}),
     "another login": (("path: /docs, auth: {basic: guests}", LOGIN), {"/docs/a": PLAIN_404}),
     "prefixes": (
         (
             "path: /v1, strip_prefix: true, add_prefix: /docs, hidden: [/v1/index.html]",
             f"path: /v1/plan, strip_prefix: true, add_prefix: /docs/plan, {LOGIN}",
         ),
-        {"/docs/plan.html": LOST, "/docs/": LOST},
+        {"/docs/plan.html": LOST, "/docs/": FALLBACK},
     ),
     "the whole site again": ((ROOT, f"path: /team, strip_prefix: true, {LOGIN}"), {"/": "index.html"}),
     "another host": ((ROOT, f"host: team.test, path: /members, {LOGIN}"), {"/members.html": "members.html"}),

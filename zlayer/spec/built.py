@@ -31,7 +31,7 @@ def use_built_images(parsed: Parsed, built: Mapping[str, str]) -> Deployment:
             continue
         parse_reference(image.name)
         if service.static is not None and _has_folder(service):
-            static = msgspec.structs.replace(service.static, folder=None, path=SITE_PATH)
+            static = msgspec.structs.replace(service.static, folder=None, include=(), path=SITE_PATH)
             service = msgspec.structs.replace(service, static=static)
         services[name] = msgspec.structs.replace(service, image=image)
     if mistakes:

@@ -123,7 +123,7 @@ services:
   agent: {image: {name: web}, network: {host: true}, scale: {mode: per_node}}
   manual: {image: {name: web}, scale: {mode: manual}}
   folder:
-    static: {folder: ., fallback: /index.html, immutable: /assets}
+    static: {folder: ., include: /.config, fallback: /index.html, immutable: /assets}
     endpoints: [{name: http, protocol: http}]
   site:
     image: {name: web}

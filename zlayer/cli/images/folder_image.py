@@ -11,7 +11,8 @@ import os
 import stat
 import tarfile
 import unicodedata
-from collections.abc import Collection, Iterator, Sequence
+import zlib
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -26,6 +27,8 @@ _ARCHITECTURES = ("amd64", "arm64")
 _NOBODY = "65534:65534"
 _OWN_LAYER_BYTES = 8 << 20  # a larger file has its own layer, so that it is sent only when it has changed
 _MAX_OWN_LAYERS = 40
+_SHARED_LAYERS = 16  # for the other files, by a hash of their names: a changed page makes one layer new
+_ONE_LAYER_BYTES = 1 << 20  # below this size, more layers would cost more time than they save
 _READ_BYTES = 1 << 20
 
 
@@ -35,16 +38,23 @@ class SiteEntry(msgspec.Struct, frozen=True):
     name: str  # relative to the site's folder
     size_bytes: int = 0
     link: str = ""  # the target, relative to the link's folder; empty: the entry is a file
+    content: bytes | None = None  # of a file that is not in the folder
 
 
-def list_site(folder: Path, left_out: Collection[Path] = ()) -> list[SiteEntry]:
+def list_site(
+    folder: Path,
+    left_out: Collection[Path] = (),
+    included: Collection[str] = (),
+    note_hidden: Callable[[str], None] = lambda _: None,
+) -> list[SiteEntry]:
     """Return the files and links to publish, sorted. `left_out`: files that are no part of the site.
 
-    Names with a dot at their start are left out, except /.well-known. Raises InvalidError.
+    Names with a dot at their start are left out and passed to `note_hidden`, except /.well-known and the paths in
+    `included`. Raises InvalidError.
     """
     root, omitted = folder.resolve(), {str(path.resolve()) for path in left_out}
     entries: list[SiteEntry] = []
-    pending = [""]
+    pending, shown = [""], {".well-known", *(path.strip("/") for path in included)}
     try:
         while pending:
             parent = pending.pop()
@@ -52,12 +62,15 @@ def list_site(folder: Path, left_out: Collection[Path] = ()) -> list[SiteEntry]:
                 children = {child.name: child for child in found}
             for own_name, child in children.items():
                 name = f"{parent}{own_name}"
-                if _is_hidden(name) or child.path in omitted:
+                if child.path in omitted:
+                    continue
+                if own_name.startswith(".") and name not in shown:
+                    note_hidden(name)
                     continue
                 if child.is_dir(follow_symlinks=False):
                     pending.append(f"{name}/")
                 else:
-                    entries.append(_read_entry(root, name, child.stat(follow_symlinks=False)))
+                    entries.append(_read_entry(root, name, child.stat(follow_symlinks=False), shown))
                 # macOS may store é as two characters, and finds it by either form. Links in pages have one.
                 if (composed := unicodedata.normalize("NFC", own_name)) not in children:
                     entries.append(SiteEntry(f"{parent}{composed}", link=own_name))
@@ -71,16 +84,26 @@ def make_image(folder: Path, entries: Sequence[SiteEntry]) -> LocalImage:
     by_size = sorted(entries, key=lambda entry: -entry.size_bytes)[:_MAX_OWN_LAYERS]
     large = {entry for entry in by_size if entry.size_bytes > _OWN_LAYER_BYTES}
     groups = [[entry] for entry in entries if entry in large]
-    groups.append([entry for entry in entries if entry not in large])
+    groups += _spread([entry for entry in entries if entry not in large])
     layers = [_make_layer(folder, group) for group in groups]
     return join_platforms({f"linux/{name}": _for_processor(name, layers) for name in _ARCHITECTURES})
 
 
-def _is_hidden(name: str) -> bool:
-    return "/." in name or (name.startswith(".") and name.partition("/")[0] != ".well-known")
+def _spread(entries: Sequence[SiteEntry]) -> list[list[SiteEntry]]:
+    if sum(entry.size_bytes + tarfile.BLOCKSIZE for entry in entries) <= _ONE_LAYER_BYTES:
+        return [[*entries]]
+    groups: list[list[SiteEntry]] = [[] for _ in range(_SHARED_LAYERS)]
+    for entry in entries:
+        groups[zlib.crc32(os.fsencode(entry.name)) % _SHARED_LAYERS].append(entry)
+    return [group for group in groups if group]
 
 
-def _read_entry(root: Path, name: str, status: os.stat_result) -> SiteEntry:
+def _is_hidden(name: str, shown: Collection[str]) -> bool:
+    parts = name.split("/")
+    return any(part.startswith(".") and "/".join(parts[:count]) not in shown for count, part in enumerate(parts, 1))
+
+
+def _read_entry(root: Path, name: str, status: os.stat_result, shown: Collection[str]) -> SiteEntry:
     if stat.S_ISREG(status.st_mode):
         return SiteEntry(name, status.st_size)
     path = root / name
@@ -89,7 +112,7 @@ def _read_entry(root: Path, name: str, status: os.stat_result) -> SiteEntry:
     target = Path(os.path.realpath(path))
     if not target.exists():
         why, fix = f"it leads to {path.readlink()}, which does not exist", "remove the link"
-    elif not target.is_relative_to(root) or (target != root and _is_hidden(target.relative_to(root).as_posix())):
+    elif not target.is_relative_to(root) or (target != root and _is_hidden(target.relative_to(root).as_posix(), shown)):
         why, fix = f"it leads to {target}, which is no part of the site", "replace the link by a copy (cp -RL)"
     else:
         return SiteEntry(name, link=os.path.relpath(target, path.parent))
@@ -136,7 +159,7 @@ def _write_archive(folder: Path, members: Sequence[tuple[bytes, SiteEntry]]) -> 
     for header, entry in members:
         yield header
         if entry.size_bytes:
-            yield from _read_file(folder / entry.name, entry.size_bytes)
+            yield from [entry.content] if entry.content else _read_file(folder / entry.name, entry.size_bytes)
             yield bytes(-entry.size_bytes % tarfile.BLOCKSIZE)
     yield bytes(2 * tarfile.BLOCKSIZE)
 

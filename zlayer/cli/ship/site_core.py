@@ -16,6 +16,10 @@ _OF_FRAMEWORKS = ("_next/static", "_astro", "_app/immutable")
 _HASH = re.compile(r"(?:^|[-._~])([0-9a-f]{8,}|[A-Za-z0-9_-]{8})(?:\.[A-Za-z0-9]{1,7}){1,4}$")
 _RANDOM = re.compile(r"(?=.*[0-9])(?=.*[a-f])[0-9a-f]+|.*[a-z0-9][A-Z].*")
 _CODE = (".js", ".mjs", ".css")
+FALLBACK_PAGE = "200.html"  # as SvelteKit and Nuxt write it
+# Pages that no visitor opens: proofs of ownership for search engines, and helpers of sign-ins and service workers
+_NO_PAGE = re.compile(r"(google[0-9a-f]+|(yandex_|pinterest-|naver|baidu_verify_)[\w-]+|silent-[\w-]+|offline)\.html")
+_OF_TOOLS = re.compile(r"\.(git.*|env.*|DS_Store|_.*|keep|.*ignore|.*\.sw.)")
 
 
 def find_immutable(names: Iterable[str]) -> list[str]:
@@ -57,10 +61,25 @@ def find_mistakes(names: Collection[str], static: Static, endpoints: Iterable[En
             yield f"the site has no file below {endpoint.path}. Try: add `strip_prefix: true` to its endpoint"
 
 
-def is_single_page_app(names: Collection[str]) -> bool:
-    """Return whether scripts show all pages of the site: index.html is its only page."""
-    pages = [name for name in names if name.endswith((".html", ".htm"))]
-    return pages == ["index.html"] and any(name.endswith((".js", ".mjs")) for name in names)
+def describe_left_out(hidden: Collection[str]) -> Iterator[str]:
+    """Yield warnings for names with a dot that may matter to the site. Those in its top folder belong to tools."""
+    if any(name.rpartition("/")[2] == ".htaccess" for name in hidden):
+        yield ".htaccess has no effect. Try: write its rules in _redirects and _headers, and a login as `auth`"
+    own_names = {name: name.rpartition("/")[2] for name in hidden if "/" in name}
+    names = sorted(
+        name for name, own in own_names.items() if not _OF_TOOLS.fullmatch(own) and not own.startswith(".ht")
+    )
+    if names:
+        more = f" and {len(names) - 1} more" if len(names) > 1 else ""
+        yield f"left out because of the dot: {names[0]}{more}. To publish it, write `include: [/{names[0]}]`"
+
+
+def find_fallback(names: Collection[str]) -> str | None:
+    """Return the page for unknown paths, if scripts show the site's pages: 200.html, or index.html as the only page."""
+    if FALLBACK_PAGE in names:
+        return f"/{FALLBACK_PAGE}"
+    pages = [name for name in names if name.endswith((".html", ".htm")) and not _NO_PAGE.fullmatch(name)]
+    return "/index.html" if pages == ["index.html"] and any(name.endswith((".js", ".mjs")) for name in names) else None
 
 
 def _is_below(name: str, folders: Iterable[str]) -> bool:

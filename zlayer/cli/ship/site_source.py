@@ -4,11 +4,12 @@ import os
 from pathlib import Path
 
 from zlayer.cli.images.folder_image import list_site
-from zlayer.cli.ship.site_core import find_immutable, is_single_page_app
+from zlayer.cli.ship.site_core import FALLBACK_PAGE, find_fallback, find_immutable
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import Deployment
 
 INDEX = "index.html"
+START_PAGES = (INDEX, "index.htm", FALLBACK_PAGE)  # each marks a folder as a site
 # Folders that site generators write, and delete before the next build
 _OUTPUTS = ("dist", "build", "out", "public", "_site", "site", "_build", ".output", "output")
 _PROJECT_FILES = ("package.json", "composer.json", "Gemfile", "Trunk.toml")
@@ -44,12 +45,12 @@ def describe_site(site: Path, project: Path) -> object:
     names = [entry.name for entry in list_site(site)]
     relative = os.path.relpath(site, project)
     static: dict[str, object] = {"folder": relative if relative == "." else f"./{relative}"}
-    static |= {"fallback": f"/{INDEX}"} if is_single_page_app(names) else {}
+    static |= {"fallback": fallback} if (fallback := find_fallback(names)) else {}
     static |= {"immutable": immutable} if (immutable := find_immutable(names)) else {}
     return static if len(static) > 1 else static["folder"]
 
 
 def find_output(project: Path) -> Path | None:
     """Return the folder into which the project's site was probably built. Angular writes to dist/NAME/browser."""
-    patterns = (*(f"{name}/{INDEX}" for name in _OUTPUTS), f".output/public/{INDEX}", f"dist/*/browser/{INDEX}")
+    patterns = (f"{name}/{page}" for name in (*_OUTPUTS, ".output/public", "dist/*/browser") for page in START_PAGES)
     return next((index.parent for pattern in patterns for index in sorted(project.glob(pattern))), None)

@@ -11,7 +11,8 @@ from zlayer.cli.images.push import send_image
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.output import printable
 from zlayer.cli.ship.orders import image_name
-from zlayer.cli.ship.site_core import find_mistakes, find_unhashed
+from zlayer.cli.ship.site_core import describe_left_out, find_mistakes, find_unhashed
+from zlayer.cli.ship.site_rules_core import HEADERS, REDIRECTS, RULES_FILE, translate_rules
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import Deployment
@@ -57,7 +58,10 @@ def _list_checked(site: Path, static: Static, file: Path, where: str) -> list[Si
     fix = "build the site first, or correct `folder`"
     if not site.is_dir():
         raise InvalidError(f"there is no folder {site}", where=where, fix=fix)
-    entries = list_site(site, [file])
+    hidden: list[str] = []
+    entries = list_site(site, [file], static.include, hidden.append)
+    sources = {entry.name: _read_text(site / entry.name) for entry in entries if entry.name in (REDIRECTS, HEADERS)}
+    entries = [entry for entry in entries if entry.name not in (*sources, RULES_FILE)]
     names = [entry.name for entry in entries]
     if not names:
         raise InvalidError(f"{site} has no files to publish", where=where, fix=fix)
@@ -70,9 +74,19 @@ def _list_checked(site: Path, static: Static, file: Path, where: str) -> list[Si
             "changes for a year. Try: move such files out of the folders in `immutable`",
             err=True,
         )
-    return entries
+    rules = translate_rules(sources.get(REDIRECTS, ""), sources.get(HEADERS, ""), has_dot_names=bool(static.include))
+    for warning in (*describe_left_out(hidden), *rules.warnings):
+        click.echo(f"warning: {where}: {printable(warning)}", err=True)
+    return [SiteEntry(RULES_FILE, len(rules.content), content=rules.content), *entries] if rules.content else entries
+
+
+def _read_text(path: Path) -> str:
+    try:
+        return path.read_text(encoding="utf-8", errors="surrogateescape")
+    except OSError as exc:
+        raise InvalidError(f"cannot read {path}", why=exc.strerror or str(exc), fix="correct it, or remove it") from exc
 
 
 def _describe(entries: Sequence[SiteEntry]) -> str:
-    count = sum(not entry.link for entry in entries)
+    count = sum(not entry.link and not entry.content for entry in entries)
     return f"{count} file{'s' * (count != 1)}, {format_size(sum(entry.size_bytes for entry in entries))}"

@@ -11,7 +11,7 @@ import msgspec
 from zlayer.base.files import decode_text
 from zlayer.cli.ship.local_folders_core import with_kept_files, with_volumes
 from zlayer.cli.ship.orders import DOCKERFILES
-from zlayer.cli.ship.site_source import INDEX, describe_site, find_output, find_project, has_site
+from zlayer.cli.ship.site_source import INDEX, START_PAGES, describe_site, find_output, find_project, has_site
 from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
@@ -103,7 +103,7 @@ def find_file(asked: Path | None) -> Path:
         return asked
     folder = asked or Path()
     names = {path.name for path in folder.iterdir() if path.is_file()}
-    for name in (FILE, *usual_files(names)[:1], *DOCKERFILES, INDEX):
+    for name in (FILE, *usual_files(names)[:1], *DOCKERFILES, *START_PAGES):
         if name in names:
             return folder / name
     output = find_output(folder)
@@ -127,7 +127,7 @@ def read_source(
     chooses the port of a new service from those that its Dockerfile exposes. `is_remote`: the node is another machine.
     Raises InvalidError.
     """
-    if file.name == INDEX:
+    if file.name in START_PAGES:
         return _from_site(file.parent, find_host, find_port)
     if is_dockerfile(file):
         _check_is_new(file)

@@ -81,7 +81,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "ulimits shm_size_bytes sysctls init_process read_only capabilities backup standby filled follows copy_of "
         "live_passwords "
         "borrowed restarts secrets static",
-        "Static": "folder path fallback immutable former",
+        "Static": "folder include path fallback immutable former",
         "FormerSite": "image digest path",
         "ImageSpec": "build pull_policy digest architectures",
         "BuildSpec": "context file target args secrets",

@@ -39,15 +39,30 @@ STATIC = _StaticTable(
     "Static",
     "The files of a static site ([static-sites.md](static-sites.md)). Write exactly one of folder and path. `static: "
     "./dist` is short for `static: {folder: ./dist}`. Only GET and HEAD are allowed, also with ranges. The media type "
-    "follows from the extension, and text is UTF-8. With `compress: false`, an existing FILE.br or FILE.gz answers "
-    "clients that accept it. The ETag is a hash of the content; above 16 MiB, it changes with each release.",
+    "follows from the extension, else for pictures from their first bytes, and text is UTF-8. "
+    "`_redirects` may have `*`, `:splat`, `:name`, `!` and the statuses 200, 301, 302, 303, 307, 308 and 404; its "
+    "paths start at the site's folder, and the targets of redirects at the host. `_headers` may give a response "
+    "60 headers with 8 KiB; with `auth`, its Cache-Control is ignored. With `compress: false`, an existing FILE.br or "
+    "FILE.gz answers clients that accept it. The ETag is a hash of the content; above 16 MiB, it changes with each "
+    "release.",
     (
         Field(
             "folder",
             ParsedScalar("the path of a folder", "write e.g. `./dist`", pattern=r".+"),
             "A folder of the machine on which `zlayer ship` or `zlayer deploy` runs. Relative paths start at the "
             "folder of this file. The service has no `image` then. Each of its 40 largest files above 8 MiB is sent "
-            "only when it has changed; the others are sent together when one of them has.",
+            "only when it has changed; the others are sent in up to 16 groups, each when one of its files has.",
+            default_text="none",
+        ),
+        Field(
+            "include",
+            OneOrMany(
+                ParsedScalar("a path of the site, with / at its start", "write e.g. `/tags/.net`", _parse_site_path),
+                "a path of the site, or a list of them",
+                "write e.g. `[/tags/.net]`",
+            ),
+            "Files and folders of `folder` that are published although their names start with a dot, for example "
+            "`[/assets/node_modules/.pnpm]`. Each such name on the way to a file needs its own entry.",
             default_text="none",
         ),
         Field(

@@ -52,6 +52,8 @@ def _check_source(service: Draft, static: Draft, report: Report) -> None:
     elif not has_folder and not has_path and not static.has_unknown_keys:
         text = "expected exactly one of folder path, found none"
         report.error(static.at, static.path, text, "add e.g. `folder: ./dist`")
+    elif has_path and static.is_written("include"):
+        _report(static, "include", "include is only for folder", "remove include", report)
     elif static.text("path")[1:].partition("/")[0] in _KERNEL_FOLDERS:
         _report(static, "path", "this folder has the kernel's files", "write e.g. `/app/public`", report)
 

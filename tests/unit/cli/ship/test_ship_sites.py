@@ -8,7 +8,7 @@ import pytest
 
 from zlayer.cli.images.folder_image import list_site, make_image
 from zlayer.cli.ship.site_core import find_immutable, find_mistakes, find_unhashed
-from zlayer.cli.ship.sites import Sites
+from zlayer.cli.ship.sites import Sites, _list_checked
 from zlayer.cli.ship.source import find_file, read_source
 from zlayer.errors import InvalidError, NotFoundError
 from zlayer.model.deployment import Endpoint
@@ -133,6 +133,41 @@ def test_the_file_in_a_plain_site_is_not_published(project):
     before = Sites(source.parse(), source.folder, source.path).names
     source.path.write_text(source.text)
     assert Sites(source.parse(), source.folder, source.path).names == before
+
+
+@pytest.mark.parametrize(
+    ("names", "fallback"),
+    [("index.html google1a2b3c.html app.js", "/index.html"), ("200.html app.js", "/200.html")],
+)
+def test_an_app_gets_its_fallback(project, names, fallback):
+    write(*(f"dist/{name}" for name in names.split()))
+    source = source_of("dist")
+    assert (source.parse().services["web"].static.fallback, source.has_secrets) == (fallback, False)
+
+
+def test_what_is_left_out_or_has_no_effect_is_named_and_no_password_is_published(project, capsys):
+    write("dist/index.html", "dist/tags/.net/a.html", "dist/tags/.net/.env", "dist/a/.DS_Store", "dist/.nojekyll")
+    Path("dist/_headers").write_text("/*\n  Basic-Auth: ann:hunter2\n  X-Frame-Options: DENY\n")
+    Path("dist/_redirects").write_text("/old /new\n/api/* https://api.example.com/:splat 200\n")
+    _list_checked(Path("dist"), Static(), Path("zlayer.yaml"), "web")
+    warnings = capsys.readouterr().err.splitlines()
+    for warning, text in zip(warnings, ("[/tags/.net]", "2 of _redirects", "EVERYBODY"), strict=True):
+        assert text in warning
+    entries = _list_checked(Path("dist"), Static(include=("/tags/.net",)), Path("zlayer.yaml"), "web")
+    assert [entry.name for entry in entries] == [".zlayer-rules", "index.html", "tags/.net/a.html"]
+    layer = make_image(Path("dist"), entries).blobs[1]
+    with layer.open() as file:
+        content = file.read()
+    assert b"X-Frame-Options: DENY" in content
+    assert "hunter2" not in f"{content} {warnings}"
+
+
+def test_a_changed_page_of_a_large_site_makes_one_of_many_layers_new(project):
+    for number in range(200):
+        Path(f"{number}.html").write_bytes(bytes(6000))
+    before = {layer.digest for layer in layers_of(project)}
+    write("7.html")
+    assert (len(before), len(before - {layer.digest for layer in layers_of(project)})) == (16, 1)
 
 
 def test_source_code_is_not_published(project):
