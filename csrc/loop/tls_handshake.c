@@ -78,8 +78,7 @@ static bool copy_secret(struct zl_tls_keys *keys, const char *hex) {
     return true;
 }
 
-#if defined(__GLIBC__) && OPENSSL_VERSION_NUMBER < 0x30500000L && !defined(__SANITIZE_ADDRESS__) &&                    \
-    !defined(__SANITIZE_THREAD__) && !defined(__clang__)
+#if defined(__GLIBC__) && OPENSSL_VERSION_NUMBER < 0x30500000L && !defined(ZL_SANITIZED)
 /* Older versions of libssl write the lines for zl_tls_on_secret with one sprintf("%02x") for each of 320 bytes, which
  * is 8 % of a handshake's instructions. This function takes the place of glibc's fortified sprintf in the program, and
  * passes all other calls on. Sanitizers replace the same function. */
