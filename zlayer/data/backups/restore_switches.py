@@ -14,7 +14,8 @@ from zlayer.data.backups.data_core import restored_name
 from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.volumes.switch import Switch, SwitchParts
 from zlayer.data.volumes.switch_core import SwitchStep
-from zlayer.errors import ConflictError, ZlayerError
+from zlayer.errors import ConflictError, InvalidError, NotFoundError, ZlayerError
+from zlayer.model.edge.cache import PurgeRequest
 from zlayer.model.records import Decision, Level
 from zlayer.model.storage.data import RestoreRecord
 from zlayer.model.storage.operations_core import RESTORING
@@ -121,7 +122,17 @@ class RestoreSwitch(Switch[RestoreRecord]):
     async def _let_start(self) -> None:
         if self._is_deployed() and self.present():
             await self._parts.services.start(self._deployment, self._service)
+            await self._purge_caches()
         await self.advance("starting")
+
+    async def _purge_caches(self) -> None:
+        """Any service of the deployment may have made its pages from the replaced data."""
+        deployed = self._cache.find(self._tables.deployments, self._key[0]).value
+        for name, service in deployed.spec.services.items() if deployed is not None else ():
+            is_independent = service.static is not None and name != self._service
+            if not is_independent and any(endpoint.cache is not None for endpoint in service.endpoints):
+                with contextlib.suppress(NotFoundError, InvalidError):  # a deploy has removed the cache meanwhile
+                    await self._parts.services.purge_cache(self._deployment, name, PurgeRequest())
 
     async def _reverse(self) -> None:
         self.record = msgspec.structs.replace(self.record, is_former=True)
