@@ -87,7 +87,7 @@ class NextJs(App):
     """Has no data."""
 
     name = "nextjs"
-    steps = ("deploy", "use", "quiet", "restart", "update", "example")
+    steps = ("deploy", "use", "quiet", "restart", "update", "example", "cache")
     updated = ("next-app",)
     is_website = True
 
@@ -113,6 +113,25 @@ class NextJs(App):
                 arrivals |= {part: time.monotonic() for part in ("first", "last") if f"{part} part" in text} | arrivals
         assert page.headers["content-encoding"] == "gzip"
         assert arrivals["last"] - arrivals["first"] > 0.5  # the page waits 3 s between them
+
+    def cache(self) -> None:
+        """Next.js sends `s-maxage` of a year with each prerendered page, also behind its login."""
+        with self.edited() as services:
+            services["next-app"]["endpoints"][0] |= {"cache": True, "compress": True}
+        self.deploy_file()
+        member = {"Cookie": "session=ann"}
+        for _ in range(2):
+            page = self.http.get("/members", headers=member)
+            assert "for members" in page.text
+            assert "s-maxage=31536000" in page.headers["cache-control"]
+            assert self.http.get("/members", follow_redirects=False).status_code == 307
+        self.http.get("/price")
+        for headers in ({}, member):
+            page = self.http.get("/price", headers=headers)
+            assert ("price 1" in page.text, page.headers["cache-status"]) == (True, "zlayer; hit")
+        self.http.post("/edit", content="2").raise_for_status()
+        self.release_turn()
+        self.server.wait(lambda: "price 2" in self.http.get("/price").text, "the page after revalidatePath", 90)
 
     async def _send_form(self) -> None:
         async with visiting(self) as browser:
