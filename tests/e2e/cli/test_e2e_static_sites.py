@@ -1,5 +1,7 @@
 """Static sites, from a folder and from an image."""
 
+import random
+import re
 import shutil
 from pathlib import Path
 
@@ -49,6 +51,24 @@ def test_a_folder_is_shipped_without_a_builder(node: Instance, tmp_path: Path) -
     assert node.get("/assets/missing.js")[0] == 404
     assert [node.ask(script_of(1)).headers["cache-status"] for _ in range(2)][1] == "zlayer; hit"
     assert "unchanged shop revision 1" in node.zlayer("ship", str(tmp_path / "shop/dist")).stderr
+
+
+@pytest.mark.long
+def test_a_large_site_follows_the_rules_of_its_revision_and_sends_only_changes(node: Instance, tmp_path: Path) -> None:
+    file, dist = Path(build(tmp_path, 1)), tmp_path / "dist"
+    file.write_text(file.read_text().replace("dist,", "dist, include: /tags/.net,").replace(", cache: false", ""))
+    (dist / "tags/.net").mkdir(parents=True)
+    for number in range(300):
+        (dist / f"tags/.net/{number}.html").write_bytes(random.Random(number).randbytes(8000))
+    (dist / "_headers").write_text("/*\n  X-Frame-Options: DENY\n")
+    for target in ("/first", "/second"):
+        (dist / "_redirects").write_text(f"/old {target}\n")
+        sent = node.zlayer("ship", str(file)).stderr
+        assert node.ask("/old").headers["location"] == target
+    assert re.search(r"; [0-9.]+Ki transferred", sent), sent
+    assert node.ask("/").headers["x-frame-options"] == "DENY"
+    assert [node.get(f"/tags/.net/{number}")[0] for number in range(300)] == [200] * 300
+    assert [node.get(path)[0] for path in ("/_headers", "/_redirects", "/.zlayer-rules")] == [404] * 3
 
 
 def test_a_page_behind_a_login_has_no_public_name(node: Instance, tmp_path: Path) -> None:
