@@ -23,7 +23,7 @@ class VisitorsBench:
 
     cases: tuple[Case, ...] = (
         *(
-            LinkCase(f"urgent-{name}", ask_beside_images, THREADS, DEFAULTS + TUNED, 8, congestion=name, most_rounds=5)
+            LinkCase(f"urgent-{name}", ask_beside_images, THREADS, DEFAULTS + TUNED, 8, name, is_together=False)
             for name in ("cubic", "bbr")
         ),
         *(
@@ -31,11 +31,13 @@ class VisitorsBench:
             for beside in ("images", "download")
         ),
         *(
-            LinkCase(f"page-beside-{transfer}", partial(page_beside, transfer), SYNC_WORKERS, DEFAULTS, 2)
+            LinkCase(
+                f"page-beside-{transfer}", partial(page_beside, transfer), SYNC_WORKERS, DEFAULTS, 2, most_rounds=2
+            )
             for transfer in ("uploads", "downloads")
         ),
         LinkCase("slow-upload", upload, SYNC_WORKERS, DEFAULTS, 0.8, most_rounds=1),
-        LinkCase("fast-download", download, THREADS, DEFAULTS, 100, is_together=False),
+        LinkCase("fast-download", download, THREADS, ("nginx", "nginx-tuned"), 100, is_together=False),
         *Rush(2, from_s=30).cases,
         *Rush(10, from_s=60).cases,
     )

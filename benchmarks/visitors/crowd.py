@@ -9,6 +9,8 @@ import random
 import sys
 import time
 
+LATE_S = 1.0  # later arrivals would come in a burst, and distort the phase that follows
+
 
 async def visit(host: str, port: int, patience_s: float) -> float | None:
     """Return the seconds until the whole response has arrived; None: the visitor was refused, or has left."""
@@ -35,7 +37,11 @@ async def main(host: str, port: str, patience_s: str, *phases: str) -> None:
             rate, seconds = map(float, phase.split(":"))
             end_s += seconds
             while at_s < end_s:
-                await asyncio.sleep(begun + at_s - time.monotonic())
+                ahead_s = begun + at_s - time.monotonic()
+                if ahead_s < -LATE_S:
+                    sys.exit("the visitors arrive too late, because the machine is busy: run nothing else")
+                if ahead_s > 0:
+                    await asyncio.sleep(ahead_s)
                 visits.append((at_s, group.create_task(visit(host, int(port), float(patience_s)))))
                 at_s += drawn.expovariate(rate)
     print(json.dumps([(at_s, task.result()) for at_s, task in visits]))

@@ -60,7 +60,7 @@ class Rush:
 
     def _run(self, site: Site) -> dict[str, Sample]:
         phases = (f"{self._times * CAPACITY}:{self._end_s}", f"{CAPACITY / 4}:{RECOVERY_S + AFTER_S}")
-        argv = [sys.executable, "-P", str(_CROWD), HOST, str(PLAIN_PORT), str(PATIENCE_S), *phases]
+        argv = ["nice", "-n", "-10", sys.executable, "-P", str(_CROWD), HOST, str(PLAIN_PORT), str(PATIENCE_S), *phases]
         return judge_rush(json.loads(output_of(site.space.enter(argv), timeout_s=self._end_s + 60)), self._end_s)
 
 
