@@ -9,7 +9,9 @@ import random
 import sys
 import time
 
-LATE_S = 1.0  # later arrivals would come in a burst, and distort the phase that follows
+import uvloop
+
+LATE_S = 0.5  # on a busy machine, later visitors stay away: they would come in a burst, during the next phase
 
 
 async def visit(host: str, port: int, patience_s: float) -> float | None:
@@ -31,21 +33,24 @@ async def visit(host: str, port: int, patience_s: float) -> float | None:
 async def main(host: str, port: str, patience_s: str, *phases: str) -> None:
     """Run the phases, one after another."""
     drawn, begun, at_s, end_s = random.Random(1), time.monotonic(), 0.0, 0.0
-    visits = []
+    visits: list[tuple[float, float | None]] = []
+
+    async def record_visit(arrival_s: float) -> None:
+        visits.append((arrival_s, await visit(host, int(port), float(patience_s))))
+
     async with asyncio.TaskGroup() as group:
         for phase in phases:
             rate, seconds = map(float, phase.split(":"))
             end_s += seconds
             while at_s < end_s:
                 ahead_s = begun + at_s - time.monotonic()
-                if ahead_s < -LATE_S:
-                    sys.exit("the visitors arrive too late, because the machine is busy: run nothing else")
                 if ahead_s > 0:
                     await asyncio.sleep(ahead_s)
-                visits.append((at_s, group.create_task(visit(host, int(port), float(patience_s)))))
+                if ahead_s > -LATE_S:
+                    group.create_task(record_visit(at_s))
                 at_s += drawn.expovariate(rate)
-    print(json.dumps([(at_s, task.result()) for at_s, task in visits]))
+    print(json.dumps(visits))
 
 
 if __name__ == "__main__":
-    asyncio.run(main(*sys.argv[1:]))
+    uvloop.run(main(*sys.argv[1:]))

@@ -35,9 +35,10 @@ def judge_rush(visits: Visits, end_s: float) -> dict[str, Sample]:
     Costs must be finite: if nobody was served, the figures are those of one visitor who was served at the last moment.
     """
     waits = [wait_s for at_s, wait_s in visits if wait_s is not None and end_s - WINDOW_S <= at_s + wait_s < end_s]
+    arrived = sum(end_s - WINDOW_S <= at_s < end_s for at_s, _ in visits)
     later = [wait_s is not None for at_s, wait_s in visits if at_s >= end_s + RECOVERY_S]
     return {
-        "": Sample(CAPACITY * WINDOW_S / max(len(waits), 1), {"served": len(waits)}),
+        "": Sample(CAPACITY * WINDOW_S / max(len(waits), 1), {"served": len(waits), "arrived": arrived}),
         "-wait": Sample(1000 * statistics.median(waits or [PATIENCE_S])),
         "-after": Sample(len(later) / max(sum(later), 1), {"served": sum(later)}),
     }
@@ -60,7 +61,7 @@ class Rush:
 
     def _run(self, site: Site) -> dict[str, Sample]:
         phases = (f"{self._times * CAPACITY}:{self._end_s}", f"{CAPACITY / 4}:{RECOVERY_S + AFTER_S}")
-        argv = ["nice", "-n", "-10", sys.executable, "-P", str(_CROWD), HOST, str(PLAIN_PORT), str(PATIENCE_S), *phases]
+        argv = [sys.executable, "-P", str(_CROWD), HOST, str(PLAIN_PORT), str(PATIENCE_S), *phases]
         return judge_rush(json.loads(output_of(site.space.enter(argv), timeout_s=self._end_s + 60)), self._end_s)
 
 
