@@ -1,4 +1,4 @@
-"""Puts the names of images that `zlayer ship` has built in the place of `build` and `static.folder`."""
+"""Puts the names of images that `zlayer ship` has built in the place of `build`, `static.folder` and `source`."""
 
 from collections.abc import Mapping
 
@@ -37,6 +37,30 @@ def use_built_images(parsed: Parsed, built: Mapping[str, str]) -> Deployment:
     if mistakes:
         raise SpecInvalidError(tuple(sorted(mistakes, key=lambda mistake: (mistake.line, mistake.column))))
     return msgspec.structs.replace(deployment, services=services)
+
+
+def use_sent_files(deployment: Deployment, sent: Mapping[str, str]) -> tuple[Deployment, tuple[str, ...]]:
+    """Return the deployment with the image of each `source`, and warnings. `sent`: see `DeployRequest`.
+
+    Raises InvalidError for a read-only path that was not sent or an image of another deployment, ReferenceInvalidError.
+    """
+    services, warnings = dict(deployment.services), dict[str, None]()
+    for name, service in deployment.services.items():
+        volumes = list(service.volumes)
+        for index, volume in enumerate(volumes):
+            image = sent.get(volume.source or "", volume.image) or None
+            if image and parse_reference(image).deployment != deployment.key:  # its files may contain passwords
+                fix = "remove `image`, and deploy in the project's folder"
+                raise InvalidError(f"{image} is no image of {deployment.name}", where=volume.source or "", fix=fix)
+            if volume.source in sent:
+                volumes[index] = msgspec.structs.replace(volume, image=image)
+            elif volume.source and not volume.image and not volume.name:
+                text, fix = f"the files of {volume.source} were not sent", "zlayer deploy sends them"
+                if volume.read_only:
+                    raise InvalidError(text, where=f"services.{name}.volumes", fix=fix)
+                warnings[f"{text}; {fix}"] = None
+        services[name] = msgspec.structs.replace(service, volumes=tuple(volumes))
+    return msgspec.structs.replace(deployment, services=services), tuple(warnings)
 
 
 def _has_folder(service: Service) -> bool:

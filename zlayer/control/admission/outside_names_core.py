@@ -70,6 +70,7 @@ OUTSIDE: Mapping[str, Kind | Literal["app", "host", "secret"]] = MappingProxyTyp
 
 # By record, the fields that concern only their deployment. This includes fields that files cannot set, and:
 # - `extra_hosts`, init steps and health checks: they use the container's network, which the firewall limits;
+# - `Volume.image`: a deploy accepts only those of its own deployment;
 # - `BackupPolicy.to`: each deployment has its own repository at a target;
 # - `Overlay.isolated` and `Network.join`: a deploy accepts only their defaults.
 INSIDE: Mapping[str, str] = MappingProxyType(
@@ -129,7 +130,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Update": "strategy max_parallel min_healthy_time_s healthy_deadline_s auto_rollback canary",
         "Canary": "weight_percent hold_s max_error_ratio max_p99_ratio min_requests",
         "Stop": "signal grace_s drain_s",
-        "Volume": "name tmpfs target size_bytes backup",
+        "Volume": "name tmpfs target size_bytes backup source image digest subpath shared",
         "Placement": "strategy singleton max_per_node near",
         "LogLimits": "max_size_bytes max_files",
         "ExtraHost": "name ip deployment",
