@@ -35,6 +35,7 @@ HTTP_SOURCES = \
     http/h2_head.c \
     http/headers.c \
     http/path.c \
+    http/priority.c \
     http/proxy_protocol.c \
     http/request.c \
     http/response.c \
@@ -49,6 +50,7 @@ HTTP_TESTS = \
     http/h2_head_test.c \
     http/headers_test.c \
     http/path_test.c \
+    http/priority_test.c \
     http/proxy_protocol_test.c \
     http/request_test.c \
     http/response_test.c \
@@ -59,6 +61,7 @@ HTTP_FUZZ = \
     http/chunk_fuzz.c \
     http/client_hello_fuzz.c \
     http/headers_fuzz.c \
+    http/priority_fuzz.c \
     http/proxy_protocol_fuzz.c \
     http/request_fuzz.c \
     http/response_fuzz.c \
@@ -150,6 +153,7 @@ PROXY_SOURCES = \
     proxy/client/frontend_h1.c \
     proxy/client/frontend_h2.c \
     proxy/client/h2_budget.c \
+    proxy/client/h2_priority.c \
     proxy/client/h2_receive.c \
     proxy/client/h2_session.c \
     proxy/client/h2_stream.c \
@@ -162,6 +166,8 @@ PROXY_SOURCES = \
     proxy/conn/h2_wire.c \
     proxy/conn/origin.c \
     proxy/conn/splice.c \
+    proxy/conn/spool.c \
+    proxy/conn/spool_store.c \
     proxy/dns/dns.c \
     proxy/dns/dns_pending.c \
     proxy/dns/dns_tcp.c \
@@ -181,13 +187,17 @@ PROXY_SOURCES = \
     proxy/exchange/forward.c \
     proxy/exchange/gzip.c \
     proxy/exchange/pool.c \
+    proxy/exchange/read_ahead.c \
     proxy/exchange/reply.c \
     proxy/exchange/request_body.c \
     proxy/exchange/response.c \
     proxy/exchange/resume.c \
+    proxy/exchange/rush_queue.c \
+    proxy/exchange/spooling.c \
     proxy/exchange/thread_exchanges.c \
     proxy/exchange/timeouts.c \
     proxy/exchange/tunnel.c \
+    proxy/exchange/upload.c \
     proxy/exchange/wait_queue.c \
     proxy/formats/counters.c \
     proxy/formats/formats.c \
@@ -223,12 +233,14 @@ PROXY_SOURCES = \
     proxy/routing/retry_budget.c \
     proxy/routing/route.c \
     proxy/routing/routing.c \
+    proxy/routing/rush.c \
     proxy/routing/sign_in.c \
     proxy/routing/trusted_proxy.c \
     proxy/routing/versions.c \
     proxy/supervisor/access_log_file.c \
     proxy/supervisor/adopt.c \
     proxy/supervisor/bind_listeners.c \
+    proxy/supervisor/buffer_files.c \
     proxy/supervisor/control.c \
     proxy/supervisor/control_reply.c \
     proxy/supervisor/log.c \
@@ -258,6 +270,7 @@ PROXY_TESTS = \
     proxy/client/h2_budget_test.c \
     proxy/client/h2_session_test.c \
     proxy/conn/h2_wire_test.c \
+    proxy/conn/spool_test.c \
     proxy/dns/dns_test.c \
     proxy/exchange/backend_h2_test.c \
     proxy/exchange/body_test.c \
@@ -283,6 +296,7 @@ PROXY_TESTS = \
     proxy/routing/rate_limiter_test.c \
     proxy/routing/retry_budget_test.c \
     proxy/routing/route_test.c \
+    proxy/routing/rush_test.c \
     proxy/routing/sign_in_test.c \
     proxy/routing/trusted_proxy_test.c \
     proxy/routing/versions_test.c \
@@ -410,6 +424,7 @@ THREADED_TESTS = \
     blob/unpack_test.c \
     netlink/netlink_test.c \
     proxy/cache/table_test.c \
+    proxy/conn/spool_test.c \
     proxy/formats/recorder_test.c \
     proxy/formats/ring_test.c \
     proxy/routing/rate_limiter_test.c \

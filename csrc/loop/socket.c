@@ -232,6 +232,8 @@ static struct tcp_info read_tcp_info(int fd) {
 
 uint64_t zl_socket_acked_bytes(int fd) { return read_tcp_info(fd).tcpi_bytes_acked; }
 
+uint32_t zl_socket_min_rtt_us(int fd) { return read_tcp_info(fd).tcpi_min_rtt; }
+
 bool zl_socket_has_either_acked_more(int fd, int other_fd, uint64_t *seen) {
     const struct tcp_info one = read_tcp_info(fd), other = read_tcp_info(other_fd);
     uint64_t before = *seen;

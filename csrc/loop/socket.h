@@ -65,6 +65,9 @@ bool zl_socket_is_resource_error(int error);
 /* Return how many bytes the peer's kernel has acknowledged; 0 when this is unknown (tcp(7), TCP_INFO). */
 uint64_t zl_socket_acked_bytes(int fd);
 
+/* Return the shortest round trip of the connection; 0 when this is unknown. */
+uint32_t zl_socket_min_rtt_us(int fd);
+
 /* Return whether either side of a relay has acknowledged more bytes since the last call, which stored the sum in *seen.
  * While a peer reads slowly but steadily, its socket does not become writable until megabytes were sent, so the
  * connection only appears to be idle. Returns false when all sent bytes were acknowledged. */

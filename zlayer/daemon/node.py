@@ -120,7 +120,7 @@ def build_node(
         proxy = msgspec.structs.replace(proxy, access_log=str(paths.logs / "access.log"))
     log_bytes = limit_log_bytes(Path(proxy.access_log), proxy.access_log_bytes, ACCESS_LOG_SHARE)
     proxy = msgspec.structs.replace(proxy, access_log_bytes=log_bytes)
-    dataplane = DataPlane(paths.dataplane, proxy, clock, events.note_node, config.network.container_prefix4)
+    dataplane = DataPlane(paths.dataplane, proxy, clock, events.note_node, config.network.container_prefix4, paths.data)
     dataplane.history = TrafficHistory(paths.history / "services", clock)
     reloading = reloading or SettingsReloader(Settings(config=config))
 

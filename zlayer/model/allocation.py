@@ -183,6 +183,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     # the node admits and counts connections that do not pass the proxy (model.direct_path); earlier releases do not
     takes_direct: bool = False
     boot: str = ""  # the start of the machine's boot id; empty: unknown
+    is_overloaded: bool = False  # unhealthy only because its check waits behind requests, which it answers
 
     @property
     def order(self) -> tuple[int, int]:

@@ -274,6 +274,8 @@ class Endpoint(HttpRules, frozen=True, kw_only=True):
     hidden: tuple[str, ...] = ()  # path prefixes that are answered with status 404
     dns: Literal["auto"] | None = None  # auto: the hosts' A and AAAA records follow the nodes that answer
     sticky: bool = False  # a cookie of the proxy names the client's replica
+    buffering: bool = True  # the proxy buffers the bodies of slow clients
+    load_shedding: bool = True  # in a rush, the proxy queues and refuses requests
 
     @property
     def is_http(self) -> bool:

@@ -68,6 +68,8 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "DeploymentRecord.unset_passwords": 3,
         "Endpoint.sticky": 3,
         "Service.keep_files": 4,
+        "Endpoint.buffering": 4,
+        "Endpoint.load_shedding": 4,
         "Volume.backup": 4,
         "DeploymentRecord.unset_logins": 4,
         "StandbyRecord.switchover": 4,

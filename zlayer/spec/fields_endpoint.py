@@ -45,6 +45,8 @@ HTTP_ONLY = (  # keys that tcp and udp may not have
     "strip_prefix",
     "hidden",
     "sticky",
+    "buffering",
+    "load_shedding",
     "redirect_https",
     "upstream",
     "upstream_tls",
@@ -66,6 +68,8 @@ def _omit(record: msgspec.Struct, field: Field) -> bool:
         return True
     if field.name in ("host", "hidden", "sticky") and not getattr(record, field.target):
         return True
+    if field.name in ("buffering", "load_shedding"):  # command lines of earlier releases read the dump
+        return bool(getattr(record, field.target))
     return field.name == "path" and record.tls == "passthrough"
 
 
@@ -344,6 +348,26 @@ ENDPOINT = _EndpointTable(
         Field("upstream_tls", UPSTREAM_TLS, "How the proxy verifies the container. Only with `upstream: tls`."),
         Field("timeouts", TIMEOUTS, "Timeouts of the proxy."),
         Field("limits", LIMITS, "Limits of the endpoint."),
+        Field(
+            "buffering",
+            Flag(),
+            "Keep slow clients from occupying the app. The proxy reads a response ahead of its client: its last 64 MiB "
+            "if the length is known, else 1 MiB; never with `X-Accel-Buffering: no`. On a public endpoint, it also "
+            "collects a request body with a Content-Length of up to 64 MiB before the app gets the request, unless the "
+            "body arrives within a second, or the request has Expect, Upgrade, Content-Range, Tus-Resumable or "
+            "Upload-... The app's refusal of such an upload therefore comes after its last byte. Nothing is buffered "
+            "for tunnels, gRPC and `upstream: h2c`.",
+        ),
+        Field(
+            "load_shedding",
+            Flag(),
+            "Keep the app at its capacity in a rush. A rush starts when even the fastest answers have become slower "
+            "for 3 seconds, more and more requests are open, and a tenth of the clients leave or time out; not in "
+            "the first 10 seconds after a start or wake-up. The proxy then sends only as many requests at once as "
+            "the app answers in about 0.5 seconds, or more if fewer lower its throughput. The others wait, newest "
+            "first, and get status 503 or a stale response from the cache after 3 seconds. WebSockets and bodies above "
+            "64 KiB never wait. The rush ends when no request has had to wait for 10 seconds.",
+        ),
         Field(
             "retries",
             Integer(0, 3),  # the data plane's maximum (csrc/include/zl/snapshot.h)

@@ -58,6 +58,10 @@ enum zl_control_type {
     /* Check whether SNAPSHOT would accept this snapshot, and change nothing. Reply: at once, with the error that
      * SNAPSHOT would return, or ZL_CONTROL_OK. */
     ZL_CONTROL_CHECK = 9,
+    /* Let workers buffer bodies in unlinked files of the folder whose descriptor is attached. arg, in MiB: the lower 32
+     * bits limit all files together, and the upper ones say how much of the disk stays free. A worker keeps its first
+     * file and limits. Reply: at once. */
+    ZL_CONTROL_BUFFER = 10,
 };
 
 enum zl_control_code {
@@ -99,7 +103,7 @@ enum zl_control_tls_records {
 /* struct: '<IHHQQIIII24x' = 64 bytes */
 struct zl_control_request {
     struct zl_control_head head;
-    uint64_t arg; /* SHUTDOWN, UPGRADE: grace in milliseconds; FETCH_SNAPSHOT: which; else 0 */
+    uint64_t arg; /* SHUTDOWN, UPGRADE: grace in milliseconds; FETCH_SNAPSHOT: which; BUFFER: limits; else 0 */
     /* UPGRADE: limits of the new worker; 0: unchanged */
     uint32_t threads;
     uint32_t max_connections;
@@ -155,6 +159,7 @@ enum zl_control_worker_flags {
     ZL_CONTROL_WORKER_CONFINED = 2, /* the worker's system calls are filtered by seccomp */
     /* The worker was told to use its own TLS records, but their self-test failed: it uses libssl's. */
     ZL_CONTROL_WORKER_TLS_REFUSED = 4,
+    ZL_CONTROL_WORKER_SWITCHES = 8, /* the worker reads snapshots with ZL_SWITCHES_VERSION */
 };
 
 static_assert(sizeof(struct zl_control_head) == 16, "another process writes it");

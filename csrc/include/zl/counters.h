@@ -273,7 +273,12 @@ struct zl_counters_thread {
     zl_counter dns_asked;          /* queries sent to resolvers */
     zl_counter dns_failed;         /* queries that got no answer from a resolver, or could not be sent */
     zl_counter connect_sum_us;     /* sum over `connect` */
-    zl_counter other[23];          /* unused; later fields take the first of these */
+    zl_counter buffered_requests;  /* uploads of which a part waited in a buffer */
+    zl_counter buffered_responses; /* responses that were read ahead */
+    zl_counter buffer_bytes;       /* gauge: bytes of these bodies, in memory and on disk */
+    zl_counter buffer_disk_bytes;  /* gauge: space of the worker's file; in its first block, by the disk's thread */
+    zl_counter buffer_unwritten;   /* writes to that file that failed, or exceeded its budget */
+    zl_counter other[18];          /* unused; later fields take the first of these */
     zl_counter connect[ZL_LATENCY_BUCKETS]; /* µs from connect(2) to the established connection, for all backends */
 };
 
@@ -333,10 +338,15 @@ struct zl_counters_upstream {
     zl_counter tls_resumptions;
     zl_counter h2_streams;
     zl_counter circuit_open;
-    zl_counter pending;                        /* gauge: this thread's part of the backend's `pending` */
-    zl_counter monitored;                      /* those of `requests` that came from monitors (zl_snapshot_endpoint) */
-    zl_counter pages;                          /* those of `requests` for pages, while its set has two versions */
-    zl_counter other[6];                       /* unused */
+    zl_counter pending;   /* gauge: this thread's part of the backend's `pending` */
+    zl_counter monitored; /* those of `requests` that came from monitors (zl_snapshot_endpoint) */
+    zl_counter pages;     /* those of `requests` for pages, while its set has two versions */
+    zl_counter refused;   /* this backend's part of the requests that were refused in a rush */
+    /* Of a set's first member: the limit of its endpoint's rush, and when a request last had to wait. */
+    zl_counter rush_limit;
+    zl_counter rush_target_ms;
+    zl_counter rush_at_ns;
+    zl_counter other[2];                       /* unused */
     zl_counter failures[ZL_REASONS];           /* failed attempts, by enum zl_reason */
     zl_counter first_byte[ZL_LATENCY_BUCKETS]; /* time from sending the request to the response's first byte */
 };

@@ -76,7 +76,8 @@ enum zl_event_code {
     ZL_EVENT_TLS_SELF_TEST =
         15, /* a worker's own TLS records failed their self-test, so it uses libssl's; from the supervisor */
     ZL_EVENT_CACHE_PURGE =
-        16, /* endpoint; text: a tag that its app has named in Cache-Group-Invalidation; empty: all */
+        16,             /* endpoint; text: a tag that its app has named in Cache-Group-Invalidation; empty: all */
+    ZL_EVENT_RUSH = 17, /* endpoint: its app has fallen behind, and requests are queued from now on */
 };
 
 /* struct: '<QQQQQQHHHH8x256s' = 320 bytes. Keys that do not apply are 0. */

@@ -29,6 +29,8 @@
 #define ZL_BACKENDS_VERSION 1u
 /* Version of ZL_RULE_CACHE and ZL_RULE_CACHE_PATH. Builds without them refuse a snapshot that has one. */
 #define ZL_CACHE_VERSION 1u
+/* Version of ZL_ENDPOINT_NO_BUFFERING and _NO_SHEDDING. Builds without them refuse a snapshot that has one. */
+#define ZL_SWITCHES_VERSION 1u
 
 /* Limits for input from outside. The sizes are about ten times the needs of the largest planned node. */
 #define ZL_SNAPSHOT_MAX_BYTES        (UINT64_C(64) << 20) /* a supervisor maps two snapshots while it replaces one */
@@ -275,10 +277,12 @@ enum zl_upstream_protocol {
 };
 
 enum {
-    ZL_ENDPOINT_HOLD = 1,         /* requests without a backend wait for one (hold_max, hold_ms) */
-    ZL_ENDPOINT_PAUSED = 2,       /* requests wait even if there are backends */
-    ZL_ENDPOINT_TLS_INSECURE = 4, /* do not verify the backend's certificate */
-    ZL_ENDPOINT_STICKY = 16,      /* at the node's own addresses, a cookie names the client's backend */
+    ZL_ENDPOINT_HOLD = 1,          /* requests without a backend wait for one (hold_max, hold_ms) */
+    ZL_ENDPOINT_PAUSED = 2,        /* requests wait even if there are backends */
+    ZL_ENDPOINT_TLS_INSECURE = 4,  /* do not verify the backend's certificate */
+    ZL_ENDPOINT_STICKY = 16,       /* at the node's own addresses, a cookie names the client's backend */
+    ZL_ENDPOINT_NO_BUFFERING = 32, /* bodies move only as fast as the slower side */
+    ZL_ENDPOINT_NO_SHEDDING = 64,  /* requests are forwarded even in a rush */
 };
 
 enum zl_access_log {

@@ -89,6 +89,9 @@ static void on_client_event(struct zl_loop *loop, struct zl_watch *watch, uint32
     struct zl_thread *t = zl_thread_of(loop);
     close_lost_logins(t); /* must precede the next request of a client that has lost its login */
     struct zl_client *c = ZL_CONTAINER_OF(watch, struct zl_client, conn.watch);
+    /* A client that asked for Connection: close may only have ended its half, but hardly after it has waited. */
+    if ((events & EPOLLRDHUP) != 0 && c->state == ZL_CLIENT_EXCHANGE && !c->conn.is_half_closed)
+        zl_rush_queue_note_left(t, c->exchange);
     zl_conn_note_events(&c->conn, events);
     if (c->state == ZL_CLIENT_HANDSHAKE)
         zl_handshake_wake(t, c);

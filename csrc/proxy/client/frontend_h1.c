@@ -223,6 +223,8 @@ static void h1_await_client(struct zl_thread *t, struct zl_exchange *x) {
     zl_timer_set(&t->loop.wheel, &x->client.owner->conn.timer, deadline_ns);
 }
 
+static void h1_clear_deadline(struct zl_exchange *x) { zl_timer_clear(&x->client.owner->conn.timer); }
+
 static struct zl_conn *h1_plain_conn(const struct zl_exchange *x) {
     return zl_conn_is_plain(&x->client.owner->conn) ? &x->client.owner->conn : NULL;
 }
@@ -346,6 +348,7 @@ const struct zl_frontend zl_frontend_h1 = {
     .end_body = h1_end_body,
     .send_reply = h1_send_reply,
     .await_client = h1_await_client,
+    .clear_deadline = h1_clear_deadline,
     .plain_conn = h1_plain_conn,
     .read_body = h1_read_body,
     .launch = zl_exchange_launch,

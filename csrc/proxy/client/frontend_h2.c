@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The client's side of an exchange on one stream of HTTP/2. Bytes from the backend are lent to the session, which
- * frames them at once; only those without a window, or without room in the kernel's buffer, are copied and wait. The
- * windows limit how much is read from a backend, so a stream that its client does not read uses no memory and stops no
- * other stream. */
+ * frames them at once; only those without a window, or without room in the kernel's buffer, are copied and wait. A
+ * stream's window limits how much the stream takes, so one that its client does not read stops no other stream. */
 #include "proxy/client/frontend_h2.h"
 
 #include <stdio.h>
@@ -11,7 +10,7 @@
 #include "base/assert.h"
 #include "base/clock.h"
 #include "proxy/client/client.h"
-#include "proxy/client/h2_stream.h"
+#include "proxy/client/h2_priority.h"
 #include "proxy/client/own_fields.h"
 #include "proxy/client/request.h"
 #include "proxy/exchange/auth.h"
@@ -226,15 +225,20 @@ static size_t h2_response_room(const struct zl_exchange *x) {
         return wait_for_room(s);
     if (s->is_closed || s->is_response_ended)
         return 1; /* the whole response was framed, so nothing more will be read */
-    if (zl_conn_has_unsent(&h2->client->conn))
-        return wait_for_room(s);
     int64_t window = nghttp2_session_get_stream_remote_window_size(h2->wire.session, s->id);
     int64_t shared = (int64_t)nghttp2_session_get_remote_window_size(h2->wire.session) - (int64_t)h2->out_bytes;
-    window = window < shared ? window : shared;
-    if (!s->is_answered) /* flow control does not apply to heads */
-        return ZL_HEAD_READ_BYTES;
+    bool is_congested = zl_conn_has_unsent(&h2->client->conn) || (shared <= 0 && s->is_answered);
+    if (is_congested && h2->wire.thread->pressure != ZL_PRESSURE_NONE)
+        return wait_for_room(s);
+    if (!s->is_answered) { /* flow control does not apply to heads; a long one needs a second, larger read */
+        bool has_begun = x->backend.conn != NULL && x->backend.conn->conn.in.len > 0;
+        return is_congested && !has_begun ? ZL_H2_FRAME_BYTES : ZL_HEAD_READ_BYTES;
+    }
     if (window <= 0)
         return wait_for_room(s);
+    if (is_congested || h2->out_bytes > ZL_H2_READY_BYTES)
+        shared = ZL_H2_FRAME_BYTES; /* ready for the session, which chooses by urgency */
+    window = window < shared ? window : shared;
     if (window < (int64_t)ZL_H2_STREAM_OUT_MIN)
         return ZL_H2_STREAM_OUT_MIN;
     return window < (int64_t)ZL_H2_STREAM_OUT_BYTES ? (size_t)window : ZL_H2_STREAM_OUT_BYTES;
@@ -242,15 +246,24 @@ static size_t h2_response_room(const struct zl_exchange *x) {
 
 static size_t h2_unsent_bytes(const struct zl_exchange *x) { return x->client.stream->out.len; }
 
+static bool h2_is_postponed(const struct zl_exchange *x) { return zl_h2_priority_is_postponed(x->client.stream); }
+
 static void h2_await_client(struct zl_thread *t, struct zl_exchange *x) {
     struct zl_h2_stream *s = x->client.stream;
-    if (s->in.len > 0 && !s->is_extended_connect) /* the client may read the response only after it has sent its body */
+    /* The client may read the response only after it has sent its body. */
+    if (s->in.len > 0 && !s->is_extended_connect && !x->is_collecting)
         zl_h2_wire_check(&s->h2->wire, zl_h2_stream_discard_body(s, 0));
     s->deadline_ns = zl_timeout_client_deadline(t, x, t->loop.now_ns + x->route.idle_ms * ZL_NS_PER_MS);
     if (s->deadline_ns < s->h2->stream_deadline_ns) {
         s->h2->stream_deadline_ns = s->deadline_ns;
         zl_h2_wire_schedule_flush(&s->h2->wire);
     }
+}
+
+static void h2_clear_deadline(struct zl_exchange *x) { x->client.stream->deadline_ns = ZL_TIMER_NEVER; }
+
+static uint64_t h2_unread_bytes(const struct zl_exchange *x) {
+    return x->client.stream->is_request_ended ? UINT64_MAX : x->client.stream->in.len;
 }
 
 /* A stream's bytes are framed, so they cannot be spliced. */
@@ -352,10 +365,13 @@ const struct zl_frontend zl_frontend_h2 = {
     .send_reply = h2_send_reply,
     .response_room = h2_response_room,
     .unsent_bytes = h2_unsent_bytes,
+    .is_postponed = h2_is_postponed,
     .await_client = h2_await_client,
+    .clear_deadline = h2_clear_deadline,
     .plain_conn = h2_plain_conn,
     .flush = h2_flush,
     .read_body = h2_read_body,
+    .unread_bytes = h2_unread_bytes,
     .launch = h2_launch,
     .schedule = h2_schedule,
     .finish = h2_finish,

@@ -126,12 +126,14 @@ static void drop_head(struct zl_h2 *h2) {
 static int on_client_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name,
                             size_t name_bytes, const uint8_t *value, size_t value_bytes, uint8_t flags,
                             void *user_data) {
-    (void)session, (void)frame, (void)flags;
+    (void)session, (void)flags;
     struct zl_h2 *h2 = user_data;
     struct zl_h2_stream *s = h2->opening;
     struct zl_str field = zl_str_of(name, name_bytes), text = zl_str_of(value, value_bytes);
     if (s == NULL)
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
+    if (zl_str_eq(field, ZL_STR("priority")) && frame->headers.cat == NGHTTP2_HCAT_REQUEST)
+        s->priority = zl_priority_parse(text);
     int error = zl_h2_fields_add(&h2->fields, &h2->wire.thread->blocks, field, text);
     if (h2->fields.head.list_bytes > (uint64_t)ZL_H2_HEAD_LIST_FACTOR * h2->wire.thread->shared->limits.head_max_bytes)
         zl_h2_reject_flood(h2);

@@ -2,10 +2,13 @@
 /* The session of one client: settings, deadlines, drain and end. */
 #include "proxy/client/h2_session.h"
 
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+
 #include "base/assert.h"
 #include "base/clock.h"
 #include "proxy/client/client.h"
-#include "proxy/client/h2_stream.h"
+#include "proxy/client/h2_priority.h"
 #include "proxy/exchange/exchange.h"
 #include "proxy/exchange/timeouts.h"
 #include "proxy/records/events.h"
@@ -40,6 +43,7 @@ struct zl_h2 *zl_h2_new(struct zl_thread *t, struct zl_client *c) {
         return NULL;
     *h2 = (struct zl_h2){.client = c, .last_id = -1};
     zl_h2_wire_init(&h2->wire, t, &c->conn, after_client_flush);
+    setsockopt(c->conn.watch.fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &(int){ZL_H2_KERNEL_BYTES}, sizeof(int));
     zl_list_init(&h2->streams);
     zl_list_init(&h2->ready);
     h2->head_deadline_ns = h2->stream_deadline_ns = h2->stalled_until_ns = h2->goaway_ns = ZL_TIMER_NEVER;
@@ -137,9 +141,11 @@ static void after_client_flush(struct zl_thread *t, struct zl_h2_wire *wire) {
     h2->stalled_until_ns = zl_conn_has_unsent(&c->conn)
                                ? earlier_of(h2->stalled_until_ns, t->loop.now_ns + limit_ms * ZL_NS_PER_MS)
                                : ZL_TIMER_NEVER;
+    if (h2->out_bytes > 0 || h2->favoured != NULL)
+        zl_h2_priority_share(h2);
     if (h2->waiting_count > 0)
         wake_waiting(h2);
-    if (!zl_list_is_empty(&h2->ready))
+    if (!zl_list_is_empty(&h2->ready) || wire->is_paused)
         zl_client_schedule(t, c);
     zl_list_remove(&wire->dirty); /* what became ready above runs, and is flushed, in the next turn */
     zl_h2_arm_timer(h2);
@@ -199,7 +205,12 @@ void zl_h2_run(struct zl_thread *t, struct zl_client *c) {
         zl_client_close(t, c);
         return;
     }
+    bool was_paused = h2->wire.is_paused;
     run_client_streams(t, h2);
+    if (was_paused) { /* the stream that asked for the pause has run */
+        h2->wire.is_paused = false;
+        zl_h2_wire_schedule_flush(&h2->wire);
+    }
     if (can_read(h2))
         zl_client_schedule(t, c); /* one read may contain 25,000 frames: let other clients have their turn */
 }

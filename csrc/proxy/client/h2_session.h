@@ -3,10 +3,11 @@
  *
  * Bytes from the client go into the session, which calls back for each frame (h2_receive.c). Bytes of a response are
  * lent to the session, which copies them into frames at once. A stream stores only what could not be framed, because it
- * has no window or the kernel's buffer is full. */
+ * has no window, the kernel's buffer is full, or others come first (h2_priority.h). */
 #ifndef ZL_PROXY_H2_SESSION_H
 #define ZL_PROXY_H2_SESSION_H
 
+#include "http/priority.h"
 #include "proxy/client/h2_budget.h"
 #include "proxy/conn/h2_wire.h"
 
@@ -19,6 +20,9 @@
 /* Limits of what the proxy stores for a client. */
 #define ZL_H2_STREAM_OUT_BYTES ((size_t)64 << 10)  /* bytes of a response that are read from a backend at once */
 #define ZL_H2_STREAM_OUT_MIN   ((size_t)4 << 10)   /* minimum of such a read, also if the client's window is smaller */
+#define ZL_H2_FRAME_BYTES      ((size_t)16 << 10)  /* such a read while the stream will have to wait */
+#define ZL_H2_READY_BYTES      ((size_t)256 << 10) /* with more waiting in all streams, each reads only a frame */
+#define ZL_H2_KERNEL_BYTES     (16 << 10)          /* unsent bytes in the socket, which no urgent stream can overtake */
 #define ZL_H2_STREAM_IN_BYTES  ((size_t)128 << 10) /* bytes of a request that are passed on to a backend at once */
 #define ZL_H2_UNSENT_MAX       ((size_t)64 << 10)  /* with more unsent bytes, nothing is read from the client */
 #define ZL_H2_HEAD_LIST_FACTOR 4 /* decoded fields beyond that many times the head limit are an HPACK bomb */
@@ -42,8 +46,12 @@ struct zl_h2 {
     uint64_t stream_deadline_ns; /* not later than the first deadline of a stream */
     uint64_t stalled_until_ns;   /* deadline for the client to take something of the unsent bytes */
     uint64_t idle_until_ns;
-    uint64_t goaway_ns; /* when the final GOAWAY is due */
-    size_t out_bytes;   /* total size of `out` in all streams */
+    uint64_t goaway_ns;                 /* when the final GOAWAY is due */
+    size_t out_bytes;                   /* total size of `out` in all streams */
+    struct zl_h2_stream *favoured;      /* gets the share of the streams that wait (h2_priority.h); NULL: none */
+    uint32_t data_bytes;                /* sent in DATA frames; wraps around */
+    uint32_t shared_at_bytes;           /* `data_bytes` at the last share */
+    uint8_t ready_counts[ZL_URGENCIES]; /* streams with bytes in `out`, by urgency */
     uint32_t stream_count;
     uint32_t waiting_count; /* number of streams with `is_waiting` */
     int32_t last_id;        /* the client's highest stream ID */

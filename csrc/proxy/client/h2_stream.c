@@ -8,6 +8,7 @@
 #include "base/assert.h"
 #include "base/clock.h"
 #include "proxy/client/client.h"
+#include "proxy/client/h2_priority.h"
 #include "proxy/exchange/exchange.h"
 #include "proxy/exchange/timeouts.h"
 #include "zl/err.h"
@@ -17,7 +18,11 @@ struct zl_h2_stream *zl_h2_stream_new(struct zl_h2 *h2, int32_t id) {
     struct zl_h2_stream *s = zl_slab_alloc(&t->clients->h2_stream_slab);
     if (s == NULL)
         return NULL;
-    *s = (struct zl_h2_stream){.h2 = h2, .id = id, .deadline_ns = ZL_TIMER_NEVER};
+    *s = (struct zl_h2_stream){.h2 = h2,
+                               .id = id,
+                               .deadline_ns = ZL_TIMER_NEVER,
+                               .checked_at_bytes = h2->data_bytes,
+                               .priority = {.urgency = ZL_URGENCY_DEFAULT, .is_incremental = true}};
     zl_list_push_back(&h2->streams, &s->node);
     zl_list_init(&s->ready);
     h2->stream_count++;
@@ -36,6 +41,8 @@ void zl_h2_stream_drop_buffers(struct zl_h2_stream *s) {
     zl_queue_drop(&s->in, blocks);
     zl_pending_drop(&s->request_trailers, blocks);
     zl_pending_drop(&s->response_trailers, blocks);
+    if (s->out.len > 0)
+        zl_h2_priority_dequeue(s);
     h2->out_bytes -= s->out.len;
     zl_pending_drop(&s->out, blocks);
     s->lent = (struct zl_str){0};
@@ -54,6 +61,8 @@ void zl_h2_stream_release(struct zl_h2_stream *s) {
     zl_h2_window_release(&h2->wire, &s->grown_bytes);
     h2->waiting_count -= s->is_waiting;
     s->is_waiting = false;
+    if (h2->favoured == s)
+        h2->favoured = NULL;
     if (h2->opening == s) {
         h2->opening = NULL;
         h2->head_deadline_ns = ZL_TIMER_NEVER; /* the rest of the head is skipped */
@@ -174,10 +183,14 @@ int zl_h2_stream_send_data(nghttp2_session *session, nghttp2_frame *frame, const
     if (to == NULL)
         return result;
     size_t kept = s->out.len < length ? s->out.len : length;
+    h2->data_bytes += (uint32_t)length;
     if (kept > 0) {
         memcpy(to, zl_pending_first(&s->out), kept);
         zl_pending_consume(&s->out, blocks, kept);
         h2->out_bytes -= kept;
+        s->served_at_bytes = h2->data_bytes;
+        if (s->out.len == 0)
+            zl_h2_priority_dequeue(s);
         if (s->out.len == 0 && s->exchange != NULL)
             zl_h2_stream_schedule(s); /* the stream can take more of the response */
         renew_stream_deadline(h2->wire.thread, s);
@@ -186,7 +199,12 @@ int zl_h2_stream_send_data(nghttp2_session *session, nghttp2_frame *frame, const
         memcpy(to + kept, s->lent.ptr, length - kept);
         s->lent = zl_str_of(s->lent.ptr + (length - kept), s->lent.len - (length - kept));
     }
-    return 0;
+    if (h2->out_bytes == 0 || s->out.len + s->lent.len > 0 || s->is_response_ended || s->exchange == NULL ||
+        !zl_h2_priority_is_ahead(s))
+        return 0;
+    h2->wire.is_paused = true; /* less urgent streams wait until this one has tried to read more */
+    zl_h2_stream_schedule(s);
+    return NGHTTP2_ERR_PAUSE;
 }
 
 void zl_h2_stream_resume_data(struct zl_h2_stream *s) {
@@ -205,5 +223,7 @@ int zl_h2_stream_keep_lent(struct zl_h2_stream *s) {
     if (zl_pending_append(&s->out, &s->h2->wire.thread->blocks, rest.ptr, rest.len) != ZL_OK)
         return ZL_ENOMEM;
     s->h2->out_bytes += rest.len;
+    if (rest.len > 0 && s->out.len == rest.len)
+        zl_h2_priority_enqueue(s);
     return ZL_OK;
 }

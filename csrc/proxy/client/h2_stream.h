@@ -23,6 +23,10 @@ struct zl_h2_stream {
     int32_t id;
     uint32_t grown_bytes;         /* growth of the stream's window (conn/h2_window.h) */
     uint32_t discard_until_ms;    /* is_discarding: compare with zl_client_now_ms */
+    uint32_t served_at_bytes;     /* h2->data_bytes when the stream last sent from `out`, or began to wait */
+    uint32_t checked_at_bytes;    /* h2->data_bytes at the last zl_h2_priority_is_postponed */
+    struct zl_priority priority;  /* constant once the head is complete */
+    bool has_level : 1;           /* nghttp2 has got the priority from h2_priority.c */
     bool is_request_ended : 1;    /* END_STREAM has arrived */
     bool is_response_ended : 1;   /* nothing will be added to `out` */
     bool is_answered : 1;         /* a final head was submitted */

@@ -69,7 +69,7 @@ static void send_stage(struct zl_h2_wire *wire) {
 void zl_h2_wire_stage(struct zl_h2_wire *wire) {
     if (wire->is_in_session || wire->is_closing)
         return;
-    while (!wire->is_broken && !zl_conn_has_unsent(wire->conn)) {
+    while (!wire->is_broken && !wire->is_paused && !zl_conn_has_unsent(wire->conn)) {
         const uint8_t *frame;
         wire->is_in_session = true;
         ssize_t bytes = nghttp2_session_mem_send(wire->session, &frame);
@@ -86,7 +86,8 @@ void zl_h2_wire_stage(struct zl_h2_wire *wire) {
 
 bool zl_h2_wire_can_encode_now(struct zl_h2_wire *wire) {
     zl_h2_wire_stage(wire); /* earlier frames first, so that the head is encoded next */
-    return !wire->is_in_session && !wire->is_closing && !wire->is_broken && !zl_conn_has_unsent(wire->conn);
+    return !wire->is_in_session && !wire->is_closing && !wire->is_broken && !wire->is_paused &&
+           !zl_conn_has_unsent(wire->conn);
 }
 
 uint8_t *zl_h2_wire_reserve_data(struct zl_h2_wire *wire, const uint8_t *head, size_t length, int *result) {

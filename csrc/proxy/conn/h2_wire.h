@@ -34,6 +34,7 @@ struct zl_h2_wire {
     bool is_terminated : 1; /* GOAWAY was submitted for a flood or an error: further frames of the peer are ignored */
     bool is_broken : 1;     /* close the connection without sending anything */
     bool is_closing : 1;    /* the connection is being closed: do not use the session */
+    bool is_paused : 1;     /* no frames are staged until the owner of the session clears this */
     bool is_measuring : 1;  /* a PING of `rate` is in flight */
     bool is_confirmed : 1;  /* the last PING found the window large enough */
     struct zl_h2_rate rate;

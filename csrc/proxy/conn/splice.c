@@ -84,6 +84,16 @@ void zl_splice_init_part(struct zl_splice *s, uint64_t bytes) {
     *s = (struct zl_splice){.left = bytes, .is_part = true, .is_bulk = true, .full_reads = BULK_READS};
 }
 
+ssize_t zl_splice_take(struct zl_thread *t, struct zl_splice *s, uint8_t *into, size_t max_bytes) {
+    ssize_t got = read(s->pipe->out_fd, into, max_bytes);
+    if (got <= 0)
+        return -1;
+    s->bytes -= (uint32_t)got;
+    if (s->bytes == 0)
+        return_pipe(t, s);
+    return got;
+}
+
 /* Limit a read to what is left of a part. */
 static size_t limit_bytes(const struct zl_splice *s, size_t max_bytes) {
     return s->is_part && s->left < max_bytes ? (size_t)s->left : max_bytes;

@@ -9,6 +9,7 @@
 
 #include <stdbool.h>
 #include <stdint.h>
+#include <sys/types.h>
 
 #include "loop/timer.h"
 
@@ -52,6 +53,9 @@ void zl_splice_init_part(struct zl_splice *s, uint64_t bytes);
 
 /* Close the pipe with the bytes in it. */
 void zl_splice_fini(struct zl_splice *s, struct zl_pipes *pipes);
+
+/* Move bytes out of the pipe, which must have some. Returns how many, or -1. */
+ssize_t zl_splice_take(struct zl_thread *t, struct zl_splice *s, uint8_t *into, size_t max_bytes);
 
 enum zl_splice_state {
     ZL_SPLICE_WAITS,  /* waits for input, or for room to send */

@@ -13,8 +13,9 @@ struct zl_thread;
 
 enum zl_backend_conn_state {
     ZL_BACKEND_CONN_CONNECTING,
-    ZL_BACKEND_CONN_ACTIVE, /* in use by an exchange */
-    ZL_BACKEND_CONN_IDLE,   /* idle in the pool */
+    ZL_BACKEND_CONN_ACTIVE,    /* in use by an exchange */
+    ZL_BACKEND_CONN_IDLE,      /* idle in the pool */
+    ZL_BACKEND_CONN_ABANDONED, /* waits for the head of a response whose client has left (rush_queue.h) */
     ZL_BACKEND_CONN_CLOSED,
 };
 
@@ -25,21 +26,22 @@ struct zl_logins {
 
 struct zl_backend_conn {
     struct zl_conn conn;
-    struct zl_list idle;                 /* in pool->idle, newest first, or in exchanges->lost_logins */
+    struct zl_list idle;                 /* in pool->idle, newest first, or among the lost logins or abandoned ones */
     struct zl_backend_conn *next, *prev; /* neighbours in the pool's stack of the backend, or in the owner's */
-    struct zl_logins *owner;      /* in the pool: the client for which the connection is reserved; NULL: any client */
-    struct zl_exchange *exchange; /* NULL while idle */
-    uint64_t key;                 /* the backend's */
-    uint64_t tls_key;             /* zl_backend_conn_tls_key; 0: not encrypted */
-    uint32_t slot;                /* the backend's */
-    uint8_t state;                /* enum zl_backend_conn_state */
-    bool was_pooled : 1;          /* the connection has served an earlier request */
-    bool has_login : 1;           /* a client has authenticated the connection itself (http/connection_login.h) */
-    bool is_pending : 1;          /* included in the backend's count of pending connections */
-    bool is_stream : 1;           /* part of a struct zl_backend_stream (backend_h2.h) */
-    bool is_reset : 1;            /* a stream: closed before the response was complete */
-    bool is_refused : 1;          /* a stream: the backend did not process the request */
-    bool was_spliced : 1;         /* the last response was large: the next one may be, too */
+    struct zl_logins *owner;       /* in the pool: the client for which the connection is reserved; NULL: any client */
+    struct zl_exchange *exchange;  /* NULL while idle */
+    struct zl_rush_ticket *ticket; /* owned while abandoned */
+    uint64_t key;                  /* the backend's */
+    uint64_t tls_key;              /* zl_backend_conn_tls_key; 0: not encrypted */
+    uint32_t slot;                 /* the backend's */
+    uint8_t state;                 /* enum zl_backend_conn_state */
+    bool was_pooled : 1;           /* the connection has served an earlier request */
+    bool has_login : 1;            /* a client has authenticated the connection itself (http/connection_login.h) */
+    bool is_pending : 1;           /* included in the backend's count of pending connections */
+    bool is_stream : 1;            /* part of a struct zl_backend_stream (backend_h2.h) */
+    bool is_reset : 1;             /* a stream: closed before the response was complete */
+    bool is_refused : 1;           /* a stream: the backend did not process the request */
+    bool was_spliced : 1;          /* the last response was large: the next one may be, too */
 };
 
 /* Return what identifies the protection of a connection: only connections with equal keys can replace each other. 0:

@@ -14,11 +14,13 @@
 #include "proxy/exchange/cache_steps.h"
 #include "proxy/exchange/failure.h"
 #include "proxy/exchange/forward.h"
+#include "proxy/exchange/read_ahead.h"
 #include "proxy/exchange/request_body.h"
 #include "proxy/exchange/response.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/exchange/timeouts.h"
 #include "proxy/exchange/tunnel.h"
+#include "proxy/exchange/upload.h"
 #include "proxy/records/access_log.h"
 #include "zl/err.h"
 
@@ -122,6 +124,8 @@ static void end_exchange(struct zl_thread *t, struct zl_exchange *x) {
     x->is_over = true;
     if (x->backend.wait != ZL_WAIT_NONE)
         zl_wait_queue_remove(t, x);
+    if (x->ticket != NULL)
+        zl_rush_queue_release(t, x);
     if (x->is_asking)
         zl_auth_restore(x);
     if (!x->is_background)
@@ -132,6 +136,10 @@ static void end_exchange(struct zl_thread *t, struct zl_exchange *x) {
         zl_count(&t->counters->open_tunnels, UINT64_MAX);
     if (x->tunnel != NULL)
         zl_tunnel_end(t, x);
+    if (x->ahead != NULL)
+        zl_read_ahead_end(t, x);
+    if (x->upload != NULL)
+        zl_upload_end(t, x);
     zl_exchange_leave_backend(t, x);
     zl_exchange_drop_request(t, x);
     zl_pending_drop(&x->response.trailers, &t->blocks);
@@ -156,8 +164,12 @@ void zl_exchange_abort(struct zl_thread *t, struct zl_exchange *x) {
     if (x->backend.conn != NULL) {
         struct zl_backend_conn *bc = x->backend.conn;
         zl_failure_note_client_left(t, x);
+        bool has_left = x->record.reason == ZL_REASON_NONE;
+        if (has_left)
+            zl_rush_queue_note_left(t, x);
         x->backend.conn = NULL;
-        zl_backend_conn_close(t, bc);
+        if (!has_left || !zl_rush_queue_abandon(t, x, bc))
+            zl_backend_conn_close(t, bc);
     }
     end_exchange(t, x);
     x->frontend->abort(t, x);
@@ -178,6 +190,12 @@ void zl_exchange_reply(struct zl_thread *t, struct zl_exchange *x, enum zl_reply
         zl_backend_conn_close(t, bc);
     }
     zl_exchange_leave_backend(t, x);
+    if (x->upload != NULL)
+        zl_upload_end(t, x);
+    if (x->backend.wait == ZL_WAIT_SLOT)
+        zl_wait_queue_remove(t, x);
+    if (x->ticket != NULL)
+        zl_rush_queue_release(t, x);
     if (x->is_asking) {
         zl_wait_queue_remove(t, x); /* of the auth service */
         zl_auth_restore(x);
@@ -235,6 +253,8 @@ static struct zl_verdict handle_failure(struct zl_thread *t, struct zl_exchange 
         zl_exchange_advance(x, ZL_STEP_REQUEST_REFUSED);
     if (bc != NULL && bc->is_stream && kind == ZL_FAILURE_TIMEOUT)
         zl_backend_h2_drain_conn(bc);
+    if (kind == ZL_FAILURE_TIMEOUT || kind == ZL_FAILURE_CONNECT_TIMEOUT)
+        zl_rush_queue_note_left(t, x);
     x->backend.conn = NULL;
     if (bc != NULL)
         zl_backend_conn_close(t, bc);
@@ -251,6 +271,8 @@ static struct zl_verdict dispatch_request(struct zl_thread *t, struct zl_exchang
         if (x->cache != NULL && x->cache->step == ZL_CACHE_STEP_WAITING)
             return zl_verdict(ZL_NEXT_WAIT, 0);
     }
+    if (x->request.may_collect && zl_upload_begin(t, x))
+        return zl_verdict(ZL_NEXT_WAIT, 0);
     return zl_forward_request(t, x, use_pool);
 }
 
@@ -325,6 +347,8 @@ static struct zl_verdict relay_both_ways(struct zl_thread *t, struct zl_exchange
         return zl_tunnel_run(t, x);
     if (zl_cache_is_sending(x))
         return zl_cache_send(t, x);
+    if (x->is_collecting)
+        return zl_upload_collect(t, x);
     struct zl_verdict verdict = x->request.body.is_done ? zl_verdict(ZL_NEXT_WAIT, 0) : zl_relay_request(t, x);
     return verdict.next == ZL_NEXT_WAIT ? zl_relay_response(t, x) : verdict;
 }
@@ -355,6 +379,8 @@ void zl_exchange_on_backend_event(struct zl_loop *loop, struct zl_watch *watch, 
     zl_conn_note_events(&bc->conn, events);
     if (bc->state == ZL_BACKEND_CONN_IDLE)
         zl_backend_conn_check_idle(t, bc);
+    else if (bc->state == ZL_BACKEND_CONN_ABANDONED)
+        zl_rush_queue_read_abandoned(t, bc);
     else if (bc->state != ZL_BACKEND_CONN_CLOSED)
         zl_exchange_wake(t, bc);
 }
@@ -364,8 +390,9 @@ void zl_exchange_on_backend_timeout(struct zl_thread *t, struct zl_backend_conn 
     case ZL_BACKEND_CONN_CONNECTING:
         apply_verdict(t, bc->exchange, zl_verdict(ZL_NEXT_HANDLE_FAILURE, ZL_FAILURE_CONNECT_TIMEOUT));
         return;
-    case ZL_BACKEND_CONN_ACTIVE: apply_verdict(t, bc->exchange, zl_timeout_judge(t, bc->exchange)); return;
-    case ZL_BACKEND_CONN_IDLE:   zl_backend_conn_close_idle(t, bc); return;
-    case ZL_BACKEND_CONN_CLOSED: return;
+    case ZL_BACKEND_CONN_ACTIVE:    apply_verdict(t, bc->exchange, zl_timeout_judge(t, bc->exchange)); return;
+    case ZL_BACKEND_CONN_IDLE:      zl_backend_conn_close_idle(t, bc); return;
+    case ZL_BACKEND_CONN_ABANDONED: zl_rush_queue_close_abandoned(t, bc); return;
+    case ZL_BACKEND_CONN_CLOSED:    return;
     }
 }

@@ -2,6 +2,7 @@
 /* Whole requests through one data thread, whose turns the test runs. Allocations are counted. */
 #include "base/test.h"
 #include "proxy/exchange/exchange.h"
+#include "proxy/exchange/resume.h"
 #include "proxy/worker/fuzz_plane.h"
 
 static const char GET[] = "GET / HTTP/1.1\r\nHost: t\r\n\r\n";
@@ -196,4 +197,89 @@ ZL_TEST(a_client_that_has_no_room_for_more_of_a_large_response_is_measured) {
     fuzz_turn(p);
     ZL_EQ(c->exchange->client.pace.source, ZL_PACE_CONNECTION);
     fuzz_end(p, &client, 1);
+}
+
+/* --- a rush, with two slots --- */
+
+static struct fuzz_plane *start_rush(int *clients, int count) {
+    struct fuzz_plane *p = fuzz_plane_of(ZL_UPSTREAM_H1);
+    p->client_fd = -1;
+    fuzz_set_rush(p, true);
+    for (int i = 0; i < count; i++) {
+        clients[i] = fuzz_client(p);
+        fuzz_send(clients[i], (const uint8_t *)GET, sizeof GET - 1);
+        fuzz_turn(p);
+    }
+    ZL_EQ(p->backend_count, 2);
+    return p;
+}
+
+static void answer_on(struct fuzz_plane *p, int backend) {
+    fuzz_send(p->backend_fds[backend], (const uint8_t *)ANSWER, sizeof ANSWER - 1);
+    fuzz_turn(p);
+}
+
+ZL_TEST(in_a_rush_the_newest_request_gets_the_next_slot) {
+    int clients[4];
+    struct fuzz_plane *p = start_rush(clients, 4);
+    answer_on(p, 0);
+    answer_on(p, 0); /* on the pooled connection */
+    ZL_REQUIRE(read_status(clients[0]) == 200 && read_status(clients[3]) == 200 && read_status(clients[2]) == 0);
+    answer_on(p, 0);
+    ZL_EQ(read_status(clients[2]), 200);
+    fuzz_end(p, clients, 4);
+}
+
+ZL_TEST(in_a_rush_a_client_that_leaves_keeps_its_slot_until_the_app_answers) {
+    int clients[3];
+    struct fuzz_plane *p = start_rush(clients, 3);
+    close(clients[0]);
+    fuzz_turn(p);
+    char byte;
+    ZL_REQUIRE(p->backend_count == 2 && read(p->backend_fds[0], &byte, 1) == -1); /* the app sees no end */
+    answer_on(p, 0);
+    ZL_EQ(p->backend_count, 3);
+    answer_on(p, 2);
+    ZL_EQ(read_status(clients[2]), 200);
+    fuzz_end(p, clients + 1, 2);
+}
+
+ZL_TEST(in_a_rush_a_request_that_has_waited_too_long_is_refused_and_counted) {
+    int clients[3];
+    struct fuzz_plane *p = start_rush(clients, 3);
+    struct zl_list *waiting = zl_list_first(&p->thread.exchanges->wait_queue.rushed);
+    ZL_CONTAINER_OF(waiting, struct zl_exchange, backend.wait_node)->backend.wait_until_ns = p->thread.loop.now_ns;
+    zl_resume_on_timeout(&p->thread);
+    char in[1024] = "";
+    ZL_REQUIRE(read(clients[2], in, sizeof in - 1) > 0 && atoi(in + 9) == 503 && strstr(in, "Retry-After: 5\r\n"));
+    ZL_EQ(atomic_load(&zl_counters_upstream_at(p->shared.counters, 0, 0)->refused), 1);
+    fuzz_end(p, clients, 3);
+}
+
+ZL_TEST(in_a_rush_tunnels_and_large_uploads_do_not_wait) {
+    static const char *const HEADS[] = {
+        "GET / HTTP/1.1\r\nHost: t\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n",
+        "PUT / HTTP/1.1\r\nHost: t\r\nExpect: 100-continue\r\nContent-Length: 100000\r\n\r\n"};
+    int clients[4];
+    struct fuzz_plane *p = start_rush(clients, 2);
+    for (int i = 0; i < 2; i++) {
+        clients[2 + i] = fuzz_client(p);
+        fuzz_send(clients[2 + i], (const uint8_t *)HEADS[i], strlen(HEADS[i]));
+        fuzz_turn(p);
+        ZL_EQ(p->backend_count, 3 + i);
+    }
+    fuzz_end(p, clients, 4);
+}
+
+/* Otherwise no waiting request would reach its time limit while new ones keep coming. */
+ZL_TEST(further_waiting_requests_do_not_postpone_the_timer_of_the_queues) {
+    int clients[3];
+    struct fuzz_plane *p = start_rush(clients, 3);
+    struct zl_thread *t = &p->thread;
+    uint64_t due_ns = t->exchanges->wait_queue.timer.deadline_ns, now_ns = t->loop.now_ns;
+    t->loop.now_ns = due_ns - 1;
+    zl_wait_queue_arm_timer(t);
+    t->loop.now_ns = now_ns;
+    ZL_EQ(t->exchanges->wait_queue.timer.deadline_ns, due_ns);
+    fuzz_end(p, clients, 3);
 }

@@ -233,6 +233,8 @@ static enum attempt try_backend(struct zl_thread *t, struct zl_exchange *x, cons
     record_backend(t, x, backend);
     atomic_fetch_add_explicit(&state->requests, 1, memory_order_relaxed);
     zl_thread_wake_backend(t, x->record.endpoint_key, backend, before);
+    if ((backend->flags & ZL_BACKEND_ASLEEP) != 0)
+        zl_rush_queue_note_cold(t, x);
     if (bc != NULL) {
         bc->was_pooled = true;
         bc->exchange = x;
@@ -330,5 +332,9 @@ struct zl_verdict zl_forward_request(struct zl_thread *t, struct zl_exchange *x,
         return zl_wait_queue_add_for_backend(t, x, zl_exchange_find_endpoint(t, x));
     if (is_set_empty(t, set))
         return zl_verdict(ZL_NEXT_REPLY, ZL_REPLY_NO_BACKEND);
+    if (zl_rush_queue_is_watching(t, x) && !zl_rush_queue_admit(t, x)) {
+        zl_wait_queue_add_for_slot(t, x);
+        return zl_verdict(ZL_NEXT_WAIT, 0);
+    }
     return try_backends(t, x, set, use_pool);
 }

@@ -76,15 +76,20 @@ struct zl_frontend {
     /* Send a reply instead of a backend's response. Changes nothing of the exchange but its client's side. */
     int (*send_reply)(struct zl_thread *t, struct zl_exchange *x, enum zl_reply which);
 
-    /* Return how many bytes of the response may be read from the backend at once; 0: earlier ones still wait to be
+    /* Return how many bytes of the response the frontend takes at once; 0: earlier ones still wait to be
      * sent. NULL: any number, as soon as the client's connection has nothing unsent (zl_exchange_response_room). */
     size_t (*response_room)(const struct zl_exchange *x);
 
     /* Return how many bytes of the response wait in the HTTP/2 stream. NULL on HTTP/1. */
     size_t (*unsent_bytes)(const struct zl_exchange *x);
 
-    /* Set the deadline for the client to take the rest of a response that was read to its end. */
+    /* Return whether those bytes have only waited for other streams since the last call. NULL on HTTP/1. */
+    bool (*is_postponed)(const struct zl_exchange *x);
+
+    /* Set the deadline for a client whose exchange has no backend: to take the rest of a response that was read to its
+     * end, or to send more of a body that is collected. */
     void (*await_client)(struct zl_thread *t, struct zl_exchange *x);
+    void (*clear_deadline)(struct zl_exchange *x);
 
     /* Return the client's connection if its bytes are those of a tunnel, unframed and unencrypted; else NULL. */
     struct zl_conn *(*plain_conn)(const struct zl_exchange *x);
@@ -99,6 +104,9 @@ struct zl_frontend {
      * receive buffer. Returns how many bytes were read (> 0); 0 if there are none now, or at the end (see
      * x->request.body.is_done); ZL_EPROTO for a malformed body; another zl_err if the client has left. */
     ssize_t (*read_body)(struct zl_thread *t, struct zl_exchange *x, uint8_t **out, size_t *out_bytes);
+
+    /* As zl_exchange_unread_bytes. NULL: unknown, since they are in the kernel. */
+    uint64_t (*unread_bytes)(const struct zl_exchange *x);
 
     /* --- the exchange --- */
 

@@ -6,6 +6,7 @@
 
 #include "proxy/exchange/backend_h2.h"
 #include "proxy/exchange/timeouts.h"
+#include "proxy/exchange/upload.h"
 #include "zl/err.h"
 
 static struct zl_verdict reject_body(struct zl_thread *t, struct zl_exchange *x, ssize_t error) {
@@ -35,7 +36,7 @@ struct zl_verdict zl_relay_request(struct zl_thread *t, struct zl_exchange *x) {
         }
         uint8_t *out;
         size_t out_bytes;
-        ssize_t got = x->frontend->read_body(t, x, &out, &out_bytes);
+        ssize_t got = (x->upload != NULL ? zl_upload_read : x->frontend->read_body)(t, x, &out, &out_bytes);
         if (got < 0 && got != ZL_EPROTO)
             return zl_verdict(ZL_NEXT_ABORT, 0);
         if (got == ZL_EPROTO || x->request.body.bytes > x->route.max_body_bytes)

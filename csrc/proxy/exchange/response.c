@@ -9,6 +9,7 @@
 #include "proxy/exchange/auth.h"
 #include "proxy/exchange/cache_steps.h"
 #include "proxy/exchange/failure.h"
+#include "proxy/exchange/read_ahead.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/exchange/timeouts.h"
 #include "proxy/exchange/tunnel.h"
@@ -125,6 +126,8 @@ static struct zl_verdict relay_final_head(struct zl_thread *t, struct zl_exchang
         bc->conn.in.len == 0 && !bc->is_reset && zl_backend_h2_trailers(bc).len == 0)
         r->body = ZL_BODY_LENGTH; /* no body, which the client must learn with the head (gRPC: "trailers-only") */
     x->response.body = zl_response_expected_body(x, r);
+    bool is_whole = x->response.body.is_done || (r->body == ZL_BODY_LENGTH && r->body_bytes <= rest_bytes);
+    bool may_read_ahead = !is_whole && zl_read_ahead_is_allowed(t, x, r); /* sending may overwrite the head */
     int error = x->frontend->send_head(t, x, r, rest, rest_bytes, &taken);
     if (error == ZL_EPROTO)
         return zl_verdict(ZL_NEXT_HANDLE_FAILURE, ZL_FAILURE_BAD_RESPONSE);
@@ -138,6 +141,7 @@ static struct zl_verdict relay_final_head(struct zl_thread *t, struct zl_exchang
         return zl_verdict(ZL_NEXT_ABORT, 0);
     if (x->response.body.is_done)
         return finish_response(t, x);
+    x->response.may_read_ahead = may_read_ahead;
     zl_timeout_renew(t, x);
     return zl_verdict(ZL_NEXT_CONTINUE, 0);
 }
@@ -274,6 +278,8 @@ static struct zl_verdict relay_head(struct zl_thread *t, struct zl_exchange *x, 
             break;
         }
         report_status(t, x, r->status);
+        if (x->ticket != NULL || t->loop.now_ns - x->backend.sent_ns >= ZL_RUSH_SLOW_NS)
+            zl_rush_queue_note_head(t, x);
         if (x->is_asking && r->status != 101)
             return r->status / 100 == 2 ? admit_request(t, x, r, in + at, count - at)
                                         : refuse_request(t, x, r, in + at, count - at);
@@ -378,7 +384,7 @@ static struct zl_verdict relay_body(struct zl_thread *t, struct zl_exchange *x, 
     return zl_verdict(ZL_NEXT_CONTINUE, 0);
 }
 
-struct zl_verdict zl_relay_response(struct zl_thread *t, struct zl_exchange *x) {
+static struct zl_verdict relay_as_taken(struct zl_thread *t, struct zl_exchange *x) {
     if (x->tunnel != NULL)
         return splice_body(t, x);
     for (int steps = 0;; steps++) {
@@ -403,4 +409,127 @@ struct zl_verdict zl_relay_response(struct zl_thread *t, struct zl_exchange *x) 
         if (verdict.next != ZL_NEXT_CONTINUE)
             return verdict;
     }
+}
+
+/* --- relay a response that is read ahead (read_ahead.h) --- */
+
+static size_t smaller_of(size_t a, size_t b) { return a < b ? a : b; }
+
+/* Send bytes of the body, which are in the receive buffer as the backend has framed them. */
+static struct zl_verdict send_ahead_part(struct zl_thread *t, struct zl_exchange *x, size_t count) {
+    size_t taken, out_bytes;
+    uint8_t *out;
+    if (zl_response_convert(t, x, t->receive, count, &taken, &out, &out_bytes) != ZL_OK)
+        return zl_response_break_off(t, x, ZL_REASON_BAD_RESPONSE);
+    bool has_output = out_bytes > 0 || x->response.body.is_done;
+    return verdict_of_send(has_output ? x->frontend->send_body(t, x, out, out_bytes) : ZL_OK);
+}
+
+/* Send the spool's next bytes, or what follows its last ones. Returns ZL_NEXT_CONTINUE after progress. */
+static struct zl_verdict send_spooled(struct zl_thread *t, struct zl_exchange *x) {
+    struct zl_read_ahead *ahead = x->ahead;
+    size_t room = x->response.body.is_done ? 0 : zl_exchange_response_room(x);
+    if (room == 0 || (ahead->spool->len == 0 && x->backend.conn != NULL))
+        return zl_verdict(ZL_NEXT_WAIT, 0);
+    if (ahead->spool->len == 0) {
+        if (ahead->broken_by != ZL_REASON_NONE)
+            return zl_response_break_off(t, x, (enum zl_reason)ahead->broken_by);
+        if (x->response.body.kind != ZL_BODY_UNTIL_CLOSE)
+            return zl_response_break_off(t, x, ZL_REASON_BAD_RESPONSE);
+        x->response.body.is_done = true;
+        return verdict_of_send(x->frontend->end_body(t, x));
+    }
+    ssize_t got = zl_spool_take(t, ahead->spool, t->receive, smaller_of(room, zl_spool_portion_bytes(t)));
+    if (got > 0)
+        return send_ahead_part(t, x, (size_t)got);
+    if (got < 0)
+        zl_exchange_set_reason(x, ZL_REASON_INTERNAL);
+    return zl_verdict(got < 0 ? ZL_NEXT_ABORT : ZL_NEXT_WAIT, 0);
+}
+
+/* Read from the backend as zl_conn_read does: first what splicing has left in its pipe. */
+static ssize_t read_source(struct zl_thread *t, struct zl_exchange *x, size_t max_bytes) {
+    if (x->tunnel != NULL && x->tunnel->down.bytes > 0)
+        return zl_splice_take(t, &x->tunnel->down, t->receive, max_bytes);
+    zl_tunnel_end(t, x);
+    return zl_conn_read(&x->backend.conn->conn, &t->blocks, t->receive, max_bytes);
+}
+
+/* The backend has no more to send. The client still gets what has arrived, also of a response that breaks off. */
+static struct zl_verdict end_source(struct zl_thread *t, struct zl_exchange *x, enum zl_reason broken_by) {
+    x->ahead->broken_by = (uint8_t)broken_by;
+    zl_tunnel_end(t, x);
+    zl_response_release_conn(t, x, broken_by == ZL_REASON_NONE);
+    return zl_verdict(ZL_NEXT_CONTINUE, 0);
+}
+
+/* Read once: for the client if it has room and no bytes wait, else for the spool. Returns as send_spooled. */
+static struct zl_verdict read_ahead_once(struct zl_thread *t, struct zl_exchange *x) {
+    struct zl_read_ahead *ahead = x->ahead;
+    const struct zl_conn *conn = &x->backend.conn->conn;
+    if (!zl_conn_has_input(conn) && !conn->is_at_end && x->tunnel == NULL)
+        return zl_verdict(ZL_NEXT_WAIT, 0);
+    size_t direct = ahead->spool->len == 0 ? smaller_of(zl_exchange_response_room(x), zl_spool_portion_bytes(t)) : 0;
+    size_t room = direct > 0 ? direct : zl_read_ahead_room(t, x), taken, forward;
+    if (room == 0)
+        return zl_verdict(ZL_NEXT_WAIT, 0);
+    ssize_t got = read_source(t, x, room);
+    if (got == 0 && !conn->is_at_end)
+        return zl_verdict(zl_conn_has_input(conn) ? ZL_NEXT_CONTINUE : ZL_NEXT_WAIT, 0);
+    if (got <= 0) {
+        bool is_end = got == 0 && ahead->source.kind == ZL_BODY_UNTIL_CLOSE && !conn->is_cut_off;
+        return end_source(t, x, is_end ? ZL_REASON_NONE : ZL_REASON_BACKEND_CLOSED);
+    }
+    bool finish;
+    if (zl_body_feed(&ahead->source, t->receive, (size_t)got, &taken, &forward, &finish) != ZL_OK)
+        return end_source(t, x, ZL_REASON_BAD_RESPONSE);
+    if (taken < (size_t)got)
+        x->response.is_keep_alive = false;
+    struct zl_verdict verdict = zl_verdict(ZL_NEXT_CONTINUE, 0);
+    if (direct > 0)
+        verdict = send_ahead_part(t, x, taken);
+    else
+        zl_spool_append(t, ahead->spool, t->receive, taken);
+    return verdict.next == ZL_NEXT_CONTINUE && ahead->source.is_done ? end_source(t, x, ZL_REASON_NONE) : verdict;
+}
+
+static struct zl_verdict relay_ahead(struct zl_thread *t, struct zl_exchange *x) {
+    int steps = 0;
+    for (; steps < ZL_STEPS_PER_TURN; steps++) {
+        struct zl_verdict sent = send_spooled(t, x), read = zl_verdict(ZL_NEXT_WAIT, 0);
+        if (sent.next != ZL_NEXT_ABORT && x->backend.conn != NULL)
+            read = read_ahead_once(t, x);
+        if (sent.next == ZL_NEXT_ABORT || read.next == ZL_NEXT_ABORT)
+            return zl_verdict(ZL_NEXT_ABORT, 0);
+        if (sent.next == ZL_NEXT_WAIT && read.next == ZL_NEXT_WAIT)
+            break;
+        if (x->response.body.is_done && x->backend.conn == NULL)
+            return zl_verdict(ZL_NEXT_FINISH, 0);
+    }
+    if (steps == ZL_STEPS_PER_TURN)
+        x->frontend->schedule(t, x);
+    if (steps > 0 && x->backend.conn != NULL)
+        zl_timeout_renew(t, x);
+    else if (steps > 0)
+        x->frontend->await_client(t, x);
+    return zl_verdict(ZL_NEXT_WAIT, 0);
+}
+
+/* --- choose between the two --- */
+
+static bool is_client_behind(const struct zl_exchange *x) {
+    return zl_exchange_response_room(x) == 0 || (x->tunnel != NULL && x->tunnel->down.bytes > 0);
+}
+
+struct zl_verdict zl_relay_response(struct zl_thread *t, struct zl_exchange *x) {
+    if (x->ahead != NULL)
+        return relay_ahead(t, x);
+    struct zl_verdict verdict = relay_as_taken(t, x);
+    if (!x->response.may_read_ahead || verdict.next != ZL_NEXT_WAIT || x->backend.conn == NULL || !is_client_behind(x))
+        return verdict;
+    uint32_t at_ms = x->response.ahead_at_ms;
+    zl_read_ahead_consider(t, x);
+    if (x->response.ahead_at_ms != at_ms)
+        zl_timeout_renew(t, x);
+    return x->ahead != NULL ? relay_ahead(t, x) : verdict;
 }

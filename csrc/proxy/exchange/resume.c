@@ -8,6 +8,7 @@
 #include "proxy/exchange/thread_exchanges.h"
 
 #define LOOK_AHEAD 16 /* additional requests to launch, since the first ones may wait for a backend that stays busy */
+#define RUSH_RETRY_AFTER_S 5u
 
 static struct zl_exchange *exchange_of(struct zl_list *node) {
     return ZL_CONTAINER_OF(node, struct zl_exchange, backend.wait_node);
@@ -34,6 +35,7 @@ void zl_resume_on_snapshot(struct zl_thread *t) {
             zl_list_remove(node);
             zl_list_push_back(&t->exchanges->wait_queue.held, node);
         } else {
+            zl_rush_queue_note_cold(t, x);
             relaunch_exchange(t, x);
         }
     }
@@ -60,6 +62,38 @@ void zl_resume_on_free_connection(struct zl_thread *t) {
         relaunch_pending(t, count + LOOK_AHEAD);
 }
 
+static void refuse_in_rush(struct zl_thread *t, struct zl_exchange *x) {
+    zl_wait_queue_remove(t, x);
+    zl_rush_queue_count_refusal(t, x);
+    x->response.retry_after_s = RUSH_RETRY_AFTER_S;
+    zl_exchange_reply(t, x, ZL_REPLY_CIRCUIT);
+}
+
+void zl_resume_on_free_slot(struct zl_thread *t) {
+    bool has_slot;
+    for (struct zl_exchange *x; (x = zl_rush_queue_take_decided(t, &has_slot)) != NULL;) {
+        if (has_slot)
+            relaunch_exchange(t, x);
+        else
+            refuse_in_rush(t, x);
+    }
+}
+
+static void expire_rushed(struct zl_thread *t) {
+    struct zl_list *rushed = &t->exchanges->wait_queue.rushed, *node;
+    uint32_t ticked = UINT32_MAX;
+    zl_list_each (each, rushed) {
+        struct zl_exchange *x = exchange_of(each);
+        if (x->route.endpoint_slot != ticked)
+            zl_rush_queue_tick(t, x);
+        ticked = x->route.endpoint_slot;
+    }
+    if (!zl_list_is_empty(rushed))
+        zl_resume_on_free_slot(t);
+    while ((node = zl_list_first(rushed)) != NULL && t->loop.now_ns >= exchange_of(node)->backend.wait_until_ns)
+        refuse_in_rush(t, exchange_of(node));
+}
+
 static void reply_to_expired(struct zl_thread *t, struct zl_list *queue) {
     struct zl_list over, *node;
     zl_list_init(&over);
@@ -79,6 +113,7 @@ static void reply_to_expired(struct zl_thread *t, struct zl_list *queue) {
 void zl_resume_on_timeout(struct zl_thread *t) {
     reply_to_expired(t, &t->exchanges->wait_queue.held);
     reply_to_expired(t, &t->exchanges->wait_queue.pending);
+    expire_rushed(t);
     t->exchanges->wait_queue.freed = 0;
     relaunch_pending(t, UINT32_MAX);
     zl_wait_queue_arm_timer(t);

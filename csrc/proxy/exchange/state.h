@@ -23,6 +23,9 @@ struct zl_cache_use;
 struct zl_client;
 struct zl_h2_stream;
 struct zl_logins;
+struct zl_read_ahead;
+struct zl_rush_ticket;
+struct zl_spool;
 struct zl_tunnel;
 struct zl_backend_conn;
 
@@ -78,6 +81,7 @@ struct zl_exchange_request {
     bool is_unprocessed : 1;     /* the backend refused the request unread: the client may repeat it, whatever it is */
     bool may_ask_other : 1;      /* if the backend lacks this file, another version is asked (routing/versions.h) */
     bool is_page : 1;            /* a browser asks for a page while the set has two versions */
+    bool may_collect : 1;        /* a slow body is collected before the request is forwarded (upload.h) */
 };
 
 struct zl_exchange_response {
@@ -88,6 +92,7 @@ struct zl_exchange_response {
     uint32_t retry_after_s;         /* value for the Retry-After of a reply; 0: the default of that reply */
     uint32_t gzip_crc;              /* of the body so far, which is compressed (gzip.h) */
     uint32_t gzip_bytes;            /* its length */
+    uint32_t ahead_at_ms;           /* when reading ahead starts if the client is still slow; 0: no such time */
     uint16_t status;                /* status of the final head that the client got; 0: none yet */
     uint16_t interim_count;         /* 1xx responses so far */
     uint16_t cors_origin;           /* place of the origin that may read the response in its rule; 0: none */
@@ -104,6 +109,8 @@ struct zl_exchange_response {
     bool is_brotli : 1;             /* the coding of that copy; otherwise gzip */
     bool may_brotli : 1;            /* the client accepts brotli, which only such copies have */
     bool has_brotli_etag : 1;       /* the client has named the ETag of a copy with brotli */
+    bool may_read_ahead : 1;        /* a slow client gets the body through a spool (read_ahead.h) */
+    bool is_timer_for_ahead : 1;    /* the backend's timer expires at `ahead_at_ms`, before any deadline */
 };
 
 /* What the request's route and endpoint say. */
@@ -122,12 +129,17 @@ struct zl_exchange {
     const struct zl_frontend *frontend; /* functions for the client's protocol */
     struct zl_tunnel *tunnel;           /* owned; NULL: no bytes are spliced */
     struct zl_cache_use *cache;         /* owned; NULL: the cache takes no part (cache_state.h) */
+    struct zl_read_ahead *ahead;        /* owned; NULL: the backend is read only when the client has room */
+    struct zl_spool *upload;            /* owned: bytes of the request's body that the backend gets next; or NULL */
+    struct zl_rush_ticket *ticket;      /* owned; NULL: the request takes no part in a rush (rush_queue.h) */
     uint32_t attributes_capacity;
     struct zl_phase phase; /* changed by zl_exchange_advance only */
     bool is_over : 1;
     bool is_asking : 1;         /* `request` and `route` are those of a question to an auth service (auth.h) */
     bool is_background : 1;     /* there is no client (background.h) */
     bool is_client_counted : 1; /* the request is in the endpoint's count of clients */
+    bool is_collecting : 1;     /* the request's body goes to `upload`, and no backend is chosen yet */
+    bool has_left : 1;          /* the client was counted as having given up (rush_queue.h) */
     bool is_sticky : 1;         /* route.hash is the key of the backend that the client's cookie names, or 0 */
     struct zl_exchange_client client;
     struct zl_exchange_backend backend;
@@ -139,7 +151,7 @@ struct zl_exchange {
     uint64_t start_ns;                /* when the request's head was complete */
     struct zl_record record;          /* logged at the end */
 };
-_Static_assert(sizeof(struct zl_exchange) <= 784, "an open request costs this");
+_Static_assert(sizeof(struct zl_exchange) <= 824, "an open request costs this");
 
 /* Record a step of the request or the response. */
 static inline void zl_exchange_advance(struct zl_exchange *x, enum zl_step step) {
@@ -155,7 +167,12 @@ static inline bool zl_exchange_expects_body(const struct zl_exchange *x) {
     return x->is_asking || !x->request.body.is_done;
 }
 
-/* Return how many bytes of the response may be read from the backend at once; 0: earlier ones still wait to be sent. */
+/* Return how many bytes of the request's body have arrived and were not read yet; UINT64_MAX: all that will. */
+static inline uint64_t zl_exchange_unread_bytes(const struct zl_exchange *x) {
+    return x->frontend->unread_bytes != NULL ? x->frontend->unread_bytes(x) : 0;
+}
+
+/* Return how many bytes of the response the frontend takes at once; 0: earlier ones still wait to be sent. */
 static inline size_t zl_exchange_response_room(const struct zl_exchange *x) {
     return x->frontend->response_room != NULL   ? x->frontend->response_room(x)
            : zl_conn_has_unsent(x->client.conn) ? 0

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "proxy/exchange/exchange.h"
+#include "proxy/exchange/read_ahead.h"
 #include "proxy/exchange/tunnel.h"
 #include "proxy/routing/retry_budget.h"
 #include "zl/err.h"
@@ -15,6 +16,7 @@ int zl_thread_exchanges_init(struct zl_thread *t) {
     all->on_event = zl_exchange_on_backend_event;
     all->wake = zl_exchange_wake;
     zl_wait_queue_init(&all->wait_queue);
+    zl_rush_thread_init(t);
     zl_list_init(&all->lost_logins);
     zl_list_init(&all->cache_waiting);
     zl_list_init(&all->background);
@@ -23,6 +25,8 @@ int zl_thread_exchanges_init(struct zl_thread *t) {
     zl_slab_init(&all->backend_conn_slab, sizeof(struct zl_backend_conn));
     zl_slab_init(&all->tunnel_slab, sizeof(struct zl_tunnel));
     all->slab.memory = all->backend_conn_slab.memory = all->tunnel_slab.memory = &t->shared->memory_limit.memory;
+    zl_slab_init(&all->read_ahead_slab, sizeof(struct zl_read_ahead));
+    all->read_ahead_slab.memory = all->slab.memory;
     all->retries = calloc(ZL_COUNTERS_ENDPOINT_SLOTS, sizeof *all->retries);
     int error = zl_backend_h2s_init(t);
     if (error == ZL_OK)
@@ -35,6 +39,8 @@ void zl_thread_exchanges_close_idle(struct zl_thread *t) {
         return;
     for (struct zl_backend_conn *bc; (bc = zl_pool_oldest(&t->exchanges->pool)) != NULL;)
         zl_backend_conn_close_idle(t, bc);
+    zl_list_each (node, &t->exchanges->rush.abandoned)
+        zl_rush_queue_close_abandoned(t, ZL_CONTAINER_OF(node, struct zl_backend_conn, idle));
 }
 
 void zl_thread_exchanges_close_unrouted(struct zl_thread *t) {
@@ -54,6 +60,8 @@ void zl_thread_exchanges_fini(struct zl_thread *t) {
     free(all->gzip);
     zl_backend_h2s_fini(t);
     zl_slab_fini(&all->slab);
+    zl_slab_fini(&all->rush.tickets);
     zl_slab_fini(&all->backend_conn_slab);
     zl_slab_fini(&all->tunnel_slab);
+    zl_slab_fini(&all->read_ahead_slab);
 }

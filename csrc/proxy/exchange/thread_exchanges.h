@@ -6,6 +6,7 @@
 #include "proxy/exchange/backend_h2.h"
 #include "proxy/exchange/pool.h"
 #include "proxy/exchange/reply.h"
+#include "proxy/exchange/rush_queue.h"
 #include "proxy/exchange/wait_queue.h"
 #include "proxy/routing/sign_in.h"
 
@@ -19,6 +20,7 @@ struct zl_thread_exchanges {
     struct zl_list
         lost_logins; /* struct zl_backend_conn: client/driver.c closes them, with the clients logged in there */
     struct zl_wait_queue wait_queue;
+    struct zl_rush_thread rush;
     /* struct zl_cache_use: exchanges that wait for another one's response, by deadline; those without a client */
     struct zl_list cache_waiting, background, background_ready;
     uint32_t background_count;
@@ -30,14 +32,14 @@ struct zl_thread_exchanges {
     char own_fields[ZL_OWN_FIELDS_BYTES]; /* the lines that the proxy adds to the current head */
     struct zl_response parsed_response;
     struct zl_sign_in_keys sign_in_keys;
-    struct zl_gzip *gzip;                                /* working area for compression; NULL until it is needed */
-    struct zl_slab slab, backend_conn_slab, tunnel_slab; /* `slab` holds struct zl_exchange */
+    struct zl_gzip *gzip; /* working area for compression; NULL until it is needed */
+    struct zl_slab slab, backend_conn_slab, tunnel_slab, read_ahead_slab; /* `slab` holds struct zl_exchange */
 };
 
 /* Return 0 or ZL_ENOMEM; call zl_thread_exchanges_fini in either case. */
 int zl_thread_exchanges_init(struct zl_thread *t);
 
-/* Close the pooled connections to backends. */
+/* Close the pooled and the abandoned connections to backends. */
 void zl_thread_exchanges_close_idle(struct zl_thread *t);
 
 /* Close the unused connections to backends that are not in the current snapshot, so that their containers can stop. */

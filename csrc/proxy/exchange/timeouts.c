@@ -10,11 +10,14 @@
 
 #include "base/assert.h"
 #include "proxy/exchange/failure.h"
+#include "proxy/exchange/read_ahead.h"
 #include "proxy/exchange/tunnel.h"
 
-/* Has the client taken everything that was sent? Bytes may also wait in the pipe of a large response (response.c). */
+/* Has the client taken everything that was sent? Bytes may also wait in the pipe of a large response (response.c), or
+ * in a spool. */
 static bool has_client_taken_all(const struct zl_exchange *x) {
-    return zl_exchange_response_room(x) > 0 && (x->tunnel == NULL || x->tunnel->down.bytes == 0);
+    return zl_exchange_response_room(x) > 0 && (x->tunnel == NULL || x->tunnel->down.bytes == 0) &&
+           (x->ahead == NULL || x->ahead->spool->len == 0);
 }
 
 /* Return what the client must make progress with now: take the response, or send the request's body. */
@@ -57,6 +60,10 @@ bool zl_timeout_is_client_slow(struct zl_thread *t, struct zl_exchange *x) {
         zl_pace_restart_window(&x->client.pace, t->loop.now_ns);
         return false;
     }
+    if (of == ZL_PACE_STREAM && x->frontend->is_postponed(x)) {
+        zl_pace_stop(&x->client.pace); /* the next deadline starts a new window */
+        return false;
+    }
     return of == expected_progress(x) &&
            zl_pace_is_slow(&x->client.pace, progress_of(x, of), x->route.min_rate_bytes, t->loop.now_ns);
 }
@@ -89,6 +96,19 @@ static uint32_t idle_limit_ms(const struct zl_exchange *x) {
     return is_stream && x->route.idle_ms == ZL_IDLE_DEFAULT_MS ? ZL_IDLE_STREAM_MS : x->route.idle_ms;
 }
 
+/* Return the time until the response is read ahead; 0 or less: it is due. */
+static int32_t read_ahead_in_ms(const struct zl_thread *t, const struct zl_exchange *x) {
+    return (int32_t)(x->response.ahead_at_ms - zl_read_ahead_now_ms(t));
+}
+
+/* Return the deadline, or the time at which reading ahead starts if that is earlier. */
+static uint64_t limit_to_read_ahead(struct zl_thread *t, struct zl_exchange *x, uint64_t deadline_ns) {
+    int32_t in_ms = read_ahead_in_ms(t, x);
+    uint64_t at_ns = t->loop.now_ns + (uint64_t)(in_ms > 0 ? in_ms + 1 : 1) * ZL_NS_PER_MS;
+    x->response.is_timer_for_ahead = at_ns < deadline_ns && !has_client_taken_all(x);
+    return x->response.is_timer_for_ahead ? at_ns : deadline_ns;
+}
+
 void zl_timeout_renew(struct zl_thread *t, struct zl_exchange *x) {
     bool is_waiting = !zl_phase_is_answered(x->phase) && (x->request.body.is_done || is_client_awaiting_continue(x)) &&
                       !zl_conn_has_unsent(&x->backend.conn->conn);
@@ -99,6 +119,8 @@ void zl_timeout_renew(struct zl_thread *t, struct zl_exchange *x) {
         zl_pace_stop(&x->client.pace);
     if (is_waiting && zl_timeout_has_early_check(t, x))
         deadline_ns = t->loop.now_ns + ZL_EARLY_CHECK_MS * ZL_NS_PER_MS;
+    if (x->response.ahead_at_ms != 0)
+        deadline_ns = limit_to_read_ahead(t, x, deadline_ns);
     zl_timer_set(&t->loop.wheel, &x->backend.conn->conn.timer, deadline_ns);
 }
 
@@ -119,6 +141,11 @@ static bool is_tunnel_moving(struct zl_exchange *x) {
 }
 
 struct zl_verdict zl_timeout_judge(struct zl_thread *t, struct zl_exchange *x) {
+    if (x->response.ahead_at_ms != 0 && x->response.is_timer_for_ahead) {
+        x->frontend->schedule(t, x);
+        zl_timeout_renew(t, x);
+        return zl_verdict(ZL_NEXT_WAIT, 0);
+    }
     if (is_clients_turn(x) && zl_timeout_is_client_slow(t, x))
         return zl_verdict(ZL_NEXT_TIME_OUT_CLIENT, 0);
     if (is_clients_turn(x) || is_tunnel_moving(x)) {

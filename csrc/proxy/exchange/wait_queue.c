@@ -14,6 +14,7 @@
 void zl_wait_queue_init(struct zl_wait_queue *queue) {
     zl_list_init(&queue->held);
     zl_list_init(&queue->pending);
+    zl_list_init(&queue->rushed);
     zl_timer_init(&queue->timer);
     queue->freed = 0;
 }
@@ -21,12 +22,16 @@ void zl_wait_queue_init(struct zl_wait_queue *queue) {
 void zl_wait_queue_fini(struct zl_wait_queue *queue) { zl_timer_fini(&queue->timer); }
 
 void zl_wait_queue_arm_timer(struct zl_thread *t) {
-    bool is_pending = !zl_list_is_empty(&t->exchanges->wait_queue.pending);
-    if (!is_pending && zl_list_is_empty(&t->exchanges->wait_queue.held))
-        zl_timer_clear(&t->exchanges->wait_queue.timer);
-    else
-        zl_timer_set(&t->loop.wheel, &t->exchanges->wait_queue.timer,
-                     t->loop.now_ns + (is_pending ? PENDING_TICK_NS : HELD_TICK_NS));
+    struct zl_wait_queue *queue = &t->exchanges->wait_queue;
+    bool is_pending = !zl_list_is_empty(&queue->pending);
+    if (!is_pending && zl_list_is_empty(&queue->held) && zl_list_is_empty(&queue->rushed)) {
+        zl_timer_clear(&queue->timer);
+        return;
+    }
+    uint64_t due_ns = t->loop.now_ns + (is_pending ? PENDING_TICK_NS : HELD_TICK_NS);
+    if (queue->due_ns <= t->loop.now_ns || due_ns < queue->due_ns)
+        queue->due_ns = due_ns;
+    zl_timer_set(&t->loop.wheel, &queue->timer, queue->due_ns);
 }
 
 static void add_to_queue(struct zl_thread *t, struct zl_exchange *x, enum zl_wait wait, uint64_t max_ms) {
@@ -77,12 +82,21 @@ void zl_wait_queue_add_for_connection(struct zl_thread *t, struct zl_exchange *x
     add_to_queue(t, x, ZL_WAIT_CONNECTION, x->route.connect_ms);
 }
 
+void zl_wait_queue_add_for_slot(struct zl_thread *t, struct zl_exchange *x) {
+    x->backend.wait = ZL_WAIT_SLOT;
+    x->backend.wait_until_ns = t->loop.now_ns + ZL_RUSH_WAIT_MS * ZL_NS_PER_MS;
+    zl_list_push_back(&t->exchanges->wait_queue.rushed, &x->backend.wait_node);
+    zl_wait_queue_arm_timer(t);
+}
+
 void zl_wait_queue_remove(struct zl_thread *t, struct zl_exchange *x) {
     if (x->backend.wait == ZL_WAIT_NONE)
         return;
     zl_list_remove(&x->backend.wait_node);
     if (x->backend.wait == ZL_WAIT_BACKEND) {
         zl_wait_quota_leave(t, x->route.endpoint_slot, x->route.counters);
+    } else if (x->backend.wait == ZL_WAIT_SLOT) {
+        x->backend.wait_until_ns = 0; /* a wait for a backend or a connection may follow, with its own limit */
     } else {
         zl_backend_conn_count_pending(t, x->backend.slot, false);
     }

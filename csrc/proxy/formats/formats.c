@@ -26,8 +26,18 @@ static const struct format {
     {"backends", ZL_BACKENDS_VERSION},
     {"long-rules", ZL_LONG_RULES_VERSION},
     {"cache", ZL_CACHE_VERSION},
+    {"switches", ZL_SWITCHES_VERSION},
 };
-enum { COUNT = sizeof FORMATS / sizeof *FORMATS, NAMES = COUNT - 6, HIDDEN, RULES, BACKENDS, LONG_RULES, CACHE };
+enum {
+    COUNT = sizeof FORMATS / sizeof *FORMATS,
+    NAMES = COUNT - 7,
+    HIDDEN,
+    RULES,
+    BACKENDS,
+    LONG_RULES,
+    CACHE,
+    SWITCHES
+};
 
 int zl_formats_text(char *out, size_t capacity) {
     int have = 0;
@@ -51,6 +61,13 @@ static int supports_format(const char *text, const struct format *ours) {
     return 0;
 }
 
+static bool has_switches(const struct zl_snapshot *s) {
+    for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_ENDPOINTS); i++)
+        if ((s->endpoints[i].flags & (ZL_ENDPOINT_NO_BUFFERING | ZL_ENDPOINT_NO_SHEDDING)) != 0)
+            return true;
+    return false;
+}
+
 const char *zl_formats_find_unsupported(const char *text, const struct zl_snapshot *served) {
     bool needs_names = served != NULL && !zl_snapshot_suits_first_release(served);
     bool needs_hidden = served != NULL && zl_snapshot_has_hidden_paths(served);
@@ -58,10 +75,11 @@ const char *zl_formats_find_unsupported(const char *text, const struct zl_snapsh
     bool needs_backends = served != NULL && zl_snapshot_has_backend_details(served);
     bool needs_long_rules = served != NULL && zl_snapshot_has_long_rules(served);
     bool needs_cache = served != NULL && zl_snapshot_find_cache(served) != NULL;
+    bool needs_switches = served != NULL && has_switches(served);
     for (int i = 0; i < COUNT; i++)
-        if ((i != CACHE || needs_cache) && (i != LONG_RULES || needs_long_rules) && (i != BACKENDS || needs_backends) &&
-            (i != NAMES || needs_names) && (i != HIDDEN || needs_hidden) && (i != RULES || needs_rules) &&
-            !supports_format(text, &FORMATS[i]))
+        if ((i != SWITCHES || needs_switches) && (i != CACHE || needs_cache) && (i != LONG_RULES || needs_long_rules) &&
+            (i != BACKENDS || needs_backends) && (i != NAMES || needs_names) && (i != HIDDEN || needs_hidden) &&
+            (i != RULES || needs_rules) && !supports_format(text, &FORMATS[i]))
             return FORMATS[i].name;
     return NULL;
 }

@@ -58,6 +58,7 @@ enum zl_link_type {
      * gets its end before its first SNAPSHOT. Workers without a cache, and those of older releases, close theirs */
     ZL_LINK_CACHE_EXPORT = 14,
     ZL_LINK_CACHE_IMPORT = 15,
+    ZL_LINK_BUFFER = 16, /* supervisor: an unlinked file for the bodies of slow clients. arg: as in ZL_CONTROL_BUFFER */
 };
 
 /* Properties of a worker. */
@@ -68,6 +69,7 @@ enum zl_link_traits {
     /* libssl carries the TLS records, because the worker was started with --tls-records libssl */
     ZL_LINK_TLS_LIBSSL = 4,
     ZL_LINK_TLS_REFUSED = 8, /* libssl carries the TLS records, because our own record layer failed its self-test */
+    ZL_LINK_SWITCHES = 16,   /* reads snapshots with ZL_SWITCHES_VERSION */
 };
 
 enum {

@@ -568,7 +568,9 @@ static bool has_valid_http_rules(const struct zl_snapshot *s, uint32_t flags) {
                           (first == 1 || s->http_rules[first - 2].kind == ZL_RULE_END));
 }
 
-#define ENDPOINT_FLAGS (uint32_t)(ZL_ENDPOINT_HOLD | ZL_ENDPOINT_PAUSED | ZL_ENDPOINT_TLS_INSECURE | ZL_ENDPOINT_STICKY)
+#define ENDPOINT_FLAGS                                                                                                 \
+    (uint32_t)(ZL_ENDPOINT_HOLD | ZL_ENDPOINT_PAUSED | ZL_ENDPOINT_TLS_INSECURE | ZL_ENDPOINT_STICKY |                 \
+               ZL_ENDPOINT_NO_BUFFERING | ZL_ENDPOINT_NO_SHEDDING)
 
 static bool has_valid_protocol(const struct zl_snapshot *s, uint8_t upstream, uint8_t proxy_out, uint32_t name_offset,
                                uint32_t name_bytes, uint32_t authority) {

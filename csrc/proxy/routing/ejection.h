@@ -63,6 +63,12 @@ static inline uint64_t zl_latency_average_us(struct zl_counters_backend *backend
     return (uint64_t)((double)old_us + ((double)sample_us - (double)old_us) * part);
 }
 
+static inline void zl_latency_record(struct zl_counters_backend *backend, uint64_t latency_us, uint64_t now_ns) {
+    uint64_t next = zl_latency_average_us(backend, latency_us > 0 ? latency_us : 1, now_ns);
+    atomic_store_explicit(&backend->ewma_us, next > 0 ? next : 1, memory_order_relaxed);
+    atomic_store_explicit(&backend->ewma_at_ns, now_ns, memory_order_relaxed);
+}
+
 /* The slow paths of the two functions below. `until` is the value of ejected_until_ns that the caller has read.
  *
  * zl_ejection_try_end: the backend answered a request that was sent at sent_ns. Return true if this ended its ejection.
@@ -74,9 +80,7 @@ void zl_ejection_extend_for_probe(struct zl_counters_backend *backend, uint64_t 
  * ended an ejection. */
 static inline bool zl_ejection_record_success(struct zl_counters_backend *backend, uint64_t latency_us,
                                               uint64_t now_ns) {
-    uint64_t next = zl_latency_average_us(backend, latency_us > 0 ? latency_us : 1, now_ns);
-    atomic_store_explicit(&backend->ewma_us, next > 0 ? next : 1, memory_order_relaxed);
-    atomic_store_explicit(&backend->ewma_at_ns, now_ns, memory_order_relaxed);
+    zl_latency_record(backend, latency_us, now_ns);
     if (atomic_load_explicit(&backend->failures_in_row, memory_order_relaxed) != 0)
         atomic_store_explicit(&backend->failures_in_row, 0, memory_order_relaxed);
     uint64_t until = atomic_load_explicit(&backend->ejected_until_ns, memory_order_relaxed);

@@ -88,6 +88,7 @@ static int adopt_state(struct zl_supervisor *supervisor, struct orphan *orphan, 
     worker->limits = (struct zl_worker_limits){m->threads, m->max_connections, m->max_memory_mib, tls_records};
     worker->is_confined = (m->error & ZL_LINK_CONFINED) != 0;
     worker->is_tls_refused = (m->error & ZL_LINK_TLS_REFUSED) != 0;
+    worker->takes_switches = (m->error & ZL_LINK_SWITCHES) != 0;
     worker->start_ticks = zl_process_start_ticks(worker->pid);
     worker->started_ns = zl_clock_now_ns();
     worker->is_ready = true;

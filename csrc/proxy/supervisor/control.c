@@ -13,6 +13,7 @@
 
 #include "loop/fdpass.h"
 #include "proxy/supervisor/access_log_file.h"
+#include "proxy/supervisor/buffer_files.h"
 #include "proxy/supervisor/log.h"
 #include "proxy/supervisor/quarantine.h"
 #include "proxy/supervisor/snapshot_queue.h"
@@ -136,6 +137,20 @@ static int take_handover(struct zl_supervisor *supervisor, const struct zl_pendi
     return zl_workers_request_handover(supervisor, &handover);
 }
 
+/* Takes over `fd`. Draining workers get no new requests, and so no file. */
+static void take_buffer_folder(struct zl_supervisor *supervisor, int fd, uint64_t mib) {
+    if (supervisor->buffer_folder_fd != -1)
+        close(supervisor->buffer_folder_fd);
+    supervisor->buffer_folder_fd = fd;
+    supervisor->buffer_mib = mib;
+    for (uint32_t i = 0; i < ZL_COUNTERS_LANES; i++) {
+        struct zl_worker_process *worker = &supervisor->workers[i];
+        if (worker->link_fd != -1 && worker->state != ZL_LANE_DRAINING &&
+            zl_buffer_file_send(supervisor, worker->link_fd) == -1)
+            zl_worker_process_kill(supervisor, worker);
+    }
+}
+
 /* The reply is sent first: the connection ends when the supervisor becomes the new executable. */
 static void upgrade_supervisor(struct zl_supervisor *supervisor, const struct zl_pending_request *pending, int fd) {
     int code = zl_upgrade_check(supervisor, fd);
@@ -178,6 +193,12 @@ static bool handle_request(struct zl_supervisor *supervisor, const struct zl_pen
         zl_workers_shut_down(supervisor, request->arg);
     } else if (type == ZL_CONTROL_CHECK) {
         reply.code = fd == -1 ? ZL_CONTROL_EFD : check_snapshot(supervisor, fd, &reply.detail);
+    } else if (type == ZL_CONTROL_BUFFER && fd == -1) {
+        reply.code = ZL_CONTROL_EFD;
+    } else if (type == ZL_CONTROL_BUFFER) {
+        take_buffer_folder(supervisor, fd, request->arg);
+        zl_control_send_reply(supervisor, pending, &reply);
+        return true;
     } else if (type != ZL_CONTROL_SNAPSHOT && type != ZL_CONTROL_UPGRADE && type != ZL_CONTROL_UPGRADE_KEEPER) {
         reply.code = ZL_CONTROL_ETYPE;
     } else if (supervisor->state.phase == ZL_SUPERVISOR_SHUTTING_DOWN) {

@@ -34,7 +34,8 @@ static void describe_worker(const struct zl_worker_process *worker, struct zl_co
     message->worker_start_ticks = worker->start_ticks;
     if (worker->is_ready)
         message->worker_flags = ZL_CONTROL_WORKER_READY | (worker->is_confined ? ZL_CONTROL_WORKER_CONFINED : 0) |
-                                (worker->is_tls_refused ? ZL_CONTROL_WORKER_TLS_REFUSED : 0);
+                                (worker->is_tls_refused ? ZL_CONTROL_WORKER_TLS_REFUSED : 0) |
+                                (worker->takes_switches ? ZL_CONTROL_WORKER_SWITCHES : 0);
 }
 
 void zl_control_send_reply(struct zl_supervisor *supervisor, const struct zl_pending_request *pending,

@@ -32,6 +32,9 @@ struct zl_supervisor {
     /* log.c, access_log_file.c */
     int log_fd;
     int access_log_fd; /* -1: none */
+    /* control.c */
+    int buffer_folder_fd; /* -1: the control process has named none yet */
+    uint64_t buffer_mib;  /* as in ZL_CONTROL_BUFFER */
     /* workers.c */
     struct zl_supervisor_state state;
     struct zl_worker_process workers[ZL_COUNTERS_LANES]; /* by lane */

@@ -313,6 +313,7 @@ int zl_supervisor_run(const struct zl_supervisor_options *options) {
         .counters_reader_fd = -1,
         .recorder_reader_fd = -1,
         .access_log_fd = -1,
+        .buffer_folder_fd = -1,
         .exec_fd = -1,
         .handover.exec_fd = -1,
         .snapshot = ZL_STORED_SNAPSHOT_NONE,

@@ -19,6 +19,7 @@
 #include "proxy/formats/counters.h"
 #include "proxy/formats/link.h"
 #include "proxy/supervisor/access_log_file.h"
+#include "proxy/supervisor/buffer_files.h"
 #include "proxy/supervisor/log.h"
 #include "proxy/supervisor/state.h"
 #include "zl/control.h"
@@ -123,6 +124,7 @@ static int send_setup(struct zl_supervisor *supervisor, struct zl_worker_process
         zl_link_send(worker->link_fd, &message, supervisor->telemetry.fds, ZL_TELEMETRY_FDS) == -1)
         return -1;
     if (zl_access_log_file_send(supervisor, worker->link_fd) == -1 ||
+        zl_buffer_file_send(supervisor, worker->link_fd) == -1 ||
         zl_sockets_send(&supervisor->sockets, worker->link_fd) == -1)
         return -1;
     if (supervisor->snapshot.fd == -1)
@@ -290,6 +292,7 @@ static void handle_ready(struct zl_supervisor *supervisor, struct zl_worker_proc
     worker->is_ready = true;
     worker->is_confined = message->arg == ZL_CONFINED_YES;
     worker->is_tls_refused = (message->sequence & ZL_LINK_TLS_REFUSED) != 0;
+    worker->takes_switches = (message->sequence & ZL_LINK_SWITCHES) != 0;
     if (worker->is_tls_refused) {
         zl_supervisor_log(supervisor,
                           "tls-self-test pid=%d text=\"our TLS record layer failed its self-test: libssl is used\"",

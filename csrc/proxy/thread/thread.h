@@ -56,6 +56,8 @@ struct zl_shared {
     struct zl_log *log;     /* set by the main thread before the first snapshot; NULL: no access log */
     struct zl_cache *cache; /* set by the main thread before it publishes the first snapshot with a cache */
     struct zl_compressor *compressor;
+    struct zl_spool_store *spool_store;
+    struct zl_rush_table *rushes;
     const struct zl_tls_library *tls;
     /* used if the snapshot has no keys: then TLS sessions cannot be resumed after a restart */
     struct zl_tls_ticket_key ticket_key;
@@ -100,6 +102,7 @@ struct zl_thread {
     struct zl_thread_clients *clients;
     struct zl_thread_exchanges *exchanges;
     struct zl_pipes *pipes;
+    struct zl_spools *spools;
 
     uint32_t client_count; /* connected clients of all protocols */
     uint64_t trimmed_ns;   /* when this thread last returned the end of its heap to the kernel */

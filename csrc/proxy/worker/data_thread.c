@@ -14,6 +14,7 @@
 #include "base/clock.h"
 #include "proxy/client/driver.h"
 #include "proxy/client/h2_session.h"
+#include "proxy/conn/spool.h"
 #include "proxy/dns/dns.h"
 #include "proxy/dns/dns_pending.h"
 #include "proxy/dns/dns_tcp.h"
@@ -83,6 +84,7 @@ struct modules {
     struct zl_thread_clients clients;
     struct zl_thread_exchanges exchanges;
     struct zl_pipes pipes;
+    struct zl_spools spools;
 };
 
 static int init_modules(struct zl_thread *t, uint64_t seed) {
@@ -95,6 +97,8 @@ static int init_modules(struct zl_thread *t, uint64_t seed) {
     t->clients = &modules->clients;
     t->exchanges = &modules->exchanges;
     t->pipes = &modules->pipes;
+    t->spools = &modules->spools;
+    zl_spools_init(t);
     zl_listeners_init(t->listeners);
     zl_prereads_init(t);
     zl_thread_tcp_init(t);
@@ -133,6 +137,7 @@ int zl_thread_init(struct zl_thread *t, struct zl_shared *shared, uint32_t index
     int wake = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
     if (wake == -1 || zl_loop_add(&t->loop, &t->wake, wake, ZL_LOOP_LEVEL, on_wake) != ZL_OK)
         return ZL_EIO;
+    t->spools->inbox.wake_fd = wake;
     return ZL_OK;
 }
 
@@ -157,6 +162,7 @@ void zl_thread_fini(struct zl_thread *t) {
     zl_thread_exchanges_close_idle(t);
     zl_backend_h2s_close_all(t);
     zl_listeners_fini(t);
+    zl_spools_fini(t);
     zl_loop_close(&t->wake);
     if (t->loop.epoll_fd != -1)
         zl_loop_fini(&t->loop);
@@ -252,7 +258,7 @@ static void run_ready_connections(struct zl_thread *t) {
 static bool has_ready_connections(const struct zl_thread *t) {
     return !zl_list_is_empty(&t->clients->ready) || !zl_list_is_empty(&t->tcp->ready) ||
            !zl_list_is_empty(&t->exchanges->h2s.ready) || !zl_list_is_empty(&t->exchanges->lost_logins) ||
-           zl_handshakes_are_waiting(&t->clients->handshakes);
+           zl_handshakes_are_waiting(&t->clients->handshakes) || zl_spools_are_ready(t->spools);
 }
 
 static void count_tls(struct zl_thread *t) {
@@ -264,11 +270,15 @@ static void count_tls(struct zl_thread *t) {
 void zl_thread_turn(struct zl_thread *t, uint64_t until_ns) {
     zl_loop_turn(&t->loop, has_ready_connections(t) ? 0 : until_ns);
     zl_count(&t->counters->loop_turns, 1);
+    if (t->spools->slab.in_use > 0)
+        zl_spools_collect(t);
     run_ready_connections(t);
     zl_send_batch_flush(&t->send_batch); /* sent before the handshakes, which take long */
     zl_handshakes_run(t);
     if (t->cache != NULL)
         zl_cache_turn_run(t);
+    if (!zl_list_is_empty(&t->exchanges->wait_queue.rushed))
+        zl_resume_on_free_slot(t);
     zl_resume_on_free_connection(t);
     if (t->loop.now_ns >= t->listeners->paused_until_ns)
         zl_listeners_resume(t);

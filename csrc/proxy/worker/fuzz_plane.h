@@ -9,7 +9,7 @@
  *   4  the other side closes its connection for writing
  *   5  send all but the first byte repeatedly to the side under test: as often as the square of the first byte
  *   6  the same to the other side
- *   7  the first byte says which sides stop reading, and whether memory is short (enum fuzz_deaf)
+ *   7  the first byte says which sides stop reading, whether memory is short, and more (enum fuzz_deaf)
  *
  * After each record a turn runs, unless kind has the bit 8: then the thread reads the bytes of several records at once.
  * Invariant, checked at the end of each input: closing the connections frees everything that belonged to them. */
@@ -27,6 +27,8 @@
 
 #include "base/fuzz.h"
 #include "proxy/client/driver.h"
+#include "proxy/client/h2_stream.h"
+#include "proxy/exchange/read_ahead.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/formats/counters.h"
 #include "proxy/formats/snapshot_builder.h"
@@ -34,12 +36,21 @@
 #include "proxy/worker/data_thread.h"
 #include "zl/err.h"
 
-#define FUZZ_TURNS      3 /* after each record: towards the backend, back, and connections that became ready */
-#define FUZZ_BACKENDS   8 /* open connections; further ones are closed immediately */
-#define FUZZ_FRAME_MAX  300
-#define FUZZ_MANY_BYTES 200000 /* accepted by a client's socket at once */
+#define FUZZ_TURNS              3 /* after each record: towards the backend, back, and connections that became ready */
+#define FUZZ_BACKENDS           8 /* open connections; further ones are closed immediately */
+#define FUZZ_FRAME_MAX          300
+#define FUZZ_MANY_BYTES         200000 /* accepted by a client's socket at once */
+#define FUZZ_SPOOL_MEMORY_BYTES (UINT64_C(64) << 10)
+#define FUZZ_SPOOL_DISK_BYTES   (UINT64_C(2) << 20)
 
-enum fuzz_deaf { FUZZ_DEAF_CLIENT = 1, FUZZ_DEAF_BACKEND = 2, FUZZ_SHORT_OF_MEMORY = 4 };
+enum fuzz_deaf {
+    FUZZ_DEAF_CLIENT = 1,
+    FUZZ_DEAF_BACKEND = 2,
+    FUZZ_SHORT_OF_MEMORY = 4,
+    FUZZ_FAR_CLIENT = 8, /* responses are read ahead without a delay */
+    FUZZ_SLOW_DISK = 16, /* the jobs of spools wait */
+    FUZZ_RUSH = 32,      /* each endpoint has two slots */
+};
 
 struct fuzz_plane {
     struct zl_shared shared;
@@ -124,6 +135,9 @@ static inline struct fuzz_plane *fuzz_plane_of(uint8_t upstream) {
     p->shared.progress_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
     ZL_FUZZ_REQUIRE(zl_quota_init(&p->shared.quota) == ZL_OK && zl_tls_library_init(&p->tls) == ZL_OK);
     p->shared.tls = &p->tls;
+    p->shared.rushes = zl_rush_table_new(0);
+    p->shared.spool_store = zl_spool_store_new(FUZZ_SPOOL_MEMORY_BYTES, p->shared.counters, 0);
+    zl_spool_store_set_file(p->shared.spool_store, memfd_create("spools", MFD_CLOEXEC), FUZZ_SPOOL_DISK_BYTES, 0);
     ZL_FUZZ_REQUIRE(zl_thread_init(&p->thread, &p->shared, 0) == ZL_OK);
     p->listening_fd = fuzz_listen(&address);
     p->thread.routing = fuzz_routing(p, address.port, upstream);
@@ -154,6 +168,35 @@ static inline void fuzz_drain(int fd) {
         ;
 }
 
+static inline void fuzz_end_delay(struct zl_thread *t, struct zl_exchange *x) {
+    if (x == NULL || x->response.ahead_at_ms == 0)
+        return;
+    x->response.ahead_at_ms = zl_read_ahead_now_ms(t);
+    x->frontend->schedule(t, x);
+}
+
+static inline void fuzz_end_delays(struct zl_thread *t) {
+    zl_list_each (node, &t->clients->all) {
+        struct zl_client *c = ZL_CONTAINER_OF(node, struct zl_client, conn.retired.node);
+        fuzz_end_delay(t, c->exchange);
+        if (c->h2 != NULL)
+            zl_list_each (each, &c->h2->streams)
+                fuzz_end_delay(t, ZL_CONTAINER_OF(each, struct zl_h2_stream, node)->exchange);
+    }
+}
+
+static inline void fuzz_set_rush(struct fuzz_plane *p, bool is_rush) {
+    const struct zl_snapshot *s = &p->thread.routing->snapshot;
+    for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_ENDPOINTS); i++) {
+        struct zl_rush_endpoint *e = &p->shared.rushes->endpoints[s->endpoints[i].slot];
+        e->key = s->endpoints[i].key;
+        e->rush.stage = ZL_RUSH_CALM;
+        if (is_rush)
+            zl_rush_resume(&e->rush, 2, 1, p->thread.loop.now_ns);
+        p->shared.rushes->is_watched[s->endpoints[i].slot] = is_rush;
+    }
+}
+
 static inline void fuzz_turn(struct fuzz_plane *p) {
     for (int i = 0; i < FUZZ_TURNS; i++) {
         for (int fd; (fd = accept4(p->listening_fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC)) != -1;) {
@@ -164,6 +207,10 @@ static inline void fuzz_turn(struct fuzz_plane *p) {
         }
         if ((p->deaf & FUZZ_SHORT_OF_MEMORY) != 0)
             p->thread.pressure = ZL_PRESSURE_SHRINK;
+        if ((p->deaf & FUZZ_FAR_CLIENT) != 0)
+            fuzz_end_delays(&p->thread);
+        while ((p->deaf & FUZZ_SLOW_DISK) == 0 && zl_spool_store_work(p->shared.spool_store))
+            ;
         zl_thread_turn(&p->thread, 0);
         if ((p->deaf & FUZZ_DEAF_CLIENT) == 0)
             fuzz_drain(p->client_fd);
@@ -245,6 +292,8 @@ static inline void fuzz_play(struct fuzz_plane *p, const uint8_t *in, size_t in_
             fuzz_send_often(fd, in + 2, count);
         else if (kind == 7 && count > 0)
             p->deaf = in[2];
+        if (kind == 7)
+            fuzz_set_rush(p, (p->deaf & FUZZ_RUSH) != 0);
         if ((in[0] & 8) == 0)
             fuzz_turn(p);
         in += 2 + count;
@@ -275,6 +324,10 @@ static inline void fuzz_end(struct fuzz_plane *p, const int *clients, int client
                     t->exchanges->backend_conn_slab.in_use == 0);
     ZL_FUZZ_REQUIRE(t->clients->h2_slab.in_use == 0 && t->clients->h2_stream_slab.in_use == 0);
     ZL_FUZZ_REQUIRE(t->exchanges->h2s.conn_slab.in_use == 0 && t->exchanges->h2s.stream_slab.in_use == 0);
+    fuzz_set_rush(p, false);
+    ZL_FUZZ_REQUIRE(t->exchanges->rush.tickets.in_use == 0 && t->exchanges->read_ahead_slab.in_use == 0);
+    ZL_FUZZ_REQUIRE(t->spools->slab.in_use == 0 && atomic_load(&p->shared.spool_store->memory_bytes) == 0);
+    ZL_FUZZ_REQUIRE(atomic_load(&t->counters->buffer_bytes) == 0 && atomic_load(&t->counters->buffer_disk_bytes) == 0);
     struct zl_counters_backend *backend = zl_counters_backend_at(p->shared.counters, 0);
     ZL_FUZZ_REQUIRE(atomic_load(&backend->open) == 0 && atomic_load(&backend->connections) == 0);
     ZL_FUZZ_REQUIRE(atomic_load(&p->shared.open_connections) == 0 && atomic_load(&p->shared.h2_grown_bytes) == 0);

@@ -8,6 +8,7 @@
 #include "proxy/client/client.h"
 #include "proxy/client/h2_stream.h"
 #include "proxy/exchange/exchange.h"
+#include "proxy/exchange/read_ahead.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/layer4/tcp.h"
 #include "proxy/records/events.h"
@@ -85,7 +86,8 @@ static uint64_t exchange_bytes(const struct zl_thread *t, const struct zl_exchan
     return (is_waiting ? sizeof *x + pending_bytes(&x->request.buffer) : 0) +
            (x->backend.conn != NULL ? conn_bytes(&x->backend.conn->conn) : 0) +
            (x->backend.conn != NULL ? zl_backend_h2_queued_bytes(x->backend.conn) : 0) +
-           (x->client.stream != NULL ? x->client.stream->in.len : 0);
+           (x->client.stream != NULL ? x->client.stream->in.len : 0) + zl_spool_memory_bytes(x->upload) +
+           (x->ahead != NULL ? zl_spool_memory_bytes(x->ahead->spool) : 0);
 }
 
 static void consider_client(const struct zl_thread *t, struct largest *largest, struct zl_client *c) {

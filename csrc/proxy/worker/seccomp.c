@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* A system call filter as a BPF program (seccomp(2)). For calls that are decided by their number alone, the kernel
- * caches the result in a bitmap. So the order of the list does not matter, and only socket, mmap and mprotect run the
- * program each time.
+ * caches the result in a bitmap. So the order of the list does not matter, and only socket, mmap, mprotect and
+ * fallocate run the program each time.
  *
  * If the worker or one of its libraries needs a new call, add it here: tests/integration/node/dataplane run with the
  * filter, and the supervisor logs the number of a refused call (worker-violation). Files cannot be opened: read them
@@ -9,6 +9,7 @@
 #include "proxy/worker/seccomp.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <linux/audit.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
@@ -51,6 +52,8 @@ static const uint32_t ALLOWED[] = {
     __NR_set_robust_list, __NR_rseq,
     /* fstat(3), depending on the C library */
     __NR_newfstatat, __NR_fstat, __NR_statx,
+    /* the free space of the disk with the buffer's file */
+    __NR_fstatfs,
     /* exit, also after a failed assertion */
     __NR_exit, __NR_exit_group, __NR_getpid, __NR_gettid, __NR_tgkill, __NR_rt_sigprocmask, __NR_rt_sigreturn,
 #ifdef __NR_epoll_wait /* x86-64 */
@@ -61,7 +64,7 @@ static const uint32_t ALLOWED[] = {
 
 enum {
     ALLOWED_COUNT = sizeof ALLOWED / sizeof *ALLOWED,
-    CHECKS = 26, /* instructions before the list */
+    CHECKS = 31, /* instructions before the list */
     LENGTH = CHECKS + ALLOWED_COUNT + 2,
 };
 
@@ -97,6 +100,12 @@ static void write_program(struct sock_filter code[LENGTH]) {
         IF_EQ(__NR_mprotect, 0, 4),
         LOAD_ARG(2),
         IF_SET(PROT_EXEC, 0, 1),
+        ANSWER(SECCOMP_RET_TRAP),
+        ANSWER(SECCOMP_RET_ALLOW),
+        /* fallocate: only to free a part of the buffer's file */
+        IF_EQ(__NR_fallocate, 0, 4),
+        LOAD_ARG(1),
+        IF_EQ(FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, 1, 0),
         ANSWER(SECCOMP_RET_TRAP),
         ANSWER(SECCOMP_RET_ALLOW),
         /* called by on_violation to kill the process */

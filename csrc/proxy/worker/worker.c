@@ -24,6 +24,8 @@
 
 #include "base/clock.h"
 #include "proxy/cache/compressor.h"
+#include "proxy/conn/spool_store.h"
+#include "proxy/exchange/rush_queue.h"
 #include "proxy/formats/counters.h"
 #include "proxy/formats/link.h"
 #include "proxy/formats/sockets.h"
@@ -43,6 +45,8 @@
 #define CACHE_DEFAULT_BYTES (UINT64_C(256) << 20) /* for a worker without a memory limit */
 #define CACHE_IMPORT_NS     (3 * ZL_NS_PER_S)     /* well below the supervisor's time for a successor */
 #define CACHE_EXPORT_NS     (4 * ZL_NS_PER_S)     /* includes the start of the successor */
+#define SPOOL_MEMORY_BYTES  (UINT64_C(16) << 20)  /* for the bodies of slow clients */
+#define SPOOL_MEMORY_SHARE  16u                   /* of a small memory limit */
 
 struct process {
     struct zl_shared shared;
@@ -242,6 +246,8 @@ static void handle_message(struct process *p, const struct zl_link_message *m, c
     } else if (m->type == ZL_LINK_LOG && fd_count == 1) {
         zl_log_set_file(p->log, fds[0], m->arg);
         p->shared.log = p->log;
+    } else if (m->type == ZL_LINK_BUFFER && fd_count == 1) {
+        zl_spool_store_set_file(p->shared.spool_store, fds[0], (m->arg & UINT32_MAX) << 20, m->arg >> 32 << 20);
     } else if (m->type == ZL_LINK_TELEMETRY && fd_count == ZL_TELEMETRY_FDS && p->routing == NULL) {
         zl_telemetry_fini(&p->shared.telemetry);      /* no thread uses the telemetry before the first snapshot */
         zl_telemetry_take(&p->shared.telemetry, fds); /* if the version differs, the worker runs without it */
@@ -478,6 +484,13 @@ static int start_log(struct process *p) {
     return error == ZL_OK ? zl_log_start(p->log) : error;
 }
 
+static int start_spool_store(struct process *p) {
+    uint64_t share = p->shared.memory_limit.max_bytes / SPOOL_MEMORY_SHARE;
+    uint64_t bytes = share != 0 && share < SPOOL_MEMORY_BYTES ? share : SPOOL_MEMORY_BYTES;
+    p->shared.spool_store = zl_spool_store_new(bytes, p->shared.counters, p->shared.first_block);
+    return p->shared.spool_store == NULL ? ZL_ENOMEM : zl_spool_store_start(p->shared.spool_store);
+}
+
 static void report_ready(struct process *p, enum zl_confined confined) {
     struct zl_link_message message;
     zl_link_init(&message, ZL_LINK_READY);
@@ -493,12 +506,13 @@ static int set_up(struct process *p, const struct zl_worker_options *options) {
     signal(SIGPIPE, SIG_IGN);
     signal(SIGINT, SIG_IGN); /* Ctrl-C is sent to the whole process group; the supervisor handles it */
     signal(SIGHUP, SIG_IGN);
+    signal(SIGXFSZ, SIG_IGN); /* a limit on the size of files only makes a write fail */
     p->shared.tls = &p->tls;
     if (zl_tls_library_init(&p->tls) != ZL_OK || zl_tls_ticket_key_random(&p->shared.ticket_key) != ZL_OK)
         return ZL_ENOMEM;
     bool is_right = p->tls.has_own_records;
     p->traits = !options->has_own_records ? ZL_LINK_TLS_LIBSSL : !is_right ? ZL_LINK_TLS_REFUSED : 0;
-    p->traits |= ZL_LINK_APPLIES_WHILE_DRAINING;
+    p->traits |= ZL_LINK_APPLIES_WHILE_DRAINING | ZL_LINK_SWITCHES;
     p->tls.has_own_records = is_right && options->has_own_records;
     if (zl_privileges_drop(options->uid, options->gid) == -1)
         return ZL_EIO;
@@ -513,6 +527,10 @@ static int set_up(struct process *p, const struct zl_worker_options *options) {
     int error = receive_setup(p);
     if (error == ZL_OK)
         error = zl_quota_init(&p->shared.quota);
+    if (error == ZL_OK && (p->shared.rushes = zl_rush_table_new(zl_clock_now_ns())) == NULL)
+        error = ZL_ENOMEM;
+    if (error == ZL_OK)
+        error = start_spool_store(p);
     if (error == ZL_OK)
         error = start_threads(p);
     if (error != ZL_OK)
@@ -557,6 +575,8 @@ int zl_worker_run(const struct zl_worker_options *options) {
         zl_thread_fini(p.data_threads[i]);
         free(p.data_threads[i]);
     }
+    zl_spool_store_free(p.shared.spool_store);
+    zl_rush_table_free(p.shared.rushes);
     free(p.data_threads);
     free(p.threads);
     /* zl_log_fini returns false if the writer thread is blocked; then the exit of the process ends it */

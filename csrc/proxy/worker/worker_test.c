@@ -12,6 +12,8 @@
 
 #include "base/test.h"
 #include "proxy/client/client.h"
+#include "proxy/conn/spool_store.h"
+#include "proxy/exchange/rush_queue.h"
 #include "proxy/formats/counters.h"
 #include "proxy/formats/snapshot_builder.h"
 #include "proxy/formats/sockets.h"
@@ -156,6 +158,8 @@ static void start_plane(struct plane *p) {
     p->shared.counters = zl_counters_map(counters_fd, &p->counters_bytes);
     close(counters_fd);
     ZL_EQ(zl_quota_init(&p->shared.quota), ZL_OK);
+    p->shared.rushes = zl_rush_table_new(0);
+    p->shared.spool_store = zl_spool_store_new(0, p->shared.counters, 0);
     p->shared.threads = THREADS;
     p->shared.max_connections = 1000;
     p->shared.limits = LIMITS;
@@ -224,6 +228,8 @@ ZL_TEST(no_request_fails_while_snapshots_are_replaced) {
     zl_tls_library_fini(&p.tls);
     zl_sockets_fini(&p.sockets);
     close(p.shared.progress_fd);
+    zl_rush_table_free(p->shared.rushes);
+    zl_spool_store_free(p->shared.spool_store);
     zl_quota_fini(&p.shared.quota);
     munmap(p.shared.counters, p.counters_bytes);
 }

@@ -204,6 +204,9 @@ class FakeProxy:
     def last_page_servers(self) -> frozenset[AllocationId]:
         return frozenset()
 
+    def recent_latency(self, allocation: AllocationId) -> None:
+        return None
+
     def first_request(self, allocation: AllocationId) -> None:
         return None
 

@@ -60,3 +60,10 @@ def test_the_load_is_unknown_if_one_node_does_not_report_it() -> None:
 def test_draining_sleeping_and_frozen_replicas_do_not_count() -> None:
     others = [view(2, draining_since=1.0), view(3, asleep_since=1.0), view(4, desired="frozen")]
     assert load([view(1), *others], stats(N1, 1, 2, 3, 4)).replicas == 1
+
+
+def test_an_overloaded_replica_counts_with_its_load() -> None:
+    busy = view(1)
+    assert busy.status is not None
+    status = msgspec.structs.replace(busy.status, health="unhealthy", is_overloaded=True)
+    assert load([msgspec.structs.replace(busy, status=status)], stats(N1, 1)) == load([busy], stats(N1, 1))

@@ -247,3 +247,8 @@ def test_the_wait_doubles_until_an_attempt_has_worked_for_an_hour(count, worked_
     status = msgspec.structs.replace(HANGS, started_at=10_000.0 - worked_s, unhealthy_since=10_000.0)
     assert after(allocation, status, 10_000.0 + wait_s - 1, read(HTTP)) is None
     assert after(allocation, status, 10_000.0 + wait_s, read(HTTP)) is not None
+
+
+@pytest.mark.parametrize("health", ["health: {interval: 1s}", "health: {on_unhealthy: restart}"])
+def test_an_overloaded_replica_is_not_restarted(health: str) -> None:
+    assert after(status=msgspec.structs.replace(HANGS, is_overloaded=True), now=1e6, spec=read(HTTP, health)) is None

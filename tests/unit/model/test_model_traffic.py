@@ -2,7 +2,7 @@
 
 import msgspec
 
-from zlayer.model.edge.traffic import AllocationTraffic, Traffic, traffic_between
+from zlayer.model.edge.traffic import AllocationTraffic, Traffic, traffic_between, with_request_rates
 from zlayer.model.ids import AllocationId
 
 A, B = AllocationId("a"), AllocationId("b")
@@ -34,3 +34,9 @@ def test_records_with_fewer_or_more_fields_can_be_read() -> None:
     assert msgspec.json.decode('["a", 3, 0, 0, 1, 0.5, 1, 0, "later"]', type=AllocationTraffic) == AllocationTraffic(
         A, 3, 0, 0, 1, 0.5, 1
     )
+
+
+def test_refused_requests_count_in_the_rate_that_scaling_uses() -> None:
+    before, now = counted(1.0, AllocationTraffic(A, 10, refused=5)), counted(3.0, AllocationTraffic(A, 50, refused=65))
+    (found,) = with_request_rates(before, now).allocations
+    assert (found.rps, found.refused_rps) == (50, 30)

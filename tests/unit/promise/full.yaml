@@ -92,6 +92,8 @@ services:
         expose: public
         host: b.test
         sticky: true
+        buffering: false
+        load_shedding: false
         auth: {forward: login.sso, path: /verify, copy: X-User, sign_in: /in, except: /open}
       - name: oidc
         protocol: https

@@ -95,6 +95,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Join": "mode scope",
         "Endpoint": "name strip_prefix for_cluster lb hash_on upstream upstream_tls timeouts limits retries "
         "access_log access_log_sample trace_sample hidden sticky canonical_host redirects headers "
+        "buffering load_shedding "
         "request_headers security_headers compress add_prefix respond robots allow deny auth cors error_pages cache",
         "Cache": "paths stale_s ignore_query",
         "CachedPath": "lifetime_s is_public",

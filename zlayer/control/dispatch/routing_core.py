@@ -265,14 +265,14 @@ def _public_port(endpoint: Endpoint, config: Config) -> int:
 
 
 def _has_backend(view: AllocationView) -> bool:
-    """Return whether requests may be sent to the replica: it is ready, or drains and still runs. Containers of jobs get
-    none."""
+    """Return whether requests may be sent to the replica: it is ready or overloaded, or drains and still runs.
+    Containers of jobs get none."""
     allocation, status = view.allocation, view.status
     if status is None or allocation.run or allocation.desired not in ("running", "frozen") or status.phase != "running":
         return False
     if allocation.is_leaving:
         return bool(status.address4 or status.address6) and not status.frozen
-    return status.is_ready and status.attempt == allocation.attempt
+    return (status.is_ready or status.is_overloaded) and status.attempt == allocation.attempt
 
 
 def _holds_requests(service: Service, scale: ScaleRecord | None) -> bool:
@@ -364,6 +364,7 @@ def _backends(replicas: _Replicas, endpoint: Endpoint, current: Service) -> tupl
                 dialect=own_protocol if own_protocol != protocol else None,
                 workload=view.allocation.workload if is_mixed and endpoint.is_http else "",
                 has_last_files=view.allocation.id in last,
+                is_last_resort=view.status.is_overloaded,
             )
         )
     return tuple(backends)
@@ -408,6 +409,8 @@ def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
         lb=endpoint.lb,
         hash_on=endpoint.hash_on,
         sticky=endpoint.sticky,
+        buffering=endpoint.buffering,
+        load_shedding=endpoint.load_shedding,
         retries=endpoint.retries,
         timeouts=timeouts,
         max_body_bytes=endpoint.limits.max_body_bytes,

@@ -2,7 +2,7 @@
 
 While a replica is replaced on purpose, they wait for its successor: in an update, a restart, a move or a restore. At
 other times, containers reach the replicas that run, as with Docker: servers that form a cluster are healthy only when
-they have found each other. Public clients never reach a replica that is not healthy.
+they have found each other. Public clients reach a replica that is not healthy only if it is overloaded.
 """
 
 from collections.abc import Iterable, Sequence

@@ -3,13 +3,16 @@
 Every deployment that is neither ready nor stopped yields an error or a change, which makes `status` exit with 1.
 """
 
-from collections.abc import Iterator, Sequence, Set
+import math
+from collections.abc import Iterable, Iterator, Sequence, Set
 from functools import partial
 
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Change, Finding, Good, Problem, Undecided, problem_id
+from zlayer.model.allocation import AllocationView
 from zlayer.model.api import DeploymentDetails, ServiceDetails
 from zlayer.model.edge.results import FailingEndpoint
+from zlayer.model.edge.traffic import AllocationTraffic
 from zlayer.model.storage.data import WITHOUT_DATA
 
 CHANGE_S = 120.0  # how long a deploy, a wake-up or a restore may leave a service without a ready replica
@@ -134,6 +137,8 @@ def _describe_pause(service: ServiceDetails, *, has_outages: bool) -> str:
 
 def find_failing_requests(status: ClusterStatus, _now: float) -> Iterator[Finding]:
     """Yield the services that have ready replicas, and whose visitors get errors or no answer all the same."""
+    traffic = [one for stats in status.stats.values() if stats.traffic is not None for one in stats.traffic.allocations]
+    is_refusing = any(one.refused_rps for one in traffic)
     failing: dict[str, list[tuple[str, FailingEndpoint]]] = {}
     for stats in status.stats.values():
         for endpoint in stats.failing or ():
@@ -157,7 +162,17 @@ def find_failing_requests(status: ClusterStatus, _now: float) -> Iterator[Findin
             services=(name,),
         )
         ready = [replica for replica in service.instances if replica.is_ready]
-        if ready and reports:
+        if (
+            is_refusing
+            and records is not None
+            and (rush := _describe_rush(records.views.get(service.name, ()), traffic))
+        ):
+            yield error(
+                summary=f"{name} gets more requests than it can answer",
+                cause=rush,
+                command=f"zlayer scale {name} {service.desired_replicas * 2}",
+            )
+        elif ready and reports:
             is_hanging = all(endpoint.unanswered > endpoint.errors for _, endpoint in reports)
             yield error(
                 summary=f"most requests to {name} {'get no answer' if is_hanging else 'fail'}",
@@ -168,6 +183,14 @@ def find_failing_requests(status: ClusterStatus, _now: float) -> Iterator[Findin
             yield error(summary=f"{name} does not answer properly", cause=ready[0].answer_error)
         elif not is_known or reports:
             yield Undecided("requests", name)
+
+
+def _describe_rush(views: Iterable[AllocationView], traffic: Iterable[AllocationTraffic]) -> str:
+    """Return how many requests for these replicas the proxies refuse; empty: none."""
+    ids = {view.allocation.id for view in views}
+    own = [one for one in traffic if one.id in ids]
+    refused_rps, rps = sum(one.refused_rps for one in own), sum(one.rps for one in own)
+    return f"the proxy refuses {math.ceil(refused_rps)} of {math.ceil(rps)} requests a second" if refused_rps else ""
 
 
 def _describe_failures(reports: Sequence[tuple[str, FailingEndpoint]], *, has_nodes: bool) -> str:

@@ -6,7 +6,8 @@ the delay starts again at `first_s`. The first delay is skipped for a container 
 single crash is no loop. The exit code does not matter, since a service is meant to keep running. The node stops an
 attempt as soon as it sees a later one.
 
-Without `on_unhealthy`, a replica that was healthy gets `unhealthy_s` to recover before its restart.
+Without `on_unhealthy`, a replica that was healthy gets `unhealthy_s` to recover before its restart. An overloaded
+replica is never restarted.
 
 A service may declare that a process that exited stays stopped (`on_panic: shutdown`), or that a replica stays stopped
 after a failed init step (`on_init_failure: fail`), until a user deploys or restarts the service.
@@ -104,7 +105,7 @@ def next_attempt(
 def late_restart_at(view: AllocationView, service: Service, limits: RestartLimits) -> float | None:
     """Return when an unhealthy replica without `on_unhealthy` is restarted; None: never."""
     status = view.status
-    if status is None or status.unhealthy_since is None or not service.health.restarts_late:
+    if status is None or status.unhealthy_since is None or status.is_overloaded or not service.health.restarts_late:
         return None
     if view.silent_since is not None:  # the replica may have recovered since its node's last report
         return None
@@ -122,4 +123,5 @@ def _count_late_restarts(allocation: Allocation, status: AllocationStatus, limit
 
 
 def _must_restart(status: AllocationStatus, service: Service) -> bool:
-    return status.phase == "running" and status.health == "unhealthy" and service.health.on_unhealthy == "restart"
+    is_unhealthy = status.phase == "running" and status.health == "unhealthy" and not status.is_overloaded
+    return is_unhealthy and service.health.on_unhealthy == "restart"

@@ -83,7 +83,7 @@ def compute_load(
 
 
 def rps_of(views: Sequence[AllocationView], measurements: Measurements) -> float | None:
-    """Return the requests per second that the data planes send to a service; None: not known."""
+    """Return the requests per second that the data planes get for a service; None: not known."""
     return None if measurements.rps is None else sum(measurements.rps.get(view.allocation.id, 0.0) for view in views)
 
 
@@ -106,8 +106,9 @@ def memory_percent(service: Service, usage: AllocationUsage, node: NodeRecord) -
 def _takes_requests(view: AllocationView) -> bool:
     """Return whether the replica serves requests. A sleeping one does not: its usage when awake is not known."""
     allocation = view.allocation
+    is_overloaded = view.status is not None and view.status.is_overloaded and view.silent_since is None
     return (
-        is_healthy(view)
+        (is_healthy(view) or is_overloaded)
         and allocation.desired == "running"
         and allocation.draining_since is None
         and allocation.asleep_since is None

@@ -192,6 +192,9 @@ def _health_fact(view: AllocationView, service: Service, context: Context) -> Wh
         return _wrong_port_fact(name, service.name, port, listening)
     field = "`health.check`" if isinstance(check, HttpCheck) else "`health`"
     fix = f"correct {field} of {service.name}, or what its program answers: zlayer logs {name}"
+    if status.is_overloaded:
+        text = f"{name} is overloaded: it answers requests slowly, and its check waits behind them: {message}"
+        return _make_fact("health", "wrong", message, text, f"add replicas to {service.name}: zlayer scale --help")
     if status.health == "unhealthy":
         return _make_fact("health", "wrong", message, f"{name} gets no requests, since its check fails: {message}", fix)
     return _make_fact("health", "waits", message, f"{name} gets no requests before its check passes: {message}")

@@ -47,6 +47,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
     dialect: BackendProtocol | None = None  # protocol of the replica's own revision, if it differs from the route's
     workload: str = ""  # fingerprint of what the replica runs, while the route's backends run different ones
     has_last_files: bool = False  # it drains, and its version has no other replica: it is still asked for files
+    is_last_resort: bool = False  # it gets requests only while no other backend is available
 
 
 class ClientCertificates(msgspec.Struct, frozen=True, kw_only=True):
@@ -111,6 +112,8 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     direct: AllocationId | None = None  # the replica to which the kernel may connect containers (model.direct_path)
     cache: CacheState | None = None  # set if `rules` has a cache
     sticky: bool = False  # as `rules`: a cookie names the client's backend
+    buffering: bool = True  # see Endpoint
+    load_shedding: bool = True  # see Endpoint
 
     @property
     def has_rules(self) -> bool:

@@ -24,9 +24,11 @@ class AllocationTraffic(msgspec.Struct, frozen=True, array_like=True):
     errors: int = 0  # requests answered with a 5xx status
     ejections: int = 0  # how often the proxy stopped using the allocation after failures
     open: int = 0  # currently open requests
-    rps: float = 0.0  # requests per second, averaged over the last `Traffic.over_s`
+    rps: float = 0.0  # requests per second, also refused ones, averaged over the last `Traffic.over_s`
     monitored: int = 0  # the part of `requests` sent by monitors, which do not keep a service awake
     timeouts: int = 0  # requests whose response did not begin within `timeouts.request`
+    refused: int = 0  # the allocation's part of its service's requests that were refused in a rush; not in `requests`
+    refused_rps: float = 0.0  # the part of `rps` that was refused
 
 
 class FirstRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -35,6 +37,13 @@ class FirstRequest(msgspec.Struct, frozen=True, kw_only=True):
     at: float  # when the request ended, in Unix seconds
     took_s: float
     text: str  # description for users
+
+
+class RecentLatency(msgspec.Struct, frozen=True, kw_only=True):
+    """How long a replica has lately taken to start its responses."""
+
+    mean_s: float
+    age_s: float  # of the last response
 
 
 class AllocationLatency(msgspec.Struct, frozen=True, array_like=True):
@@ -88,11 +97,13 @@ def with_request_rates(before: Traffic | None, now: Traffic) -> Traffic:
     return msgspec.structs.replace(
         now,
         over_s=round(over_s, 3),
-        allocations=tuple(
-            msgspec.structs.replace(allocation, rps=round(fresh[allocation.id].requests / over_s, 1))
-            for allocation in now.allocations
-        ),
+        allocations=tuple(_with_rates(allocation, fresh[allocation.id], over_s) for allocation in now.allocations),
     )
+
+
+def _with_rates(total: AllocationTraffic, fresh: AllocationTraffic, over_s: float) -> AllocationTraffic:
+    rps, refused_rps = (fresh.requests + fresh.refused) / over_s, fresh.refused / over_s
+    return msgspec.structs.replace(total, rps=round(rps, 1), refused_rps=round(refused_rps, 1))
 
 
 def _since(before: AllocationTraffic | None, now: AllocationTraffic) -> AllocationTraffic:
@@ -107,4 +118,5 @@ def _since(before: AllocationTraffic | None, now: AllocationTraffic) -> Allocati
         now.open,
         monitored=max(0, now.monitored - before.monitored),
         timeouts=max(0, now.timeouts - before.timeouts),
+        refused=max(0, now.refused - before.refused),
     )

@@ -5,7 +5,7 @@ from typing import Protocol
 
 from zlayer.model.edge.names import Names
 from zlayer.model.edge.routing import LeftOut, Routing, RoutingApplied
-from zlayer.model.edge.traffic import FirstRequest, Traffic
+from zlayer.model.edge.traffic import FirstRequest, RecentLatency, Traffic
 from zlayer.model.ids import AllocationId
 from zlayer.model.security.certificates import NodeCertificates
 
@@ -27,6 +27,9 @@ class Proxy(Protocol):
 
     def open_requests(self) -> Mapping[AllocationId, int]:
         """Return the number of open requests per allocation; allocations without any are missing."""
+
+    def recent_latency(self, allocation: AllocationId) -> RecentLatency | None:
+        """Return how fast the replica has last answered requests of this node; None: it has answered none."""
 
     def last_page_servers(self) -> frozenset[AllocationId]:
         """Return the draining replicas that have served pages whose files no other replica has."""

@@ -11,6 +11,7 @@ from zlayer.config import Config
 from zlayer.model.allocation import Allocation, Assignment
 from zlayer.model.deployment import Service
 from zlayer.model.edge.routing import Backend
+from zlayer.model.edge.traffic import RecentLatency
 from zlayer.model.ids import AllocationId, ContainerId, NodeId
 from zlayer.model.network import Attachment, Policy
 from zlayer.node.agent.container.service_secrets import ServiceSecrets
@@ -30,6 +31,9 @@ class ReplicaRouting(Protocol):
 
     def is_served(self, address: str, port: int) -> bool:
         """Whether a connection to this address will reach a replica; True for all but virtual addresses."""
+
+    def recent_latency(self, allocation: AllocationId) -> RecentLatency | None:
+        """Return how fast the replica has last answered requests of this node; None: it has answered none."""
 
     def find_other_backend(self, allocation: Allocation, endpoint: str) -> Backend | None:
         """Return another replica that serves an endpoint of the allocation's service; None: there is none."""

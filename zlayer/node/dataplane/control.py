@@ -7,6 +7,7 @@ import contextlib
 import errno
 import fcntl
 import itertools
+import math
 import os
 import signal
 import socket
@@ -15,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.config import MIB
 from zlayer.errors import (
     DataPlaneBusyError,
     DataPlaneError,
@@ -65,6 +67,13 @@ class Reply(msgspec.Struct, frozen=True):
     def is_confined(self) -> bool:
         """Whether the worker's system calls are filtered."""
         return bool(self.worker_flags & layout.CONTROL_WORKER_CONFINED)
+
+    @property
+    def takes_switches(self) -> bool:
+        """Whether supervisor and worker read snapshots that turn buffering or load shedding off."""
+        return not self.worker_flags & layout.CONTROL_WORKER_READY or bool(
+            self.worker_flags & layout.CONTROL_WORKER_SWITCHES
+        )
 
     @property
     def has_own_records(self) -> bool:
@@ -131,6 +140,15 @@ def reopen_log(folder: Path, *, timeout_s: float) -> None:
     _close_all(extra)
 
 
+def set_buffer(folder: Path, files: Path, *, max_bytes: int, reserve_bytes: int, timeout_s: float) -> None:
+    """Let workers buffer bodies in unlinked files of the folder `files`: `max_bytes` together, and only while
+    `reserve_bytes` of its disk stay free. Raises DataPlaneError, OSError."""
+    mib = math.ceil(reserve_bytes / MIB) << 32 | max_bytes // MIB
+    with _opened(files) as descriptor:
+        _, extra = _call(folder, layout.CONTROL_BUFFER, mib, descriptor, timeout_s)
+    _close_all(extra)
+
+
 def shutdown(folder: Path, *, grace_s: float, timeout_s: float) -> Reply:
     """Ask supervisor and worker to exit after at most `grace_s`. Raises DataPlaneError."""
     reply, extra = _call(folder, layout.CONTROL_SHUTDOWN, round(grace_s * 1000), None, timeout_s)
@@ -174,11 +192,11 @@ def upgrade_supervisor(folder: Path, *, executable: Path | None, timeout_s: floa
 
 
 @contextlib.contextmanager
-def _opened(executable: Path | None) -> Iterator[int | None]:
-    if executable is None:
+def _opened(path: Path | None) -> Iterator[int | None]:
+    if path is None:
         yield None
         return
-    descriptor = os.open(executable, os.O_RDONLY | os.O_CLOEXEC)
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         yield descriptor
     finally:

@@ -190,13 +190,13 @@ class Counters:
             first_byte_us=_histogram(fields, "first_byte"),
         )
 
-    def backend_errors(self, slot: int, key: int) -> tuple[int, int, int]:
+    def backend_errors(self, slot: int, key: int) -> tuple[int, int, int, int]:
         """Return how often the backend `key` in this slot answered 5xx, how many of its requests came from monitors,
-        and how often its response did not begin in time.
+        how often its response did not begin in time, and its part of the requests that were refused in a rush.
         """
         offset = self._head["upstreams_offset"] + slot * self._head["upstream_stride"]
         fields = self._sum(layout.COUNTERS_UPSTREAM_FIELDS[:_TIMEOUTS_END], offset, key)
-        return fields["status5"], fields["monitored"], fields[_TIMEOUTS]
+        return fields["status5"], fields["monitored"], fields[_TIMEOUTS], fields["refused"]
 
     def held_requests(self, slot: int) -> tuple[int, int]:
         """Return how many requests of the endpoint in this slot have ever waited for a backend, and how many wait

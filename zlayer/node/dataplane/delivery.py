@@ -26,6 +26,7 @@ from zlayer.node.dataplane.filter import (
     fit_listeners,
     for_first_release,
     without_backend_details,
+    without_switches,
 )
 from zlayer.node.dataplane.slots import assign_slots
 from zlayer.node.dataplane.snapshot import backends_by_key, encode, endpoints_by_key
@@ -66,6 +67,7 @@ class Delivery:
         self._is_first = False  # the first release's data plane runs and is about to be upgraded
         self._takes_names = True  # whether the running data plane accepts a snapshot with DNS names
         self._takes_details = True  # the same for what `without_backend_details` removes
+        self._takes_switches = True  # the same for `without_switches`
         self._sent: object = None  # what is served, as `_content` returns it; None: unknown
         self.applied: RoutingApplied | None = None
         self.allocation_slots: dict[AllocationId, list[int]] = {}
@@ -77,8 +79,9 @@ class Delivery:
         """Set what the next call delivers."""
         self.routing, self._certificates, self._names = routing, certificates, names
 
-    def reset(self, *, is_first: bool) -> None:
+    def reset(self, *, is_first: bool, takes_switches: bool = True) -> None:
         """Forget what is served, because another supervisor runs. `is_first`: it is the first release's."""
+        self._takes_switches = takes_switches
         self._sent = None
         self._is_first = is_first
         self._takes_names = self._takes_details = not is_first
@@ -229,6 +232,8 @@ class Delivery:
         names, local_range = self._names if self._takes_names else Names(), self._local_range
         if not self._takes_details:
             routing = without_backend_details(routing)
+        if not self._takes_switches:
+            routing = without_switches(routing)
         if self._is_first:  # which refuses fields that it does not know
             routing, local_range = for_first_release(routing), ""
         backends, endpoints = backends_by_key(routing), endpoints_by_key(routing)

@@ -10,6 +10,8 @@ GAUGES = {
     "tcp_open": "Open connections of TCP endpoints",
     "udp_open": "Open sessions of UDP endpoints",
     "memory_bytes": "Memory in buffers",
+    "buffer_bytes": "Bytes of bodies that are buffered for slow clients, in memory and on disk",
+    "buffer_disk_bytes": "Disk space of the bodies that are buffered for slow clients",
     "held_open": "Requests waiting for a replica",
 }
 """Metrics that rise and fall."""
@@ -65,6 +67,9 @@ COUNTERS = {
     "log_lines": "Lines of the access log",
     "log_lost": "Lines of the access log dropped because the disk was too slow",
     "splice_bytes": "Bytes moved between sockets inside the kernel (splice)",
+    "buffered_requests": "Uploads that were collected, wholly or in part, before a replica got them",
+    "buffered_responses": "Responses that were read ahead of a slow client",
+    "buffer_unwritten": "Writes of buffered bodies that found no space on the disk, or failed",
     "memory_trims": "How often free memory was returned to the system because memory was short",
     "memory_idle_closed": "Idle client connections closed because memory was short",
     "memory_cut": "Stalled requests and connections aborted because memory was short",

@@ -169,6 +169,18 @@ def without_backend_details(routing: Routing) -> Routing:
     return msgspec.structs.replace(routing, listeners=tuple(listeners), transparent=frozenset())
 
 
+def without_switches(routing: Routing) -> Routing:
+    """Return the routing without `buffering: false` and `load_shedding: false`. Earlier data planes refuse them, and do
+    neither."""
+    if all(route.buffering and route.load_shedding for route in _routes(routing)):
+        return routing
+    listeners = []
+    for listener in routing.listeners:
+        routes = tuple(msgspec.structs.replace(route, buffering=True, load_shedding=True) for route in listener.routes)
+        listeners.append(msgspec.structs.replace(listener, routes=routes))
+    return msgspec.structs.replace(routing, listeners=tuple(listeners))
+
+
 def for_first_release(routing: Routing) -> Routing:
     """Return the routing in the form that the first release's data plane accepts: without sleeping replicas, without
     protocol settings per replica, and without monitors.

@@ -38,6 +38,7 @@ CHALLENGE_TLS_ALPN_01 = 1
 CLIENT_AUTH_NONE = 0
 CLIENT_AUTH_OPTIONAL = 1
 CLIENT_AUTH_REQUIRE = 2
+CONTROL_BUFFER = 10
 CONTROL_CHECK = 9
 CONTROL_DRAINING = 3
 CONTROL_EASIDE = 16
@@ -77,6 +78,7 @@ CONTROL_VERSION = 2
 CONTROL_WORKER_CONFINED = 2
 CONTROL_WORKER_READY = 1
 CONTROL_WORKER_SOCKET = "worker.sock"
+CONTROL_WORKER_SWITCHES = 8
 CONTROL_WORKER_TLS_REFUSED = 4
 COUNTERS_BACKEND_SLOTS = 16384
 COUNTERS_ENDPOINT_SLOTS = 4096
@@ -87,6 +89,8 @@ COUNTERS_MAX_THREADS = 128
 COUNTERS_VERSION = 2
 DSCP_PUBLIC = 39
 ENDPOINT_HOLD = 1
+ENDPOINT_NO_BUFFERING = 32
+ENDPOINT_NO_SHEDDING = 64
 ENDPOINT_PAUSED = 2
 ENDPOINT_STICKY = 16
 ENDPOINT_TLS_INSECURE = 4
@@ -100,6 +104,7 @@ EVENT_FLOOD = 10
 EVENT_HOLD_FULL = 9
 EVENT_LOG_FAILED = 12
 EVENT_MEMORY_SHED = 7
+EVENT_RUSH = 17
 EVENT_SNAPSHOT_ASIDE = 14
 EVENT_SYSCALL_REFUSED = 13
 EVENT_TEXT_BYTES = 256
@@ -320,6 +325,7 @@ SNAPSHOT_RATE_HOURLY = 2147483648
 SNAPSHOT_TABLE = 16
 SNAPSHOT_VERSION = 2
 SPAN_TEXT_BYTES = 240
+SWITCHES_VERSION = 1
 TLS_12 = 1
 TLS_13 = 2
 TLS_NONE = 0
@@ -792,7 +798,12 @@ COUNTERS_THREAD_FIELDS = (
     "dns_asked",
     "dns_failed",
     "connect_sum_us",
-    *(f"other{index}" for index in range(23)),
+    "buffered_requests",
+    "buffered_responses",
+    "buffer_bytes",
+    "buffer_disk_bytes",
+    "buffer_unwritten",
+    *(f"other{index}" for index in range(18)),
     *(f"connect{index}" for index in range(216)),
 )
 
@@ -887,12 +898,12 @@ COUNTERS_UPSTREAM_FIELDS = (
     "pending",
     "monitored",
     "pages",
+    "refused",
+    "rush_limit",
+    "rush_target_ms",
+    "rush_at_ns",
     "other0",
     "other1",
-    "other2",
-    "other3",
-    "other4",
-    "other5",
     *(f"failures{index}" for index in range(32)),
     *(f"first_byte{index}" for index in range(216)),
 )

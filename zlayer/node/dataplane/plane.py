@@ -18,14 +18,20 @@ from zlayer.config import ProxyLimits
 from zlayer.errors import DataPlaneError, ZlayerError
 from zlayer.model.edge.names import Names
 from zlayer.model.edge.routing import Backend, LeftOut, Listener, Routing, RoutingApplied
-from zlayer.model.edge.traffic import FirstRequest, Traffic
+from zlayer.model.edge.traffic import FirstRequest, RecentLatency, Traffic
 from zlayer.model.ids import AllocationId
 from zlayer.model.security.certificates import NodeCertificates
-from zlayer.node.dataplane import control, handover, layout, supervisor
+from zlayer.node.dataplane import buffer_files, control, handover, layout, supervisor
 from zlayer.node.dataplane.control import Reply, WorkerLimits
 from zlayer.node.dataplane.counters import Counters
 from zlayer.node.dataplane.delivery import APPLY_TIMEOUT_S, Delivery
-from zlayer.node.dataplane.traffic import TrafficReader, read_caches, read_held_requests, read_latencies
+from zlayer.node.dataplane.traffic import (
+    TrafficReader,
+    read_caches,
+    read_held_requests,
+    read_latencies,
+    read_recent_latency,
+)
 from zlayer.node.dataplane.traffic_history import TrafficHistory
 from zlayer.node.dataplane.watcher import ReportEvent, Watcher
 
@@ -45,12 +51,15 @@ class DataPlane:
         clock: Clock,
         tell: ReportEvent = lambda *_: None,
         local_range: str = "",
+        buffer_folder: Path | None = None,
     ) -> None:
         """`tell` reports node events. `local_range`: the IPv4 range of this node's containers; the proxy prefers them
-        unless backends elsewhere answer faster.
+        unless backends elsewhere answer faster. `buffer_folder`: on the disk for bodies of slow clients; None: they are
+        buffered in memory only.
         """
         self._folder = folder
         self._limits = limits
+        self._buffer_folder = buffer_folder
         self._clock = clock
         self._tell = tell
         self.watcher = Watcher(clock, tell)
@@ -254,6 +263,11 @@ class DataPlane:
             for allocation, slots in self._delivery.allocation_slots.items()
         }
 
+    def recent_latency(self, allocation: AllocationId) -> RecentLatency | None:
+        """Return how fast the replica has last answered requests of this node; None: it has answered none."""
+        slots = self._delivery.allocation_slots.get(allocation, ())
+        return read_recent_latency(self._counters, slots) if self._counters is not None else None
+
     def last_page_servers(self) -> frozenset[AllocationId]:
         """Return the draining replicas that have served pages whose files no other replica has."""
         counters, slots = self._counters, self._delivery.last_file_slots
@@ -379,8 +393,11 @@ class DataPlane:
         self._drop_counters()
         self._reply, self._descriptor = reply, descriptor
         self._counters = Counters(descriptor)
-        self._delivery.reset(is_first=reply.tls_records == 0)  # only the first release's does not report this
+        is_first = reply.tls_records == 0  # only the first release's does not report this
+        self._delivery.reset(is_first=is_first, takes_switches=reply.takes_switches)
         await asyncio.to_thread(self.watcher.attach, self._folder)
+        if self._buffer_folder is not None:
+            await asyncio.to_thread(buffer_files.offer_folder, self._folder, self._buffer_folder)
 
     def _drop_counters(self) -> None:
         if self._counters is not None:

@@ -163,6 +163,7 @@ class _Writer:
         for key, backend in backends.items():
             address, family = _address(backend.address4 or backend.address6)
             flags = layout.BACKEND_ASLEEP if backend.asleep else 0
+            flags |= layout.BACKEND_LAST_RESORT if backend.is_last_resort else 0
             flags |= layout.BACKEND_OWN if backend.allocation in self._local_allocations else 0
             flags |= layout.BACKEND_TRANSPARENT if backend.allocation in self._transparent else 0
             workload = _key(backend.workload) % _MAX_U32 + 1 if backend.workload else 0
@@ -223,6 +224,8 @@ class _Writer:
         limits = self._limits
         flags = (layout.ENDPOINT_HOLD if route.holds else 0) | (layout.ENDPOINT_PAUSED if route.paused else 0)
         flags |= layout.ENDPOINT_STICKY if route.sticky else 0
+        flags |= 0 if route.buffering else layout.ENDPOINT_NO_BUFFERING
+        flags |= 0 if route.load_shedding else layout.ENDPOINT_NO_SHEDDING
         rate = route.rate
         burst = 0 if rate is None else min(rate.requests, _MAX_U32)
         return (

@@ -1,11 +1,12 @@
 """Reads request counts, held requests and latencies from the data plane's counters, for the node's stats record."""
 
-from collections.abc import Collection, Mapping
+import time
+from collections.abc import Collection, Iterable, Mapping
 
 from zlayer.model.edge.cache import CacheTraffic
 from zlayer.model.edge.histogram import add_counts
 from zlayer.model.edge.routing import Backend
-from zlayer.model.edge.traffic import AllocationLatency, AllocationTraffic, HeldTraffic
+from zlayer.model.edge.traffic import AllocationLatency, AllocationTraffic, HeldTraffic, RecentLatency
 from zlayer.model.ids import AllocationId
 from zlayer.node.dataplane.counters import Counters
 
@@ -49,9 +50,18 @@ class TrafficReader:
                 previous.open + shared["open"],
                 monitored=previous.monitored + counts[2],
                 timeouts=previous.timeouts + counts[3],
+                refused=previous.refused + counts[4],
             )
         self._idle, self._settled = idle, settled
         return tuple(traffic[key] for key in sorted(traffic))
+
+
+def read_recent_latency(counters: Counters, slots: Iterable[int]) -> RecentLatency | None:
+    """Return the latency of that backend in these slots which has answered last; None: none has answered."""
+    last = max(map(counters.backend, slots), key=lambda backend: backend["ewma_at_ns"], default=None)
+    if last is None or last["ewma_at_ns"] == 0:
+        return None
+    return RecentLatency(mean_s=last["ewma_us"] / 1e6, age_s=(time.monotonic_ns() - last["ewma_at_ns"]) / 1e9)
 
 
 def read_held_requests(

@@ -183,6 +183,8 @@ class Watcher:
                 return "the proxy refuses clients: too many connections"
             case "hold-full":
                 return f"{endpoint}: refuses requests, because too many already wait for a backend"
+            case "rush":
+                return f"{endpoint}: more requests come than its replicas answer, so the proxy queues and refuses some"
             case "flood":
                 return f"{event.text} flooded the proxy with useless HTTP/2 frames and was disconnected"
             case "log-failed":

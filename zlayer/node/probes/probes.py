@@ -28,6 +28,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
     ok: bool
     message: str
+    has_timed_out: bool = False
 
 
 async def probe_tcp(
@@ -38,7 +39,7 @@ async def probe_tcp(
         async with asyncio.timeout(timeout_s):
             _, writer = await connect(address, port)
     except TimeoutError:
-        return Outcome(False, f"no connection to port {port} in {timeout_s:g} s")
+        return Outcome(False, f"no connection to port {port} in {timeout_s:g} s", has_timed_out=True)
     except OSError as exc:
         return Outcome(False, f"port {port}: {exc.strerror or exc}")
     writer.close()
@@ -50,7 +51,7 @@ async def probe_command(run: Exec, argv: Sequence[str], *, timeout_s: float) -> 
     try:
         code, output = await run(argv, timeout_s)
     except (RuntimeFailedError, NotFoundError, TimedOutError) as exc:
-        return Outcome(False, f"{argv[0]}: {exc}")
+        return Outcome(False, f"{argv[0]}: {exc}", has_timed_out=isinstance(exc, TimedOutError))
     if code == 0:
         return Outcome(True, f"{argv[0]} exited with code 0")
     text = hide_passwords(output.strip()[-_OUTPUT_CAP:])
@@ -80,7 +81,7 @@ async def probe_http(
         async with asyncio.timeout(timeout_s):
             response = await request_response(await connect(address, port), request.encode())
     except TimeoutError:
-        return Outcome(False, f"GET {target} on port {port}: no answer in {timeout_s:g} s")
+        return Outcome(False, f"GET {target} on port {port}: no answer in {timeout_s:g} s", has_timed_out=True)
     except (OSError, httptools.HttpParserError) as exc:
         return Outcome(False, f"GET {target} on port {port}: {getattr(exc, 'strerror', None) or exc}")
     if response is None:

@@ -57,6 +57,7 @@ KINDS = {
     "descriptors": "here",
     "hold-full": "here",
     "flood": "here",
+    "rush": "test_dataplane_rush.py",
     "connection-limit": "here",
     "log-failed": "here",
     "cache-purge": "here",

@@ -192,3 +192,17 @@ def test_requests_wait_while_a_replica_follows_the_network_of_another_service() 
     assert seen(restarted(ExitRecord(code=0, cause="cut-off")), STOPPED, view(2)) == (0, True)
     assert seen(restarted(ExitRecord(code=1)), STOPPED, view(2)) == (0, False)
     assert seen(view(2), STOPPED, view(2)) == (1, False)
+
+
+def test_an_overloaded_replica_stays_in_the_routing_as_the_last_resort() -> None:
+    busy = view(2, "unhealthy")
+    assert busy.status is not None
+    busy = replace(busy, status=replace(busy.status, is_overloaded=True))
+    backends = route(state(view(1), busy, view(3, "unhealthy"))).backends
+    assert [(one.allocation, one.is_last_resort) for one in backends] == [("a1", False), ("a2", True)]
+
+
+def test_the_switches_of_an_endpoint_reach_its_route() -> None:
+    web = replace(DB, endpoints=(replace(SQL, protocol="http", buffering=False, load_shedding=False),))
+    found = route(state(db=web))
+    assert (found.buffering, found.load_shedding) == (False, False)

@@ -24,6 +24,7 @@ from zlayer.model.api import (
 )
 from zlayer.model.deployment import Deployment, Health, ImageSpec, Service
 from zlayer.model.edge.results import FailingEndpoint
+from zlayer.model.edge.traffic import AllocationTraffic, Traffic
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.jobs import RunRecord
 from zlayer.model.machine import MachineUsage
@@ -253,6 +254,16 @@ def test_failing_requests_are_an_error_except_in_maintenance() -> None:
     assert (problem.severity, problem.cause) == ("error", "of 42 requests at its endpoint http, 40 got a status 5xx")
     assert find(changed(SERVING, in_maintenance=True), **reported(failing=(FAILING,))).problems == {}
     assert "requests/shop/web" in find(SERVING, **reported(failing=None)).undecided
+
+
+def test_a_rush_is_an_error_that_suggests_more_replicas() -> None:
+    allocation = Allocation(id=AllocationId("a"), deployment="shop", service="web", replica=1, revision=1, workload="w")
+    traffic = Traffic(at=NOW, generation=1, allocations=(AllocationTraffic(allocation.id, rps=80, refused_rps=40),))
+    facts = reported(failing=(FAILING,), traffic=traffic)
+    view = AllocationView(allocation=allocation, status=None)
+    problem = find(SERVING, records=records(view), **facts).problems["requests/shop/web"]
+    assert problem.cause == "the proxy refuses 40 of 80 requests a second"
+    assert problem.command.startswith("zlayer scale shop/web ")
 
 
 def test_unanswered_requests_do_not_count_without_a_first_request() -> None:

@@ -6,7 +6,8 @@ from hypothesis import strategies as st
 
 from zlayer.config import HealthLimits
 from zlayer.model.deployment import Health
-from zlayer.node.agent.health.health_core import apply_probe, start_progress
+from zlayer.model.edge.traffic import RecentLatency
+from zlayer.node.agent.health.health_core import apply_probe, is_queueing, start_progress
 
 LIMITS = HealthLimits(first_probe_s=0.1)
 HEALTH = Health(interval_s=10.0, retries=3, start_grace_s=0.0)
@@ -80,3 +81,20 @@ def test_probing_never_ends_and_never_waits_longer_than_the_interval(outcomes: l
         progress = apply_probe(progress, ok, "", now, HEALTH)
         assert now < progress.next_probe_at <= now + HEALTH.interval_s
         now = progress.next_probe_at
+
+
+def test_only_a_replica_that_was_healthy_and_whose_check_waits_behind_requests_is_overloaded() -> None:
+    healthy = apply_probe(start_progress(0.0, LIMITS), True, "", 1.0, HEALTH)
+    never = start_progress(0.0, LIMITS)
+    for now in (100.0, 110.0, 120.0):
+        assert not healthy.is_overloaded
+        healthy = apply_probe(healthy, False, "no answer", now, HEALTH, has_queued=True)
+        never = apply_probe(never, False, "no answer", now, HEALTH, has_queued=True)
+    assert [(one.state, one.is_overloaded) for one in (healthy, never)] == [("unhealthy", True), ("unhealthy", False)]
+    assert not apply_probe(healthy, False, "hangs", 130.0, HEALTH).is_overloaded
+    assert not apply_probe(healthy, True, "", 130.0, HEALTH).is_overloaded
+
+
+def test_only_recent_and_slow_answers_explain_a_check_that_times_out() -> None:
+    slow, fast, old = (RecentLatency(mean_s=mean, age_s=age) for mean, age in ((20, 1), (0.1, 1), (20, 60)))
+    assert [is_queueing(latency, HEALTH) for latency in (slow, fast, old, None)] == [True, False, False, False]

@@ -4,6 +4,8 @@ time of the next probe.
 Before the first success, probes repeat after `first_probe_s`, doubling up to the interval, so a fast service becomes
 healthy quickly. Failures within `start_grace` do not count. After it, `retries` failures in a row make the container
 unhealthy, and one success makes it healthy again. Probing never stops.
+
+A check may wait in the same queue as the requests of a rush. A restart would then only lose the replica's work.
 """
 
 import msgspec
@@ -11,6 +13,7 @@ import msgspec
 from zlayer.config import HealthLimits
 from zlayer.model.allocation import Answer, HealthState
 from zlayer.model.deployment import Health
+from zlayer.model.edge.traffic import RecentLatency
 
 REQUEST_PAUSE_S = 0.3  # least pause between two first requests: an app may log each one as an error
 
@@ -28,6 +31,7 @@ class HealthProgress(msgspec.Struct, frozen=True):
     message: str = ""
     is_unconfirmed: bool = False  # the first request is sent again after `min_healthy_time`
     answer: Answer | None = None
+    is_overloaded: bool = False  # see AllocationStatus
 
 
 def start_progress(now: float, limits: HealthLimits) -> HealthProgress:
@@ -50,12 +54,22 @@ def withdraw(progress: HealthProgress, message: str, now: float, health: Health)
     return keep_waiting(starting, message, now, health)
 
 
-def apply_probe(progress: HealthProgress, ok: bool, message: str, now: float, health: Health) -> HealthProgress:
-    """Return the state after one probe."""
+def is_queueing(latency: RecentLatency | None, health: Health) -> bool:
+    """Return whether a replica's answers to other requests explain why its check has timed out."""
+    if latency is None:
+        return False
+    return latency.age_s <= health.interval_s + health.timeout_s and latency.mean_s >= health.timeout_s / 2
+
+
+def apply_probe(
+    progress: HealthProgress, ok: bool, message: str, now: float, health: Health, *, has_queued: bool = False
+) -> HealthProgress:
+    """Return the state after one probe. `has_queued`: the probe has timed out while the replica `is_queueing`."""
     if ok:
         return msgspec.structs.replace(
             progress,
             state="healthy",
+            is_overloaded=False,
             failures=0,
             successes=progress.successes + 1,
             next_probe_at=now + health.interval_s,
@@ -74,6 +88,7 @@ def apply_probe(progress: HealthProgress, ok: bool, message: str, now: float, he
     return msgspec.structs.replace(
         progress,
         state="unhealthy" if is_unhealthy else progress.state,
+        is_overloaded=is_unhealthy and has_queued and not is_starting,
         failures=failures,
         next_probe_at=now + wait_s,
         wait_s=wait_s,

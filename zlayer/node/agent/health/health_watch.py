@@ -109,10 +109,17 @@ class HealthWatch:
         if is_first and endpoint is not None:
             self._first_request.send(self._state, self._services, endpoint, self._address)
             return
-        self.progress = health_core.apply_probe(self.progress, outcome.ok, outcome.message, clock.now(), self._health)
+        self._apply(outcome)
         await note(self)
         if failing is not None and (task := self._first_request.task) is not None:
             await asyncio.wait({task}, timeout=SLOW_ANSWER_S)  # a slower answer is noted after the next probe
+
+    def _apply(self, outcome: Outcome) -> None:
+        latency = self._services.routing.recent_latency(self._allocation.id) if outcome.has_timed_out else None
+        has_queued, now = health_core.is_queueing(latency, self._health), self._services.clock.now()
+        self.progress = health_core.apply_probe(
+            self.progress, outcome.ok, outcome.message, now, self._health, has_queued=has_queued
+        )
 
     async def _fit_sort_order(self, note: NoteHealth) -> bool:
         """Return whether PostgreSQL's indexes fit the image. Waiting for that is no failed probe."""
@@ -166,8 +173,7 @@ class HealthWatch:
         elif clock.now() < due_at:
             return
         elif is_overdue:  # the health check continues while the request is open
-            probed = await self._probe()
-            self.progress = health_core.apply_probe(self.progress, probed.ok, probed.message, clock.now(), self._health)
+            self._apply(await self._probe())
             await note(self)
             return
         else:
@@ -236,10 +242,13 @@ def _progress_of(state: ReplicaState, services: NodeServices) -> HealthProgress:
     progress = health_core.start_progress(now if state.started_at is None else state.started_at, services.config.health)
     if state.health not in ("healthy", "unhealthy"):
         return msgspec.structs.replace(progress, next_probe_at=now)
+    is_overloaded = state.is_overloaded and state.health == "unhealthy"
     return HealthProgress(
         started_at=progress.started_at,
         state=state.health,
-        successes=int(state.health == "healthy"),  # an unhealthy container may never have answered
+        successes=int(state.health == "healthy" or is_overloaded),  # other unhealthy ones may never have answered
+        failures=state.assignment.service.health.retries if is_overloaded else 0,
+        is_overloaded=is_overloaded,
         next_probe_at=now,
         wait_s=state.assignment.service.health.interval_s,
         healthy_since=state.healthy_since,

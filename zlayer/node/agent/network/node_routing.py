@@ -17,6 +17,7 @@ from zlayer.model.allocation import Allocation
 from zlayer.model.edge.direct_path import direct_ports
 from zlayer.model.edge.names import NamedService, Names
 from zlayer.model.edge.routing import Backend, Listener, Routing, RoutingApplied
+from zlayer.model.edge.traffic import RecentLatency
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.network import (
     DirectPath,
@@ -162,6 +163,10 @@ class NodeRouting:
             (route.holds and not route.awaits_successor) or any(not backend.draining for backend in route.backends)
             for route in routes
         )
+
+    def recent_latency(self, allocation: AllocationId) -> RecentLatency | None:
+        """Return how fast the replica has last answered requests of this node; None: it has answered none."""
+        return self._proxy.recent_latency(allocation)
 
     def find_other_backend(self, allocation: Allocation, endpoint: str) -> Backend | None:
         """Return another replica that serves an endpoint of the allocation's service; None: there is none."""

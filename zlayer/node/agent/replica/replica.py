@@ -479,6 +479,7 @@ class Replica:
         self._health, answer = progress, progress.answer if progress.state == "healthy" else before.answer
         is_same = (progress.state, progress.healthy_since) == (before.health, before.healthy_since)
         is_same = is_same and (progress.is_unconfirmed, answer) == (before.is_unconfirmed, before.answer)
+        is_same = is_same and progress.is_overloaded == before.is_overloaded
         # Probably the program does not listen yet
         is_new = progress.state == "starting" and progress.wait_s < REPORT_FAILURES_FROM_S
         if is_same and (progress.state == "healthy" or progress.message == before.message or is_new):
@@ -495,6 +496,7 @@ class Replica:
             await self._record.change(
                 health=progress.state,
                 unhealthy_since=unhealthy_since,
+                is_overloaded=progress.is_overloaded,
                 healthy_since=progress.healthy_since,
                 is_unconfirmed=progress.is_unconfirmed,
                 answer=answer,

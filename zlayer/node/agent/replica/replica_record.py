@@ -106,6 +106,7 @@ class ReplicaRecord:
             started_at=state.started_at,
             healthy_since=state.healthy_since if is_running else None,
             unhealthy_since=state.unhealthy_since if is_running and state.health == "unhealthy" else None,
+            is_overloaded=is_running and state.is_overloaded and state.health == "unhealthy" and not self.pause_reason,
             exit=state.exit,
             last_exit=state.last_exit,
             message=state.message,

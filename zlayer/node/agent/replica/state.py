@@ -45,6 +45,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     health: HealthState = "unknown"
     healthy_since: float | None = None
     unhealthy_since: float | None = None  # see AllocationStatus
+    is_overloaded: bool = False  # see AllocationStatus
     is_unconfirmed: bool = False  # see AllocationStatus
     answer: Answer | None = None  # it outlasts the attempt: the next revision is compared with it
     started_at: float | None = None

@@ -6,6 +6,7 @@ import socket
 import time
 from collections.abc import AsyncIterator
 
+import msgspec
 import pytest
 from rig.node.dataplane.h2_client import H2Client, h2_client
 from rig.node.dataplane.proxy import (
@@ -62,7 +63,8 @@ class Watcher:
 async def watched(plane: Plane, *, answers: bool, idle_s: float) -> AsyncIterator[Watcher]:
     found = Watcher(answers=answers)
     async with raw_backend(found.serve) as port:
-        plane.serve(route(backend(port), timeouts=Timeouts(request_s=60.0, idle_s=idle_s)))
+        direct = route(backend(port), timeouts=Timeouts(request_s=60.0, idle_s=idle_s))
+        plane.serve(msgspec.structs.replace(direct, buffering=False))  # visitors/ tests the same with buffers
         yield found
 
 
