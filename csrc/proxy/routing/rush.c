@@ -16,7 +16,8 @@
 #define WINDOW_HEADS   4u
 #define WINDOW_SAMPLES 8u
 #define RISES_MIN      3u   /* windows whose fastest answer is the slowest so far */
-#define RISE_S         0.05 /* by this much */
+#define RISE_S         0.05 /* by this much, */
+#define RISE_PART      0.1  /* and by this part: less may be the noise of a busy machine */
 #define RISE_PAUSE_S   30.0 /* after so long without a rise, the present wait is the usual one */
 #define BEHIND_S       0.5  /* above the start of the rise */
 #define OPEN_GROWTH    8u   /* beside a quarter more */
@@ -126,7 +127,7 @@ static void follow_rise(struct zl_rush *r, uint64_t open, double elapsed_s, uint
         r->base_open = open;
         r->rises = 0;
         r->capacity = rate;
-    } else if (fastest_s >= r->peak_s + RISE_S) {
+    } else if (fastest_s >= r->peak_s + fmax(RISE_S, RISE_PART * r->peak_s)) {
         r->peak_s = fastest_s;
         r->peak_ns = now_ns;
         r->rises++;

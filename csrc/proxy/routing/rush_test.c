@@ -230,6 +230,19 @@ ZL_TEST(long_polling_is_no_rush) {
     }
 }
 
+ZL_TEST(noise_on_short_polls_and_a_second_with_only_longer_ones_are_no_rush) {
+    struct zl_rush r = {0};
+    const double waits_s[] = {2, 2.06, 2.12, 2.18, 6};
+    for (uint32_t second = 0; second < 5; second++) {
+        for (int poll = 0; poll < 4; poll++) {
+            zl_rush_note_head(&r, ns_of(second - waits_s[second]), ns_of(second));
+            zl_rush_note_left(&r, ns_of(second - 7.0), ns_of(second));
+        }
+        zl_rush_decide(&r, (struct zl_rush_backends){.open = 20 * second, .count = 1}, ns_of(second + 1));
+    }
+    ZL_EQ(r.stage, ZL_RUSH_WATCHING);
+}
+
 ZL_TEST(a_slow_report_beside_fast_pages_is_no_rush) {
     EACH_SEED(r, SHOP, .rate = 20, .poll_share = 0.5, .poll_s = 20, .poll_patience_s = 5, .seconds = 120)
     ZL_REQUIRE(!r.has_limited);

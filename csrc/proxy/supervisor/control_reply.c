@@ -58,6 +58,7 @@ void zl_control_send_reply(struct zl_supervisor *supervisor, const struct zl_pen
         .max_connections = supervisor->options.limits.max_connections,
         .software = "zlayer-dataplane " ZL_DATAPLANE_VERSION,
         .supervisor_generation = supervisor->options.generation,
+        .worker_flags = ZL_CONTROL_WORKER_SWITCHES, /* until a ready worker says otherwise */
         .draining = zl_workers_count(supervisor, ZL_LANE_DRAINING),
         .max_memory_mib = supervisor->options.limits.max_memory_mib,
         .tls_records = supervisor->options.limits.tls_records,

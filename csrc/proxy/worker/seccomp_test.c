@@ -53,6 +53,7 @@ static void call_netlink(void) { socket(AF_NETLINK, SOCK_RAW, 0); }
 static void call_raw_socket(void) { socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, 0); }
 static void call_old_packet_socket(void) { socket(AF_INET, SOCK_PACKET, 0); }
 static void call_icmp_socket(void) { socket(AF_INET6, SOCK_DGRAM, 58); }
+static void call_fallocate(void) { syscall(SYS_fallocate, -1, 0, 0L, 1L); } /* only holes may be punched */
 static void call_map_code(void) { mmap(NULL, 4096, PROT_READ | PROT_EXEC, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0); }
 static void call_make_code(void) {
     void *page = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
@@ -70,6 +71,7 @@ ZL_TEST(refused_calls_end_the_process_and_are_recorded) {
     expect_refusal(call_raw_socket, SYS_socket);
     expect_refusal(call_old_packet_socket, SYS_socket);
     expect_refusal(call_icmp_socket, SYS_socket);
+    expect_refusal(call_fallocate, SYS_fallocate);
     expect_refusal(call_map_code, SYS_mmap);
     expect_refusal(call_make_code, SYS_mprotect);
     expect_refusal(call_sigaction, SYS_rt_sigaction); /* so an attacker cannot remove the handler */

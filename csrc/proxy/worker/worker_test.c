@@ -228,8 +228,8 @@ ZL_TEST(no_request_fails_while_snapshots_are_replaced) {
     zl_tls_library_fini(&p.tls);
     zl_sockets_fini(&p.sockets);
     close(p.shared.progress_fd);
-    zl_rush_table_free(p->shared.rushes);
-    zl_spool_store_free(p->shared.spool_store);
+    zl_rush_table_free(p.shared.rushes);
+    zl_spool_store_free(p.shared.spool_store);
     zl_quota_fini(&p.shared.quota);
     munmap(p.shared.counters, p.counters_bytes);
 }

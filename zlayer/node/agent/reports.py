@@ -197,6 +197,7 @@ class StatsReporter:
             unbound=self._proxy.unbound(),
             checks=self.read_checks(),
             failing=self.read_failing(),
+            traffic=self._traffic,
         )
 
     def _traffic_at(self, now: float) -> Traffic | None:

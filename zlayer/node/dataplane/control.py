@@ -71,9 +71,7 @@ class Reply(msgspec.Struct, frozen=True):
     @property
     def takes_switches(self) -> bool:
         """Whether supervisor and worker read snapshots that turn buffering or load shedding off."""
-        return not self.worker_flags & layout.CONTROL_WORKER_READY or bool(
-            self.worker_flags & layout.CONTROL_WORKER_SWITCHES
-        )
+        return bool(self.worker_flags & layout.CONTROL_WORKER_SWITCHES)
 
     @property
     def has_own_records(self) -> bool:

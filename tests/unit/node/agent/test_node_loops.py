@@ -8,6 +8,7 @@ from rig.waiting import DEADLINE_S
 
 from zlayer.base.clock import ManualClock
 from zlayer.errors import RuntimeFailedError, StoreUnavailableError
+from zlayer.model.edge.traffic import Traffic
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
 from zlayer.node.agent.events import MAX_QUEUED, TEXT_CAP, NodeEvents
@@ -113,6 +114,15 @@ async def test_a_waiting_request_is_reported_before_the_next_record_is_due() -> 
         await reporter.turn()
     assert upstream.stats is not first
     assert clock.pauses == [0.0, 0.0]
+
+
+async def test_the_findings_for_the_own_server_have_the_last_traffic(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock, proxy = PauseClock(), FakeProxy()
+    monkeypatch.setattr(proxy, "traffic", lambda: Traffic(at=clock.now(), generation=7))
+    reporter = stats_reporter(clock, proxy)
+    await report_routings(reporter, range(1, 2))
+    traffic = reporter.read_findings().traffic
+    assert traffic is not None and traffic.generation == 7
 
 
 async def test_many_reports_during_a_drain_do_not_delay_the_next_one() -> None:

@@ -18,7 +18,7 @@ from zlayer.base.files import write_atomically
 from zlayer.base.mounts import ANSWER_S
 from zlayer.base.paths import Paths
 from zlayer.config import Config, ImageLimits
-from zlayer.errors import NodeStateError, PullSecretError, RuntimeFailedError
+from zlayer.errors import NodeStateError, PullSecretError, RuntimeFailedError, TimedOutError
 from zlayer.model.allocation import Allocation, AllocationStatus, Assignment
 from zlayer.model.deployment import (
     CommandCheck,
@@ -32,6 +32,7 @@ from zlayer.model.deployment import (
     Stop,
     Volume,
 )
+from zlayer.model.edge.traffic import RecentLatency
 from zlayer.model.ids import AllocationId, NodeId, container_id
 from zlayer.model.image import LayerProgress
 from zlayer.model.network import Policy
@@ -166,7 +167,7 @@ class FakeSecrets:
 
 
 class FakeRouting:
-    """No isolation rules; a replica is idle while the event is set."""
+    """No isolation rules; a replica answers slowly, and is idle while the event is set."""
 
     def __init__(self, idle: asyncio.Event) -> None:
         self._idle = idle
@@ -176,6 +177,9 @@ class FakeRouting:
 
     def is_served(self, address: str, port: int) -> bool:
         return True
+
+    def recent_latency(self, allocation: AllocationId) -> RecentLatency:
+        return RecentLatency(mean_s=60.0, age_s=0.0)
 
     async def wait_until_idle(self, allocation: AllocationId) -> None:
         assert allocation == ID
@@ -614,6 +618,19 @@ async def test_a_secret_that_a_health_check_prints_is_not_reported(machine: Mach
         await until(lambda: machine.status.health == "unhealthy")
         assert "wrong password: …" in repr(machine.status)
         assert "value of db" not in repr(machine.statuses)
+
+
+async def test_a_slow_replica_is_overloaded_only_while_its_check_times_out(machine: Machine) -> None:
+    def time_out(*_: object) -> ExecResult:
+        raise TimedOutError("no answer")
+
+    async with running(machine):
+        await healthy(machine)
+        machine.runtime.on_exec = time_out
+        await until(lambda: machine.status.is_overloaded)
+        machine.runtime.on_exec = lambda _id, _argv: ExecResult(1, b"broken", b"")
+        await until(lambda: not machine.status.is_overloaded)
+        assert machine.status.health == "unhealthy"
 
 
 async def test_new_orders_do_not_reset_the_count_of_failed_probes(machine: Machine) -> None:

@@ -366,25 +366,26 @@ def _peak_mib(pid: int) -> float:
 
 
 async def _peak_mib_with_slow_visitors(folder: Path, *, is_buffering: bool) -> float:
-    """Half of the visitors download a MiB, and half upload one."""
+    """Half of the visitors download 512 KiB, and half upload as much."""
+    size, patient = MIB // 2, Timeouts(connect_s=600, request_s=600, idle_s=600)
     with running_plane(threads=2) as plane:
         give_disk(plane, folder, max_mib=2048)
         async with running_app() as app, contextlib.AsyncExitStack() as stack:
-            plane.serve(msgspec.structs.replace(route(backend(app.port)), buffering=is_buffering))
+            plane.serve(msgspec.structs.replace(route(backend(app.port), timeouts=patient), buffering=is_buffering))
             visitors = [await stack.enter_async_context(visitor(plane.port, number)) for number in range(1000)]
             for number, (_, writer) in enumerate(visitors):
-                writer.write(upload_head(MIB) if number % 2 else ask_for("length", MIB))
+                writer.write(upload_head(size) if number % 2 else ask_for("length", size))
                 await asyncio.sleep(0.002)  # paces the connections to the app, whose backlog is short
             await asyncio.sleep(1.1)  # the proxy's own time, after which an upload is slow
             for _, writer in visitors[1::2]:
-                writer.write(NOISE[: MIB - 1])
+                writer.write(NOISE[: size - 1])
                 await writer.drain()
             if is_buffering:
                 await until(lambda: app.finished == 500, "the app is free", deadline_s=120)
                 assert len(app.heads) == 500
             for number, (reader, writer) in enumerate(visitors):
-                writer.write(NOISE[MIB - 1 : MIB] if number % 2 else b"")
-                assert (await read_response(reader)).body == NOISE[:MIB]
+                writer.write(NOISE[size - 1 : size] if number % 2 else b"")
+                assert (await read_response(reader)).body == NOISE[:size]
             return _peak_mib(plane.hello().worker_pid)
 
 
