@@ -79,8 +79,8 @@ def keeps(new: Any, old: Any) -> bool:
     """Return whether the new value contains everything that the old one does."""
     if isinstance(old, dict):
         return all(keeps(new.get(name, None), value) for name, value in old.items())
-    if isinstance(old, list):
-        return len(new) == len(old) and all(map(keeps, new, old))
+    if isinstance(old, list):  # a record that is stored as an array may have gained fields, which are then zero
+        return len(new) >= len(old) and all(item == 0 for item in new[len(old) :]) and all(map(keeps, new, old))
     return bool(new == old)
 
 

@@ -122,7 +122,8 @@ async def test_the_findings_for_the_own_server_have_the_last_traffic(monkeypatch
     reporter = stats_reporter(clock, proxy)
     await report_routings(reporter, range(1, 2))
     traffic = reporter.read_findings().traffic
-    assert traffic is not None and traffic.generation == 7
+    assert traffic is not None
+    assert traffic.generation == 7
 
 
 async def test_many_reports_during_a_drain_do_not_delay_the_next_one() -> None:
