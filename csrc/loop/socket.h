@@ -67,6 +67,7 @@ uint64_t zl_socket_acked_bytes(int fd);
 
 /* Return the shortest round trip of the connection; 0 when this is unknown. */
 uint32_t zl_socket_min_rtt_us(int fd);
+#define ZL_SOCKET_NEAR_US 1000u /* a peer with a shorter round trip is on this machine or in its network */
 
 /* Return whether either side of a relay has acknowledged more bytes since the last call, which stored the sum in *seen.
  * While a peer reads slowly but steadily, its socket does not become writable until megabytes were sent, so the

@@ -3,7 +3,14 @@
  * to the stream that gets the share. */
 #include "proxy/client/h2_priority.h"
 
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+
+#include "loop/socket.h"
+#include "proxy/client/client.h"
+
 #define SHARE_EVERY_BYTES (8 * (uint32_t)ZL_H2_FRAME_BYTES)
+#define KERNEL_MAX_BYTES  (16u << 20)
 
 static void set_level(struct zl_h2_stream *s, unsigned level) {
     const nghttp2_extpri priority = {.urgency = level < ZL_URGENCIES ? level : ZL_URGENCIES - 1,
@@ -52,6 +59,22 @@ void zl_h2_priority_share(struct zl_h2 *h2) {
     h2->favoured = find_starving(h2);
     if (h2->favoured != NULL)
         set_level(h2->favoured, 0);
+}
+
+/* On a fast link, the least limit causes short writes, which cost 7 % more CPU time. */
+void zl_h2_priority_size_socket(struct zl_h2 *h2, uint64_t now_ns) {
+    int fd = h2->client->conn.watch.fd;
+    uint64_t taken = (h2->data_bytes - h2->sized_at_bytes) * ZL_H2_KERNEL_NS / (now_ns - h2->sized_ns + 1);
+    h2->sized_ns = now_ns;
+    h2->sized_at_bytes = h2->data_bytes;
+    uint32_t bytes = ZL_H2_KERNEL_BYTES;
+    while (2 * bytes <= taken && bytes < KERNEL_MAX_BYTES)
+        bytes *= 2;
+    if (bytes != h2->kernel_bytes && bytes > ZL_H2_KERNEL_BYTES && zl_socket_min_rtt_us(fd) >= ZL_SOCKET_NEAR_US)
+        bytes = ZL_H2_KERNEL_BYTES;
+    if (bytes != h2->kernel_bytes)
+        setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &bytes, sizeof bytes);
+    h2->kernel_bytes = bytes;
 }
 
 bool zl_h2_priority_is_postponed(struct zl_h2_stream *s) {

@@ -2,9 +2,6 @@
 /* The session of one client: settings, deadlines, drain and end. */
 #include "proxy/client/h2_session.h"
 
-#include <netinet/in.h>
-#include <netinet/tcp.h>
-
 #include "base/assert.h"
 #include "base/clock.h"
 #include "proxy/client/client.h"
@@ -43,7 +40,7 @@ struct zl_h2 *zl_h2_new(struct zl_thread *t, struct zl_client *c) {
         return NULL;
     *h2 = (struct zl_h2){.client = c, .last_id = -1};
     zl_h2_wire_init(&h2->wire, t, &c->conn, after_client_flush);
-    setsockopt(c->conn.watch.fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &(int){ZL_H2_KERNEL_BYTES}, sizeof(int));
+    zl_h2_priority_size_socket(h2, t->loop.now_ns);
     zl_list_init(&h2->streams);
     zl_list_init(&h2->ready);
     h2->head_deadline_ns = h2->stream_deadline_ns = h2->stalled_until_ns = h2->goaway_ns = ZL_TIMER_NEVER;
@@ -141,6 +138,8 @@ static void after_client_flush(struct zl_thread *t, struct zl_h2_wire *wire) {
     h2->stalled_until_ns = zl_conn_has_unsent(&c->conn)
                                ? earlier_of(h2->stalled_until_ns, t->loop.now_ns + limit_ms * ZL_NS_PER_MS)
                                : ZL_TIMER_NEVER;
+    if (t->loop.now_ns - h2->sized_ns >= ZL_H2_KERNEL_NS)
+        zl_h2_priority_size_socket(h2, t->loop.now_ns);
     if (h2->out_bytes > 0 || h2->favoured != NULL)
         zl_h2_priority_share(h2);
     if (h2->waiting_count > 0)

@@ -23,6 +23,7 @@
 #define ZL_H2_FRAME_BYTES      ((size_t)16 << 10)  /* such a read while the stream will have to wait */
 #define ZL_H2_READY_BYTES      ((size_t)256 << 10) /* with more waiting in all streams, each reads only a frame */
 #define ZL_H2_KERNEL_BYTES     (16 << 10)          /* unsent bytes in the socket, which no urgent stream can overtake */
+#define ZL_H2_KERNEL_NS        UINT64_C(100000000) /* for a near client, as many as it takes in this time */
 #define ZL_H2_STREAM_IN_BYTES  ((size_t)128 << 10) /* bytes of a request that are passed on to a backend at once */
 #define ZL_H2_UNSENT_MAX       ((size_t)64 << 10)  /* with more unsent bytes, nothing is read from the client */
 #define ZL_H2_HEAD_LIST_FACTOR 4 /* decoded fields beyond that many times the head limit are an HPACK bomb */
@@ -49,6 +50,9 @@ struct zl_h2 {
     uint64_t goaway_ns;                 /* when the final GOAWAY is due */
     size_t out_bytes;                   /* total size of `out` in all streams */
     struct zl_h2_stream *favoured;      /* gets the share of the streams that wait (h2_priority.h); NULL: none */
+    uint64_t sized_ns;                  /* of the last zl_h2_priority_size_socket */
+    uint32_t sized_at_bytes;            /* `data_bytes` at that time */
+    uint32_t kernel_bytes;              /* the limit of unsent bytes in the socket */
     uint32_t data_bytes;                /* sent in DATA frames; wraps around */
     uint32_t shared_at_bytes;           /* `data_bytes` at the last share */
     uint8_t ready_counts[ZL_URGENCIES]; /* streams with bytes in `out`, by urgency */

@@ -5,7 +5,6 @@
 #include "proxy/exchange/thread_exchanges.h"
 
 /* A client in the same data centre often has no room for a moment, and copying would only cost time. */
-#define NEAR_RTT_US   1000u
 #define NEAR_DELAY_MS 200u
 
 bool zl_read_ahead_is_allowed(const struct zl_thread *t, const struct zl_exchange *x, const struct zl_response *r) {
@@ -20,7 +19,7 @@ static bool is_due(struct zl_thread *t, struct zl_exchange *x) {
     if (x->response.ahead_at_ms != 0)
         return (int32_t)(now_ms - x->response.ahead_at_ms) >= 0;
     x->response.ahead_at_ms = now_ms + NEAR_DELAY_MS;
-    return zl_socket_min_rtt_us(x->client.conn->watch.fd) >= NEAR_RTT_US;
+    return zl_socket_min_rtt_us(x->client.conn->watch.fd) >= ZL_SOCKET_NEAR_US;
 }
 
 void zl_read_ahead_consider(struct zl_thread *t, struct zl_exchange *x) {

@@ -26,7 +26,7 @@ from rig.node.dataplane.proxy import (
     running_plane,
     until,
 )
-from rig.node.dataplane.request_recorder import LANES, Seen, play_all, recorders, serve_lanes
+from rig.node.dataplane.request_recorder import LANES, Seen, play_all, recorders, requests_in, serve_lanes
 
 from zlayer.base.clock import SteadyClock
 from zlayer.config import ProxyLimits
@@ -333,6 +333,8 @@ async def test_unusual_requests_get_the_same_responses_as_in_the_first_release(
             continue
         if NOW_ANSWERED.search(odd.raw) and (then.status, now.status) == (0, 400):
             continue
+        if (then.status, now.status, now.got) == (0, 0, []) and not any(map(requests_in, then.got)):
+            continue  # the proxy now waits for the rest of a body before it involves the backend
         got = [[OF_THE_MOMENT.sub(b"", raw) for raw in seen.got] for seen in (then, now)]
         got[0] = [HAS_NO_HOST.sub(b"127.0.0.1", raw) for raw in got[0]]
         if (then.status, then.is_taken, got[0]) != (now.status, now.is_taken, got[1]):

@@ -68,7 +68,7 @@ async def test_responses_without_a_priority_take_turns(plane: Plane) -> None:
     async with browser(plane) as (raw, app):
         await ask(raw, app, 1, 2 * MIB)
         await ask(raw, app, 3, 600_000)
-        assert 400_000 < (await count_until_end(raw, 3))[1] < 1000_000
+        assert 400_000 < (await count_until_end(raw, 3))[1] < 1500_000  # uneven while the socket has room
 
 
 @pytest.mark.long
