@@ -10,6 +10,7 @@
 #include "proxy/client/client.h"
 
 #define SHARE_EVERY_BYTES (8 * (uint32_t)ZL_H2_FRAME_BYTES)
+#define FAST_BYTES        (512u << 10) /* in ZL_H2_KERNEL_NS: 42 Mbit/s */
 #define KERNEL_MAX_BYTES  (16u << 20)
 
 static void set_level(struct zl_h2_stream *s, unsigned level) {
@@ -68,7 +69,7 @@ void zl_h2_priority_size_socket(struct zl_h2 *h2, uint64_t now_ns) {
     h2->sized_ns = now_ns;
     h2->sized_at_bytes = h2->data_bytes;
     uint32_t bytes = ZL_H2_KERNEL_BYTES;
-    while (2 * bytes <= taken && bytes < KERNEL_MAX_BYTES)
+    while (taken >= FAST_BYTES && 2 * bytes <= taken && bytes < KERNEL_MAX_BYTES)
         bytes *= 2;
     if (bytes != h2->kernel_bytes && bytes > ZL_H2_KERNEL_BYTES && zl_socket_min_rtt_us(fd) >= ZL_SOCKET_NEAR_US)
         bytes = ZL_H2_KERNEL_BYTES;

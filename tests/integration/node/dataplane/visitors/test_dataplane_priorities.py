@@ -16,6 +16,7 @@ from zlayer.model.deployment import Timeouts
 
 pytestmark = pytest.mark.root
 WIDE = 2**30
+SLOW_S = 0.01  # after each frame: the client is slower than the proxy, also with sanitizers
 
 
 @contextlib.asynccontextmanager
@@ -60,15 +61,15 @@ async def test_an_urgent_response_overtakes_a_download_which_keeps_a_small_share
     async with browser(plane, window=window) as (raw, app):
         await ask(raw, app, 1, 2 * MIB, "u=3, i")
         await ask(raw, app, 3, 1500_000, "u=0")
-        counts = await count_until_end(raw, 3, acknowledges=True)
-        assert 100_000 < counts[1] < 400_000
+        counts = await count_until_end(raw, 3, acknowledges=True, pause_s=SLOW_S)
+        assert 30_000 < counts[1] < 400_000  # a narrow window shortens the frames of the share
 
 
 async def test_responses_without_a_priority_take_turns(plane: Plane) -> None:
     async with browser(plane) as (raw, app):
         await ask(raw, app, 1, 2 * MIB)
         await ask(raw, app, 3, 600_000)
-        assert 400_000 < (await count_until_end(raw, 3))[1] < 1500_000  # uneven while the socket has room
+        assert 400_000 < (await count_until_end(raw, 3, pause_s=SLOW_S))[1] < 1000_000
 
 
 @pytest.mark.long
