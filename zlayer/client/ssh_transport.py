@@ -206,7 +206,9 @@ class SshTransport:
         near, far = socket.socketpair()
         try:
             with far:
-                self._relays.append(subprocess.Popen(argv, stdin=far, stdout=far, stderr=self._stderr, close_fds=True))
+                self._relays.append(
+                    subprocess.Popen(argv, stdin=far.fileno(), stdout=far.fileno(), stderr=self._stderr)
+                )
             near.settimeout(LOGIN_TIMEOUT_S)
             output = b""
             while not output.endswith(_READY + b"\n") and (byte := near.recv(1)):  # after a login script's output

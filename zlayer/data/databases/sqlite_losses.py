@@ -29,7 +29,7 @@ class SqliteLosses:
 
     async def find(self, before: Deployment, after: Deployment, *, is_undo: bool) -> Sequence[Loss]:
         """Return the losses. A user who removes a volume from the file knows that; one who types an undo may not."""
-        losses = []
+        losses: list[Loss] = []
         used = {volume.name for service in after.services.values() for volume in service.volumes}
         for name in sorted(before.services.keys() & after.services.keys()):
             old, new = before.services[name], after.services[name]
