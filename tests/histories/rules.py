@@ -386,7 +386,7 @@ class Run:
         return any(line.startswith("restore") and "does not run yet" in line for line in self.log)
 
     async def _follow_advice(self) -> None:
-        refusals, tried = "", set()
+        refusals, tried, followed = "", set(), dict[str, set[str]]()
         for _ in range(MAX_COMMANDS):
             if await self.world.read_service() is not None:
                 return
@@ -399,7 +399,10 @@ class Run:
                 lines.insert(0, f"deploy {self._kind}")
             if "choose a former copy" in advice and (former := await self.world.find_former()):
                 lines.append(former)
-            line = next((line for line in lines if line not in tried), None)
+            # Advice may list several commands, and stay the same until all are typed
+            done = followed.setdefault(advice, set())
+            untried = [line for line in lines if line not in tried]
+            line = next((line for line in untried if line not in done), untried[0] if untried else None)
             if line is None and "mkdir -p" in advice and "mkdir" not in tried and self._is_restored():
                 tried.add("mkdir")
                 self.log.append("the operator creates the folder of a volume that the backup lacks")
@@ -414,6 +417,7 @@ class Run:
             refusals, tried = ("", {line}) if answer.is_done else (f"{answer.text} {refusals}", {line, *tried})
             tried -= {"volume release shop/data"} if "is missing" in answer.text else set()
             if answer.is_done:
+                done.add(line)
                 await self.world.settle()
             await self._check()
         if await self.world.read_service() is None:
