@@ -71,6 +71,10 @@ KEPT = {
         *(STREAMING._replace(wait_s=45.0), Step("move", "standby", 2.5), FAILING_RELEASE._replace(wait_s=1.0)),
         *(Step("move --from-standby", "standby", 0.3), Step("node rm", "home", 2.5)),
     ),
+    "a second volume during a takeover": (
+        *(STREAMING._replace(wait_s=45.0), Step("edit", "new-volume", 1.0), Step("node rm", "home", 17.0)),
+        *(Step("node lost", "home", 0.0), Step("deploy", "plain", 45.0)),
+    ),
     "a renamed database": (PLAIN, RENAME),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
 }

@@ -10,9 +10,9 @@ from zlayer.model.deployment import Service
 from zlayer.model.ids import NodeId
 from zlayer.model.node import describe_mismatch
 from zlayer.model.records import Decision, Level
-from zlayer.model.storage.standbys import StandbyRecord
+from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
 from zlayer.model.storage.volumes import VolumeKey
-from zlayer.store import Found, Operation, Record, node_name, replica_views, service_key
+from zlayer.store import Found, Operation, Record, node_name, replica_views, revision_key, service_key
 
 
 class StandbyRecords:
@@ -39,9 +39,18 @@ class StandbyRecords:
         self._revision = revision
         self._stored: Record[StandbyRecord] | Found[StandbyRecord] = stored
         self._record = stored.value
-        (volume,) = [volume.name for volume in spec.volumes if volume.name is not None]
+        volume = self._find_volume_name()
         self._volume: VolumeKey = (deployment.lower(), volume)
         self._copy_volume: VolumeKey = (self._record.copy.lower(), volume)
+
+    def _find_volume_name(self) -> str:
+        """A service with a standby has one volume. But a takeover also ends if a deploy has changed that meanwhile."""
+        spec = self._spec
+        if self._record.state in TAKING_OVER:
+            key = revision_key(self._key[0], self._record.revision)
+            followed = self._cache.find(self._tables.revisions, *key).value
+            spec = followed.spec.services.get(spec.name, spec) if followed is not None else spec
+        return next((volume.name for volume in spec.volumes if volume.name is not None), "")
 
     def _find_nodes(self, home: NodeId) -> tuple[str, ...]:
         """Return the names of the nodes that may run the standby. Raises ConflictError when there are none."""
