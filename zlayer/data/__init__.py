@@ -2,12 +2,14 @@
 
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_core import BACKUP_CONTENT, find_data_problems, restored_name
+from zlayer.data.backups.data_exchanges import check_restored_passwords
 from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.data_schedule import DataSchedule
 from zlayer.data.backups.repositories import DataTargets, repository_password
 from zlayer.data.backups.state_uploads import StateUploads
 from zlayer.data.build import Data, DataParts, build_data
 from zlayer.data.collector import BackupsCollector, DataBackupsCollector, StandbysCollector
+from zlayer.data.databases.access import describe_commands, read_login, require_database
 from zlayer.data.databases.major_upgrades import MajorUpgrades
 from zlayer.data.databases.major_upgrades_core import describe_upgrade, find_undo_losses
 from zlayer.data.databases.upgrade_switches import Author
@@ -53,7 +55,9 @@ __all__ = [
     "VolumeMoves",
     "Volumes",
     "build_data",
+    "check_restored_passwords",
     "complete_image_use",
+    "describe_commands",
     "describe_lacking",
     "describe_upgrade",
     "find_data_problems",
@@ -64,8 +68,10 @@ __all__ = [
     "open_backup",
     "read_key",
     "read_key_file",
+    "read_login",
     "read_view",
     "repository_password",
+    "require_database",
     "restore",
     "restored_name",
     "write_key",

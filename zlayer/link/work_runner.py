@@ -161,6 +161,9 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self._data.restore(ref.container, request))
             case w.RestoreOtherData(place=ref, request=request, source=login):
                 yield msgspec.json.encode(await self._data.restore(ref.container, request, login))
+            case w.LoadDump(present=old, new=new, engine=engine, command=command):
+                await self.wake_and_wait(old.allocation)
+                yield msgspec.json.encode(await self._data.load(engine, old.container, new.container, command, chunks))
             case w.RestoreVolume(repository=repository, part=part, volume=volume, size_bytes=size_bytes):
                 await self._data.restore_volume(repository, part, volume, size_bytes)
             case w.AddFiles(repository=repository, part=part, volume=volume, method=method):
@@ -191,8 +194,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self.room.admit(work.work, work.disk_bytes, work.memory_bytes))
             case w.WatchRoom() if self.room is not None:
                 await self.room.watch(work.work, work.deployments)
-            case w.FindDatabases(volumes=volumes):
-                yield msgspec.json.encode(await self._data.find_databases(volumes))
+            case w.FindDatabases(volumes=volumes, includes_sqlite=includes_sqlite):
+                yield msgspec.json.encode(await self._data.find_databases(volumes, includes_sqlite=includes_sqlite))
             case w.FindSecret(volume=volume, values=values):
                 yield msgspec.json.encode(await self._data.find_secret(volume, values))
             case w.FindDataFolders(volumes=volumes):

@@ -91,6 +91,11 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     args: tuple[str, ...] | None = None
     workdir: str | None = None
 
+    @property
+    def words(self) -> tuple[str, ...]:
+        """The entrypoint and the arguments, without those of the image."""
+        return (*(self.entrypoint or ()), *(self.args or ()))
+
 
 class Reserve(msgspec.Struct, frozen=True, kw_only=True):
     """What a node must have for a replica, without overcommitment. None: the scheduler counts the limit."""
@@ -278,6 +283,8 @@ class Endpoint(HttpRules, frozen=True, kw_only=True):
     hidden: tuple[str, ...] = ()  # path prefixes that are answered with status 404
     dns: Literal["auto"] | None = None  # auto: the hosts' A and AAAA records follow the nodes that answer
     sticky: bool = False  # a cookie of the proxy names the client's replica
+    buffering: bool = True  # the proxy buffers the bodies of slow clients
+    load_shedding: bool = True  # in a rush, the proxy queues and refuses requests
 
     @property
     def is_http(self) -> bool:

@@ -266,3 +266,12 @@ async def test_an_image_that_converts_its_files_gets_a_copy_and_the_original_is_
         undone = await plane.request("POST", "/api/v1/deployments/shop/services/db/restore/undo", {})
         assert undone.json["version"]["engine"] == "MySQL"
         assert (image_of(plane), node.volumes[DATA]) == ("postgres:16", ("16", "rows"))
+
+
+async def test_the_former_version_returns_under_the_new_name_of_its_service(tmp_path: Path) -> None:
+    async with with_database(tmp_path) as (plane, node):
+        assert (await deploy(plane, shop(17))).status == 201
+        await plane.deployed(shop(17).replace("  db:", "  pg:"))
+        await plane.deps().data.restores.turn()
+        undone = await plane.request("POST", "/api/v1/deployments/shop/services/pg/restore/undo", {})
+        assert (undone.status, image_of(plane, "pg"), node.volumes[DATA][0]) == (200, "postgres:16", "16")

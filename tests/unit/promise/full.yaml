@@ -97,6 +97,8 @@ services:
         expose: public
         host: b.test
         sticky: true
+        buffering: false
+        load_shedding: false
         auth: {forward: login.sso, path: /verify, copy: X-User, sign_in: /in, except: /open}
       - name: oidc
         protocol: https
@@ -129,7 +131,7 @@ services:
   agent: {image: {name: web}, network: {host: true}, scale: {mode: per_node}}
   manual: {image: {name: web}, scale: {mode: manual}, network: {internet: false}, health: {image_check: false}}
   folder:
-    static: {folder: ., fallback: /index.html, immutable: /assets}
+    static: {folder: ., include: /.config, fallback: /index.html, immutable: /assets}
     endpoints: [{name: http, protocol: http}]
   site:
     image: {name: web}

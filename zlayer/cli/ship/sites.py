@@ -1,5 +1,6 @@
 """Sends the folders of a deployment's static sites to the node, as images."""
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -11,11 +12,14 @@ from zlayer.cli.images.push import send_image
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.output import printable
 from zlayer.cli.ship.orders import image_name
-from zlayer.cli.ship.site_core import find_mistakes, find_unhashed
+from zlayer.cli.ship.site_core import describe_left_out, find_mistakes, find_unhashed
+from zlayer.cli.ship.site_rules_core import HEADERS, REDIRECTS, RULES_FILE, translate_rules
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import Deployment
 from zlayer.model.edge.static import Static
+
+BY_AGENT = "ZLAYER_BY_AGENT"  # `zlayer mcp` sets this variable for its commands
 
 
 class Sites:
@@ -35,6 +39,8 @@ class Sites:
             if service.static is None or service.static.folder is None:
                 continue
             site = folder / Path(service.static.folder).expanduser()
+            if deployment.branch or os.environ.get(BY_AGENT):
+                _check_inside(site, folder, f"services.{name}.static")
             entries = _list_checked(site, service.static, file, f"services.{name}.static")
             for mistake in find_mistakes([entry.name for entry in entries], service.static, service.endpoints):
                 click.echo(f"warning: services.{name}.static: {printable(mistake)}", err=True)
@@ -53,11 +59,27 @@ class Sites:
             click.echo(f"sent      {name}  {_describe(entries)}; {amount}", err=True)
 
 
+def _check_inside(site: Path, folder: Path, where: str) -> None:
+    """Nobody has reviewed the file of a branch or of a coding agent, so it publishes nothing else of this machine."""
+    own = folder.resolve()
+    project = next((one for one in (own, *own.parents) if (one / ".git").exists() and one != Path.home()), own)
+    if not site.resolve().is_relative_to(project):
+        raise InvalidError(
+            f"{site.resolve()} is outside of the project {project}",
+            where=where,
+            why="a preview and a coding agent publish only the project's own files",
+            fix="build the site into a folder of the project",
+        )
+
+
 def _list_checked(site: Path, static: Static, file: Path, where: str) -> list[SiteEntry]:
     fix = "build the site first, or correct `folder`"
     if not site.is_dir():
         raise InvalidError(f"there is no folder {site}", where=where, fix=fix)
-    entries = list_site(site, [file])
+    hidden: list[str] = []
+    entries = list_site(site, [file], static.include, hidden.append)
+    sources = {entry.name: _read_text(site / entry.name) for entry in entries if entry.name in (REDIRECTS, HEADERS)}
+    entries = [entry for entry in entries if entry.name not in (*sources, RULES_FILE)]
     names = [entry.name for entry in entries]
     if not names:
         raise InvalidError(f"{site} has no files to publish", where=where, fix=fix)
@@ -70,9 +92,19 @@ def _list_checked(site: Path, static: Static, file: Path, where: str) -> list[Si
             "changes for a year. Try: move such files out of the folders in `immutable`",
             err=True,
         )
-    return entries
+    rules = translate_rules(sources.get(REDIRECTS, ""), sources.get(HEADERS, ""), has_dot_names=bool(static.include))
+    for warning in (*describe_left_out(hidden), *rules.warnings):
+        click.echo(f"warning: {where}: {printable(warning)}", err=True)
+    return [SiteEntry(RULES_FILE, len(rules.content), content=rules.content), *entries] if rules.content else entries
+
+
+def _read_text(path: Path) -> str:
+    try:
+        return path.read_text(encoding="utf-8", errors="surrogateescape")
+    except OSError as exc:
+        raise InvalidError(f"cannot read {path}", why=exc.strerror or str(exc), fix="correct it, or remove it") from exc
 
 
 def _describe(entries: Sequence[SiteEntry]) -> str:
-    count = sum(not entry.link for entry in entries)
+    count = sum(not entry.link and not entry.content for entry in entries)
     return f"{count} file{'s' * (count != 1)}, {format_size(sum(entry.size_bytes for entry in entries))}"

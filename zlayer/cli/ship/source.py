@@ -10,7 +10,7 @@ import msgspec
 
 from zlayer.base.files import decode_text
 from zlayer.cli.ship.orders import DOCKERFILES
-from zlayer.cli.ship.site_source import INDEX, describe_site, find_output, find_project, has_site
+from zlayer.cli.ship.site_source import INDEX, START_PAGES, describe_site, find_output, find_project, has_site
 from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
 from zlayer.convert import Needs, check_host, deployment_name, exposed_ports, usual_files
@@ -100,7 +100,7 @@ def find_file(asked: Path | None) -> Path:
         return asked
     folder = asked or Path()
     names = {path.name for path in folder.iterdir() if path.is_file()}
-    for name in (FILE, *usual_files(names)[:1], *DOCKERFILES, INDEX):
+    for name in (FILE, *usual_files(names)[:1], *DOCKERFILES, *START_PAGES):
         if name in names:
             return folder / name
     output = find_output(folder)
@@ -121,7 +121,7 @@ def read_source(file: Path, find_host: Callable[[], str], find_port: Callable[[l
     `find_host`: returns where a new file serves the app; empty: by plain HTTP at the node's addresses. `find_port`:
     chooses the port of a new service from those that its Dockerfile exposes. Raises InvalidError.
     """
-    if file.name == INDEX:
+    if file.name in START_PAGES:
         return _from_site(file.parent, find_host, find_port)
     if is_dockerfile(file):
         check_is_new(file)

@@ -82,7 +82,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "ulimits shm_size_bytes sysctls init_process read_only capabilities backup standby filled follows copy_of "
         "live_passwords restart like_docker no_new_privileges groups stdin granted "
         "borrowed restarts secrets static",
-        "Static": "folder path fallback immutable former",
+        "Static": "folder include path fallback immutable former",
         "FormerSite": "image digest path",
         "ImageSpec": "build pull_policy digest architectures",
         "BuildSpec": "context file target args secrets",
@@ -96,6 +96,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "Join": "mode scope",
         "Endpoint": "name strip_prefix for_cluster lb hash_on upstream upstream_tls timeouts limits retries "
         "access_log access_log_sample trace_sample hidden sticky canonical_host redirects headers "
+        "buffering load_shedding "
         "request_headers security_headers compress add_prefix respond robots allow deny auth cors error_pages cache",
         "Cache": "paths stale_s ignore_query",
         "CachedPath": "lifetime_s is_public",

@@ -23,7 +23,7 @@ from urllib.parse import unquote
 import msgspec
 
 from zlayer.config import Config
-from zlayer.control.dispatch.cache_routing_core import cache_state
+from zlayer.control.dispatch.cache_routing_core import RunningVersions, cache_state
 from zlayer.control.dispatch.canary_routing_core import with_canary
 from zlayer.control.dispatch.cluster_state_core import (
     ClusterState,
@@ -158,7 +158,7 @@ def routing_of(state: ClusterState, config: Config) -> Routing:
 def _route_sources(
     deployment: str, index: ServiceIndex, auth_endpoints: Mapping[str, str], memo: Memo[ServiceKey, _Replicas]
 ) -> Iterable[tuple[ServiceKey, _RouteSource]]:
-    state = index.state
+    state, versions = index.state, RunningVersions(index)
     users_since = state.deployments[deployment].users_since if deployment in state.deployments else {}
     for key, service in index.routed_services.items():
         views = index.replicas.get(key, [])
@@ -183,7 +183,7 @@ def _route_sources(
                 pause=state.pauses.get(key),
                 scale=state.scales.get(key),
                 canary=state.canaries.get(key),
-                cache=cache_state(state, key, service, (view for view, _ in replicas)),
+                cache=cache_state(state, key, service, (view for view, _ in replicas), versions),
                 former_ports=index.former_ports(deployment, service),
                 auth_endpoints={asked: auth_endpoints[asked] for asked in auth_services(service)},
                 users_since=users_since.get(key[1], {}),
@@ -269,14 +269,14 @@ def _public_port(endpoint: Endpoint, config: Config) -> int:
 
 
 def _has_backend(view: AllocationView) -> bool:
-    """Return whether requests may be sent to the replica: it is ready, or drains and still runs. Containers of jobs get
-    none."""
+    """Return whether requests may be sent to the replica: it is ready or overloaded, or drains and still runs.
+    Containers of jobs get none."""
     allocation, status = view.allocation, view.status
     if status is None or allocation.run or allocation.desired not in ("running", "frozen") or status.phase != "running":
         return False
     if allocation.is_leaving:
         return bool(status.address4 or status.address6) and not status.frozen
-    return status.is_ready and status.attempt == allocation.attempt
+    return (status.is_ready or status.is_overloaded) and status.attempt == allocation.attempt
 
 
 def _holds_requests(service: Service, scale: ScaleRecord | None) -> bool:
@@ -368,6 +368,7 @@ def _backends(replicas: _Replicas, endpoint: Endpoint, current: Service) -> tupl
                 dialect=own_protocol if own_protocol != protocol else None,
                 workload=view.allocation.workload if is_mixed and endpoint.is_http else "",
                 has_last_files=view.allocation.id in last,
+                is_last_resort=view.status.is_overloaded,
             )
         )
     return tuple(backends)
@@ -412,6 +413,8 @@ def _make_route(source: _RouteSource, endpoint: Endpoint) -> Route:
         lb=endpoint.lb,
         hash_on=endpoint.hash_on,
         sticky=endpoint.sticky,
+        buffering=endpoint.buffering,
+        load_shedding=endpoint.load_shedding,
         retries=endpoint.retries,
         timeouts=timeouts,
         max_body_bytes=endpoint.limits.max_body_bytes,

@@ -22,7 +22,7 @@ from zlayer.model.storage.written_data import find_database
 
 POSTGRES = "PostgreSQL"
 MIB = 1 << 20
-SPARE_BYTES = 64 * MIB  # for the catalogs of the new server
+SPARE_BYTES = 64 * MIB  # disk space for the system catalogs of the new PostgreSQL
 MAX_LOG_BYTES = 200 * MIB  # the new server's write-ahead log: its max_wal_size is a soft limit
 FULL = 0.75  # of a disk image: its file system needs a part, and the server writes its log in files of 16 MiB
 START_S = 600.0  # time for a server to create its files, or to recover
@@ -90,7 +90,7 @@ class VersionChange(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def compare_versions(one: str, other: str) -> int:
-    """Return the sign of `one - other`, by the numbers that both have: 10.11 is after 10.6, and 7 equals 7.2."""
+    """Return the sign of the difference of two versions, by common parts: 10.11 is after 10.6, and 7 equals 7.2."""
     pairs = zip(one.split("."), other.split("."), strict=False)
     return next((1 if int(a) > int(b) else -1 for a, b in pairs if int(a) != int(b)), 0)
 
@@ -207,6 +207,34 @@ def narrow_change(change: VersionChange) -> VersionChange:
     )
     args = change.after.args if after.command == before.command else change.before.args
     return msgspec.structs.replace(change, after=msgspec.structs.replace(change.after, spec=spec, args=args))
+
+
+def define_return(name: str, kept: Service, present: Service) -> Service:
+    """Return the service that runs on kept data while its clients stay as they are: with the image of that data, and
+    with the present name and login. Raises ConflictError if the data lacks the present user or database."""
+    if (kept.name, _find_access(kept)) == (present.name, _find_access(present)):
+        return kept
+    old, new = find_database(kept), find_database(present)
+    if (
+        old is not None
+        and new is not None
+        and (old.login.user, old.login.database) != (new.login.user, new.login.database)
+    ):
+        raise ConflictError(
+            f"the clients of {name} could not log in to its former data",
+            why="they have another user or database by now",
+            fix=f"go back with them: zlayer rollout history {name.partition('/')[0]}, and `rollout undo --to`",
+        )
+    places = {f"env.{variable}" for variable in _DATA_VARIABLES}
+    env = {variable: value for variable, value in present.env.items() if variable not in _DATA_VARIABLES}
+    return msgspec.structs.replace(
+        present,
+        image=kept.image,
+        command=present.command if new is not None and new.engine == "redis" else kept.command,
+        env=env | {variable: value for variable, value in kept.env.items() if variable in _DATA_VARIABLES},
+        filled=tuple(sorted({*present.filled} - places | {*kept.filled} & places)),
+        volumes=kept.volumes,
+    )
 
 
 def _find_access(spec: Service) -> tuple[object, ...]:
