@@ -75,6 +75,10 @@ KEPT = {
         *(STREAMING._replace(wait_s=45.0), Step("edit", "new-volume", 1.0), Step("node rm", "home", 17.0)),
         *(Step("node lost", "home", 0.0), Step("deploy", "plain", 45.0)),
     ),
+    "a replica of a failed revision that still waits for a node": (
+        *(COPIED._replace(wait_s=45.0), FAILING_RELEASE._replace(wait_s=0.3)),
+        *(Step("node rm", "home", 45.0), Step("node rm", "home", 6.0)),
+    ),
     "a renamed database": (PLAIN, RENAME),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
 }

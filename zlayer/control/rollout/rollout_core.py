@@ -252,6 +252,10 @@ def _select_stops(state: ServiceState, groups: Groups, goal: int, now: float) ->
     )
     stopping = [(view, f"scaled to {goal}") for view in current[: max(0, excess)]]
     staying = current[max(0, excess) :]
+    # With a node, a replica of the failed revision would start before its successor, and may convert the data
+    failed = [view for view in groups.old if view.allocation.revision == state.rolled_back_from]
+    if unplaced := [view for view in failed if view.allocation.node is None]:
+        return stopping + [(view, _why_replaced(view, state)) for view in unplaced]
     is_blocked = must_wait(state, groups)  # new replicas may not start, so old ones must keep running
     if state.spec.update.strategy == "recreate":
         are_prepared = len(staying) == goal and not is_blocked and not any(_is_unprepared(view) for view in staying)
