@@ -371,7 +371,12 @@ class FindDatabases(Call[tuple[VolumeKey, ...]], frozen=True, kw_only=True):
     """Find the volumes that have files of a database server."""
 
     volumes: tuple[VolumeKey, ...]
-    includes_sqlite: bool = False
+
+
+class FindSqlite(Call[tuple[str, ...]], frozen=True, kw_only=True):
+    """Answered by the paths of some SQLite databases in a volume."""
+
+    volume: VolumeKey
 
 
 class FindConflicts(Call[tuple[str, ...]], frozen=True, kw_only=True):

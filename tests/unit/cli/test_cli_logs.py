@@ -1,7 +1,9 @@
 from collections.abc import Iterator
 from typing import Any
 
-from zlayer.cli.replica.logs import ServiceColours
+import pytest
+
+from zlayer.cli.replica.logs import ServiceColours, for_terminal
 from zlayer.client.logs import follow_logs
 
 LINES = [b"web.2 | 2026-12-21T05:00:02.000Z two\n", b"web.1 | 2026-12-21T05:00:01.000Z one\n"]
@@ -62,3 +64,15 @@ def test_each_service_has_its_own_colour() -> None:
     assert web.endswith(b"web.1 |\x1b[0m a | b\n")
     assert web[:5] == again[:5] != api[:5]
     assert colours.colour(b"no name\n") == b"no name\n"
+
+
+@pytest.mark.parametrize(
+    ("line", "shown"),
+    [
+        ("a\tü\n", "a\tü\n"),
+        ("\x1b[2J\x1b[Ha\x1b]0;title\x07b\x1b]52;c;QQ==\x1b\\\x9bc\r\x1bc\n", "abcc\n"),
+        ("\x1b[1;31merror\n", "\x1b[1;31merror\x1b[0m\n"),
+    ],
+)
+def test_a_terminal_obeys_nothing_in_a_log_except_its_colours(line, shown):
+    assert for_terminal(line.encode()) == shown.encode()

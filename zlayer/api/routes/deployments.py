@@ -34,7 +34,7 @@ from zlayer.api.routes.losses import describe_as_warnings, find_losses, needs_up
 from zlayer.api.routes.major_upgrades import check_restart, upgrade_data
 from zlayer.api.routes.preconditions import etag, if_match
 from zlayer.api.routes.promotions import find_promotion, name_images
-from zlayer.api.routes.sent_files import require_sent, resolve_sent_files
+from zlayer.api.sent_files import require_sent, resolve_sent_files
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.config import ApiLimits

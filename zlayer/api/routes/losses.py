@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 import msgspec
 
 from zlayer.api.deps import ServerDeps
-from zlayer.api.routes.sent_files import find_file_conflicts
+from zlayer.api.sent_files import find_file_conflicts
 from zlayer.data import describe_upgrade, find_undo_losses
 from zlayer.errors import LossNotConfirmedError, UpgradeNotConfirmedError
 from zlayer.model.deployment import Deployment

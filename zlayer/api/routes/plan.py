@@ -14,7 +14,7 @@ from zlayer.api.routes.image_digests import resolve_images
 from zlayer.api.routes.losses import find_losses
 from zlayer.api.routes.preconditions import if_match
 from zlayer.api.routes.promotions import find_promotion
-from zlayer.api.routes.sent_files import resolve_sent_files
+from zlayer.api.sent_files import resolve_sent_files
 from zlayer.model.api import DeployRequest
 from zlayer.model.plan import PlanView
 

@@ -27,6 +27,7 @@ OTHER_VARIABLES = frozenset(
         "ZLAYER_ID_TOKEN",
         "ZLAYER_DEPLOYMENT",
         "ZLAYER_DEBUG",
+        "ZLAYER_BY_AGENT",
         "ZLAYER_AUTO_CONFIRM",
         "ZLAYER_JWT_SECRET",
         "ZLAYER_DATAPLANE",

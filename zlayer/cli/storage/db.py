@@ -36,7 +36,13 @@ _OPTIONS = {"mongodb": "?authSource=admin&directConnection=true"}
 
 @click.group(cls=AliasGroup)
 def db() -> None:
-    """Work with PostgreSQL, MySQL, MariaDB, MongoDB and Redis, without looking up a password."""
+    """Work with PostgreSQL, MySQL, MariaDB, MongoDB and Redis, without looking up a password.
+
+    \b
+    Examples:
+      zlayer db shell shop/db
+      zlayer db dump shop/db > shop.sql
+    """
 
 
 @db.command(context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})

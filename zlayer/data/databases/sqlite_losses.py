@@ -8,7 +8,7 @@ from pathlib import PurePosixPath
 from zlayer.data.node_calls import measure_volume
 from zlayer.errors import ZlayerError
 from zlayer.link import Nodes
-from zlayer.link.work import FindDatabases
+from zlayer.link.work import FindSqlite
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.ids import NodeId
 from zlayer.model.plan import Loss
@@ -60,7 +60,7 @@ class SqliteLosses:
         for key, node in self._find_places(spec, volume):
             with contextlib.suppress(ZlayerError, TimeoutError):
                 async with asyncio.timeout(ASK_S):
-                    found = await self._nodes.ask(node, FindDatabases(volumes=(key,), includes_sqlite=True))
+                    found = await self._nodes.ask(node, FindSqlite(volume=key))
                 if found:
                     what = f"{spec.name}/{service.name} would start empty, without the database in the volume {key[1]}"
                     fix = "that revision has no such volume; to keep the data, deploy its file with the volume"

@@ -154,7 +154,7 @@ def test_the_file_in_a_plain_site_is_not_published(project):
 def test_an_app_gets_its_fallback(project, names, fallback):
     write(*(f"dist/{name}" for name in names.split()))
     source = source_of("dist")
-    assert (source.parse().services["web"].static.fallback, source.has_secrets) == (fallback, False)
+    assert source.parse().services["web"].static.fallback == fallback
 
 
 def test_what_is_left_out_or_has_no_effect_is_named_and_no_password_is_published(project, capsys):

@@ -301,18 +301,18 @@ class NodeData:
             raise HostError("the restored data is missing", where=str(folder), why=str(exc)) from exc
         return f"{status.st_dev}:{status.st_ino}"
 
-    async def find_databases(
-        self, volumes: Sequence[VolumeKey], *, includes_sqlite: bool = False
-    ) -> Sequence[VolumeKey]:
-        """Return the volumes that have files of a database server, or also of SQLite. Raises HostError."""
-
-        def has_files(folder: Path) -> bool:
-            return has_database(list_names(folder)) or (includes_sqlite and bool(find_sqlite_files(folder)))
+    async def find_databases(self, volumes: Sequence[VolumeKey]) -> Sequence[VolumeKey]:
+        """Return the volumes that have files of a database server. Raises HostError."""
 
         def find() -> Sequence[VolumeKey]:
-            return [key for key in volumes if (folder := self._folders.mount(key)) and has_files(folder)]
+            return [key for key in volumes if (folder := self._folders.mount(key)) and has_database(list_names(folder))]
 
         return await run_in_volume_thread(find)
+
+    async def find_sqlite(self, volume: VolumeKey) -> tuple[str, ...]:
+        """Return the paths of some SQLite databases in a volume. Raises HostError."""
+        folder = await run_in_volume_thread(self._folders.mount, volume)
+        return await run_in_volume_thread(find_sqlite_files, folder) if folder is not None else ()
 
     async def clean(self, repository: Repository, snapshots: Sequence[str]) -> None:
         """Remove these snapshots, those of interrupted backups, and the data that only they use. Raises
