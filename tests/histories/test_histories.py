@@ -79,6 +79,10 @@ KEPT = {
         *(COPIED._replace(wait_s=45.0), FAILING_RELEASE._replace(wait_s=0.3)),
         *(Step("node rm", "home", 45.0), Step("node rm", "home", 6.0)),
     ),
+    "a lost node while its former copy returns": (
+        *(STREAMING._replace(wait_s=45.0), BACKUP, Step("restore", "", 150.0), Step("move --former", "", 0.0)),
+        *(Step("nearly fill disk", "home", 1.0), Step("node lost", "home", 2.5)),
+    ),
     "a renamed database": (PLAIN, RENAME),
     "a lost node, and a copy without its folder": (COPIED, POWER_OFF, Step("return without folder", "standby")),
 }

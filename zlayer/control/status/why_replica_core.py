@@ -14,7 +14,7 @@ from zlayer.base.units import format_duration
 from zlayer.config import Config
 from zlayer.control.nodes.cluster_nodes_core import MESH_FIX
 from zlayer.control.replicas.readiness_core import is_ready
-from zlayer.model.allocation import BY_THE_MACHINE, AllocationStatus, AllocationView, ExitRecord
+from zlayer.model.allocation import BY_THE_MACHINE, WAITS_FOR_VOLUME, AllocationStatus, AllocationView, ExitRecord
 from zlayer.model.deployment import HealthCheck, HttpCheck, Service, TcpCheck
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord, NodeStats
@@ -65,6 +65,16 @@ def name_of(view: AllocationView) -> str:
     return f"{allocation.deployment}/{allocation.service}/{allocation.replica}"
 
 
+def _lock_fix(context: Context) -> str:
+    """Return the advice for a replica whose volume an operation has locked. The operation may wait for a lost node."""
+    reporting = {stats.node for stats in context.stats}
+    silent = sorted(node.name for node in context.nodes.values() if node.id not in reporting)
+    if not silent:
+        return "wait until that has ended: zlayer volume ls"
+    name = silent[0] if len(silent) == 1 else "NODE"
+    return f"if that waits for {' or '.join(silent)}, bring the node back, or: zlayer node rm {name} --force"
+
+
 def _node_fact(view: AllocationView, service: Service, context: Context) -> WhyFact:
     allocation, name = view.allocation, name_of(view)
     if allocation.node is None:
@@ -79,7 +89,7 @@ def _node_fact(view: AllocationView, service: Service, context: Context) -> WhyF
             )
             fix = fix or (release if "was removed" in why else f"bring that node back, or: {release}")
             return _make_fact("node", "wrong", why, f"{name} {why}", fix)
-        fix = fix or _placement_fix(service)
+        fix = fix or (_lock_fix(context) if why.startswith(WAITS_FOR_VOLUME) else _placement_fix(service))
         return _make_fact("node", "wrong", f"none fits: {why}", f"{name} has no node: {why}", fix)
     if all(node.node != allocation.node for node in context.stats):
         text = f"{view.node}, which does not report"
