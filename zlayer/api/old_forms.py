@@ -55,6 +55,7 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             passwords=_NoPasswords(),
             uploads=None,
             logins=None,
+            sqlite=None,
         )
         derived = {"data": data, "nodes": _OldNodes(self), "diagnostics": self.reasons, "cluster_nodes": self.roster}
         for name, value in derived.items():
@@ -141,6 +142,9 @@ class _NoPasswords:
 
     async def check(self, *_: object, **__: object) -> None:
         return None
+
+    def find_locked_out(self, *_: object) -> tuple[()]:
+        return ()
 
 
 class _Absent:

@@ -109,7 +109,7 @@ def test_a_volume_whose_folder_belongs_to_root_is_given_to_the_containers_user(l
     assert owner(lab.volume / "default")[0] == 0
 
 
-@pytest.mark.parametrize("at", ["_copy_content", "sync_file_system", "_move_up", "remove_entry"])
+@pytest.mark.parametrize("at", ["copy_content", "sync_file_system", "_move_up", "remove_entry"])
 def test_an_interrupted_copy_is_not_taken_for_data(lab: VolumeSetup, monkeypatch: pytest.MonkeyPatch, at: str) -> None:
     class Killed(BaseException):
         pass
