@@ -125,7 +125,15 @@ static bool is_header_line(struct zl_str line) {
     return line.len > 0 && line.len <= ZL_RULES_FIELDS_BYTES / 2 && memchr(line.ptr, ':', line.len) != NULL;
 }
 
-void zl_rules_find_fields(struct zl_str rules, const char *name, struct zl_rules_fields *fields) {
+/* CDNs have their own names, such as CDN-Cache-Control (RFC 9213), which take precedence there. */
+static bool is_for_caches(struct zl_str field) {
+    const struct zl_str end = ZL_STR("cache-control");
+    return (field.len >= end.len && zl_str_eq_nocase(zl_str_of(field.ptr + field.len - end.len, end.len), end)) ||
+           zl_str_eq_nocase(field, ZL_STR("surrogate-control")) || zl_str_eq_nocase(field, ZL_STR("edge-control")) ||
+           zl_str_eq_nocase(field, ZL_STR("x-accel-expires")) || zl_str_eq_nocase(field, ZL_STR("expires"));
+}
+
+void zl_rules_find_fields(struct zl_str rules, const char *name, bool is_guarded, struct zl_rules_fields *fields) {
     size_t count = 0;
     fields->type = fields->coding = fields->cache_control = ZL_STR("");
     fields->len = 0;
@@ -133,6 +141,8 @@ void zl_rules_find_fields(struct zl_str rules, const char *name, struct zl_rules
         if (!zl_str_eq(rule.kind, ZL_STR("h")) || !match_name(&rule, name) || !is_header_line(rule.value))
             continue;
         struct zl_str value = rule.value, field = take_column(&value, ':');
+        if (is_guarded && is_for_caches(field))
+            continue;
         if (zl_str_eq_nocase(field, ZL_STR("content-type"))) {
             fields->type = zl_str_trim(value);
         } else if (zl_str_eq_nocase(field, ZL_STR("content-encoding"))) {

@@ -37,8 +37,8 @@ struct zl_rules_fields {
     char lines[ZL_RULES_FIELDS_BYTES]; /* all other fields that fit, each with CRLF */
 };
 
-/* Collect the headers of all rules for a name. */
-void zl_rules_find_fields(struct zl_str rules, const char *name, struct zl_rules_fields *fields);
+/* Collect the headers of all rules for a name. A guarded page gets none that lets a cache store it. */
+void zl_rules_find_fields(struct zl_str rules, const char *name, bool is_guarded, struct zl_rules_fields *fields);
 
 /* Return whether files whose names start with a dot are served. */
 bool zl_rules_serve_dot_names(struct zl_str rules);

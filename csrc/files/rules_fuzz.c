@@ -18,7 +18,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *in, size_t in_len) {
         for (size_t i = 0; i < target.len; i++)
             ZL_FUZZ_REQUIRE(target.text[i] > ' ' && target.text[i] < 0x7f);
     }
-    zl_rules_find_fields(rules, name, &fields);
+    zl_rules_find_fields(rules, name, rules.len % 2 == 0, &fields);
     ZL_FUZZ_REQUIRE(fields.len <= sizeof fields.lines && memmem(fields.lines, fields.len, "\n\r", 2) == NULL);
     return 0;
 }

@@ -196,13 +196,16 @@ static void answer_failure(struct search *s, int error) {
     answer_plainly(s, error == EACCES ? 403 : 500);
 }
 
+static bool is_guarded(const struct search *s) {
+    return zl_headers_find_name(&s->request->fields, ZL_STR("zlayer-guarded")) != NULL;
+}
+
 /* Behind a login, shared caches must ask for each request. `private` would also keep the file out of zlayer's cache. */
 static void put_lifetimes(struct search *s) {
-    bool is_guarded = zl_headers_find_name(&s->request->fields, ZL_STR("zlayer-guarded")) != NULL;
     const char *lasting =
-        is_guarded ? "max-age=" YEAR_S ", s-maxage=0, immutable" : "public, max-age=" YEAR_S ", immutable";
+        is_guarded(s) ? "max-age=" YEAR_S ", s-maxage=0, immutable" : "public, max-age=" YEAR_S ", immutable";
     struct zl_str own = s->fields.cache_control;
-    if (own.len > 0 && !is_guarded)
+    if (own.len > 0)
         put(s->answer, "Cache-Control: %.*s\r\n", (int)own.len, own.ptr);
     else
         put(s->answer, "Cache-Control: %s\r\n", s->is_immutable ? lasting : "no-cache");
@@ -438,7 +441,7 @@ void zl_site_answer(struct zl_site *site, const struct zl_request *r, struct zl_
         answer_plainly(&s, 405);
         return;
     }
-    zl_rules_find_fields(site->rules, s.name != NULL ? s.name : "", &s.fields);
+    zl_rules_find_fields(site->rules, s.name != NULL ? s.name : "", is_guarded(&s), &s.fields);
     switch (find_any(&s)) {
     case FOUND_NOTHING:
         if (s.error != 0)

@@ -27,6 +27,7 @@ HEADERS = """
   Content-Type: application/wasm
   Content-Encoding: gzip
   Cache-Control: public, max-age=60
+  CDN-Cache-Control: max-age=600
 """
 FILES = (
     *("index.html", "about.html", "forced.html", "shell.html", "app/real.js", "game.wasm.gz", "404.html"),
@@ -95,7 +96,9 @@ def test_headers_replace_those_of_the_server_but_not_the_lifetime_behind_a_login
     headers = ask(port, "/game.wasm.gz")[2]
     found = [headers.get_all(name) for name in ("Content-Type", "Content-Encoding", "Cache-Control")]
     assert found == [["application/wasm"], ["gzip"], ["public, max-age=60"]]
-    assert ask(port, "/game.wasm.gz", {GUARDED_HEADER: "1"})[2]["Cache-Control"] == "no-cache"
+    guarded = ask(port, "/game.wasm.gz", {GUARDED_HEADER: "1"})[2]
+    assert (headers["CDN-Cache-Control"], guarded["CDN-Cache-Control"]) == ("max-age=600", None)
+    assert guarded["Cache-Control"] == "no-cache"
 
 
 def test_files_without_an_extension_have_their_types(port):
