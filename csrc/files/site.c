@@ -21,7 +21,7 @@
 #include "zl/err.h"
 
 #define YEAR_S          "31536000"
-#define NOT_FOUND_DEPTH 8   /* of folders that may have their own 404.html */
+#define NOT_FOUND_DEPTH 8   /* the deepest folder level whose own 404.html is used */
 #define OPEN_TRIES      100 /* openat2 fails with EAGAIN if any file on the machine is renamed while it resolves `..` */
 
 struct file {
