@@ -54,6 +54,7 @@ def test_each_unused_part_exists(pattern: str) -> None:
     assert list(PACKAGES.glob(pattern))
 
 
+@pytest.mark.long
 def test_zlayer_works_without_the_unused_parts() -> None:
     done = check_without(UNUSED)
     assert (done.returncode, done.stderr) == (0, "")

@@ -58,13 +58,13 @@ class Server:
         self._log.close()
 
 
-@pytest.mark.parametrize("rounds", [2, pytest.param(6, marks=pytest.mark.long)])
-def test_kills_during_orders_lose_no_certificate_and_repeat_few_orders(tmp_path: Path, rounds: int) -> None:
+@pytest.mark.long
+def test_kills_during_orders_lose_no_certificate_and_repeat_few_orders(tmp_path: Path) -> None:
     chance = random.Random(choose_seed())
     kills = 0
     with Pebble() as pebble:
         is_done = False
-        for _ in range(rounds):
+        for _ in range(6):
             server = Server(tmp_path, pebble)
             try:
                 assert server.has_printed("serving", 30)
