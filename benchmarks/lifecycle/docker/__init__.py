@@ -69,7 +69,7 @@ class StackCase(msgspec.Struct, frozen=True):
 
     def _note(self, contestants: Sequence[Measured], plan: Plan) -> None:
         """Add the quantities that all platforms have to the page: their medians, but the sum of failed requests."""
-        beside = {one.name: [sample.beside for sample in one.samples] for one in contestants}
+        beside = {one.name: [sample.beside for sample in one.samples] for one in contestants if one.samples}
         rounds = [quantities for own in beside.values() for quantities in own]
         for quantity in sorted({name for one in rounds for name in one if all(name in other for other in rounds)}):
             is_sum = quantity == measurements.FAILED
