@@ -24,7 +24,7 @@ class ServiceDraft:
         self.remarks: list[Remark] = []
         self.texts: list[str] = []  # content of its files
         self.mounted: dict[str, str] = {}  # paths of this machine that are mounted by `source`, by target
-        self.env_files: list[str] = []  # those that exist and are not optional
+        self.env_files: list[str] = []  # paths of the required env files that exist
         self.exposed: list[int] = []  # ports that the Dockerfile exposes
         self.context = ""  # the build context; empty: the image is not built here
         self.secrets: dict[str, str] = {}  # variables that are probably secrets, with the values in the file

@@ -307,7 +307,7 @@ class LoadDump(Call[DumpLoaded], frozen=True, kw_only=True):
     present: ContainerRef
     new: ContainerRef
     engine: Engine
-    command: tuple[str, ...] = ()  # of the service; it may have the password
+    command: tuple[str, ...] = ()  # the service's command line, which may contain the password
 
 
 class RestoreTable(Call[int], frozen=True, kw_only=True):

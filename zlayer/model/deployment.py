@@ -156,7 +156,7 @@ class Network(msgspec.Struct, frozen=True, kw_only=True):
     share: str | None = None  # service whose network the containers use: replica N that of its replica N
     aliases: tuple[str, ...] = ()  # further names of the service in its deployment
     internet: bool = True  # False: the containers reach only their deployment
-    closed_to: tuple[str, ...] = ()  # services of the deployment that may not connect to this one
+    closed_to: tuple[str, ...] = ()  # sibling services whose connections are refused
 
     @property
     def has_own(self) -> bool:
@@ -569,7 +569,7 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     mode: int | None = None  # of a tmpfs; None: 0o1777
     owner: str | None = None  # of a tmpfs: `uid[:gid]`; None: root
     source: str | None = None  # a path of the project on the machine that deploys
-    image: str | None = None  # has the files of `source`; None: there are none
+    image: str | None = None  # image with the files of `source`; None without files
     digest: str = ""  # not in the file: the exact `image`
     subpath: str | None = None  # the part of the named volume that is mounted
     shared: bool = False  # the program allows several writers

@@ -30,7 +30,7 @@ class _Place(NamedTuple):
     size_bytes: int | None = None
 
 
-_Path = tuple[str, str]  # a `source`, and the service if each of its replicas has its own volume
+_Path = tuple[str, str]  # project path, and the service name for a per-replica volume
 
 
 def place_project_paths(spec: Deployment, earlier: Sequence[Deployment], stored: Collection[str]) -> Deployment:

@@ -101,7 +101,7 @@ def _sign_in_providers(state: ClusterState, names: frozenset[str]) -> tuple[Sign
 def _record_of(id_: str, state: ClusterState) -> KeyedRecord[CertificateRecord] | None:
     kind, _, name = id_.partition("/")
     sources: Iterable[CertificateSource] = ("manual",) if kind == "manual" else _ISSUED
-    names = (name, covering_wildcard(name)) if kind == "host" else (name,)  # a preview has no certificate of its own
+    names = (name, covering_wildcard(name)) if kind == "host" else (name,)  # previews share a wildcard certificate
     for stored_name, source in itertools.product(names, sources):
         record = state.certificates.get((source, stored_name))
         if record is not None and record.value.revoked_at is None:

@@ -129,7 +129,7 @@ def _describe_pause(service: ServiceDetails, *, has_outages: bool) -> str:
     unready = [replica for replica in service.instances if not (replica.is_ready or replica.is_completed)]
     if not unready or any((one.desired, one.phase) != ("running", "running") for one in unready):
         return ""
-    if all(replica.is_frozen and replica.health != "unknown" for replica in unready):  # by its node, not by an operator
+    if all(replica.is_frozen and replica.health != "unknown" for replica in unready):  # the node froze the replicas
         return "paused for a backup"
     # After each change of a replica's status, the proxies confirm a new routing
     return "waiting for the proxy" if not has_outages and all(one.health == "healthy" for one in unready) else ""
