@@ -688,6 +688,13 @@ class ProofPolicy(msgspec.Struct, frozen=True, kw_only=True):
     query: str = ""  # SQL that must return true in the restored database
 
 
+class ContinuousPolicy(msgspec.Struct, frozen=True, kw_only=True):
+    """How PostgreSQL's changes are backed up between its dumps."""
+
+    keep_s: float = 7 * 86400.0
+    every_s: float = 60.0
+
+
 class BackupPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """When and where to back up the service's data. Not in the workload fingerprint: a change restarts nothing."""
 
@@ -696,6 +703,7 @@ class BackupPolicy(msgspec.Struct, frozen=True, kw_only=True):
     to: tuple[str, ...] = ()  # names of targets; empty: the first one
     method: BackupMethod = "auto"
     proof: ProofPolicy = ProofPolicy()
+    continuous: ContinuousPolicy | None = None
 
 
 class StandbyPolicy(msgspec.Struct, frozen=True, kw_only=True):

@@ -80,6 +80,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         **{f"Volume.{name}": 4 for name in ("source", "image", "digest", "subpath", "shared")},
         "DeploymentRecord.unset_logins": 4,
         "StandbyRecord.switchover": 4,
+        "BackupPolicy.continuous": 4,
     }
 )
 

@@ -11,6 +11,7 @@ from zlayer.model.deployment import (
     BackupPolicy,
     Canary,
     CommandCheck,
+    ContinuousPolicy,
     Dependency,
     ErrorPolicy,
     FixedScale,
@@ -646,6 +647,35 @@ STOP = Table(
     hints=hints.STOP,
 )
 
+CONTINUOUS = Table(
+    ContinuousPolicy,
+    "Backup continuous",
+    "PostgreSQL's write-ahead log (WAL) is uploaded to each target, beside the dumps. `{}` is enough, and restarts "
+    "nothing. It needs PostgreSQL 13 or newer on one named volume, without tablespaces and `wal_level=minimal`. A "
+    "replication slot `zlayer_backup_TARGET` keeps the WAL that a target lacks, within the limits for slots; after "
+    "those, there is a gap until a new history has its base. No history starts with less than 96 MiB of free disk. "
+    "A base is a copy of the server's files. One is made for each new history, each week (each `keep` if that is "
+    "shorter, at most daily), and when the WAL since the last one exceeds both the database and 1 GiB. Changes that "
+    "have waited for 5 minutes, or for twice `every`, are a problem, and so is a gap for a day. Before a replica "
+    "stops or sleeps, its changes are uploaded for at most 20 s; for 5 s if the last upload has failed.",
+    (
+        Field(
+            "keep",
+            duration(unit="d"),
+            "For how long changes are kept, with the last base before them. The newest history with a base never "
+            "expires.",
+            "keep_s",
+        ),
+        Field(
+            "every",
+            duration(),
+            "How often changes are uploaded, from 10s to 1h; earlier if they exceed 256 MiB or an eighth of the free "
+            "disk. An unchanged database sends nothing.",
+            "every_s",
+        ),
+    ),
+)
+
 BACKUP = Table(
     BackupPolicy,
     "Backup",
@@ -712,6 +742,7 @@ BACKUP = Table(
             ),
             "How backups are tested.",
         ),
+        Field("continuous", CONTINUOUS, "Also upload PostgreSQL's changes as they happen.", default_text="none"),
     ),
 )
 

@@ -24,6 +24,7 @@ from zlayer.spec.expand.nodes import text_of
 from zlayer.spec.expand.release import written_path
 from zlayer.spec.fields_service import DEPLOYMENT
 from zlayer.spec.mistakes import Mistake, Path, Report, SpecInvalidError, show_path
+from zlayer.spec.rules_continuous import check_continuous
 from zlayer.spec.rules_depends import check_depends, check_extra_hosts, check_near, check_shared_networks
 from zlayer.spec.rules_endpoint import check_cluster_names, check_endpoints, check_public_conflicts
 from zlayer.spec.rules_env import check_command, check_env, mark_references
@@ -152,6 +153,7 @@ def parse(
     deployment = None
     if draft is not None and not report.failed:
         deployment = cast(Deployment, draft.build())
+        check_continuous(deployment, draft, report)
         check_argument_sizes(deployment, report)
         check_stored_size(deployment, report)
     parsed = Parsed(None if report.failed else deployment, report, draft)

@@ -9,7 +9,7 @@ from zlayer.spec.fields_service import DEPLOYMENT
 from zlayer.spec.parse import parse
 from zlayer.spec.schema import json_schema
 
-_MEANT_IF_EMPTY = frozenset({"image", "build", "backup", "standby"})  # `{}` differs from a missing key
+_MEANT_IF_EMPTY = frozenset({"image", "build", "backup", "continuous", "standby"})  # `{}` differs from a missing key
 
 
 def dump_short(deployment: Deployment) -> str:

@@ -50,6 +50,7 @@ _NEW_FIELDS: dict[str, object] = {
     **dict.fromkeys(("groups", "aliases", "closed_to"), ()),
     "restart": "always",
     "stdin": "closed",
+    "continuous": None,
 }
 
 

@@ -119,6 +119,10 @@ services:
       - {tmpfs: true, target: /tmp, mode: "0700", owner: "1:1"}
       - {name: pages, source: ./www, image: "zlayer.local/full/files/www:1", subpath: a, shared: true, target: /www}
     backup: {schedule: daily, to: [nas], method: postgres, proof: {every: weekly, query: select 1}}
+  postgres:
+    image: {name: postgres}
+    volumes: [{name: postgres, target: /var/lib/postgresql}]
+    backup: {continuous: {keep: 3d, every: 30s}}
   copied:
     image: {name: web}
     volumes: [{name: copied, target: /data}]

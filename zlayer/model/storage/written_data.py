@@ -108,6 +108,11 @@ def find_database(service: Service) -> Database | None:
     return _database(service, "postgres", None) if _POSTGRES_IMAGE.fullmatch(_image_of(service)) else None
 
 
+def runs_postgres(service: Service) -> bool:
+    """Return whether the service's volume has the data of PostgreSQL. Unlike in `find_database`, copies count."""
+    return service.rtype == "service" and (found := _find_data(service)) is not None and found[0] == "postgres"
+
+
 def find_database_mount(service: Service) -> Volume | None:
     """Return the mount with the data of a database server."""
     return found[1] if (found := _find_data(service)) else None

@@ -1,0 +1,85 @@
+"""Continuous backups of PostgreSQL: what the leader tells the database's node, and what it records of the answers.
+
+`histories_core` has the format at the target.
+"""
+
+import msgspec
+
+from zlayer.model.deployment import ContinuousPolicy, Service
+from zlayer.model.ids import AllocationId
+from zlayer.model.storage.data import Repository
+
+LATE_S = 300.0
+LAST_UPLOAD_S = 20.0  # how long a stop or a sleep waits for the targets
+
+
+class Span(msgspec.Struct, frozen=True, kw_only=True):
+    """The moments of one history that a target can restore. Times are Unix seconds."""
+
+    history: str
+    number: int  # of the history, counted from 1
+    since: float
+    until: float  # later than the last piece if the database was found unchanged since
+    end: int  # the position in the WAL at `until`
+
+
+class ChangeTarget(msgspec.Struct, frozen=True, kw_only=True):
+    """The two repositories that a service's continuous backup has at one target."""
+
+    name: str
+    bases: Repository
+    pieces: Repository
+    is_created: bool = True  # False: the leader has not created them yet
+
+
+class ChangeOrder(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a replica's changes go. The slots of all other targets are dropped."""
+
+    allocation: AllocationId
+    targets: tuple[ChangeTarget, ...]
+
+
+class ChangeReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of the uploads to one target, as the database's node sees it."""
+
+    target: str
+    spans: tuple[Span, ...] | None = None  # the newest last; None: the node has not read the target yet
+    waiting_s: float = 0.0  # age of the oldest change that cannot be restored
+    has_uploaded: bool = False  # False: changes may have waited since before the container or the node started
+    problem: str = ""  # why the last attempt failed
+    lost_at: float = 0.0  # when the target's slot was last found given up
+
+
+class TargetChanges(msgspec.Struct, frozen=True, kw_only=True):
+    """A service's continuous backup at one target. Times are Unix seconds; 0: never."""
+
+    target: str  # empty: the cluster has no target
+    policy: ContinuousPolicy = ContinuousPolicy()
+    is_active: bool = True  # False: the service, its field `continuous` or this entry of `to` was removed
+    spans: tuple[Span, ...] = ()  # the newest last
+    waiting_since: float = 0.0  # of the oldest change that should be restorable by now, and is not
+    problem: str = ""  # why the last attempt failed
+    lost_at: float = 0.0  # when the slot was last found given up, which ends a history
+
+    def is_late(self, now: float) -> bool:
+        """Return whether changes have waited for so long that an operator must act."""
+        return self.is_active and 0 < self.waiting_since <= now - max(LATE_S, 2 * self.policy.every_s)
+
+    @property
+    def gap(self) -> tuple[float, float | None] | None:
+        """The last moment before the slot was given up, and the first one after that, if there is one yet."""
+        before = [span.until for span in self.spans if span.since < self.lost_at]
+        after = [span.since for span in self.spans if span.since >= self.lost_at]
+        return (max(before), min(after, default=None)) if before else None
+
+
+class ContinuousRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """`data/continuous/D/S`: the last reports of the database's node. The targets may have later pieces."""
+
+    targets: tuple[TargetChanges, ...] = ()
+
+
+def continuous_policy(service: Service) -> ContinuousPolicy | None:
+    """Return how the service's changes are uploaded; None: not at all. Copies and standbys never upload."""
+    is_original = not (service.copy_of or service.follows)
+    return service.backup.continuous if service.backup is not None and is_original else None
