@@ -56,6 +56,7 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             uploads=None,
             logins=None,
             sqlite=None,
+            continuous=None,
         )
         derived = {"data": data, "nodes": _OldNodes(self), "diagnostics": self.reasons, "cluster_nodes": self.roster}
         for name, value in derived.items():

@@ -200,6 +200,11 @@ class Paths(msgspec.Struct, frozen=True):
         return self.run / "containers"
 
     @property
+    def change_targets(self) -> Path:
+        """The backup targets of replicas that upload their changes, with their logins. Only root may read them."""
+        return self.run / "change-targets"
+
+    @property
     def oci_state(self) -> Path:
         """`--root` of runc or crun."""
         return self.run / "oci"

@@ -14,6 +14,7 @@ from zlayer.data.backups.data_schedule import DataSchedule
 from zlayer.data.backups.later_backups import LaterBackups
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.backups.state_uploads import StateUploads
+from zlayer.data.continuous.continuous_backups import ContinuousBackups
 from zlayer.data.databases.logins import Logins
 from zlayer.data.databases.major_upgrades import MajorUpgrades
 from zlayer.data.databases.passwords import Passwords
@@ -74,6 +75,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     uploads: ServerUploads | None = None  # None only in programs for earlier releases
     logins: Logins | None = None  # the same
     sqlite: SqliteLosses | None = None  # the same
+    continuous: ContinuousBackups | None = None  # the same
 
     def loops(self, store: Store) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return one turn of each of the leader's loops, by name. `store`: the store with the leader's guarded writes.
@@ -104,6 +106,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
             "copies of volumes": StandbyCopies(*state, volumes, parts.nodes).turn,
             "backups": self.state_backups.turn,
             "backups of data": self.schedule.turn,
+            **({"continuous backups": self.continuous.watch} if self.continuous else {}),
             "backups of removed services": self.schedule.leftovers.turn,
             "restores of data": self.restores.watch,
             "upgrades of data": self.upgrades.watch,
@@ -169,6 +172,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         state_uploads=state_uploads,
         parts=parts,
         uploads=uploads,
+        continuous=ContinuousBackups(tables, cache, backups, clock, nodes),
         sqlite=SqliteLosses(tables, cache, nodes),
         logins=Logins(tables, cache, parts.clock, nodes, admission, parts.secrets.read_values),
     )

@@ -15,6 +15,7 @@ from zlayer.model.deployment import BackupMethod, ImageSpec, Volume
 from zlayer.model.ids import AllocationId
 from zlayer.model.image import ImageConfig
 from zlayer.model.past_logs import LogRange, PastLine
+from zlayer.model.storage.continuous import ChangeReport, ChangeTarget, Span
 from zlayer.model.storage.data import (
     DataBackup,
     DataPart,
@@ -529,6 +530,30 @@ class CheckTarget(Call[float], frozen=True, kw_only=True):
     """Write, read and remove a test file. Answered by the seconds that this took."""
 
     repository: Repository
+
+
+class UploadChanges(Call[tuple[ChangeReport, ...]], frozen=True, kw_only=True):
+    """From now on, upload a database's changes to these targets, and drop the slots of all others."""
+
+    allocation: AllocationId
+    targets: tuple[ChangeTarget, ...]
+
+
+class HoldChanges(Call[bytes], frozen=True, kw_only=True):
+    """Upload a database's last changes, and remove none of its snapshots until the caller closes the call, at most for
+    `most_s`. A first chunk has a list of ChangeReport."""
+
+    allocation: AllocationId
+    most_s: float
+
+
+class SurveyChanges(Call[tuple[Span, ...]], frozen=True, kw_only=True):
+    """Read which moments a target can restore. Only for a service that uploads nothing may anything be removed."""
+
+    target: ChangeTarget
+    service: str
+    keep_s: float | None = None  # first remove what is older; None: nothing
+    removes_all: bool = False
 
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from zlayer.link.in_process import call_app
 from zlayer.link.session_frames import find_session, stream_log, stream_session
 from zlayer.model.ids import AllocationId, ContainerId, NodeId
 from zlayer.model.past_logs import LogRange, PastLine
-from zlayer.node.agent import ImageUse, NodeData, NodeRoom, NodeUpgrades, NodeVolumes, VolumeCopies
+from zlayer.node.agent import ImageUse, NodeData, NodeRoom, NodeUpgrades, NodeVolumes, ReplicaUploads, VolumeCopies
 from zlayer.node.builds import NodeBuilds
 from zlayer.node.images import Images
 from zlayer.node.runtime import CommandSpec, Runtime, Size, is_log_cut, log_disk_size, read_listening_ports
@@ -54,6 +54,7 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     builds: NodeBuilds | None = None  # None: not supported
     api: ASGIApp | None = None  # this node's API, for requests that a server forwards; None: not supported
     count_offline: Callable[[], Awaitable[int]] | None = None  # see `CountOffline`; None: not supported
+    find_uploads: Callable[[AllocationId], ReplicaUploads | None] = lambda _: None  # None: the replica is not here
     # False while replicas may run that the servers' state does not contain; None: never
     is_following: Callable[[], Awaitable[bool]] | None = None
 
@@ -232,6 +233,17 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self._data.list_contents(repository, known))
             case w.CheckTarget(repository=repository):
                 yield msgspec.json.encode(await self._data.test_target(repository))
+            case w.UploadChanges(allocation=allocation, targets=targets):
+                uploads = self.find_uploads(allocation)
+                yield msgspec.json.encode(uploads.set_targets(targets) if uploads is not None else ())
+            case w.HoldChanges(allocation=allocation, most_s=most_s):
+                await self.wake_and_wait(allocation)
+                uploads = self.find_uploads(allocation)
+                async with uploads.held() if uploads is not None else contextlib.nullcontext(()) as reports:
+                    yield msgspec.json.encode(reports)
+                    await asyncio.sleep(most_s)  # the caller closes the call before
+            case w.SurveyChanges(target=target, service=service, keep_s=keep_s, removes_all=removes_all):
+                yield msgspec.json.encode(await self._data.survey_changes(target, service, keep_s, removes_all))
             case w.OpenCommand() | w.OpenPort() | w.Attach() | w.ReadFiles() | w.ReadVolume():
                 async with contextlib.aclosing(await self._stream(work)) as stream:
                     async for chunk in stream:

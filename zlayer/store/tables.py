@@ -58,6 +58,7 @@ from zlayer.model.security.registry_secrets import RegistrySecret, SealedCredent
 from zlayer.model.security.secrets import SealedSecret, SecretRecord, SecretValue
 from zlayer.model.security.sign_in import GrantRecord, ProviderRecord, SessionRecord
 from zlayer.model.storage.backups import BackupKeyRecord, BackupRecord
+from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import DataBackup, DataPlan, RepositoryRecord, RestoreRecord, TargetRecord
 from zlayer.model.storage.former_data import FormerRecord
 from zlayer.model.storage.major_upgrades import UpgradeRecord
@@ -145,6 +146,7 @@ class Tables:
         self.data_repositories = Records(store, "data/repositories", RepositoryRecord)
         self.data_backups = Records(store, "data/backups", DataBackup)
         self.data_plans = Records(store, "data/plans", DataPlan)
+        self.data_continuous = Records(store, "data/continuous", ContinuousRecord)
         self.data_restores = Records(store, "data/restores", RestoreRecord)
         self.data_upgrades = Records(store, "data/upgrades", UpgradeRecord)
         self.data_written = Records(store, "data/written", WrittenRecord)
@@ -220,6 +222,7 @@ class Tables:
             self.data_targets,
             self.data_backups,
             self.data_plans,
+            self.data_continuous,
             self.data_restores,
             self.data_upgrades,
             self.data_written,

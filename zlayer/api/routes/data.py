@@ -14,6 +14,7 @@ from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
 from zlayer.control import CallerLimits
 from zlayer.data import check_restored_passwords, restored_name
 from zlayer.errors import ForbiddenError, InvalidError
+from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import (
     BackupRequest,
     BackupTarget,
@@ -79,6 +80,17 @@ async def remove_target(name: FromPath[str], deps: Deps, request: Caller) -> Non
 async def list_data_backups(deployment: FromPath[str], service: FromPath[str], deps: Deps) -> list[DataBackup]:
     """List the backups of a service's data, the newest first. Incomplete backups are never listed."""
     return list(deps.data.backups.list(deployment, service))
+
+
+@get(
+    f"{SERVICE}/backups/continuous",
+    tags=["Backups"],
+    responses=problems(),
+    opt={"role": "reader", "scope": "deployment"},
+)
+async def get_continuous_backup(deployment: FromPath[str], service: FromPath[str], deps: Deps) -> ContinuousRecord:
+    """Show which moments each target has of a service with `backup.continuous`, and whether changes are waiting."""
+    return deps.data.continuous.find(deployment, service) if deps.data.continuous else ContinuousRecord()
 
 
 @post(
@@ -270,6 +282,7 @@ DATA_ROUTES: tuple[Any, ...] = (
     put_target,
     remove_target,
     list_data_backups,
+    get_continuous_backup,
     create_data_backup,
     remove_data_backups,
     refresh_data_backups,

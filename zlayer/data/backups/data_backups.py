@@ -165,7 +165,7 @@ class DataBackups:
     async def make(self, deployment: str, service: str, target: str = "", *, is_scheduled: bool = True) -> DataBackup:
         """Like `create`, but a cancellation stops the backup. A failure counts for the schedule only if
         `is_scheduled`."""
-        started_at, (first, *others) = self._clock.now(), self._targets_of(deployment, service)
+        started_at, (first, *others) = self._clock.now(), self.targets_of(deployment, service)
         try:
             backup = await self._make_in_turn(deployment, service, target or first)
         except ZlayerError as exc:
@@ -184,7 +184,7 @@ class DataBackups:
     async def make_due(self, deployment: str, service: str) -> Sequence[DataBackup]:
         """Back up a service to each target whose scheduled backup is missing, and return the new backups. A target that
         fails stops no other; the plan then has its error."""
-        started_at, has_several = self._clock.now(), len(self._targets_of(deployment, service)) > 1
+        started_at, has_several = self._clock.now(), len(self.targets_of(deployment, service)) > 1
         made, problems = [], []
         for target in self._find_due(deployment, service):
             try:
@@ -196,7 +196,7 @@ class DataBackups:
         await self._note_result(deployment, service, started_at, "; ".join(problems))
         return made
 
-    def _targets_of(self, deployment: str, service: str) -> Sequence[str]:
+    def targets_of(self, deployment: str, service: str) -> Sequence[str]:
         """Return the names of the service's targets; the only name is empty if there is no target."""
         record = self._cache.snapshot(self._tables.deployments).get((deployment.lower(),))
         spec = record.value.spec.services.get(service) if record is not None else None
@@ -208,7 +208,7 @@ class DataBackups:
         plan = self._cache.find(self._tables.data_plans, *service_key(deployment, service)).value
         if plan is None:
             return ()
-        targets, backups = self._targets_of(deployment, service), self._stored(deployment, service)
+        targets, backups = self.targets_of(deployment, service), self._stored(deployment, service)
         return due_targets(plan.line, targets, backups, self._clock.now())
 
     async def _make_in_turn(self, deployment: str, service: str, target: str) -> DataBackup:
@@ -216,14 +216,18 @@ class DataBackups:
         try:
             async with self._turns.setdefault(service_key(deployment, service), asyncio.Lock()):
                 backup = await self._make(deployment, service, target, self._clock.now())
-            if self._copy_state is not None:
-                await self._copy_state(backup.target)
+            await self.copy_state(backup.target)
         except ZlayerError as exc:
             log.error("data not backed up", extra={"service": f"{deployment}/{service}", "why": str(exc)})
             raise
         await self._note_asked(backup.target, deployment, service, "")
         log.info("data backed up", extra={"service": f"{deployment}/{service}", "backup": backup.id})
         return backup
+
+    async def copy_state(self, target: str) -> None:
+        """Bring the cluster's state at a target up to date."""
+        if self._copy_state is not None:
+            await self._copy_state(target)
 
     def find_failed_dump(self, backup: DataBackup) -> DataBackup | None:
         """Return the dump whose failed proof makes zlayer copy the files of this backup's service instead."""
@@ -239,7 +243,7 @@ class DataBackups:
         places = self.places.find(deployment, service)
         spec, is_running = places[0].spec, places[0].status is not None
         target_name, repository = await self.targets.open(target, deployment)
-        await self._create_repository(target_name, deployment, repository)
+        await self.create_repository(target_name, deployment, repository)
         method = spec.backup.method if spec.backup is not None else "auto"
         note = why_files(self._stored(deployment, service), definition_of(spec)) if method == "auto" else ""
         done = DataBackup(
@@ -288,10 +292,10 @@ class DataBackups:
         stopped = msgspec.structs.replace(request, backup=msgspec.structs.replace(request.backup, method="files"))
         return await self._nodes.ask(place.node, SaveData(place=NO_CONTAINER, request=stopped))
 
-    async def _create_repository(self, target: str, deployment: str, repository: Repository) -> None:
-        """Create the deployment's repository before its first backup. Waits while another server does. Raises
+    async def create_repository(self, target: str, name: str, repository: Repository) -> None:
+        """Create the repository of this name before its first backup. Waits while another server does. Raises
         ConflictError, DataBackupError."""
-        records, key = self._tables.data_repositories, (target, deployment.lower())
+        records, key = self._tables.data_repositories, (target, name.lower())
         for _ in range(CREATE_TRIES):
             stored, now = await records.get(*key), self._clock.now()
             known = stored.value or RepositoryRecord()
@@ -308,7 +312,7 @@ class DataBackups:
                     await records.put(key, RepositoryRecord(made_at=self._clock.now()))
                     return
             await asyncio.sleep(CREATE_S / CREATE_TRIES)
-        raise ConflictError(f"the repository of {deployment} at {target} is being created", fix="try again")
+        raise ConflictError(f"the repository of {name} at {target} is being created", fix="try again")
 
     async def _note_result(self, deployment: str, service: str, started_at: float, problem: str) -> None:
         now = self._clock.now()

@@ -25,10 +25,10 @@ from zlayer.model.deployment import (
     Update,
 )
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN, POSTGRES_TOOLS
+from zlayer.model.storage.replication_slots import LIMIT_SLOTS, RELEASE_LIMIT, find_obstacle
 
 PASSWORD = "PGPASSWORD"  # noqa: S105 - the variable
 MAX_NAME = 63
-OLDEST_VERSION = 130000  # has wal_status and max_slot_wal_keep_size
 SCRAM_ROUNDS = 4096
 COPY_S = 7 * 86400.0  # time for copying the database
 
@@ -41,25 +41,7 @@ export PGCONNECT_TIMEOUT=10
 ask() {{ psql --no-psqlrc -qAt -v ON_ERROR_STOP=1 -d postgres "$@"; }}
 set -e
 """
-# A slot keeps the log that its client lacks. PostgreSQL applies its limit only at checkpoints, and other files may grow
-# after it was set. The role's comment has the limit that zlayer has set; any other one is the user's, and stays.
-_LIMIT_SLOT = """\
-limit_slot() {
-    free=$(df -Pk "$(ask -c 'show data_directory')" | awk 'END { print $4 }')
-    ask -v free="$free" <<'end'
-select :free::bigint * 1024 free, coalesce(max(pg_current_wal_lsn() - restart_lsn), 0) held
-from pg_replication_slots where slot_name = 'zlayer_standby' \\gset
-select format('select pg_drop_replication_slot(%L)', slot_name), 'checkpoint' from pg_replication_slots
-where slot_name = 'zlayer_standby' and not active and :held > greatest(:free / 2, 16 * 1048576) \\gexec
-select format('alter system set max_slot_wal_keep_size = %s', quarter),
-    format('comment on role zlayer_standby is %L', quarter), 'select pg_reload_conf()'
-from pg_settings, pg_roles, (select greatest(floor((:free::numeric + :held) / 4194304), 1) quarter) wanted
-where name = 'max_slot_wal_keep_size' and rolname = 'zlayer_standby'
-    and setting in ('-1', shobj_description(pg_roles.oid, 'pg_authid'))
-    and abs(setting::numeric - quarter) > quarter / 4 \\gexec
-end
-}
-"""
+_LIMIT_SLOT = f"limit_slot() {{\nask <<'end'\n{LIMIT_SLOTS}end\n}}\n"
 _PREPARE = """\
 ask <<'end'
 \\set hash `printf %s "$STANDBY_HASH"`
@@ -106,12 +88,12 @@ select coalesce(max(state), '-'), coalesce(extract(epoch from max(replay_lag)), 
 from pg_stat_replication where application_name = 'zlayer_standby'
 end
 """
-_FORGET = """\
+_FORGET = f"""\
 ask <<'end'
 select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'zlayer_standby';
 drop role if exists zlayer_standby;
-end
-"""
+{RELEASE_LIMIT}end
+"""  # noqa: S608 - constants
 # A fast shutdown ends all sessions, writes a checkpoint, and waits until the standby has it
 _SHUT_DOWN = """\
 kill -INT "$(sed -n 1p "$(ask -c 'show data_directory')/postmaster.pid")"
@@ -175,13 +157,7 @@ def prepare_command() -> tuple[str, ...]:
 def read_settings(output: str) -> PrimarySettings:
     """Return the settings of the primary. Raises ValueError."""
     version, port, wal_level, tablespaces, folder = output.strip().splitlines()[-1].split(" ", 4)
-    problem = ""
-    if int(version) < OLDEST_VERSION:
-        problem = "PostgreSQL 13 or newer is needed"
-    elif wal_level == "minimal":
-        problem = "its wal_level is minimal; a standby needs replica"
-    elif int(tablespaces) > 0:
-        problem = "it has tablespaces outside of its data folder"
+    problem = find_obstacle(int(version), wal_level, int(tablespaces))
     return PrimarySettings(port=int(port), folder=folder, problem=problem)
 
 

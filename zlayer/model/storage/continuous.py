@@ -6,7 +6,6 @@
 import msgspec
 
 from zlayer.model.deployment import ContinuousPolicy, Service
-from zlayer.model.ids import AllocationId
 from zlayer.model.storage.data import Repository
 
 LATE_S = 300.0
@@ -30,13 +29,6 @@ class ChangeTarget(msgspec.Struct, frozen=True, kw_only=True):
     bases: Repository
     pieces: Repository
     is_created: bool = True  # False: the leader has not created them yet
-
-
-class ChangeOrder(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a replica's changes go. The slots of all other targets are dropped."""
-
-    allocation: AllocationId
-    targets: tuple[ChangeTarget, ...]
 
 
 class ChangeReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -2,6 +2,7 @@
 status."""
 
 from zlayer.node.agent.agent import Agent
+from zlayer.node.agent.continuous.replica_uploads import ReplicaUploads
 from zlayer.node.agent.data.client_commands_core import open_prompt, print_dump, print_login
 from zlayer.node.agent.data.dumps_core import count_keys, find_method
 from zlayer.node.agent.data.node_data import NodeData, fetch_state
@@ -27,6 +28,7 @@ __all__ = [
     "NodeUpgrades",
     "NodeVolumes",
     "Proxy",
+    "ReplicaUploads",
     "StateFolder",
     "TargetImages",
     "VolumeCopies",

@@ -31,9 +31,11 @@ from zlayer.model.orders import NodeOrders, Upstream
 from zlayer.model.security.certificates import NodeCertificates, SealedCertificates
 from zlayer.model.security.registry_secrets import SealedCredential
 from zlayer.model.security.secrets import SealedSecret
+from zlayer.model.storage.continuous import LAST_UPLOAD_S
 from zlayer.model.storage.volumes import IMAGE_VOLUMES, VolumeKey
 from zlayer.node.agent.container.secret_values import secret_values
 from zlayer.node.agent.container.service_secrets import ServiceSecrets
+from zlayer.node.agent.continuous.replica_uploads import ReplicaUploads
 from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.disk_survey import DiskSurvey
 from zlayer.node.agent.events import NodeEvents
@@ -213,13 +215,13 @@ class Agent:
 
         Needs `run` to be running. Afterwards this process starts no container; the desired state is unchanged, so the
         next boot starts all replicas again. Raises TimeoutError when a replica exceeds its grace period by more than
-        `stop_margin_s`.
+        `stop_margin_s` and the time for its last upload.
         """
         self._is_shutting_down = True
         replicas = tuple(self._replicas.values())
         log.info("stopping every replica: the machine shuts down", extra={"replicas": len(replicas)})
         grace_s = max((replica.state.assignment.service.stop.grace_s for replica in replicas), default=0.0)
-        async with asyncio.timeout(grace_s + self._config.rollout.stop_margin_s):
+        async with asyncio.timeout(LAST_UPLOAD_S + grace_s + self._config.rollout.stop_margin_s):
             await asyncio.gather(*(replica.shut_down() for replica in replicas))
 
     def _loops(self) -> tuple[tuple[str, Callable[[], Awaitable[None]]], ...]:
@@ -501,6 +503,10 @@ class Agent:
             for replica in filter(None, map(self._replicas.get, allocations)):
                 await stack.enter_async_context(replica.held())
             yield
+
+    def find_uploads(self, allocation: AllocationId) -> ReplicaUploads | None:
+        """Return the continuous backup of a replica of this node."""
+        return replica.uploads if (replica := self._replicas.get(allocation)) is not None else None
 
     def note_held(self) -> None:
         """Report to the servers at once, not with the next stats record, that a request waits for a replica."""

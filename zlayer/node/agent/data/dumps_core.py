@@ -215,7 +215,7 @@ def find_history() -> tuple[str, ...]:
 def list_extensions(database: str) -> tuple[str, ...]:
     """Return the command that prints the extensions of a PostgreSQL database."""
     return _postgres(
-        "psql", "--no-psqlrc", "-qAt", "-d", _connection(database), "-c", "select extname from pg_extension"
+        "psql", "--no-psqlrc", "-qAt", "-d", connection_of(database), "-c", "select extname from pg_extension"
     )
 
 
@@ -307,17 +307,17 @@ def load_table(database: str, table: str) -> tuple[tuple[str, ...], Load, tuple[
     # The database may exist from an earlier restore
     script = 'psql --no-psqlrc -q -d postgres -c "$1" 2>/dev/null; shift; exec "$@"'
     make = f"create database {_identifier(new)}"
-    create = _postgres("sh", "-c", script, "sh", make, *words, "-d", _connection(new), "-c", prepare)
+    create = _postgres("sh", "-c", script, "sh", make, *words, "-d", connection_of(new), "-c", prepare)
     only = ("--schema", schema) if schema else ()
-    load = _postgres("pg_restore", "--clean", "--if-exists", "-d", _connection(new), *only, "--table", name)
-    count = _postgres(*words, "-d", _connection(new), "-c", f"select count(*) from {quoted}")  # noqa: S608 - quoted
+    load = _postgres("pg_restore", "--clean", "--if-exists", "-d", connection_of(new), *only, "--table", name)
+    count = _postgres(*words, "-d", connection_of(new), "-c", f"select count(*) from {quoted}")  # noqa: S608 - quoted
     return create, Load(DataPart(name=database, file=""), load), count
 
 
 def load_types(database: str) -> tuple[str, ...]:
     """Return the command that loads the types and functions of a dump, which columns may need, into the database
     `DATABASE_restored`. It fails for those that exist."""
-    return _postgres("sh", "-c", _LOAD_TYPES, "sh", _connection(f"{database}_restored"))
+    return _postgres("sh", "-c", _LOAD_TYPES, "sh", connection_of(f"{database}_restored"))
 
 
 def ready_command(method: BackupMethod) -> tuple[str, ...]:
@@ -337,14 +337,14 @@ def ready_command(method: BackupMethod) -> tuple[str, ...]:
 
 def count_tables(database: str) -> tuple[str, ...]:
     """Return the command that prints the number of tables in a PostgreSQL database."""
-    return _postgres("psql", "--no-psqlrc", "-qAt", "-d", _connection(database), "-c", _COUNT_TABLES)
+    return _postgres("psql", "--no-psqlrc", "-qAt", "-d", connection_of(database), "-c", _COUNT_TABLES)
 
 
 def count_rows(method: BackupMethod, part: DataPart, password: str = "") -> tuple[str, ...]:
     """Return the command that prints the numbers of tables and rows that were loaded from a part; empty: there is
     none."""
     if method == "postgres" and part.file != GLOBALS:
-        return _postgres("psql", "--no-psqlrc", "-qAt", "-d", _connection(part.name), "-c", _COUNT_ROWS)
+        return _postgres("psql", "--no-psqlrc", "-qAt", "-d", connection_of(part.name), "-c", _COUNT_ROWS)
     options = ("--default-character-set=utf8mb4", "--skip-column-names", "--batch")  # names of tables in any script
     return _mysql("", *options, "--execute", COUNT_MYSQL, password=password) if method == "mysql" else ()
 
@@ -383,7 +383,7 @@ def _postgres_dumps(databases: Iterable[str]) -> tuple[Dump, ...]:
     dumps = [Dump(DataPart(name="roles", file=GLOBALS), _postgres("pg_dumpall", "--globals-only", LOCK_WAIT))]
     for number, database in enumerate(databases, start=1):
         # Not compressed, so that restic can deduplicate
-        command = _postgres("pg_dump", "-Fc", "-Z0", LOCK_WAIT, "--dbname", _connection(database))
+        command = _postgres("pg_dump", "-Fc", "-Z0", LOCK_WAIT, "--dbname", connection_of(database))
         safe_name = "".join(character if character.isalnum() else "-" for character in database)[:80]
         dumps.append(Dump(DataPart(name=database, file=f"{number}-{safe_name}.dump"), command))
     return tuple(dumps)
@@ -406,7 +406,7 @@ def _unquoted(name: str) -> str:
     return name[1:-1].replace('""', '"') if _QUOTED.fullmatch(name) else name
 
 
-def _connection(database: str) -> str:
+def connection_of(database: str) -> str:
     """Return a connection string: a plain name with `=` in it would be read as one."""
     escaped = database.replace("\\", "\\\\").replace("'", "\\'")
     return f"dbname='{escaped}'"

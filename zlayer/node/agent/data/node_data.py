@@ -19,6 +19,7 @@ from zlayer.base.paths import Paths
 from zlayer.config import NodePolicy
 from zlayer.errors import ConflictError, DataBackupError, HostError, InvalidError, NotFoundError
 from zlayer.model.deployment import BackupMethod
+from zlayer.model.storage.continuous import ChangeTarget, Span
 from zlayer.model.storage.data import (
     FILE_METHODS,
     STATE,
@@ -354,6 +355,14 @@ class NodeData:
                 backup = msgspec.json.decode(content, type=BackupContent).backup
                 found.append(msgspec.structs.replace(backup, content=snapshot.id))
         return found
+
+    async def survey_changes(
+        self, target: ChangeTarget, service: str, keep_s: float | None, removes_all: bool
+    ) -> tuple[Span, ...]:
+        """See `SurveyChanges`. Raises DataBackupError, MissingToolError."""
+        from zlayer.node.agent.continuous.stored_changes import survey_changes  # most nodes never need it
+
+        return await survey_changes(target, service, self._paths.backup_cache, keep_s=keep_s, removes_all=removes_all)
 
     async def open_repository(self, repository: Repository) -> None:
         """Raise DataBackupError or MissingToolError unless the repository can be opened."""

@@ -8,7 +8,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from zlayer.base.aio import Wakeup, cancel_and_wait
 from zlayer.errors import RuntimeFailedError, TimedOutError
@@ -25,7 +25,14 @@ class Freezer:
     """Pauses and resumes the container of one allocation. `changed` is notified whenever the desired state may have
     changed."""
 
-    def __init__(self, record: ReplicaRecord, services: NodeServices, changed: Wakeup) -> None:
+    def __init__(
+        self,
+        record: ReplicaRecord,
+        services: NodeServices,
+        changed: Wakeup,
+        before_sleep: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._before_sleep = before_sleep
         self._record = record
         self._services = services
         self._changed = changed
@@ -109,6 +116,8 @@ class Freezer:
         """Pause the container once no request is open there. To freeze, wait at most `stop.drain`; to hold, do not
         wait."""
         record, services = self._record, self._services
+        if reason == "asleep":
+            await self._before_sleep()
         idle = asyncio.create_task(services.routing.wait_until_idle(record.id), name=f"idle {record.container_id}")
         deadline = services.clock.now() + record.state.assignment.service.stop.drain_s
         try:

@@ -24,6 +24,7 @@ from zlayer.node.agent.container.container_network import reserve_network
 from zlayer.node.agent.container.container_spec import refresh_name_files, write_name_files
 from zlayer.node.agent.container.gpus import choose_gpus
 from zlayer.node.agent.container.start_check import PREPARED, build_checked_spec, check_start, has_disks
+from zlayer.node.agent.continuous.replica_uploads import ReplicaUploads
 from zlayer.node.agent.health.first_request import FirstRequestProbe
 from zlayer.node.agent.health.health_core import HealthProgress
 from zlayer.node.agent.health.health_watch import HealthWatch
@@ -67,7 +68,8 @@ class Replica:
         self._record = ReplicaRecord(state, services, on_change)
         self._wake = Wakeup()
         self._task_wake = Wakeup()  # wakes the task that checks or pauses the running container
-        self._freezer = Freezer(self._record, services, self._task_wake)
+        self.uploads = ReplicaUploads(self._record, services)
+        self._freezer = Freezer(self._record, services, self._task_wake, self.uploads.catch_up)
         self._files = KeptFiles(self._record, services)
         self._assignment: Assignment | None = state.assignment
         self._image: StoredImage | None = None
@@ -188,6 +190,12 @@ class Replica:
 
     async def run(self) -> None:
         """Carry out steps until the allocation is removed. After NodeStateError or OSError, call it again."""
+        try:
+            await self._follow_steps()
+        finally:
+            await self.uploads.close()
+
+    async def _follow_steps(self) -> None:
         while True:
             allocation = self._assignment.allocation if self._assignment is not None else None
             step, is_unwanted = self._next_step(), allocation is None or allocation.desired == "stopped"
@@ -424,6 +432,7 @@ class Replica:
             while not waiting.done() and self._next_step() == "run":
                 await self._refresh_name_files()
                 await self._limits.follow()
+                self.uploads.follow()
                 check = self.state.assignment.service.health.check
                 # The health check has changed: cancel the old one, which may hang
                 if health_task is not None and check != watched_check:
@@ -512,8 +521,21 @@ class Replica:
             )
         except NodeStateError as exc:  # the status was reported; probing continues, and the next process probes again
             log.warning("health not written to disk", extra={"allocation": self._record.id, "why": str(exc)})
+        self.uploads.follow()
+
+    async def _upload_last_changes(self) -> None:
+        """Let a continuous backup catch up before the stop, but not once another node may start the service."""
+        uploading = asyncio.create_task(self.uploads.catch_up(), name=f"last changes of {self.container}")
+        try:
+            while not uploading.done() and not self._services.replicas.is_fenced(self.state.assignment.service):
+                await wait_for_wake_or_task(self._wake, uploading)
+        finally:
+            await cancel_and_wait(uploading)
 
     async def _stop(self) -> None:
+        if self.uploads.is_running:
+            await self._upload_last_changes()
+        self.uploads.end()
         record, stop = self._record, self.state.assignment.service.stop
         cause: EndCause = "shut-down" if self._is_shutting_down else "cut-off" if record.is_cut_off else ""
         why, grace_s = describe_end(cause), stop.grace_s
@@ -540,6 +562,7 @@ class Replica:
 
     async def _clean(self) -> None:
         record, name = self._record, self.container
+        self.uploads.end()
         if not record.is_end_written:  # write the exit code to disk before the container is removed
             try:
                 await record.write_down()

@@ -1,0 +1,170 @@
+"""A real PostgreSQL with a continuous backup, and checks of its target by restic and the tools of PostgreSQL."""
+
+import json
+import os
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from apps.images.publish import write_layout
+
+from rig.data.s3_target import KEY, SECRET
+from rig.instance import Instance
+from rig.specs import deployment
+from zlayer.model.storage.histories_core import (
+    BASE_CONTENT,
+    BASE_FILE,
+    CONTENT_FILE,
+    PIECE_FILE,
+    Base,
+    BaseContent,
+    Piece,
+    Run,
+    find_runs,
+    format_lsn,
+    pieces_repository,
+    read_bases,
+    read_pieces,
+)
+from zlayer.node.agent.data.snapshots_core import Snapshot
+
+PIECES = pieces_repository("shop", "db")
+PASSWORD, PORT = "it's $1: #x", 15432
+# $1: timeline. $2: the end of the WAL. The input is the base with its WAL. Prints the number of commits.
+_VERIFY = """\
+set -e
+folder=$(mktemp -d /var/tmp/verify-XXXXXX)
+trap 'rm -rf "$folder"' EXIT
+cd "$folder"
+tar -xi
+pg_verifybackup -q .
+start=$(sed -n 's/^START WAL LOCATION: \\([^ ]*\\).*/\\1/p' backup_label)
+pg_waldump -p pg_wal -t "$1" -s "$start" -e "$2" -r Transaction >records
+grep -c COMMIT records || :
+"""
+
+
+def write_postgres(folder: Path, major: int) -> str:
+    """Return the name of an image that is like the official one. Its layout is written to the folder once."""
+    if not (folder / str(major)).exists():
+        write_layout(folder / str(major), [f"postgres:{major}"])
+    return f"oci:{folder / str(major)}"
+
+
+class Shop:
+    """The deployment `shop` with the database `db`, whose user and database are `shop`, too."""
+
+    def __init__(self, node: Instance, images: Path) -> None:
+        """`node` must run. `images`: a folder for `write_postgres`."""
+        self.node = node
+        self._images = images
+        self._addresses: dict[str, str] = {}
+        self._passwords: dict[str, str] = {}
+        node.zlayer("secret", "set", "db", "--grant", "shop", piped=PASSWORD)
+
+    def add_target(self, name: str = "offsite", address: str = "") -> str:
+        """Add a target, by default a folder, and return its address."""
+        address = self._addresses[name] = address or str(self.node.base / name)
+        self.node.zlayer("backup", "target", "add", name, address, piped=f"{KEY}\n{SECRET}\n")
+        return address
+
+    def file(self, major: int = 17, *, backup: dict[str, Any] | None = None, **fields: object) -> str:
+        """Return the deployment file. By default, changes are uploaded every 10 s, and there are no dumps."""
+        check = {"type": "command", "command": ["pg_isready", "-h", "127.0.0.1", "-U", "shop"]}
+        service = {
+            "image": {"name": write_postgres(self._images, major)},
+            "env": {"POSTGRES_USER": "shop", "POSTGRES_PASSWORD": "$S:db", "POSTGRES_HOST_AUTH_METHOD": "password"},
+            "volumes": [{"name": "data", "target": "/var/lib/postgresql" + ("/data" if major < 18 else "")}],
+            "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432, "expose": "public", "listen": PORT}],
+            "health": {"start_grace": "2m", "check": check},
+            "update": {"min_healthy_time": "0s"},
+            "backup": {"schedule": "never"} | ({"continuous": {"every": "10s"}} if backup is None else backup),
+        }
+        return deployment("shop", db=service | fields)
+
+    def sql(self, *statements: str, service: str = "shop/db") -> str:
+        """Run each statement in its own transaction, and return the output."""
+        words = [f"--command={statement}" for statement in statements]
+        psql = ("psql", "-U", "shop", "-qAtX", "-v", "ON_ERROR_STOP=1")
+        return self.node.zlayer("exec", service, "--", *psql, *words, timeout_s=900).stdout.strip()
+
+    @property
+    def position(self) -> int:
+        """The end of the server's WAL."""
+        return int(self.sql("select pg_current_wal_flush_lsn() - '0/0'"))
+
+    @property
+    def slots(self) -> list[str]:
+        """The names of the server's replication slots."""
+        return self.sql("select slot_name from pg_replication_slots order by 1").split()
+
+    def state(self, target: str = "offsite") -> dict[str, Any]:
+        """Return the `TargetChanges` that the leader has recorded; nothing if there are none."""
+        answer = self.node.api("GET", "/api/v1/deployments/shop/services/db/backups/continuous")
+        assert answer.status == 200, answer
+        return next((one for one in json.loads(answer.body)["targets"] if one["target"] == target), {})
+
+    def wait_until_uploaded(self, target: str = "offsite", *, number: int = 0, timeout_s: float = 60) -> dict[str, Any]:
+        """Wait until the target can restore all rows up to now, by the history with this number if one is given.
+        Return that span."""
+        now = float(self.sql("select extract(epoch from clock_timestamp())"))
+
+        def find_span() -> dict[str, Any] | None:
+            spans = self.state(target).get("spans", ())
+            return next((span for span in spans if span["until"] >= now and number in (0, span["number"])), None)
+
+        span: dict[str, Any] = self.node.wait(find_span, f"the upload to {target}", timeout_s)
+        return span
+
+    # -- the target, read without zlayer's code for it ----------------------------------------------------------------
+
+    def restic(self, repository: str, *argv: str, target: str = "offsite") -> bytes:
+        """Run restic on a repository, and return its output."""
+        if repository not in self._passwords:
+            self._passwords[repository] = self.node.zlayer("backup", "key", "--restic", repository).stdout.strip()
+        login = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
+        environment = {**os.environ, **login, "RESTIC_PASSWORD": self._passwords[repository]}
+        words = ["restic", "--no-cache", "-r", f"{self._addresses[target]}/{repository}", *argv]
+        done = subprocess.run(self.node.space.enter(words), env=environment, capture_output=True, timeout=600)
+        assert done.returncode == 0, done.stderr.decode()
+        return done.stdout
+
+    def snapshots(self, repository: str, target: str = "offsite") -> list[Snapshot]:
+        listed = self.restic(repository, "snapshots", "--json", "--no-lock", target=target)
+        return msgspec.json.decode(listed, type=list[Snapshot])
+
+    def runs(self, target: str = "offsite") -> list[Run]:
+        """Return what the target has now."""
+        bases = read_bases(self.snapshots("shop", target), "db")
+        return find_runs(read_pieces(self.snapshots(PIECES, target)), bases)
+
+    def content(self, base: Base, target: str = "offsite") -> BaseContent:
+        stored = self.restic("shop", "dump", "--no-lock", base.content, f"/{CONTENT_FILE}", target=target)
+        return BASE_CONTENT.decode_file(stored, CONTENT_FILE)
+
+    def verify(self, run: Run, target: str = "offsite", *, base: int = 0) -> int:
+        """Let pg_verifybackup and pg_waldump check a base and all WAL after it, in the database's container. Return the
+        number of commits since the base's start."""
+        with tempfile.TemporaryDirectory(dir=self.node.base) as folder, tempfile.TemporaryFile() as archive:
+            self._write_segments(run.pieces, Path(folder, "pg_wal"), target)
+            archive.write(self.restic("shop", "dump", "--no-lock", run.bases[base].snapshot, BASE_FILE, target=target))
+            archive.flush()
+            subprocess.run(["tar", "-cC", folder, "pg_wal"], stdout=archive, check=True, timeout=600)
+            archive.seek(0)
+            last = run.pieces[-1]
+            words = ["exec", "-i", "shop/db", "--", "sh", "-c", _VERIFY, "sh", str(last.timeline), format_lsn(last.end)]
+            done = subprocess.run([*self.node.command(), *words], stdin=archive, capture_output=True, timeout=600)
+        assert done.returncode == 0, done.stderr.decode()
+        return int(done.stdout)
+
+    def _write_segments(self, pieces: Sequence[Piece], folder: Path, target: str) -> None:
+        folder.mkdir()
+        for piece in pieces:
+            content = self.restic(PIECES, "dump", "--no-lock", piece.snapshot, f"/{PIECE_FILE}", target=target)
+            assert len(content) == piece.end - piece.start
+            for number, (name, size) in enumerate(piece.segments()):
+                start = number * piece.segment_bytes
+                (folder / name).write_bytes(content[start : start + size].ljust(piece.segment_bytes, b"\0"))

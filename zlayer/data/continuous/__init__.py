@@ -1,0 +1,1 @@
+"""Continuous backups of PostgreSQL: the leader tells nodes where changes go, and records what they report."""

@@ -1,0 +1,52 @@
+"""Turns the reports of a database's node into the record of its continuous backup. Pure."""
+
+from collections.abc import Collection, Sequence
+
+import msgspec
+
+from zlayer.model.deployment import ContinuousPolicy
+from zlayer.model.storage.continuous import ChangeReport, ContinuousRecord, Span, TargetChanges
+
+NO_TARGET = "there is no target for backups of data yet"
+SLACK_S = 30.0  # an upload may take so long before its changes count as waiting
+
+
+def with_targets(
+    record: ContinuousRecord, wanted: Sequence[str], existing: Collection[str], policy: ContinuousPolicy | None
+) -> ContinuousRecord:
+    """Return the record with an active entry for each wanted target. Other entries stay while their target exists."""
+    known = {one.target: one for one in record.targets}
+    active = [
+        msgspec.structs.replace(known.get(name) or TargetChanges(target=name), is_active=True, policy=policy)
+        for name in wanted
+    ]
+    others = [
+        msgspec.structs.replace(one, is_active=False, waiting_since=0.0, problem="")
+        for one in record.targets
+        if one.target not in wanted and one.target in existing
+    ]
+    return ContinuousRecord(targets=(*active, *others))
+
+
+def note_report(known: TargetChanges, report: ChangeReport, now: float) -> TargetChanges:
+    """Return a target's entry after a report. Ordinary uploads change it only once each."""
+    since = now - report.waiting_s if report.problem or report.waiting_s > known.policy.every_s + SLACK_S else 0.0
+    is_same = abs(known.waiting_since - since) < SLACK_S
+    if known.waiting_since and (is_same or (not report.has_uploaded and not 0 < since < known.waiting_since)):
+        since = known.waiting_since
+    return msgspec.structs.replace(
+        known if report.spans is None else note_spans(known, report.spans),
+        waiting_since=since,
+        problem=report.problem or (known.problem if since and not report.has_uploaded else ""),
+        lost_at=report.lost_at or known.lost_at,
+    )
+
+
+def note_spans(known: TargetChanges, spans: Sequence[Span]) -> TargetChanges:
+    """Return a target's entry with these spans. Only the entry knows for how long a history was idle at its end."""
+    idle_until = {(span.history, span.end): span.until for span in known.spans}
+    extended = (
+        msgspec.structs.replace(span, until=max(span.until, idle_until.get((span.history, span.end), 0.0)))
+        for span in spans
+    )
+    return msgspec.structs.replace(known, spans=tuple(extended))

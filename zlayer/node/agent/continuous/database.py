@@ -1,0 +1,112 @@
+"""The running PostgreSQL server of a continuous backup, as the uploads to all its targets share it."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Collection
+
+import msgspec
+
+from zlayer.errors import DataBackupError, ZlayerError
+from zlayer.model.deployment import ContinuousPolicy
+from zlayer.model.storage.continuous import continuous_policy
+from zlayer.model.storage.histories_core import Base, BaseContent, TableFile
+from zlayer.node.agent.continuous.server_core import Server, check_command, read_server, tables_command
+from zlayer.node.agent.data.container_command import CommandFailedError, ContainerCommand, run_command
+from zlayer.node.agent.data.dumps_core import connection_of, list_databases
+from zlayer.node.agent.replica.replica_record import ReplicaRecord
+from zlayer.node.agent.services import NodeServices
+
+COMMAND_S = 120.0  # includes the checkpoint after a slot was dropped
+
+
+class Database:
+    """One container. Methods raise ZlayerError."""
+
+    def __init__(self, record: ReplicaRecord, services: NodeServices, on_check: Callable[[], None]) -> None:
+        """`on_check` is called after each check, also after one that has failed."""
+        self._record = record
+        self._container = record.container_id
+        self._on_check = on_check
+        self._checking = asyncio.Lock()
+        self.services = services
+        self.service = record.state.assignment.service.name
+        self.targets: Collection[str] | None = None  # whose slots stay; None: not known, so all do
+        self.server: Server | None = None  # None: the last check has failed, or there was none
+        self.checked_at = 0.0  # by the node's steady clock
+        self.problem = ""  # why the last check has failed
+
+    @property
+    def policy(self) -> ContinuousPolicy:
+        """The service's present policy."""
+        return continuous_policy(self._record.state.assignment.service) or ContinuousPolicy()
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the container runs no commands now. Uploads never wake it."""
+        return bool(self._record.pause_reason)
+
+    async def check(self, change: str = "") -> Server:
+        """Guard the disk, run the script `change`, and return the server's state."""
+        async with self._checking:
+            started_at = self.services.clock.now()
+            try:
+                server = await self._ask(change)
+            except ZlayerError as exc:
+                self.server, self.problem = None, "" if self.is_paused else exc.summary
+                raise
+            else:
+                self.server, self.problem = server, ""
+            finally:
+                self.checked_at = started_at
+                self._on_check()
+        return server
+
+    async def _ask(self, change: str) -> Server:
+        output = await self._run(check_command(self.targets, change), "PostgreSQL cannot be asked for its changes")
+        try:
+            server = read_server(output)
+        except ValueError as exc:
+            raise CommandFailedError("PostgreSQL's answer cannot be read", why=str(exc)) from exc
+        if server.obstacle:
+            raise DataBackupError("this database cannot have a continuous backup", why=server.obstacle)
+        return server
+
+    @contextlib.asynccontextmanager
+    async def reading(self, argv: tuple[str, ...], within_s: float) -> AsyncIterator[ContainerCommand]:
+        """Run a command whose output is a stream."""
+        if self.is_paused:
+            raise CommandFailedError("the database is paused")
+        try:
+            async with asyncio.timeout(within_s), ContainerCommand(self.services.runtime, self._container, argv) as one:
+                yield one
+        except TimeoutError as exc:
+            raise CommandFailedError(f"the upload was not complete after {within_s:g} s") from exc
+        except OSError as exc:
+            raise CommandFailedError("the upload has failed on the node", why=str(exc)) from exc
+
+    async def describe_base(self, base: Base, server: Server) -> BaseContent:
+        """Return the content of a base that was just made."""
+        tables: list[TableFile] = []
+        listed = await self._run(list_databases(), "the databases cannot be listed")
+        for name in filter(None, listed.split("\0")):
+            with contextlib.suppress(CommandFailedError, ValueError):  # it was dropped; a restore needs no names
+                output = await self._run(tables_command(connection_of(name)), "the tables cannot be listed")
+                tables += msgspec.json.decode(output, type=list[TableFile])
+        state = self._record.state
+        return BaseContent(
+            base=base,
+            spec=state.assignment.service,
+            image_digest=state.image_digest,
+            server_version=server.version,
+            data_folder=server.folder,
+            tables=tuple(tables),
+        )
+
+    async def _run(self, argv: tuple[str, ...], failure: str) -> str:
+        if self.is_paused:
+            raise CommandFailedError(failure, why="it is paused")
+        try:
+            async with asyncio.timeout(COMMAND_S):
+                return await run_command(self.services.runtime, self._container, argv, failure)
+        except OSError as exc:  # includes TimeoutError
+            raise CommandFailedError(failure, why=str(exc) or f"no answer within {COMMAND_S:g} s") from exc

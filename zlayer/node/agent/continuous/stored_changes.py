@@ -1,0 +1,126 @@
+"""The pieces and bases that one target has of one service: reads their lists, and removes those that have expired."""
+
+import time
+from pathlib import Path
+
+import msgspec
+
+from zlayer.errors import DataBackupError
+from zlayer.model.storage.continuous import ChangeTarget, Span
+from zlayer.model.storage.histories_core import (
+    Base,
+    Piece,
+    Run,
+    find_runs,
+    find_spans,
+    incomplete_bases,
+    read_bases,
+    read_pieces,
+)
+from zlayer.node.agent.continuous.uploads_core import DAY_S, expired_bases, spare_pieces
+from zlayer.node.agent.data.restic import NO_REPOSITORY, WRONG_PASSWORD, Restic
+from zlayer.node.agent.data.snapshots_core import Snapshot
+
+PIECE_STALL_S = 60.0  # another attempt costs little, and may get a connection that works
+
+
+class StoredChanges:
+    """What a target has, as far as this process knows. Methods raise DataBackupError and MissingToolError."""
+
+    def __init__(self, target: ChangeTarget, service: str, cache: Path) -> None:
+        self._service = service
+        self.base_restic = Restic(target.bases, cache)
+        self.piece_restic = Restic(target.pieces, cache, stall_s=PIECE_STALL_S)
+        self._pruning_restic = Restic(target.pieces, cache)
+        self.pieces: list[Piece] = []
+        self.bases: list[Base] = []
+        self.runs: list[Run] = []
+        self._halves: list[str] = []
+
+    @property
+    def last(self) -> Piece | None:
+        """The newest piece."""
+        return self.runs[-1].pieces[-1] if self.runs else None
+
+    def add(self, stored: Piece | Base) -> None:
+        """Remember what was just uploaded."""
+        if isinstance(stored, Piece):
+            self.pieces.append(stored)
+        else:
+            self.bases.append(stored)
+        self.runs = find_runs(self.pieces, self.bases)
+
+    async def read_pieces(self) -> None:
+        """Read the list of pieces from the target."""
+        self.pieces = read_pieces(await _list(self.piece_restic))
+        self.runs = find_runs(self.pieces, self.bases)
+
+    async def read_bases(self) -> None:
+        """Read the list of bases from the target."""
+        snapshots = await _list(self.base_restic, "--tag", f"service:{self._service}")
+        self.bases = read_bases(snapshots, self._service)
+        self._halves = incomplete_bases(snapshots, self._service, time.time() - DAY_S)
+        self.runs = find_runs(self.pieces, self.bases)
+
+    async def expire_bases(self, keep_s: float, now: float) -> None:
+        """Remove the bases that are no longer needed. No base of the service may be in the making."""
+        await self.read_bases()
+        await self._remove_bases(expired_bases(self.runs, self.bases, keep_s, now))
+
+    async def compact(self, keep_s: float, now: float) -> None:
+        """Remove the pieces that are no longer needed. No piece may be in the making."""
+        await self.read_pieces()
+        await self._remove_pieces(spare_pieces(self.pieces, self.bases, keep_s, now))
+
+    async def remove_all(self) -> None:
+        """Remove all listed bases and pieces."""
+        await self._remove_bases(self.bases)
+        await self._remove_pieces(self.pieces)
+
+    async def _remove_bases(self, bases: list[Base]) -> None:
+        if snapshots := [*self._halves, *(one for base in bases for one in (base.content, base.snapshot))]:
+            self.bases, self._halves = [base for base in self.bases if base not in bases], []
+            self.runs = find_runs(self.pieces, self.bases)
+            await self.base_restic.run("forget", "--prune", *snapshots)
+
+    async def _remove_pieces(self, pieces: list[Piece]) -> None:
+        if snapshots := {piece.snapshot for piece in pieces}:
+            # Uploads wait meanwhile, so a reader's lock is waited for only until a dead process's lock is removed
+            await self._pruning_restic.run("forget", "--prune", *sorted(snapshots), locked_s=1.0)
+            self.pieces = [piece for piece in self.pieces if piece.snapshot not in snapshots]
+            self.runs = find_runs(self.pieces, self.bases)
+
+
+async def survey_changes(
+    target: ChangeTarget, service: str, cache: Path, *, keep_s: float | None, removes_all: bool
+) -> tuple[Span, ...]:
+    """See `SurveyChanges`. Raises DataBackupError, MissingToolError."""
+    stored = StoredChanges(target, service, cache)
+    try:
+        await stored.read_pieces()
+    except DataBackupError as exc:
+        if NO_REPOSITORY in exc.why and removes_all:
+            return ()
+        raise
+    await stored.read_bases()
+    if removes_all:
+        await stored.remove_all()
+    elif keep_s is not None:
+        await stored.expire_bases(keep_s, time.time())
+        await stored.compact(keep_s, time.time())
+    return find_spans(stored.runs)
+
+
+async def _list(restic: Restic, *options: str) -> list[Snapshot]:
+    argv = ("snapshots", "--json", "--no-lock", *options)  # a machine that died during `prune` has left its lock
+    try:
+        listed = await restic.run(*argv)
+    except DataBackupError as exc:
+        if WRONG_PASSWORD not in exc.why:
+            raise
+        await restic.prepare()  # the recovery key was replaced
+        listed = await restic.run(*argv)
+    try:
+        return msgspec.json.decode(listed, type=list[Snapshot] | None) or []
+    except ValueError as exc:  # restic 0.14 prints its retries among the list
+        raise DataBackupError("restic's list of snapshots cannot be read", why=listed[:300]) from exc
