@@ -44,6 +44,7 @@ class DataBackupsCollector(Collector):
         """Yield nothing while the state is unknown."""
         try:
             plans, problems = self._schedule.plans(), self._schedule.summary().problems
+            behind = self._schedule.find_behind()
         except StoreError:
             return
         labels = ["deployment", "service"]
@@ -60,12 +61,13 @@ class DataBackupsCollector(Collector):
             "Time since a backup of a service's data was last restored as a test",
             labels=labels,
         )
-        bad = {(problem.deployment, problem.service) for problem in problems}
+        bad = behind | {(problem.deployment, problem.service) for problem in problems}
         for key, plan in sorted(plans.items()):
             if plan.good_at:
                 ages.add_metric(key, max(0.0, time.time() - plan.good_at))
             if plan.proven_at:
                 proofs.add_metric(key, max(0.0, time.time() - plan.proven_at))
+        for key in sorted(plans.keys() | behind):
             states.add_metric(key, float(key in bad))
         yield from (ages, proofs, states)
 

@@ -132,6 +132,20 @@ class Shop:
         assert done.returncode == 0, done.stderr.decode()
         return done.stdout
 
+    def leave_lock(self) -> Path:
+        """Leave the exclusive lock of another machine in the pieces of the folder `offsite`, and return its file."""
+        self.restic(PIECES, "unlock", "--remove-all")
+        repository = Path(self._addresses["offsite"], PIECES)
+        script = 'hostname lost-machine; exec restic --no-cache -r "$0" check --read-data --limit-download 1'
+        environment = {**os.environ, "RESTIC_PASSWORD": self._passwords[PIECES]}
+        words = ["unshare", "--uts", "sh", "-ec", script, str(repository)]
+        with subprocess.Popen(words, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as restic:
+            try:
+                locks = self.node.wait(lambda: [*(repository / "locks").glob("?" * 64)], "restic's lock", 30)
+            finally:
+                restic.kill()
+        return Path(locks[0])
+
     def snapshots(self, repository: str, target: str = "offsite") -> list[Snapshot]:
         listed = self.restic(repository, "snapshots", "--json", "--no-lock", target=target)
         return msgspec.json.decode(listed, type=list[Snapshot])

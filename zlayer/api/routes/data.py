@@ -116,7 +116,7 @@ async def remove_data_backups(
 ) -> dict[str, int]:
     """Remove all backups of a service that is no longer deployed, at all targets."""
     log_write(request, "remove-data-backups", deployment, service=service)
-    return {"removed": await deps.data.schedule.leftovers.remove_all(deployment, service)}
+    return {"removed": await deps.data.schedule.leftovers.remove_all(deployment, service, deps.data.continuous)}
 
 
 @post(

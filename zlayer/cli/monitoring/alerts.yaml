@@ -132,7 +132,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the data of {{ $labels.deployment }}/{{ $labels.service }} has no recent backup"
-          description: Backups have failed three times, or the last good one is older than the schedule allows.
+          description: Backups have failed three times or are older than the schedule allows, or changes are waiting.
           action: "zlayer status, zlayer backup create {{ $labels.deployment }}/{{ $labels.service }}"
 
       - alert: ZlayerStandbyMissing

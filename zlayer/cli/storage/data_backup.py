@@ -17,6 +17,7 @@ from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect, read_response
 from zlayer.cli.families import see_also
 from zlayer.cli.output import Rows, format_age, format_local_time, print_response, printable
+from zlayer.cli.storage.continuous import read_continuous, span_lines
 from zlayer.cli.storage.download import save_download
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.target import parse_target
@@ -56,7 +57,10 @@ def create_data_backup(name: str, target: str) -> None:
 
 def list_data_backups(name: str, output: str) -> None:
     """Print the backups of a service's data."""
-    raw = connect().raw("GET", _path(name, "backups"))
+    client = connect()
+    raw = client.raw("GET", _path(name, "backups"))
+    for line in span_lines(read_continuous(client, _path(name, "backups"))) if output == "table" else ():
+        click.echo(printable(line))
     print_response(raw, output, list[DataBackup], _table, lambda backups: [backup.id for backup in backups])
     backups = read_response(raw, list[DataBackup]) if output == "table" else []
     if backups and backups[0].note:

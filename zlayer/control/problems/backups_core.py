@@ -1,6 +1,7 @@
 """Finds data that a lost disk would take with it: failed or missing backups, lost targets, broken standbys. Pure."""
 
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from functools import partial
 
 from zlayer.control.problems.cluster_core import ClusterStatus
@@ -9,6 +10,7 @@ from zlayer.model.storage.data import CLUSTER_REPOSITORY
 from zlayer.model.storage.own_files import describe_unmounted
 
 STATE = "cluster state"  # subject of problems with backups of the cluster's own state
+GAP_LISTED_S = 86400.0
 _SUMMARIES = {
     "failed": "backups of {} fail",
     "late": "the last good backup of {} is too old",
@@ -62,6 +64,38 @@ def _backup_problem(name: str, kind: str, cause: str, fix: str, since: float, *,
 
 def _of_service(name: str, kind: str = "backup") -> partial[Problem]:
     return partial(Problem, kind=kind, deployment=name.partition("/")[0], services=(name,))
+
+
+def find_unsent_changes(status: ClusterStatus, now: float) -> Iterator[Finding]:
+    """Yield the continuous backups whose changes are waiting, and those that have lost some."""
+    for name, record in status.continuous.items():
+        for known in (one for one in record.targets if one.is_active):
+            subject, place = f"{name} at {known.target or 'a target'}", known.target or "any target"
+            yield Good("continuous", subject)
+            if known.is_late(now):
+                yield _of_service(name, "continuous")(
+                    subject=subject,
+                    summary=f"changes of {name} since {_format_time(known.waiting_since)} have not reached {place}",
+                    cause=known.problem or "the upload hangs, or is slower than the changes",
+                    command=f"zlayer backup ls {name}" if known.target else "zlayer backup target add NAME ADDRESS",
+                    since=known.waiting_since,
+                    is_due=True,
+                )
+            if (gap := known.gap) is not None and now < (gap[1] or now) + GAP_LISTED_S:
+                end = f"to {_format_time(gap[1])}" if gap[1] else "until a new base is complete"
+                yield _of_service(name, "gap")(
+                    subject=subject,
+                    summary=f"{place} lacks the changes of {name} from {_format_time(gap[0])} {end}",
+                    cause="they were given up before they could fill the database's disk",
+                    command=f"zlayer backup ls {name}",
+                    since=known.lost_at,
+                    is_due=True,
+                    occurrence=f"{gap[0]:.0f}",
+                )
+
+
+def _format_time(at: float) -> str:
+    return f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def find_lost_targets(status: ClusterStatus, _now: float) -> Iterator[Finding]:

@@ -7,6 +7,7 @@ import msgspec
 from zlayer.control.status.status_core import ObservedDeployment
 from zlayer.model.api import CertificateView, DeploymentProgress, ServiceDetails
 from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
+from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import DataPlan, TargetRecord
 from zlayer.model.storage.data_summary import DataProblem
 from zlayer.model.storage.standbys import StandbyView
@@ -26,6 +27,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     backup: str = ""  # why the cluster's state is not backed up
     data_plans: Mapping[str, DataPlan] = {}  # by service, the deployment in lower case
     data_problems: Sequence[DataProblem] = ()
+    continuous: Mapping[str, ContinuousRecord] = {}  # like `data_plans`
     unprotected: Sequence[str] = ()  # services with data whose file does not mention backups
     targets: Mapping[str, TargetRecord] = {}  # of backups, by name
     stored_at: Mapping[str, Set[str]] = {}  # by a target that cannot be read: the services with backups there

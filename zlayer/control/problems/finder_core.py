@@ -39,6 +39,7 @@ FINDERS: Sequence[Callable[[ClusterStatus, float], Iterable[Finding]]] = (
     jobs_core.find_failed_jobs,
     certificates_core.find_bad_certificates,
     backups_core.find_failed_backups,
+    backups_core.find_unsent_changes,
     backups_core.find_lost_targets,
     backups_core.find_broken_copies,
     backups_core.find_unprotected_data,

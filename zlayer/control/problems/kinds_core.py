@@ -40,6 +40,8 @@ KINDS: Mapping[str, Kind] = {
     "check": Kind("the check {} passes again", "node_after_s", "node_absent_s"),
     "disk": Kind("the disk of {} has enough space again", has_good=True),
     "backup": Kind("backups of {} are good again", "backup_after_s", has_good=True),
+    "continuous": Kind("the changes of {} are uploaded again", has_good=True),
+    "gap": Kind("", is_repeated=False),
     "target": Kind("the backup target {} can be read again", "degraded_after_s", has_good=True),
     "messages": Kind("messages can be sent again"),
     "no-volume": Kind(

@@ -64,6 +64,7 @@ class Problems:
             *(tables.deployments, tables.scale, tables.rollouts, tables.pauses, tables.allocations, tables.status),
             *(tables.jobs, tables.runs, tables.nodes, tables.outages, tables.certificates, tables.hosts),
             *(tables.backups, tables.data_plans, tables.data_targets, tables.volume_copies, tables.notice_targets),
+            tables.data_continuous,
         )
 
     def remember(self, observation: Observation, shortest_s: float) -> Records:
@@ -106,6 +107,7 @@ class Problems:
             backup=sources.state_backup(),
             data_plans={"/".join(key): record.value for key, record in cache.snapshot(tables.data_plans).items()},
             data_problems=data.problems,
+            continuous={"/".join(key): record.value for key, record in cache.snapshot(tables.data_continuous).items()},
             unprotected=data.unprotected,
             targets=targets,
             stored_at={name: self._services_at(name) for name, target in targets.items() if target.problem},

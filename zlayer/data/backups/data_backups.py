@@ -83,7 +83,7 @@ class DataBackups:
     def list(self, deployment: str, service: str) -> Sequence[DataBackup]:
         """Return the backups of a service, the newest first. Raises NotFoundError when it never existed."""
         backups = self._stored(deployment, service)
-        if not backups:
+        if not backups and service_key(deployment, service) not in self._cache.snapshot(self._tables.data_continuous):
             self._check_service(deployment, service)
         return backups
 

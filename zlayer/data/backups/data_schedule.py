@@ -107,7 +107,8 @@ class DataSchedule:
             for service in unprotected_services(record.value.spec)
         ]
         tables = self._tables.deployments, self._tables.data_backups
-        bad = {(problem.deployment, problem.service) for problem in problems}
+        continuous = self._cache.snapshot(self._tables.data_continuous)
+        bad = self.find_behind() | {(problem.deployment, problem.service) for problem in problems}
         services = {key: plan for key, plan in plans.items() if key != STATE_KEY}
         good = {key: plan for key, plan in services.items() if plan.good_at > 0 and key not in bad}
         return DataSummary(
@@ -120,8 +121,13 @@ class DataSchedule:
             message=next((plan.problem for plan in services.values() if plan.problem), ""),
             unprotected=tuple(sorted(unprotected)),
             leftovers=self._cache.memoize("leftover backups", tables, self._name_leftovers),
-            has_backups=bool(self._cache.snapshot(self._tables.data_backups)),
+            has_backups=bool(self._cache.snapshot(self._tables.data_backups) or continuous),
         )
+
+    def find_behind(self) -> Set[ServiceKey]:
+        """Return the services whose continuous backup lacks changes. Raises StoreUnavailableError."""
+        records, now = self._cache.snapshot(self._tables.data_continuous), self._clock.now()
+        return {key for key, record in records.items() if record.value.is_behind(now)}
 
     def _name_leftovers(self, _: object) -> tuple[str, ...]:
         return tuple(sorted("/".join(key) for key in find_leftovers(self._tables, self._cache)))

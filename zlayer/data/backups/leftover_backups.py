@@ -7,6 +7,7 @@ from zlayer.base.clock import Clock
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_core import expired_backups
 from zlayer.data.backups.state_uploads import KEY as STATE_KEY
+from zlayer.data.continuous.continuous_backups import ContinuousBackups
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.model.deployment import BackupKeep
 from zlayer.model.storage.data import DataBackup
@@ -55,8 +56,8 @@ class LeftoverBackups:
                 with contextlib.suppress(ZlayerError):  # the target or its node was removed, or does not answer today
                     await self._backups.remove(old)
 
-    async def remove_all(self, deployment: str, service: str) -> int:
-        """Remove all backups of a service that is not deployed, and return their number.
+    async def remove_all(self, deployment: str, service: str, continuous: ContinuousBackups | None = None) -> int:
+        """Remove all backups of a service that is not deployed, and return their number. A history counts as one.
 
         Raises ConflictError, NotFoundError, DataBackupError, UnreachableError.
         """
@@ -64,8 +65,9 @@ class LeftoverBackups:
         if self._backups.places.find_service(deployment, service) is not None:
             fix = f"lower `backup.keep` in its file; or remove the service first, and then: zlayer backup rm {name}"
             raise ConflictError(f"{name} is deployed, so its backups stay", fix=fix)
-        backups = find_leftovers(self._tables, self._cache).get(service_key(deployment, service))
-        if not backups:
+        backups = find_leftovers(self._tables, self._cache).get(service_key(deployment, service), ())
+        histories = await continuous.remove_all(deployment, service) if continuous is not None else 0
+        if not backups and not histories:
             raise NotFoundError(f"there is no backup of {name}", fix="zlayer backup ls")
         await self._backups.remove(backups)
-        return len(backups)
+        return len(backups) + histories

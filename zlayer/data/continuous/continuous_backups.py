@@ -163,15 +163,16 @@ class ContinuousBackups:
             policy, replica = service and continuous_policy(service), self._find_replica(key)
             state = (wanted, existing, policy, version, replica and (replica.container, replica.health))
             jobs["ask", key, state] = partial(self._ask, key, wanted, existing)
-            views = replica_views(self._cache, self._tables).get(key, ())
+            views = replica_views(self._cache, self._tables).get((key[0], key[1]), ())
             is_stopped = all(one.allocation.desired == "stopped" and not _is_alive(one.status) for one in views)
             for known in self.find(*key).targets:
                 if known.target not in existing:
                     continue
                 if known.is_active:
                     jobs["create", key, known.target, version] = partial(self._create, key, known.target)
-                if known.is_active and known.spans:
-                    jobs["state", key, known.target, known.spans[-1].history] = partial(self._copy_state, known.target)
+                if known.is_active and known.spans:  # a new machine needs the deployment that belongs to the rows
+                    revision = self._cache.find(self._tables.deployments, key[0]).mod_revision
+                    jobs["state", key, known.target, revision] = partial(self._backups.copy_state, known.target)
                 if is_stopped or (not known.is_active and key in self._all_services()):
                     jobs["survey", key, known.target, known.is_active] = partial(self._survey_once, key, known)
                 if not known.is_active:
@@ -233,9 +234,6 @@ class ContinuousBackups:
             raise
         self._creation_problems.pop(place, None)
         self._created.add(place)
-
-    async def _copy_state(self, target: str) -> None:
-        await self._backups.copy_state(target)
 
     async def _survey_once(self, key: ServiceKey, known: TargetChanges) -> None:
         await self.survey(key[0], key[1], known.target)

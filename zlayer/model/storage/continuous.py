@@ -70,6 +70,11 @@ class ContinuousRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     targets: tuple[TargetChanges, ...] = ()
 
+    def is_behind(self, now: float) -> bool:
+        """Return whether a target lacks changes that it should have by now."""
+        gaps = (one.gap for one in self.targets if one.is_active)
+        return any(one.is_late(now) for one in self.targets) or any(gap and gap[1] is None for gap in gaps)
+
 
 def continuous_policy(service: Service) -> ContinuousPolicy | None:
     """Return how the service's changes are uploaded; None: not at all. Copies and standbys never upload."""
