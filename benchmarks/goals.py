@@ -138,6 +138,9 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "dns-node-lost": {"limit-30s": Goal(1.0)},
         "backup-1gb": {"limit-60s": Goal(1.0)},
         "restore-1gb": {"limit-10s": Goal(1.0)},
+        "continuous-idle": {"limit-0.6%": Goal(1.0)},
+        "continuous-1tps": {"limit-3.3%": Goal(1.0)},
+        "continuous-100tps": {"limit-5%": Goal(1.0, 2.5)},
     },
 }
 
@@ -157,6 +160,8 @@ LIMITS: dict[str, float] = {
     "limit-60s": 60.0,
     "limit-105mb": 105.0,
     "limit-0.6%": 0.6,
+    "limit-3.3%": 3.3,  # 2 s for each upload
+    "limit-5%": 5.0,
     "limit-200us": 200.0,
     "limit-capacity": 1.0,  # the ratio is the share of the app's capacity that was served
     "limit-all": 1.0,  # the ratio is the share of visitors that were served

@@ -4,12 +4,13 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
+from benchmarks.operations.continuous import open_uploads
 from benchmarks.operations.data import open_backup, open_restore
 from benchmarks.operations.failures import open_control, open_dns, open_leader, open_proxy
 from benchmarks.operations.start import open_help
 from benchmarks.plan import Case, Contestant, MeasureError, Notes, Plan, Sample, nothing_shared
 
-Opener = Callable[[Plan], contextlib.AbstractContextManager[Callable[[], float]]]
+Opener = Callable[[Plan], contextlib.AbstractContextManager[Callable[[], float | Sample]]]
 
 
 class Operation:
@@ -34,11 +35,12 @@ class Operation:
 class _Zlayer:
     name = "zlayer"
 
-    def __init__(self, perform: Callable[[], float]) -> None:
+    def __init__(self, perform: Callable[[], float | Sample]) -> None:
         self._perform = perform
 
     def measure(self) -> Sample:
-        return Sample(self._perform())
+        result = self._perform()
+        return result if isinstance(result, Sample) else Sample(result)
 
 
 class OperationsBench:
@@ -53,6 +55,9 @@ class OperationsBench:
         Operation("dns-node-lost", "wall_s", open_dns),
         Operation("backup-1gb", "wall_s", open_backup),
         Operation("restore-1gb", "wall_s", open_restore),
+        Operation("continuous-idle", "cpu_percent", partial(open_uploads, 0)),
+        Operation("continuous-1tps", "cpu_percent", partial(open_uploads, 1)),
+        Operation("continuous-100tps", "cpu_percent", partial(open_uploads, 100)),
     )
 
     def opened(self, plan: Plan, notes: Notes) -> contextlib.AbstractContextManager[None]:

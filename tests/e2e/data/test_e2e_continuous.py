@@ -1,5 +1,6 @@
 """A real PostgreSQL uploads its changes. restic, pg_verifybackup and pg_waldump check what the target has."""
 
+import contextlib
 import json
 import os
 import re
@@ -9,10 +10,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from apps.images.layers import build, unpack
+from apps.images.programs import RESTIC
 from rig.data.continuous import PASSWORD, PIECES, PORT, Shop
 from rig.data.postgres_writer import Writer
 from rig.data.s3_target import S3Server
 from rig.instance import Instance
+from rig.namespaces import need
+from rig.small_machine import memory_limit, use_small_disk
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1800)]
 
@@ -42,6 +47,11 @@ def s3(shop: Shop) -> Iterator[S3Server]:
         yield server
 
 
+def use_newest_restic(node: Instance) -> None:
+    unpack(build(RESTIC["newest"]), node.base / "restic")
+    node.inside("mount", "--bind", str(next(node.base.glob("restic/usr/**/bin/restic"))), need("restic", "restic"))
+
+
 def start_writer(shop: Shop) -> Writer:
     shop.sql("create table if not exists written (client text, n int)")
     return Writer("a", lambda: shop.node.space.connect("127.0.0.1", PORT), "shop", PASSWORD)
@@ -58,9 +68,11 @@ def has_lost_no_write(writer: Writer) -> bool:
 
 
 @pytest.mark.usefixtures("s3")
-@pytest.mark.parametrize("major", [16, 17, 18])
-def test_it_is_switched_on_under_writes_without_a_restart(shop: Shop, major: int) -> None:
+@pytest.mark.parametrize(("major", "restic"), [(16, "installed"), (17, "installed"), (18, "newest")])
+def test_it_is_switched_on_under_writes_without_a_restart(shop: Shop, major: int, restic: str) -> None:
     node = shop.node
+    if restic == "newest":
+        use_newest_restic(node)
     node.deploy(shop.file(major, backup={}))
     shop.sql('create unlogged table "Carts" (n int)', 'create database "it\'s=ö"')
     started_at = shop.sql("select pg_postmaster_start_time()")
@@ -294,3 +306,53 @@ def test_a_server_that_cannot_have_it_is_reported_and_keeps_no_slot(shop: Shop) 
     shop.node.deploy(shop.file(command={"args": ["-c", "wal_level=minimal", "-c", "max_wal_senders=0"]}))
     shop.node.wait(lambda: "wal_level is minimal" in shop.state().get("problem", ""), "the problem", 30)
     assert not shop.slots
+
+
+def test_with_700_mib_no_service_is_killed(shop: Shop) -> None:
+    """Two targets get a base and a bulk load, beside a dump and its proof."""
+    node = shop.node
+    use_newest_restic(node)
+    shop.add_target()
+    shop.add_target("near-by")
+    node.deploy(shop.file(backup={}))
+    shop.sql("create table orders as select n, md5(n::text) from generate_series(1, 1000000) n")
+    limit, control = memory_limit(node), node.server_pid()
+    own_bytes = int(Path(f"/proc/{control}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
+    limit.write_text(str((700 << 20) - own_bytes))  # a process's present memory does not move with it
+    (group := limit.parent / "control").mkdir()
+    (group / "cgroup.procs").write_text(str(control))
+    try:
+        pid = node.replicas("shop/db")[0]["pid"]
+        with start_writer(shop) as writer:
+            node.deploy(shop.file(backup={"to": ["offsite", "near-by"], "continuous": {"every": "10s"}}))
+            shop.sql("insert into orders select * from orders")
+            node.zlayer("backup", "create", "shop/db", timeout_s=900)
+            node.zlayer("backup", "verify", "shop/db", timeout_s=900, check=False)  # it may be put off
+            for target in ("offsite", "near-by"):
+                shop.wait_until_uploaded(target, number=1, timeout_s=120)
+        assert has_lost_no_write(writer)
+        assert node.replicas("shop/db")[0]["pid"] == pid
+        assert "killed by signal" not in node.log.read_text()
+    finally:
+        node.stop_server()
+        for member in (group / "cgroup.procs").read_text().split():  # monitors of the proof
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(member), signal.SIGKILL)
+        node.wait(lambda: not (group / "cgroup.procs").read_text(), "an empty group")
+        group.rmdir()
+
+
+def test_a_target_on_the_nodes_own_disk_does_not_fill_it(images: Path) -> None:
+    with Instance() as node:
+        use_small_disk(node, 1500)
+        node.start()
+        shop = Shop(node, images)
+        shop.add_target(address=str(node.data / "offsite"))
+        node.deploy(shop.file(), timeout="5m")
+        shop.wait_until_uploaded()
+        free_mib = int(node.inside("df", "-m", "--output=avail", str(node.data)).split()[-1])
+        node.inside("fallocate", "-l", f"{free_mib - 65}M", f"{node.data}/other")  # below the reserve
+        shop.sql("create table orders as select 1")
+        node.wait(lambda: "kept for the services" in shop.state()["problem"], "the refusal", 30)
+        node.inside("rm", f"{node.data}/other")
+        shop.wait_until_uploaded(number=1)

@@ -16,7 +16,7 @@ from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.continuous.records_core import NO_TARGET, note_report, note_spans, with_targets
 from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
-from zlayer.errors import NotFoundError, UnreachableError, ZlayerError
+from zlayer.errors import DataBackupError, NotFoundError, UnreachableError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import HoldChanges, SurveyChanges, UploadChanges
 from zlayer.model.allocation import AllocationStatus
@@ -37,6 +37,7 @@ log = logging.getLogger(__name__)
 
 ASK_S = 5.0  # between two calls to a node, and the time for its answer
 RETRY_S = 60.0  # after a target has failed
+SURVEY_RETRY_S = 3600.0
 EXPIRE_S = 86400.0  # for the changes of services that no longer upload
 FIRST_EXPIRE_S = 3600.0  # after a restore of the state, an operator may deploy the missing services first
 HOLD_S = 86400.0
@@ -58,8 +59,8 @@ class ContinuousBackups:
         self._backups = backups
         self._clock = clock
         self._nodes = nodes
-        self._created: set[tuple[str, str]] = set()  # targets and addresses of pieces
-        self._creation_problems: dict[tuple[str, str], str] = {}
+        self._created: set[tuple[ServiceKey, str]] = set()  # services and targets
+        self._creation_problems: dict[tuple[ServiceKey, str], str] = {}
 
     def find(self, deployment: str, service: str) -> ContinuousRecord:
         """Return what the service's targets can restore, as last reported."""
@@ -139,7 +140,9 @@ class ContinuousBackups:
         await self._cache.reached(1)
         tables, cache, loop = self._tables, self._cache, asyncio.get_running_loop()
         deployed = cache.changed(tables.deployments, tables.data_continuous)
-        changed = cache.changed(tables.deployments, tables.status, tables.data_targets)
+        changed = cache.changed(
+            tables.deployments, tables.data_continuous, tables.status, tables.allocations, tables.data_targets
+        )
         jobs: dict[tuple[object, ...], asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             while True:
@@ -149,7 +152,7 @@ class ContinuousBackups:
                 for name in wanted.keys() - jobs.keys():
                     jobs[name] = group.create_task(self._repeat(wanted[name]), name=f"changes: {name[:2]}")
                 woken_at = loop.time()
-                await (changed.wait(ASK_S) if jobs else deployed.wait())
+                await (changed if jobs else deployed).wait()
                 await asyncio.sleep(max(0.0, woken_at + 0.2 - loop.time()))  # statuses of large clusters change often
 
     def _find_jobs(self) -> Mapping[tuple[object, ...], Callable[[], Awaitable[float | None]]]:
@@ -210,9 +213,10 @@ class ContinuousBackups:
             except NotFoundError as exc:
                 problems[name] = exc.summary if name else NO_TARGET
                 continue
-            place = (name, target.pieces.address)
-            targets.append(msgspec.structs.replace(target, is_created=place in self._created))
-            problems |= {name: self._creation_problems[place]} if place in self._creation_problems else {}
+            is_created = await self._is_created(key, name)
+            targets.append(msgspec.structs.replace(target, is_created=is_created))
+            if not is_created and (problem := self._creation_problems.get((key, name))):
+                problems[name] = problem
         try:
             async with asyncio.timeout(ASK_S):
                 reports = await self._nodes.ask(replica.node, UploadChanges(allocation=replica.id, targets=(*targets,)))
@@ -223,9 +227,15 @@ class ContinuousBackups:
         is_new = not reports or any(not report.spans and not report.problem for report in reports)
         return 1.0 if is_new and not problems else ASK_S
 
+    async def _is_created(self, key: ServiceKey, target: str) -> bool:
+        """Return whether the repositories were ever created, also under an earlier leader. That of pieces is last."""
+        if (key, target) not in self._created:
+            record = (await self._tables.data_repositories.get(target, pieces_repository(*key))).value
+            self._created |= {(key, target)} if record is not None and record.made_at else set()
+        return (key, target) in self._created
+
     async def _create(self, key: ServiceKey, name: str) -> None:
-        target = await self.open(name, *key)
-        place = (name, target.pieces.address)
+        target, place = await self.open(name, *key), (key, name)
         try:
             await self._backups.create_repository(name, key[0], target.bases)
             await self._backups.create_repository(name, pieces_repository(*key), target.pieces)
@@ -233,10 +243,12 @@ class ContinuousBackups:
             self._creation_problems[place] = exc.summary
             raise
         self._creation_problems.pop(place, None)
-        self._created.add(place)
 
-    async def _survey_once(self, key: ServiceKey, known: TargetChanges) -> None:
-        await self.survey(key[0], key[1], known.target)
+    async def _survey_once(self, key: ServiceKey, known: TargetChanges) -> float | None:
+        with contextlib.suppress(DataBackupError):  # the checks of targets report that
+            await self.survey(key[0], key[1], known.target)
+            return None
+        return SURVEY_RETRY_S
 
     async def _expire(self, key: ServiceKey, known: TargetChanges) -> float:
         await asyncio.sleep(FIRST_EXPIRE_S)

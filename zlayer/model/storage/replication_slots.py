@@ -10,6 +10,9 @@ from zlayer.model.storage.database_logins import POSTGRES_LOGIN
 OLDEST_VERSION = 130000  # has wal_status and max_slot_wal_keep_size
 BACKUP_SLOT = "zlayer_backup_"  # the start of the name
 OWN_SLOTS = f"slot_name ~ '^(zlayer_standby$|{BACKUP_SLOT})'"
+# A standby's role exists before its slot
+_IS_USED = f"""(exists (select from pg_replication_slots where {OWN_SLOTS})
+    or exists (select from pg_roles where rolname = 'zlayer_standby'))"""  # noqa: S608 - constants
 
 # PostgreSQL applies max_slot_wal_keep_size only at checkpoints, and other files may grow after it was set. The setting
 # zlayer.slot_limit has the last two values of zlayer; any other value is the user's, and stays. Before PostgreSQL 17,
@@ -25,7 +28,7 @@ where {OWN_SLOTS} and not active
 select 'set zlayer.slot_limit = 0', format('alter system set zlayer.slot_limit = %L', setting || ' ' || quarter),
     format('alter system set max_slot_wal_keep_size = %s', quarter), 'select pg_reload_conf()'
 from pg_settings, (select greatest(floor((:free_bytes::numeric + :held) / 4194304), 1) quarter) wanted
-where name = 'max_slot_wal_keep_size' and source <> 'command line'
+where name = 'max_slot_wal_keep_size' and source <> 'command line' and {_IS_USED}
     and setting = any(string_to_array(concat('-1 ', current_setting('zlayer.slot_limit', true)), ' '))
     and abs(setting::numeric - quarter) > quarter / 4 \\gexec
 """  # noqa: S608 - constants
@@ -34,8 +37,7 @@ RELEASE_LIMIT = f"""\
 select case when setting = any(string_to_array(own, ' ')) then 'alter system reset max_slot_wal_keep_size' end,
     'alter system reset zlayer.slot_limit', 'select pg_reload_conf()'
 from pg_settings, current_setting('zlayer.slot_limit', true) own
-where name = 'max_slot_wal_keep_size' and own <> ''
-    and not exists (select from pg_replication_slots where {OWN_SLOTS}) \\gexec
+where name = 'max_slot_wal_keep_size' and own <> '' and not {_IS_USED} \\gexec
 """  # noqa: S608 - constants
 
 

@@ -46,7 +46,7 @@ class Database:
         return bool(self._record.pause_reason)
 
     async def check(self, change: str = "") -> Server:
-        """Guard the disk, run the script `change`, and return the server's state."""
+        """Run the script `change`, guard the disk, and return the server's state."""
         async with self._checking:
             started_at = self.services.clock.now()
             try:

@@ -72,13 +72,13 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def check_command(targets: Collection[str] | None, change: str = "") -> tuple[str, ...]:
-    """Return the command that guards the disk, runs the script `change`, and prints a `Server`. It drops the slots of
+    """Return the command that runs the script `change`, guards the disk, and prints a `Server`. It drops the slots of
     other targets than these; None: the targets are not known."""
     dropping = drop_backup_slots(targets) if targets is not None else ""
     # A limit that cannot be set, as with allow_alter_system=off, stops no upload: slots are still dropped
     limiting = f"\\set ON_ERROR_STOP 0\n{LIMIT_SLOTS}\\set ON_ERROR_STOP 1\n"
     releasing = RELEASE_LIMIT if targets is not None and not targets else ""
-    return psql_command(f"\\o /dev/null\n{dropping}{limiting}{releasing}{change}\\o\n{_DESCRIBE}")
+    return psql_command(f"\\o /dev/null\n{dropping}{change}{limiting}{releasing}\\o\n{_DESCRIBE}")
 
 
 def read_server(output: str) -> Server:

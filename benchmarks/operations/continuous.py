@@ -1,0 +1,92 @@
+"""continuous-*: what the uploads of PostgreSQL's changes cost, with MinIO on the same machine."""
+
+import contextlib
+import os
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from rig.data.continuous import PIECES, Shop
+from rig.data.s3_target import S3Server
+from rig.instance import Instance
+
+from benchmarks.children import end, own_cpu_s, rss_bytes, tree_of
+from benchmarks.plan import MeasureError, Plan, Sample
+
+EVERY_S = 60
+SAMPLE_S = 0.1
+# Half a piece: each upload reads its piece from the start
+HALF_A_PIECE = (
+    "select pg_logical_emit_message(true, 'a', string_agg(md5(n::text), '')) from generate_series(1, 500000) n"
+)
+
+
+@contextlib.contextmanager
+def open_uploads(rate: int, plan: Plan) -> Iterator[Callable[[], Sample]]:
+    """Percent of one CPU that the function adds at so many transactions per second."""
+    with (
+        tempfile.TemporaryDirectory(dir=plan.folder) as images,
+        Instance() as node,
+        S3Server(node.base / "s3", node.space) as s3,
+        contextlib.ExitStack() as stack,
+    ):
+        node.start(warm=False)
+        shop = Shop(node, Path(images))
+        shop.add_target(address=s3.address)
+        node.deploy(shop.file(backup={}))
+        pgbench = ("exec", "shop/db", "--", "pgbench", "-U", "shop")
+        node.zlayer(*pgbench, "-i", "-s", "5", timeout_s=600)
+        load = node.spawn(*pgbench, "-n", "-R", str(rate), "-T", "86400") if rate else None
+        if load is not None:
+            stack.callback(end, load)
+            node.wait(lambda: shop.sql("select count(*) > 0 from pgbench_history") == "t", "the load")
+        pids = node.server_pid(), node.replicas("shop/db")[0]["pid"]
+        objects = node.base / "s3/acme-backups" / PIECES
+        without = _watch(pids, objects, EVERY_S).figure
+        node.deploy(shop.file(backup={"continuous": {"every": f"{EVERY_S}s"}}))
+        node.wait(lambda: shop.state().get("spans"), "the base", 120)
+        shop.sql(HALF_A_PIECE)
+        shop.wait_until_uploaded()
+
+        def perform() -> Sample:
+            sample = _watch(pids, objects, EVERY_S if plan.is_quick else 2 * EVERY_S)
+            if shop.state()["waiting_since"] or (load is not None and (load.poll() or not sample.beside["KB/min"])):
+                raise MeasureError(f"the load or the uploads have stopped: {shop.state()}")
+            return Sample(max(sample.figure - without, 0.01), {**sample.beside, "% without it": without})
+
+        yield perform
+
+
+def _watch(pids: tuple[int, int], objects: Path, for_s: float) -> Sample:
+    """Measure the control process with its restic and its commands in the container, and PostgreSQL's short sessions.
+    The load's own session does not end, so it is not counted."""
+
+    def cpu_s() -> float:
+        return own_cpu_s(pids[0]) + sum(map(_ended_children_s, pids))
+
+    def list_sizes() -> dict[Path, int]:  # MinIO has a folder for each object
+        files = [file for kind in ("data", "index", "snapshots") for file in objects.glob(f"{kind}/**/*")]
+        return {file: file.stat().st_size for file in files if file.is_file()}
+
+    begun, before_s, before, most_bytes = time.monotonic(), cpu_s(), list_sizes(), 0
+    while time.monotonic() < begun + for_s:
+        time.sleep(SAMPLE_S)
+        for pid in tree_of(pids[:1]):
+            with contextlib.suppress(OSError):  # it has exited
+                if Path(f"/proc/{pid}/comm").read_text() == "restic\n":
+                    most_bytes = max(most_bytes, rss_bytes(pid, "VmHWM"))
+    percent, minutes = 100 * (cpu_s() - before_s) / (time.monotonic() - begun), for_s / 60
+    new = {file: size for file, size in list_sizes().items() if file not in before}
+    beside = {
+        "restic's peak MB": most_bytes / 1e6,
+        "objects/min": sum(file.name == "xl.meta" for file in new) / minutes,
+        "KB/min": sum(new.values()) / 1e3 / minutes,
+    }
+    return Sample(percent, beside)
+
+
+def _ended_children_s(pid: int) -> float:
+    """Return cutime and cstime (proc(5))."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")

@@ -1,0 +1,52 @@
+"""A PostgreSQL on a worker uploads its changes: without a server, after a move, and after its standby took over."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+from rig.cluster import cluster_of
+from rig.data.continuous import Shop
+
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1800)]
+
+
+def test_uploads_need_no_server_and_follow_the_data(tmp_path: Path) -> None:
+    with cluster_of(2) as cluster:
+        cluster.start()
+        server, worker = cluster.machines
+        shop = Shop(server, tmp_path)
+        shop.add_target()  # all machines of the test share the folder
+        server.zlayer("node", "cordon", "node-1")
+        server.deploy(shop.file())
+        shop.wait_until_uploaded(number=1)
+        shop.runs()  # remembers the passwords
+        pid = server.replicas("shop/db")[0]["pid"]
+
+        server.stop_server()
+        worker.kill_server()
+        worker.start(ready=False)
+        psql = ("/usr/lib/postgresql/17/bin/psql", "-h", "/tmp", "-U", "shop", "-qAt", "-c", "create table orders ()")
+        words = ["nsenter", "-t", str(pid), "-m", "-r", *psql, "-c", "select pg_current_wal_flush_lsn() - '0/0'"]
+        position = int(subprocess.run(words, capture_output=True, check=True, timeout=60).stdout)
+        worker.wait(lambda: shop.runs()[0].pieces[-1].end >= position, "an upload without a server", 60)
+        server.start()
+        server.wait(lambda: set(server.node_states().values()) <= {"ready", "cordoned"}, "the worker", 60)
+
+        server.zlayer("node", "undrain", "node-1")
+        server.zlayer("volume", "move", "shop/data", "node-1", timeout_s=600)
+        assert server.replicas("shop/db")[0]["node"] == "node-1"
+        shop.sql("insert into orders default values")
+        shop.wait_until_uploaded(number=1)
+
+        server.deploy(shop.file(standby={}), timeout="5m")
+        server.wait(lambda: b'"streaming"' in server.api("GET", "/api/v1/standbys").body, "the standby", 120)
+        assert shop.slots == ["zlayer_backup_offsite", "zlayer_standby"]
+        assert shop.sql("select count(*) from pg_replication_slots", service="shop-db-standby/db") == "0"
+        server.zlayer("node", "drain", "node-1", timeout_s=600)
+        shop.wait_until_uploaded(number=2)
+        runs = shop.runs()
+        assert [run.pieces[-1].timeline for run in runs] == [1, 2]
+        for run in runs:
+            shop.verify(run)
+        assert "gap" not in {one["kind"] for one in json.loads(server.api("GET", "/api/v1/problems").body)["problems"]}
