@@ -36,8 +36,8 @@ def open_uploads(rate: int, plan: Plan) -> Iterator[Callable[[], Sample]]:
         shop.add_target(address=s3.address)
         node.deploy(shop.file(backup={}))
         pgbench = ("exec", "shop/db", "--", "pgbench", "-U", "shop")
-        node.zlayer(*pgbench, "-i", "-s", "5", timeout_s=600)
-        load = node.spawn(*pgbench, "-n", "-R", str(rate), "-T", "86400") if rate else None
+        node.zlayer(*pgbench, "-i", "-s", "5", "shop", timeout_s=600)
+        load = node.spawn(*pgbench, "-n", "-R", str(rate), "-T", "86400", "shop") if rate else None
         if load is not None:
             stack.callback(end, load)
             node.wait(lambda: shop.sql("select count(*) > 0 from pgbench_history") == "t", "the load")

@@ -1,12 +1,11 @@
 """A PostgreSQL on a worker uploads its changes: without a server, after a move, and after its standby took over."""
 
 import json
-import subprocess
 from pathlib import Path
 
 import pytest
 from rig.cluster import cluster_of
-from rig.data.continuous import Shop
+from rig.data.continuous import Shop, sql_without_node
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1800)]
 
@@ -26,9 +25,7 @@ def test_uploads_need_no_server_and_follow_the_data(tmp_path: Path) -> None:
         server.stop_server()
         worker.kill_server()
         worker.start(ready=False)
-        psql = ("/usr/lib/postgresql/17/bin/psql", "-h", "/tmp", "-U", "shop", "-qAt", "-c", "create table orders ()")
-        words = ["nsenter", "-t", str(pid), "-m", "-r", *psql, "-c", "select pg_current_wal_flush_lsn() - '0/0'"]
-        position = int(subprocess.run(words, capture_output=True, check=True, timeout=60).stdout)
+        position = int(sql_without_node(pid, "create table orders ()", "select pg_current_wal_flush_lsn() - '0/0'"))
         worker.wait(lambda: shop.runs()[0].pieces[-1].end >= position, "an upload without a server", 60)
         server.start()
         server.wait(lambda: set(server.node_states().values()) <= {"ready", "cordoned"}, "the worker", 60)

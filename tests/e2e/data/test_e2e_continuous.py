@@ -5,14 +5,13 @@ import json
 import os
 import re
 import signal
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from apps.images.layers import build, unpack
 from apps.images.programs import RESTIC
-from rig.data.continuous import PASSWORD, PIECES, PORT, Shop
+from rig.data.continuous import PASSWORD, PIECES, PORT, Shop, sql_without_node
 from rig.data.postgres_writer import Writer
 from rig.data.s3_target import S3Server
 from rig.instance import Instance
@@ -160,9 +159,7 @@ def test_postgres_itself_gives_up_the_slot_while_zlayer_is_down(shop: Shop) -> N
     shop.wait_until_uploaded()
     pid = node.replicas("shop/db")[0]["pid"]
     node.stop_server()
-    words = [f"--command={statement}" for statement in [END_SEGMENT, "checkpoint"] * 20]
-    psql = ("/usr/lib/postgresql/17/bin/psql", "-h", "/tmp", "-U", "shop", "-v", "ON_ERROR_STOP=1")
-    subprocess.run(["nsenter", "-t", str(pid), "-m", "-r", *psql, *words], check=True, capture_output=True, timeout=600)
+    sql_without_node(pid, *[END_SEGMENT, "checkpoint"] * 20)  # more than the volume's size
     node.start()
     shop.wait_until_uploaded(number=2)
     assert "gap" in problems(shop)

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 from apps.images.publish import write_layout
 
+from rig.data.postgres import BINARIES
 from rig.data.s3_target import KEY, SECRET
 from rig.instance import Instance
 from rig.specs import deployment
@@ -52,6 +53,15 @@ def write_postgres(folder: Path, major: int) -> str:
     if not (folder / str(major)).exists():
         write_layout(folder / str(major), [f"postgres:{major}"])
     return f"oci:{folder / str(major)}"
+
+
+def sql_without_node(pid: int, *statements: str) -> str:
+    """Like `Shop.sql`, while no control process runs. `pid`: that of the database's container."""
+    psql = (BINARIES / "psql", "-h", f"/proc/{pid}/root/tmp", "-U", "shop", "-qAtX", "-v", "ON_ERROR_STOP=1")
+    words = [f"--command={statement}" for statement in statements]
+    done = subprocess.run([*psql, *words], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.strip()
 
 
 class Shop:

@@ -114,6 +114,14 @@ def test_no_history_starts_on_a_nearly_full_disk() -> None:
     assert not core.find_refusal(server(50, free_bytes=96 * MIB))
 
 
+def test_the_server_is_asked_early_only_if_its_disk_is_small_unknown_or_filling() -> None:
+    known, small = server(20), server(20, free_bytes=1 << 30)
+    assert [core.is_check_due(known, known.free_bytes - MIB, since_s) for since_s in (50, 60)] == [False, True]
+    assert core.is_check_due(known, known.free_bytes - 300 * MIB, 10)
+    assert core.is_check_due(known, None, 10)
+    assert core.is_check_due(small, small.free_bytes, 10)
+
+
 def test_uploads_are_due_by_time_or_by_size() -> None:
     last = piece(16, 20, 0)
     assert [core.is_upload_due(last, server(21), POLICY, waited) for waited in (50.1, 59.9)] == [False, True]

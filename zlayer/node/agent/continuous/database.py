@@ -2,10 +2,13 @@
 
 import asyncio
 import contextlib
+import os
 from collections.abc import AsyncIterator, Callable, Collection
+from pathlib import Path
 
 import msgspec
 
+from zlayer.base.volume_paths import open_folder, open_path
 from zlayer.errors import DataBackupError, ZlayerError
 from zlayer.model.deployment import ContinuousPolicy
 from zlayer.model.storage.continuous import continuous_policy
@@ -44,6 +47,11 @@ class Database:
     def is_paused(self) -> bool:
         """Whether the container runs no commands now. Uploads never wake it."""
         return bool(self._record.pause_reason)
+
+    async def read_free_bytes(self) -> int | None:
+        """Return the free space of the disk with the WAL, without a command in the container; None: not known."""
+        server, pid = self.server, self._record.status().pid
+        return await asyncio.to_thread(_read_free_bytes, pid, server.folder) if server is not None else None
 
     async def check(self, change: str = "") -> Server:
         """Run the script `change`, guard the disk, and return the server's state."""
@@ -110,3 +118,13 @@ class Database:
                 return await run_command(self.services.runtime, self._container, argv, failure)
         except OSError as exc:  # includes TimeoutError
             raise CommandFailedError(failure, why=str(exc) or f"no answer within {COMMAND_S:g} s") from exc
+
+
+def _read_free_bytes(pid: int, folder: str) -> int | None:
+    names = (*filter(None, folder.split("/")), "pg_wal")
+    try:
+        with open_folder(Path(f"/proc/{pid}/root")) as root, open_path(root, names) as wal:
+            status = os.fstatvfs(wal)
+    except (OSError, ValueError):  # for example, pg_wal is a link
+        return None
+    return status.f_bavail * status.f_frsize

@@ -12,7 +12,7 @@ from zlayer.errors import ZlayerError
 from zlayer.model.storage.continuous import LAST_UPLOAD_S, ChangeReport, ChangeTarget
 from zlayer.node.agent.continuous.database import Database
 from zlayer.node.agent.continuous.target_uploads import TargetUploads
-from zlayer.node.agent.continuous.uploads_core import check_interval_s
+from zlayer.node.agent.continuous.uploads_core import check_interval_s, is_check_due
 from zlayer.node.agent.replica.replica_record import ReplicaRecord
 from zlayer.node.agent.services import NodeServices
 
@@ -44,6 +44,7 @@ class DatabaseUploads:
     async def run(self) -> None:
         """Check and upload until cancelled."""
         tasks: dict[TargetUploads, asyncio.Task[None]] = {}
+        is_changed = True
         async with asyncio.TaskGroup() as group:
             while True:
                 for uploads in tasks.keys() - self._uploads.values():
@@ -51,9 +52,16 @@ class DatabaseUploads:
                 for uploads in set(self._uploads.values()) - tasks.keys():
                     tasks[uploads] = group.create_task(uploads.run(), name=f"changes to {uploads.target.name}")
                 next_at = self._clock.now() + check_interval_s(self._database.policy)
-                with contextlib.suppress(ZlayerError):  # the reports have the error
-                    await self._database.check()
-                await self._changed.wait(max(1.0, next_at - self._clock.now()))
+                if is_changed or await self._is_check_due():
+                    with contextlib.suppress(ZlayerError):  # the reports have the error
+                        await self._database.check()
+                is_changed = await self._changed.wait(max(1.0, next_at - self._clock.now()))
+
+    async def _is_check_due(self) -> bool:
+        database = self._database
+        if any(uploads.needs_check for uploads in self._uploads.values()):
+            return True
+        return is_check_due(database.server, await database.read_free_bytes(), self._clock.now() - database.checked_at)
 
     async def catch_up(self) -> None:
         """Upload all changes up to now, for at most LAST_UPLOAD_S. `reports` shows whether that has worked."""

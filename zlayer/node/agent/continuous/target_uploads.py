@@ -70,6 +70,14 @@ class TargetUploads:
         """Whether the last upload has failed."""
         return self._failures > 0
 
+    @property
+    def needs_check(self) -> bool:
+        """Whether a check of the server would start an upload."""
+        if self.has_failed:
+            return self._now() >= self._retry_at
+        server, waited_s = self._database.server, self._now() - self._sent_at
+        return server is None or core.is_upload_due(None, server, self._database.policy, waited_s)
+
     def report(self) -> ChangeReport:
         """Return what the leader records."""
         spans, last = find_spans(self._stored.runs), self._stored.last

@@ -17,6 +17,8 @@ from zlayer.model.storage.histories_core import Base, Piece, Run, find_runs, seg
 from zlayer.node.agent.continuous.server_core import Server
 
 CHECK_S = 10.0
+QUIET_CHECK_S = 60.0  # while the disk's free space hardly changes
+SMALL_DISK_BYTES = 8 << 30  # on less free space, reused segments alone can reach the limit for slots
 PIECE_BYTES = 32 << 20  # a longer piece is closed, so that a restore starts restic once for so much WAL
 BACKLOG_BYTES = 256 << 20  # the most in one piece
 FREE_SEGMENTS = 6  # a base ends two segments, and a slot may hold half of what is free
@@ -27,8 +29,16 @@ COMPACT_PIECES = 60
 
 
 def check_interval_s(policy: ContinuousPolicy) -> float:
-    """Return the time between two checks of the server, of which `every` is a multiple."""
+    """Return the time between two checks of the disk, of which `every` is a multiple."""
     return policy.every_s / math.ceil(policy.every_s / CHECK_S)
+
+
+def is_check_due(server: Server | None, free_bytes: int | None, since_s: float) -> bool:
+    """Return whether the disk needs a check of the server, which costs a session. `server`: the result of the last one,
+    `since_s` ago. `free_bytes`: as the node sees the disk now; None: it cannot."""
+    if server is None or free_bytes is None or free_bytes < SMALL_DISK_BYTES:
+        return True
+    return abs(free_bytes - server.free_bytes) > BACKLOG_BYTES or since_s > QUIET_CHECK_S - CHECK_S / 2
 
 
 def is_upload_due(last: Piece | None, server: Server, policy: ContinuousPolicy, waited_s: float) -> bool:
