@@ -1,5 +1,6 @@
 """A real PostgreSQL with a continuous backup, and checks of its target by restic and the tools of PostgreSQL."""
 
+import gzip
 import json
 import os
 import subprocess
@@ -40,7 +41,7 @@ set -e
 folder=$(mktemp -d /var/tmp/verify-XXXXXX)
 trap 'rm -rf "$folder"' EXIT
 cd "$folder"
-tar -xi
+tar -xiz
 pg_verifybackup -q .
 start=$(sed -n 's/^START WAL LOCATION: \\([^ ]*\\).*/\\1/p' backup_label)
 pg_waldump -p pg_wal -t "$1" -s "$start" -e "$2" -r Transaction >records
@@ -174,9 +175,10 @@ class Shop:
         number of commits since the base's start."""
         with tempfile.TemporaryDirectory(dir=self.node.base) as folder, tempfile.TemporaryFile() as archive:
             self._write_segments(run.pieces, Path(folder, "pg_wal"), target)
-            archive.write(self.restic("shop", "dump", "--no-lock", run.bases[base].snapshot, BASE_FILE, target=target))
+            files = self.restic("shop", "dump", "--no-lock", run.bases[base].snapshot, BASE_FILE, target=target)
+            archive.write(gzip.compress(files, 1))  # the input of a command is slow
             archive.flush()
-            subprocess.run(["tar", "-cC", folder, "pg_wal"], stdout=archive, check=True, timeout=600)
+            subprocess.run(["tar", "-czC", folder, "pg_wal"], stdout=archive, check=True, timeout=600)
             archive.seek(0)
             last = run.pieces[-1]
             words = ["exec", "-i", "shop/db", "--", "sh", "-c", _VERIFY, "sh", str(last.timeline), format_lsn(last.end)]
