@@ -265,7 +265,8 @@ def test_no_slot_stays_without_its_uploads_and_no_target_stops_another(shop: Sho
     s3.send(signal.SIGSTOP)
     shop.sql("create table orders (n int)")
     shop.wait_until_uploaded("near-by")
-    node.zlayer("restart", "shop/db")  # waits for the hanging target only for a limited time
+    # Waits for the hanging target only for a limited time. The replica's own revision has no `continuous`.
+    node.zlayer("restart", "shop/db")
     shop.wait_until_uploaded("near-by", number=1)
     assert shop.slots == [*own, "zlayer_backup_near_by", "zlayer_backup_offsite"]
     node.zlayer("backup", "target", "rm", "offsite", "--yes")

@@ -197,6 +197,12 @@ class ContinuousBackups:
     async def _ask(self, key: ServiceKey, wanted: Sequence[str], existing: Sequence[str]) -> float | None:
         service = self._services().get(key)
         policy = continuous_policy(service) if service is not None else None
+        if service is None and (former := self._find_replica(key)) is not None:
+            try:  # before the record changes, which may remove the reason for this job
+                async with asyncio.timeout(ASK_S):
+                    await self._nodes.ask(former.node, UploadChanges(allocation=former.id, targets=()))
+            except (UnreachableError, TimeoutError):
+                return ASK_S
         await self._change(key, lambda record: with_targets(record, wanted, existing, policy))
         if service is None:
             return None

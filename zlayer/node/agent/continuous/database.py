@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 import os
 from collections.abc import AsyncIterator, Callable, Collection
 from pathlib import Path
@@ -19,6 +20,7 @@ from zlayer.node.agent.data.dumps_core import connection_of, list_databases
 from zlayer.node.agent.replica.replica_record import ReplicaRecord
 from zlayer.node.agent.services import NodeServices
 
+UNKNOWN_POLICY = ContinuousPolicy(keep_s=math.inf)  # nothing expires
 COMMAND_S = 120.0  # includes the checkpoint after a slot was dropped
 
 
@@ -30,6 +32,7 @@ class Database:
         self._record = record
         self._container = record.container_id
         self._on_check = on_check
+        self._policy = UNKNOWN_POLICY
         self._checking = asyncio.Lock()
         self.services = services
         self.service = record.state.assignment.service.name
@@ -40,8 +43,9 @@ class Database:
 
     @property
     def policy(self) -> ContinuousPolicy:
-        """The service's present policy."""
-        return continuous_policy(self._record.state.assignment.service) or ContinuousPolicy()
+        """The last policy that the service had."""
+        self._policy = continuous_policy(self._record.state.assignment.service) or self._policy
+        return self._policy
 
     @property
     def is_paused(self) -> bool:

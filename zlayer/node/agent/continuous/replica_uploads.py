@@ -50,11 +50,17 @@ class ReplicaUploads:
         return self._uploads is not None
 
     def follow(self) -> None:
-        """Start or end the uploads of the running container, as its service demands."""
+        """Start or end the uploads of the running container. The service starts them, and only the leader ends them: a
+        replica that awaits its successor runs with the service of its own revision, which may lack `continuous`."""
         state = self._record.state
         service, has_started = state.assignment.service, state.health in ("healthy", "unhealthy")
-        job = (self._record.container_id, continuous_policy(service) is not None)
-        if job == self._job or not (has_started or self._job):
+        if not (has_started or self._job):
+            return
+        if self._job is None and self._targets is None and runs_postgres(service):
+            with contextlib.suppress(OSError, ValueError):  # there are none, or the leader sends them again
+                self._targets = msgspec.json.decode(self._file.read_bytes(), type=tuple[ChangeTarget, ...])
+        job = (self._record.container_id, continuous_policy(service) is not None or bool(self._targets))
+        if job == self._job:
             return
         had_uploads = self._uploads is not None
         self._cancel()
@@ -71,9 +77,6 @@ class ReplicaUploads:
 
         services = self._services
         self._uploads = DatabaseUploads(self._record, services)
-        with contextlib.suppress(OSError, ValueError):  # the leader sends them again
-            if self._targets is None:
-                self._targets = msgspec.json.decode(self._file.read_bytes(), type=tuple[ChangeTarget, ...])
         if self._targets is not None:
             self._uploads.set_targets(self._targets)
         name = f"changes of {self._record.state.assignment.allocation.name}"
@@ -83,10 +86,13 @@ class ReplicaUploads:
     def set_targets(self, targets: Sequence[ChangeTarget]) -> tuple[ChangeReport, ...]:
         """Set where the changes go, and return the state of each target; nothing while the server starts."""
         state = self._record.state
-        if targets != self._targets and state.phase == "running" and continuous_policy(state.assignment.service):
+        is_wanted = self.is_running or (state.phase == "running" and continuous_policy(state.assignment.service))
+        if targets != self._targets and is_wanted:
             self._targets = targets
             make_folder(self._file.parent)
             write_atomically(self._file, msgspec.json.encode(targets), is_durable=False)
+        if self.is_running:
+            self.follow()
         if self._uploads is None:
             return ()
         self._uploads.set_targets(targets)
