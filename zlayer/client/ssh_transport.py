@@ -88,6 +88,7 @@ class SshTransport:
         self._stderr: IO[bytes] | None = None
         self._is_forwarded = True
         self._relays: list[subprocess.Popen[bytes]] = []
+        self._spare: socket.socket | None = None  # opened during the login, which saves the first request a round trip
 
     def open(self, timeout_s: float | None) -> socket.socket:
         """Connect through ssh. Starts ssh at the first call, and again when it has exited, for example after a laptop
@@ -99,6 +100,10 @@ class SshTransport:
                 self._start_ssh()
             if not self._is_forwarded:
                 return self._start_relay(timeout_s)
+            spare, self._spare = self._spare, None
+        if spare is not None:
+            spare.settimeout(timeout_s)
+            return spare
         assert self._folder is not None  # noqa: S101  # _start_ssh sets it
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
@@ -124,6 +129,9 @@ class SshTransport:
 
     def close(self) -> None:
         """End ssh and remove its files. May be called twice."""
+        spare, self._spare = self._spare, None
+        if spare is not None:
+            spare.close()
         ssh, self._ssh = self._ssh, None
         if ssh is not None:
             assert ssh.stdin is not None  # noqa: S101  # a pipe
@@ -162,20 +170,22 @@ class SshTransport:
             self._ssh = subprocess.Popen(
                 argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._stderr, close_fds=True
             )
-            with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
-                self._is_forwarded = self._await_login(self._ssh, probe, local) and _is_answered(probe)
+            with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:  # a slow node counts as reached
+                self._is_forwarded = self._await_login(self._ssh, probe, local) and _is_answered(probe) is not False
         except BaseException:
             self.close()
             raise
 
     def _await_login(self, ssh: subprocess.Popen[bytes], probe: socket.socket, local: str) -> bool:
         """Return whether the probe was sent. That happens while ssh starts the remote command, so it adds no round
-        trip."""
+        trip. An answer ends the wait, since the user's shell may take long to start."""
         limit_s = INTERACTIVE_LOGIN_TIMEOUT_S if sys.stdin.isatty() else LOGIN_TIMEOUT_S
         deadline, output, is_sent = time.monotonic() + limit_s, b"", False
         assert ssh.stdout is not None  # noqa: S101  # a pipe
         while _READY not in output:
-            is_sent = is_sent or _send_probe(probe, local)
+            is_sent = is_sent or self._send_probe(probe, local)
+            if is_sent and _is_answered(probe, 0.0):
+                return True
             if time.monotonic() > deadline:
                 raise TimedOutError(
                     f"ssh did not log in within {limit_s:g} s",
@@ -195,7 +205,17 @@ class SshTransport:
                     fix=f"try it by hand: ssh {self._destination}",
                 )
             output = (output + piece)[-4096:]  # a login script may print something first
-        return is_sent or _send_probe(probe, local)
+        return is_sent or self._send_probe(probe, local)
+
+    def _send_probe(self, probe: socket.socket, local: str) -> bool:
+        """Return False while ssh does not listen."""
+        if probe.connect_ex(local) != 0:
+            return False
+        self._spare = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        with contextlib.suppress(OSError):  # sshd has refused the probe already, or ssh has exited
+            probe.sendall(_PROBE)
+            self._spare.connect(local)
+        return True
 
     def _start_relay(self, timeout_s: float | None) -> socket.socket:
         """Return a connection whose other end is the standard input and output of a relay on the node."""
@@ -236,21 +256,12 @@ def in_any_shell(script: str, prefix: Sequence[str] = ()) -> str:
     return shlex.join([*prefix, "sh", "-c", f'eval "$(echo {word} | base64 -d)"'])
 
 
-def _send_probe(probe: socket.socket, local: str) -> bool:
-    """Return False while ssh does not listen."""
-    if probe.connect_ex(local) != 0:
-        return False
-    with contextlib.suppress(OSError):  # sshd has refused it already
-        probe.sendall(_PROBE)
-    return True
-
-
-def _is_answered(probe: socket.socket) -> bool:
-    """Return False if the connection was closed without an answer. A slow node counts as reached."""
-    if not select.select([probe], [], [], CONNECT_TIMEOUT_S)[0]:
-        return True
+def _is_answered(probe: socket.socket, timeout_s: float = CONNECT_TIMEOUT_S) -> bool | None:
+    """Return False if the connection was closed without an answer, and None if nothing has happened in time."""
+    if not select.select([probe], [], [], timeout_s)[0]:
+        return None
     try:
-        return bool(probe.recv(1))
+        return bool(probe.recv(1, socket.MSG_PEEK))
     except OSError:
         return False
 

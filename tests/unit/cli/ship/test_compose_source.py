@@ -9,6 +9,7 @@ from click.testing import CliRunner
 from zlayer.cli.main import cli
 from zlayer.cli.ship.compose_source import read_compose_source, warn_if_stale
 from zlayer.cli.ship.source import Source
+from zlayer.cli.ship.source_files import find_sent_text
 from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.config import SpecLimits
 from zlayer.convert import Direct, Disk, convert
@@ -64,10 +65,76 @@ def test_services_and_environments_are_merged_over_the_converted_ones() -> None:
         "  web: {env: {V: 1.10}, files: [{target: /a, content: 'a: b', mode: 0440}]}\n"
         "environments: {staging: {services: {web: {env: {LEVEL: debug}}}}}\n"
     )
+    Path(".env.staging").write_text("TOKEN=swordfish\n")
     staging = read("zlayer.yaml", environment="staging").parse()
     [web] = staging.services.values()
     assert (staging.name, web.files[0].mode, web.files[0].content) == ("store-staging", 0o440, "a: b")
     assert web.env == {"API_TOKEN": "$S:store-staging-api-token", "LEVEL": "debug", "V": "1.10"}
+
+
+def test_a_mount_replaces_only_that_at_its_target() -> None:
+    Path("compose.yaml").write_text("services: {web: {image: a, volumes: ['./www:/www', './rules.conf:/rules:ro']}}")
+    Path("zlayer.yaml").write_text(
+        "compose: compose.yaml\nservices: {web: {volumes: [{source: ./www, name: data, target: /www/}]}}\n"
+    )
+    volumes = read("zlayer.yaml").parse().services["web"].volumes
+    assert [(one.target, one.name) for one in volumes] == [("/rules", None), ("/www", "data")]
+
+
+@pytest.mark.parametrize("name", [".env", "web.env", "optional.env", "key.txt"])
+def test_an_environment_gets_no_value_of_production(name: str) -> None:
+    Path("compose.yaml").write_text(
+        "services: {web: {image: a, environment: {B: $A}, secrets: [key],\n"
+        "  env_file: [web.env, {path: optional.env, required: false}]}}\nsecrets: {key: {file: key.txt}}\n"
+    )
+    Path("zlayer.yaml").write_text("compose: compose.yaml\nenvironments: {staging: {}}\n")
+    for file in (".env", "web.env", "optional.env", "key.txt"):
+        Path(file).write_text("A=of-production\n" if file == name else "\n")
+    with pytest.raises(NotFoundError, match=f"cp {name} {name}.staging"):
+        read("zlayer.yaml", environment="staging")
+    Path(f"{name}.staging").write_text("A=its-own\n")
+    source = read("zlayer.yaml", environment="staging")
+    assert "its-own" in f"{source.text}{source.secrets}"
+    assert "of-production" not in repr(source)
+
+
+def read_preview(mounts: str = "") -> Source:
+    variables = "{API_TOKEN: $TOKEN, PASSWORD: in-git-4711}"
+    Path("compose.yaml").write_text(f"services: {{web: {{image: a, environment: {variables}, volumes: [{mounts}]}}}}")
+    Path(".env").write_text("TOKEN=production-4711\n")
+    text = "compose: compose.yaml\nenvironments: {preview: {}}\n"
+    source = read_compose_source(Path("zlayer.yaml"), text, None, ("preview", "try"))
+    assert source is not None
+    return source
+
+
+def test_a_preview_gets_productions_password_neither_from_a_copy_nor_from_the_shell(monkeypatch) -> None:
+    Path(".env.preview").write_text("TOKEN=production-4711\n")
+    with pytest.raises(InvalidError, match="would get production's password shop-api-token"):
+        read_preview()
+    Path(".env.preview").write_text("TOKEN=preview-4711\n")
+    monkeypatch.setenv("TOKEN", "production-4711")
+    assert set(read_preview().secrets.values()) == {"preview-4711", "in-git-4711"}
+
+
+@pytest.mark.parametrize("mounts", ["'./.env:/app/.env', './app.ini:/app.ini'", "'.:/app'"])
+def test_a_preview_mounts_its_own_version_of_a_file_with_productions_password(mounts: str) -> None:
+    Path(".env.preview").write_text("TOKEN=preview-4711\n")
+    Path("app.ini").write_text("token = production-4711\n")
+    with pytest.raises(InvalidError, match=r"write app\.ini\.preview without it"):
+        read_preview(mounts)
+    Path("app.ini.preview").write_text("token = own-4711\n")
+    Path(".env.staging").write_text("TOKEN=staging-4711\n")
+    preview = read_preview(mounts).parse()
+    texts = ("own-4711", "preview-4711", "staging-4711")
+    assert [find_sent_text(preview, Path.cwd(), [text]) is not None for text in texts] == [True, True, False]
+
+
+def test_a_link_as_an_environments_file_does_not_lead_to_productions_file() -> None:
+    Path("own.env").write_text("TOKEN=preview-4711\n")
+    Path(".env.preview").symlink_to("own.env")
+    with pytest.raises(InvalidError, match=r"\.env\.preview cannot be sent"):
+        read_preview("'./.env:/app/.env'")
 
 
 def test_a_mistake_has_the_line_of_the_users_file() -> None:
