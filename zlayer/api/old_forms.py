@@ -57,6 +57,7 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             logins=None,
             sqlite=None,
             continuous=None,
+            moments=None,
         )
         derived = {"data": data, "nodes": _OldNodes(self), "diagnostics": self.reasons, "cluster_nodes": self.roster}
         for name, value in derived.items():

@@ -7,7 +7,7 @@ from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.data_schedule import DataSchedule
 from zlayer.data.backups.repositories import DataTargets, repository_password
 from zlayer.data.backups.state_uploads import StateUploads
-from zlayer.data.build import Data, DataParts, build_data
+from zlayer.data.build import Data, DataParts, Moments, build_data
 from zlayer.data.collector import BackupsCollector, DataBackupsCollector, StandbysCollector
 from zlayer.data.databases.access import describe_commands, read_login, require_database
 from zlayer.data.databases.major_upgrades import MajorUpgrades
@@ -43,6 +43,7 @@ __all__ = [
     "DataSchedule",
     "DataTargets",
     "MajorUpgrades",
+    "Moments",
     "NodeImages",
     "OpenedBackup",
     "Restored",

@@ -14,7 +14,11 @@ from zlayer.data.backups.data_schedule import DataSchedule
 from zlayer.data.backups.later_backups import LaterBackups
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.backups.state_uploads import StateUploads
+from zlayer.data.continuous.change_search import ChangeSearch
 from zlayer.data.continuous.continuous_backups import ContinuousBackups
+from zlayer.data.continuous.moment_copies import MomentCopies
+from zlayer.data.continuous.moment_proofs import MomentProofs
+from zlayer.data.continuous.moment_restores import MomentRestores
 from zlayer.data.databases.logins import Logins
 from zlayer.data.databases.major_upgrades import MajorUpgrades
 from zlayer.data.databases.passwords import Passwords
@@ -55,6 +59,14 @@ class DataParts(msgspec.Struct, frozen=True, kw_only=True):
     target_images: TargetImages | None = None  # None: targets get no images
 
 
+class Moments(msgspec.Struct, frozen=True):
+    """The operations that read continuous backups."""
+
+    restores: MomentRestores
+    proofs: MomentProofs
+    marks: ChangeSearch
+
+
 class Data(msgspec.Struct, frozen=True, kw_only=True):
     """All operations on the data of services and of the cluster."""
 
@@ -76,6 +88,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     logins: Logins | None = None  # the same
     sqlite: SqliteLosses | None = None  # the same
     continuous: ContinuousBackups | None = None  # the same
+    moments: Moments | None = None  # the same
 
     def loops(self, store: Store) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return one turn of each of the leader's loops, by name. `store`: the store with the leader's guarded writes.
@@ -107,6 +120,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
             "backups": self.state_backups.turn,
             "backups of data": self.schedule.turn,
             **({"continuous backups": self.continuous.watch} if self.continuous else {}),
+            **({"proofs of moments": self.moments.proofs.turn} if self.moments else {}),
             "backups of removed services": self.schedule.leftovers.turn,
             "restores of data": self.restores.watch,
             "upgrades of data": self.upgrades.watch,
@@ -156,6 +170,8 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         backups=backups,
         restores=restores,
     )
+    continuous = ContinuousBackups(tables, cache, backups, clock, nodes)
+    copies = MomentCopies(restores, backups, continuous)
     return Data(
         volumes=volumes,
         moves=moves,
@@ -172,7 +188,8 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         state_uploads=state_uploads,
         parts=parts,
         uploads=uploads,
-        continuous=ContinuousBackups(tables, cache, backups, clock, nodes),
+        continuous=continuous,
+        moments=Moments(MomentRestores(copies, parts.images), MomentProofs(copies), ChangeSearch(copies)),
         sqlite=SqliteLosses(tables, cache, nodes),
         logins=Logins(tables, cache, parts.clock, nodes, admission, parts.secrets.read_values),
     )

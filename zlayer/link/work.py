@@ -26,7 +26,9 @@ from zlayer.model.storage.data import (
     SourceLogin,
 )
 from zlayer.model.storage.former_data import FormerStep
+from zlayer.model.storage.histories_core import BaseContent, TableFile
 from zlayer.model.storage.major_upgrades import DataFolders, Transferred
+from zlayer.model.storage.moments_core import Covering, FileChange, ReplayRequest
 from zlayer.model.storage.volume_moves import FolderSummary
 from zlayer.model.storage.volumes import CopyStep, VolumeKey, VolumeUse
 from zlayer.model.storage.written_data import Engine
@@ -554,6 +556,52 @@ class SurveyChanges(Call[tuple[Span, ...]], frozen=True, kw_only=True):
     service: str
     keep_s: float | None = None  # first remove what is older; None: nothing
     removes_all: bool = False
+
+
+class ReadBase(Call[BaseContent], frozen=True, kw_only=True):
+    """Read the description of the base from which a moment is replayed."""
+
+    target: ChangeTarget
+    service: str
+    covering: Covering
+
+
+class ReplayChanges(Call[float], frozen=True, kw_only=True):
+    """Write PostgreSQL's files as of a moment. Answered by the time of their last commit; 0: it preceded the base."""
+
+    place: ContainerRef
+    request: ReplayRequest
+
+
+class FindChanges(Call[tuple[FileChange, ...]], frozen=True, kw_only=True):
+    """Search a history from a moment on for large changes, in a container with the tools of its version."""
+
+    place: ContainerRef
+    target: ChangeTarget
+    covering: Covering
+
+
+class ListTables(Call[tuple[TableFile, ...]], frozen=True, kw_only=True):
+    """List the tables of a running PostgreSQL."""
+
+    place: ContainerRef
+    has_former: bool = False  # first those that its continuous backup has seen, which may be dropped
+
+
+class CheckDatabases(Call[str], frozen=True, kw_only=True):
+    """Check a restored PostgreSQL for a proof. Answered by a text about its data."""
+
+    place: ContainerRef
+    query: str  # must return true
+
+
+class CopyTable(Call[int], frozen=True, kw_only=True):
+    """Like RestoreTable, from a running server on the same node."""
+
+    source: ContainerRef
+    place: ContainerRef
+    database: str
+    table: str
 
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -107,9 +107,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
             case w.ReadLogRange(wanted=wanted):
                 if self.read_log_range is None:
                     raise NotServedError("this process keeps no logs of earlier replicas")
-                encoded = msgspec.json.encode(await self.read_log_range(wanted))
-                for at in range(0, len(encoded), _ANSWER_CHUNK_BYTES):
-                    yield encoded[at : at + _ANSWER_CHUNK_BYTES]
+                for chunk in _encode_long(await self.read_log_range(wanted)):
+                    yield chunk
             case w.MeasureVolumes(volumes=volumes):
                 yield msgspec.json.encode(await self._volumes.measure(volumes))
             case w.WriteVolume(volume=volume, is_replaced=is_replaced, size_bytes=size_bytes):
@@ -243,7 +242,28 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                     yield msgspec.json.encode(reports)
                     await asyncio.sleep(most_s)  # the caller closes the call before
             case w.SurveyChanges(target=target, service=service, keep_s=keep_s, removes_all=removes_all):
-                yield msgspec.json.encode(await self._data.survey_changes(target, service, keep_s, removes_all))
+                spans = await self._data.replays.survey(target, service, keep_s, removes_all=removes_all)
+                yield msgspec.json.encode(spans)
+            case w.ReadBase(target=target, service=service, covering=covering):
+                for chunk in _encode_long(await self._data.replays.read_base(target, service, covering)):
+                    yield chunk
+            case w.ReplayChanges(place=ref, request=replay):
+                yield msgspec.json.encode(await self._data.replays.replay(ref.container, replay))
+            case w.FindChanges(place=ref, target=target, covering=covering):
+                for chunk in _encode_long(await self._data.replays.find_changes(ref.container, target, covering)):
+                    yield chunk
+            case w.ListTables(place=ref, has_former=has_former):
+                await self.wake_and_wait(ref.allocation)
+                uploads = self.find_uploads(ref.allocation) if has_former else None
+                tables = await self._data.replays.list_tables(ref.container)
+                for chunk in _encode_long((*(uploads.tables if uploads is not None else ()), *tables)):
+                    yield chunk
+            case w.CheckDatabases(place=ref, query=query):
+                yield msgspec.json.encode(await self._data.replays.check(ref.container, query))
+            case w.CopyTable(source=old, place=ref, database=database, table=table):
+                await self.wake_and_wait(ref.allocation)
+                rows = await self._data.replays.copy_table(old.container, ref.container, database, table)
+                yield msgspec.json.encode(rows)
             case w.OpenCommand() | w.OpenPort() | w.Attach() | w.ReadFiles() | w.ReadVolume():
                 async with contextlib.aclosing(await self._stream(work)) as stream:
                     async for chunk in stream:
@@ -299,6 +319,11 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
 
     def _log(self, ref: w.ContainerRef) -> Path:
         return self.log_path(ref.allocation, ref.attempt)
+
+
+def _encode_long(answer: object) -> Iterator[bytes]:
+    encoded = msgspec.json.encode(answer)
+    return (encoded[at : at + _ANSWER_CHUNK_BYTES] for at in range(0, len(encoded), _ANSWER_CHUNK_BYTES))
 
 
 async def measure_replica(runtime: Runtime, container: str, log_path: Path) -> w.ReplicaUsage:

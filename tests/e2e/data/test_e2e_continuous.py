@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from apps.images.layers import build, unpack
 from apps.images.programs import RESTIC
-from rig.data.continuous import PASSWORD, PIECES, PORT, Shop, sql_without_node
+from rig.data.continuous import PIECES, Shop, sql_without_node
 from rig.data.postgres_writer import Writer
 from rig.data.s3_target import S3Server
 from rig.instance import Instance
@@ -51,11 +51,6 @@ def use_newest_restic(node: Instance) -> None:
     node.inside("mount", "--bind", str(next(node.base.glob("restic/usr/**/bin/restic"))), need("restic", "restic"))
 
 
-def start_writer(shop: Shop) -> Writer:
-    shop.sql("create table if not exists written (client text, n int)")
-    return Writer("a", lambda: shop.node.space.connect("127.0.0.1", PORT), "shop", PASSWORD)
-
-
 def problems(shop: Shop) -> dict[str, str]:
     """Return the summary of each problem by its kind."""
     listed = json.loads(shop.node.api("GET", "/api/v1/problems").body)["problems"]
@@ -75,7 +70,7 @@ def test_it_is_switched_on_under_writes_without_a_restart(shop: Shop, major: int
     node.deploy(shop.file(major, backup={}))
     shop.sql('create unlogged table "Carts" (n int)', 'create database "it\'s=ö"')
     started_at = shop.sql("select pg_postmaster_start_time()")
-    with start_writer(shop) as writer:
+    with shop.start_writer() as writer:
         node.deploy(shop.file(major))
         shop.wait_until_uploaded()
         before = len(writer.acknowledged)
@@ -96,7 +91,7 @@ def test_it_is_switched_on_under_writes_without_a_restart(shop: Shop, major: int
 def test_a_hanging_target_costs_no_write_and_no_gap_and_an_idle_database_no_request(shop: Shop, s3: S3Server) -> None:
     node = shop.node
     node.deploy(shop.file(command={"args": ["-c", "autovacuum=off"]}))
-    with start_writer(shop) as writer:
+    with shop.start_writer() as writer:
         shop.wait_until_uploaded()
         s3.send(signal.SIGSTOP)
         node.wait(lambda: "continuous" in problems(shop), "the problem", 60)
@@ -127,7 +122,7 @@ def test_a_target_that_stays_down_costs_a_gap_and_no_write(shop: Shop, s3: S3Ser
     node, volumes = shop.node, [{"name": "data", "target": "/var/lib/postgresql/data", "size": "300Mi"}]
     settings = ["-c", "max_wal_size=32MB", "-c", "min_wal_size=32MB"]
     node.deploy(shop.file(volumes=volumes, command={"args": settings}))
-    with start_writer(shop) as writer:
+    with shop.start_writer() as writer:
         shop.wait_until_uploaded()
         assert 0 < int(shop.sql("select setting from pg_settings where name = 'max_slot_wal_keep_size'")) < 75
         s3.stop()
@@ -194,7 +189,7 @@ def test_a_crash_continues_the_history_and_a_rolled_back_disk_does_not(shop: Sho
     node, volume = shop.node, shop.node.data / "volumes/shop/data"
     shop.add_target()
     node.deploy(shop.file())
-    with start_writer(shop):
+    with shop.start_writer():
         shop.wait_until_uploaded()
         started_at = node.replicas("shop/db")[0]["pid"]
         os.kill(started_at, signal.SIGKILL)
@@ -282,7 +277,7 @@ def test_old_bases_and_replaced_pieces_are_removed_also_after_a_dead_machines_lo
     node, often = shop.node, {"continuous": {"every": "10s", "keep": "1s"}}
     shop.add_target()
     node.deploy(shop.file(backup=often))
-    with start_writer(shop):
+    with shop.start_writer():
         first = shop.wait_until_uploaded()
         shop.sql(*[END_SEGMENT] * 20)  # a backlog of two pieces, and more than BASE_AFTER_BYTES
         node.wait(lambda: shop.state()["spans"][0]["since"] > first["since"], "the first base to expire", 120)
@@ -323,7 +318,7 @@ def test_with_700_mib_no_service_is_killed(shop: Shop) -> None:
     (group / "cgroup.procs").write_text(str(control))
     try:
         pid = node.replicas("shop/db")[0]["pid"]
-        with start_writer(shop) as writer:
+        with shop.start_writer() as writer:
             node.deploy(shop.file(backup={"to": ["offsite", "near-by"], "continuous": {"every": "10s"}}))
             shop.sql("insert into orders select * from orders")
             node.zlayer("backup", "create", "shop/db", timeout_s=900)

@@ -13,6 +13,7 @@ import msgspec
 from apps.images.publish import write_layout
 
 from rig.data.postgres import BINARIES
+from rig.data.postgres_writer import Writer
 from rig.data.s3_target import KEY, SECRET
 from rig.instance import Instance
 from rig.specs import deployment
@@ -35,6 +36,8 @@ from zlayer.node.agent.data.snapshots_core import Snapshot
 
 PIECES = pieces_repository("shop", "db")
 PASSWORD, PORT = "it's $1: #x", 15432
+NOTHING = {"schedule": "never", "proof": {"every": "never"}}
+CONTINUOUS = {"continuous": {"every": "10s"}}
 # $1: timeline. $2: the end of the WAL. The input is the base with its WAL. Prints the number of commits.
 _VERIFY = """\
 set -e
@@ -83,7 +86,7 @@ class Shop:
         return address
 
     def file(self, major: int = 17, *, backup: dict[str, Any] | None = None, **fields: object) -> str:
-        """Return the deployment file. By default, changes are uploaded every 10 s, and there are no dumps."""
+        """Return the deployment file. By default, changes are uploaded every 10 s, and there are no dumps or proofs."""
         check = {"type": "command", "command": ["pg_isready", "-h", "127.0.0.1", "-U", "shop"]}
         service = {
             "image": {"name": write_postgres(self._images, major)},
@@ -92,7 +95,7 @@ class Shop:
             "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432, "expose": "public", "listen": PORT}],
             "health": {"start_grace": "2m", "check": check},
             "update": {"min_healthy_time": "0s"},
-            "backup": {"schedule": "never"} | ({"continuous": {"every": "10s"}} if backup is None else backup),
+            "backup": NOTHING | (CONTINUOUS if backup is None else backup),
         }
         return deployment("shop", db=service | fields)
 
@@ -106,6 +109,25 @@ class Shop:
     def position(self) -> int:
         """The end of the server's WAL."""
         return int(self.sql("select pg_current_wal_flush_lsn() - '0/0'"))
+
+    @property
+    def now(self) -> str:
+        """The database's time, as `--at` reads it."""
+        return self.sql("select clock_timestamp()")
+
+    def restore(self, *words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Run `zlayer restore shop/db`."""
+        return self.node.zlayer("restore", "shop/db", *words, "--yes", timeout_s=900, check=check)
+
+    def remove_copy(self) -> None:
+        """Remove what `--beside` has made."""
+        self.node.zlayer("down", "shop-restored", "--yes", timeout_s=120)
+        self.node.zlayer("volume", "rm", "shop-restored/data", "--yes")
+
+    def start_writer(self) -> Writer:
+        """Return a client that writes numbered rows to the table `written`."""
+        self.sql("create table if not exists written (client text, n int)")
+        return Writer("a", lambda: self.node.space.connect("127.0.0.1", PORT), "shop", PASSWORD)
 
     @property
     def slots(self) -> list[str]:

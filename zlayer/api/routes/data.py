@@ -12,8 +12,8 @@ from zlayer.api.problems import problems
 from zlayer.api.routes.major_upgrades import undo_last_upgrade
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
 from zlayer.control import CallerLimits
-from zlayer.data import check_restored_passwords, restored_name
-from zlayer.errors import ForbiddenError, InvalidError
+from zlayer.data import Moments, check_restored_passwords, restored_name
+from zlayer.errors import ForbiddenError, InvalidError, NotServedError
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import (
     BackupRequest,
@@ -21,6 +21,7 @@ from zlayer.model.storage.data import (
     DataBackup,
     DataRestored,
     DataRestoreRequest,
+    Moment,
     ProofRequest,
     RestoreRecord,
     TableRequest,
@@ -28,8 +29,10 @@ from zlayer.model.storage.data import (
     TargetRequest,
 )
 from zlayer.model.storage.data_summary import DataSummary
+from zlayer.model.storage.moments_core import ChangeMarks, ChangesRequest
 
 FILE = "application/octet-stream"
+LAST_MOMENT = 1e11  # Unix seconds; a larger number has milliseconds
 TARGETS = "/api/v1/backup-targets"
 SERVICE = "/api/v1/deployments/{deployment:str}/services/{service:str}"
 Caller = Request[Any, Any, Any]
@@ -94,6 +97,23 @@ async def get_continuous_backup(deployment: FromPath[str], service: FromPath[str
 
 
 @post(
+    f"{SERVICE}/backups/changes",
+    status_code=200,
+    tags=["Backups"],
+    responses=problems(400, 404, 409, 413, 415),
+    opt={"role": "operator", "scope": "deployment"},
+)
+async def find_changes(
+    deployment: FromPath[str], service: FromPath[str], data: JSONBody[ChangesRequest], deps: Deps
+) -> ChangeMarks:
+    """Search a continuous backup for transactions that dropped a table, or deleted or updated 1,000 of its rows.
+
+    The changes are read from the target in a temporary container, which takes about a minute for each GB.
+    """
+    return await _moments(deps).marks.find(deployment, service, data.since)
+
+
+@post(
     f"{SERVICE}/backups",
     tags=["Backups"],
     responses=problems(400, 404, 409, 413, 415),
@@ -138,6 +158,8 @@ async def refresh_data_backups(
         return {"added": 0, "unread": 0}
     log_write(request, "refresh-data-backups", name)
     added, unread = await deps.data.later_backups.search(name)
+    if deps.data.continuous is not None:
+        unread = max(unread, len(await deps.data.continuous.refresh(name)))
     return {"added": added, "unread": unread}
 
 
@@ -153,9 +175,12 @@ async def verify_data_backup(
 ) -> DataBackup:
     """Restore a backup into a temporary container without a network, check it, and remove the copy.
 
-    The result is in `proof`.
+    The result is in `proof`. With `at`, the newest moment of the continuous backup is tested instead.
     """
+    _check_moment(data.at, data.backup)
     log_write(request, "verify-data-backup", deployment, service=service, backup=data.backup)
+    if data.at is not None:
+        return await _moments(deps).proofs.prove(deployment, service)
     return await deps.data.restores.prove(
         deployment, service, data.backup, deps.data.schedule.query(deployment, service)
     )
@@ -180,7 +205,11 @@ async def restore_data(
 
     With a `source`, the backup is that of another service, which the caller must be allowed to operate, too. A database
     keeps its own user, database name and password. 403 if the receiver is a preview.
+
+    With `at`, a PostgreSQL with a continuous backup gets its commits up to that moment; if no target has it, 404 names
+    the nearest. Without `at` and `backup`, a service that waits for its data gets its newest moment or backup.
     """
+    _check_moment(data.at, data.backup or data.source)
     if data.source:
         other, _, name = data.source.partition("/")
         if data.is_beside or not other or not name:
@@ -194,7 +223,10 @@ async def restore_data(
             why="a restore beside the service uses that name, which may belong to another deployment",
             fix=f"use one that was created with --deployment {deployment} --deployment {copy}",
         )
-    log_write(request, "restore-data", deployment, service=service, backup=data.backup)
+    log_write(request, "restore-data", deployment, service=service, backup=data.backup or str(data.at or ""))
+    at = await deps.data.moments.restores.choose(deployment, service, data) if deps.data.moments else data.at
+    if at is not None:
+        return await _moments(deps).restores.restore(deployment, service, at, data)
     return await deps.data.restores.restore(
         deployment,
         service,
@@ -219,7 +251,11 @@ async def restore_table(
 
     Its indexes and sequences are left out.
     """
-    log_write(request, "restore-table", deployment, service=service, backup=data.backup, table=data.table)
+    _check_moment(data.at, data.backup)
+    restored = data.backup or str(data.at or "")
+    log_write(request, "restore-table", deployment, service=service, backup=restored, table=data.table)
+    if data.at is not None:
+        return await _moments(deps).restores.restore_table(deployment, service, data.at, data.table)
     return await deps.data.restores.restore_table(deployment, service, data.backup, data.table)
 
 
@@ -276,6 +312,19 @@ async def undo_restore(
     return undone
 
 
+def _moments(deps: Deps) -> Moments:
+    if deps.data.moments is None:
+        raise NotServedError("this process reads no continuous backups")
+    return deps.data.moments
+
+
+def _check_moment(at: Moment | None, other: str) -> None:
+    if at is not None and other:
+        raise InvalidError("`at` cannot be combined with `backup` or `source`")
+    if isinstance(at, float) and not 0 < at < LAST_MOMENT:
+        raise InvalidError(f"`at` is no time: {at:g}", fix="write Unix seconds, or `newest`")
+
+
 DATA_ROUTES: tuple[Any, ...] = (
     get_data_summary,
     list_targets,
@@ -283,6 +332,7 @@ DATA_ROUTES: tuple[Any, ...] = (
     remove_target,
     list_data_backups,
     get_continuous_backup,
+    find_changes,
     create_data_backup,
     remove_data_backups,
     refresh_data_backups,

@@ -29,9 +29,10 @@ from zlayer.cli.output import (
     output_option,
     print_response,
 )
+from zlayer.cli.parameters import DURATION
 from zlayer.cli.settings.installed import installed_config
 from zlayer.cli.storage.backup_target import read_credentials, target
-from zlayer.cli.storage.data_backup import create_data_backup, list_data_backups, verify_data_backup
+from zlayer.cli.storage.data_backup import create_data_backup, list_data_backups, list_data_changes, verify_data_backup
 from zlayer.cli.storage.download import save_download
 from zlayer.client.api_client import ApiError, service_path
 from zlayer.config import Config
@@ -108,15 +109,30 @@ def create(service: str | None, output: str | None, to: str) -> None:
 
 @backup.command("ls")
 @click.argument("service", required=False, metavar="[DEPLOYMENT/SERVICE]")
+@click.option(
+    "--changes",
+    is_flag=False,
+    flag_value="24h",
+    metavar="[AGE]",
+    help="Find when tables were dropped, or many rows deleted, in a continuous backup. [default: the last 24h]",
+)
 @output_option
-def list_backups(service: str | None, output: str) -> None:
+def list_backups(service: str | None, changes: str | None, output: str) -> None:
     """List the backups of the state on the server, or those of a service's data.
 
     \b
     Examples:
       zlayer backup ls
       zlayer backup ls shop/db
+      zlayer backup ls shop/db --changes 3h
     """
+    if changes is not None:
+        if service is None and "/" in changes:  # the option has taken the service for its value
+            service, changes = changes, "24h"
+        if service is None:
+            raise click.UsageError("--changes needs a service: zlayer backup ls DEPLOYMENT/SERVICE --changes")
+        list_data_changes(service, DURATION.convert(changes, None, None), output)
+        return
     if service is not None:
         list_data_backups(service, output)
         return

@@ -1,12 +1,23 @@
-"""The lines of `zlayer backup ls DEPLOYMENT/SERVICE` about a continuous backup."""
+"""Continuous backups on the command line: their lines in `zlayer backup ls`, `--changes`, and the moment of `--at`."""
 
 import http
+import math
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
 
-from zlayer.cli.output import format_age
+import click
+
+from zlayer.cli.connection import read_response
+from zlayer.cli.output import Rows, format_age, print_response, printable
+from zlayer.cli.storage.times_core import NEWEST, read_time
 from zlayer.client.api_client import ApiClient, ApiError
+from zlayer.errors import InvalidError
 from zlayer.model.storage.continuous import ContinuousRecord, TargetChanges
+from zlayer.model.storage.data import DataBackup, Moment
+from zlayer.model.storage.moments_core import MANY_ROWS, ChangeMarks, ChangesRequest, find_covering, refuse_moment
+
+AHEAD_S = 60.0  # by which this machine's clock may be behind the database's
 
 
 def read_continuous(client: ApiClient, backups_path: str) -> ContinuousRecord:
@@ -27,9 +38,10 @@ def span_lines(record: ContinuousRecord) -> Iterator[str]:
             yield f"{name}: {state}"
         for span in reversed(known.spans):
             is_current = known.is_active and span is known.spans[-1]
-            until = f"{format_age(span.until)} ago" if is_current else _format_moment(span.until)
+            until = f"{format_age(span.until)} ago" if is_current else _format_second(span.until)
+            proof = _describe_proof(known) if is_current else ""
             # Rounded up, so that the printed moment is inside the span
-            yield f"{name}: any moment from {_format_moment(span.since + 0.999999)} to {until}"
+            yield f"{name}: any moment from {_format_second(math.ceil(span.since))} to {until}{proof}"
 
 
 def _describe_state(known: TargetChanges) -> str:
@@ -40,5 +52,91 @@ def _describe_state(known: TargetChanges) -> str:
     return "" if known.spans else "no moment yet: the first base is not complete"
 
 
-def _format_moment(at: float) -> str:
+def _describe_proof(known: TargetChanges) -> str:
+    proof = known.proof if known.tested_history == known.spans[-1].history else None
+    if proof is None:
+        return f"; {known.put_off}" if known.put_off else ""
+    if proof.problem:
+        return f"; not proven: {proof.problem}"
+    return f"; {'proven' if proof.is_healthy else 'only restored'} {format_age(proof.at)} ago"
+
+
+def _format_second(at: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))
+
+
+def format_moment(at: float) -> str:
+    """Return a moment in this machine's zone, as `--at` reads it."""
+    return datetime.fromtimestamp(at, UTC).astimezone().isoformat()
+
+
+def list_changes(client: ApiClient, name: str, backups_path: str, age_s: float, output: str) -> None:
+    """Print the large changes of the last `age_s` seconds, each with the moment before it."""
+    click.echo(f"reading the changes of {name} from its target", err=True)
+    request = ChangesRequest(since=time.time() - age_s)
+    raw = client.raw("POST", f"{backups_path}/changes", body=request, timeout_s=None)
+    found = read_response(raw, ChangeMarks)
+    if found.marks or output != "table":
+        print_response(raw, output, ChangeMarks, _table, lambda _: [format_moment(one.before) for one in found.marks])
+    since = f"since {_format_second(found.since)}"
+    if found.marks:
+        look = f"zlayer restore {name} --beside --at {format_moment(found.marks[-1].before)}"
+        click.echo(f"these are all {since}. To look at the data before the last one: {look}", err=True)
+    else:
+        click.echo(f"{since}, no transaction dropped a table, or deleted or updated {MANY_ROWS} of its rows", err=True)
+
+
+def _table(found: ChangeMarks) -> Rows:
+    return ("JUST BEFORE", "CHANGE"), [(format_moment(mark.before), printable(mark.text)) for mark in found.marks]
+
+
+def select_moment(
+    name: str, record: ContinuousRecord, backups: Sequence[DataBackup], text: str, now: float
+) -> Moment | None:
+    """Return the moment that `--at` names; None: it names a backup. Raises InvalidError, NotFoundError."""
+    is_active = any(known.is_active for known in record.targets)
+    if not record.targets or not text or any(backup.id == text for backup in backups):
+        return None
+    if text.lower() in NEWEST:
+        return "newest" if is_active or not backups else None
+    reading = read_time(text, now)
+    at, is_covered = reading.at, find_covering(record, reading.at) is not None
+    if not (is_active or is_covered):
+        return None
+    if reading.other is not None:
+        raise InvalidError(
+            f"--at {text!r} is ambiguous",
+            why="the clocks were changed in that hour",
+            fix=f"write --at {' or --at '.join(map(format_moment, sorted((at, reading.other))))}",
+        )
+    if reading.is_day and at - 86400 < now < at:
+        return "newest"
+    if at > now + AHEAD_S and not is_covered:
+        raise InvalidError(
+            f"--at {text!r} is in the future",
+            why=f"it was read as {format_moment(at)}, and now is {format_moment(int(now))}",
+            fix="name its day or zone, such as 'yesterday 14:07' or '14:07 +01:00'",
+        )
+    newest = find_covering(record, None)
+    if is_covered or newest is None or at > newest.span.until:  # the node uploads its last changes first
+        return at
+    dump = next((backup.id for backup in backups if backup.made_at <= at), "")
+    raise refuse_moment(name, record, at, dump, format_moment)
+
+
+def describe_moment(record: ContinuousRecord, at: Moment) -> str:
+    """Return how a moment was read."""
+    if at != "newest":
+        return f"{format_moment(at)} ({format_age(at)} ago)"
+    newest = find_covering(record, None)
+    return "its newest moment" + (f", {format_age(newest.span.until)} ago or later" if newest is not None else "")
+
+
+def advise_moments(name: str, record: ContinuousRecord, backup: DataBackup) -> Iterator[str]:
+    """Yield lines about the moments that are later than a backup."""
+    if not any(span.until > backup.made_at for known in record.targets for span in known.spans):
+        return
+    yield f"{name} can also be restored to a later moment, by --at TIME. To find it: zlayer backup ls {name} --changes"
+    ends = [span.until for known in record.targets for span in known.spans[:-1] if span.until > backup.made_at]
+    if ends:
+        yield f"its data before the last gap or replacement: zlayer restore {name} --at {format_moment(max(ends))}"

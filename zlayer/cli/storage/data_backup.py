@@ -1,12 +1,12 @@
 """Backups of one service's data: `zlayer backup create|ls DEPLOYMENT/SERVICE`, and `zlayer restore`."""
 
+import contextlib
 import http
 import itertools
 import re
 import shlex
 import time
 from collections.abc import Sequence
-from datetime import UTC, datetime, timedelta
 from pathlib import Path, PurePosixPath
 from urllib.parse import quote
 
@@ -17,13 +17,25 @@ from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect, read_response
 from zlayer.cli.families import see_also
 from zlayer.cli.output import Rows, format_age, format_local_time, print_response, printable
-from zlayer.cli.storage.continuous import read_continuous, span_lines
+from zlayer.cli.storage.continuous import (
+    advise_moments,
+    describe_moment,
+    format_moment,
+    list_changes,
+    read_continuous,
+    select_moment,
+    span_lines,
+)
 from zlayer.cli.storage.download import save_download
-from zlayer.client.api_client import ApiClient, ApiError
+from zlayer.cli.storage.times_core import NEWEST, read_time
+from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.target import parse_target
-from zlayer.errors import DataBackupError, NotFoundError, ZlayerError
+from zlayer.errors import DataBackupError, InvalidError, NotFoundError, ZlayerError
+from zlayer.model.api import DeploymentProgress
+from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import (
     NOT_TESTED,
+    WITHOUT_DATA,
     BackupRequest,
     DataBackup,
     DataRestored,
@@ -34,13 +46,12 @@ from zlayer.model.storage.data import (
     TableRequest,
     TableRestored,
 )
+from zlayer.model.storage.moments_core import find_covering, is_newer
 from zlayer.model.storage.volumes import VolumeView
 
 SERVICE = "DEPLOYMENT/SERVICE"
 FUTURE_S = 86400.0  # a backup that is dated so far ahead was made with a wrong clock, and is not the newest
-UNITS_S = {"m": 60, "h": 3600, "d": 86400, "w": 604800}
 _ID = re.compile(r"[a-z][a-z0-9]{5}")
-_AGO = re.compile(r"(\d{1,6}) ?([mhdw])[a-z]*( ago)?")
 
 
 def create_data_backup(name: str, target: str) -> None:
@@ -67,18 +78,31 @@ def list_data_backups(name: str, output: str) -> None:
         click.echo(f"the files were copied instead of a dump: {backups[0].note}", err=True)
 
 
+def list_data_changes(name: str, age_s: float, output: str) -> None:
+    """Print the large changes in a service's continuous backup."""
+    list_changes(connect(), name, _path(name, "backups"), age_s, output)
+
+
 def verify_data_backup(name: str) -> None:
-    """Restore the newest backup of a service as a test, and print the result. Raises DataBackupError when it is not
-    proven."""
-    raw = connect().raw("POST", _path(name, "backups/verify"), body=ProofRequest(), timeout_s=None)
-    backup = read_response(raw, DataBackup)
+    """Restore the newest backup of a service as a test, and the newest moment of its continuous backup. Print the
+    results. Raises DataBackupError when one is not proven."""
+    client = connect()
+    has_moments = any(one.is_active and one.spans for one in read_continuous(client, _path(name, "backups")).targets)
+    if not has_moments or client.get(_path(name, "backups"), list[DataBackup]):
+        _verify(client, name, ProofRequest())
+    if has_moments:
+        _verify(client, name, ProofRequest(at="newest"))
+
+
+def _verify(client: ApiClient, name: str, request: ProofRequest) -> None:
+    backup = read_response(client.raw("POST", _path(name, "backups/verify"), body=request, timeout_s=None), DataBackup)
     proof = backup.proof or Proof(at=0.0, problem="the node reported no result")
+    tested = f"{'the newest moment' if request.at else f'backup {backup.id}'} of {name}"
     if proof.is_put_off:
-        why = proof.problem.removeprefix(f"{NOT_TESTED}: ")
-        raise DataBackupError(f"backup {backup.id} of {name} was not tested", why=why)
+        raise DataBackupError(f"{tested} was not tested", why=proof.problem.removeprefix(f"{NOT_TESTED}: "))
     if proof.problem:
-        raise DataBackupError(f"backup {backup.id} of {name} is not proven", why=proof.problem)
-    click.echo(f"backup {backup.id} of {name}, {format_age(backup.made_at)} old, was restored as a test: {proof.found}")
+        raise DataBackupError(f"{tested} is not proven", why=proof.problem)
+    click.echo(f"{tested}, {format_age(backup.made_at)} old, was restored as a test: {proof.found}")
 
 
 @click.command(epilog=see_also("restore"))
@@ -87,7 +111,8 @@ def verify_data_backup(name: str) -> None:
     "--at",
     default="",
     metavar="WHEN",
-    help="A backup's ID, or a time: the last backup before it. 2h, yesterday, 2026-12-21. [default: the newest]",
+    help="A backup's ID, or a time: that moment of a continuous backup, else the last backup before it. 10m ago, "
+    "14:07, yesterday, '2026-12-21 03:00 UTC', now. [default: the newest backup]",
 )
 @click.option(
     "--from",
@@ -139,6 +164,7 @@ def restore(
     \b
     Examples:
       zlayer restore shop/db --at yesterday
+      zlayer restore shop/db --at 14:07
       zlayer restore shop/db --undo
       zlayer restore shop-staging/db --from shop/db
       zlayer restore shop/search/2
@@ -179,29 +205,83 @@ def restore(
         if not other.service or other.replica:
             raise click.UsageError(f"--from {source!r} names no service; write {SERVICE}")
         source = f"{other.deployment}/{other.service}"
-    backup = select_backup(_list_for_restore(client, source or name, at), at, time.time(), source or name)
-    is_proven = backup.proof is not None and not backup.proof.problem
-    described = (
-        f"Backup {backup.id} of {format_local_time(backup.made_at)} is {format_age(backup.made_at)} old"
-        f"{' and was restored as a test' if is_proven else ''}."
+    record = ContinuousRecord() if source or file else read_continuous(client, _path(name, "backups"))
+    is_empty = bool(record.targets) and _is_waiting(client, name)
+    backups, now, backup_id = _list_for_restore(client, source or name, at, is_empty=is_empty), time.time(), ""
+    record = read_continuous(client, _path(name, "backups")) if is_empty else record
+    moment = (
+        "newest" if is_empty and not at and is_newer(record, backups) else select_moment(name, record, backups, at, now)
     )
+    if moment is None:
+        backup = select_backup(backups, at, now, source or name, has_moments=find_covering(record, None) is not None)
+        is_proven = backup.proof is not None and not backup.proof.problem
+        backup_id, described = (
+            backup.id,
+            (
+                f"Backup {backup.id} of {format_local_time(backup.made_at)} is {format_age(backup.made_at)} old"
+                f"{' and was restored as a test' if is_proven else ''}."
+            ),
+        )
+        for line in () if at else advise_moments(name, record, backup):
+            click.echo(line, err=True)
+        if file is not None:
+            _restore_file(client, name, backup, file, to)
+            return
+        question = f"{described} The current data of {name} is kept for 7 days.\nRestore the backup?"
+    else:
+        click.echo(f"restoring {name} as of {describe_moment(record, moment)}", err=True)
+        described, question = "", f"The current data of {name} is kept for 7 days.\nRestore that moment?"
     if table is not None:
-        _restore_table(client, name, backup, table)
-        return
-    if file is not None:
-        _restore_file(client, name, backup, file, to)
+        _restore_table(client, name, TableRequest(table=table, backup=backup_id, at=moment))
         return
     if not beside:
-        confirm(f"{described} The current data of {name} is kept for 7 days.\nRestore the backup?", yes=yes)
+        confirm(question, yes=yes)
     request = DataRestoreRequest(
-        backup=backup.id, is_beside=beside, replica=replica, overwrites_folders=overwrite_folders, source=source
+        backup=backup_id,
+        at=moment,
+        is_beside=beside,
+        replica=replica,
+        overwrites_folders=overwrite_folders,
+        source=source,
     )
     restored = read_response(client.raw("POST", _path(name, "restore"), body=request, timeout_s=None), DataRestored)
-    if restored.found:
+    data = f"of {restored.backup.id}"
+    if moment is not None:
+        data = f"up to its commit of {format_moment(restored.committed_at)}" if restored.committed_at else data
+        described = f"The copy has the data {data}."
+    elif restored.found:
         click.echo(f"checked: {restored.found}")
-    if not beside:
-        _print_replaced(name, restored)
-        return
+    if beside:
+        _print_beside(restored, described)
+    else:
+        _print_replaced(name, restored, data)
+    print_emptied(restored)
+
+
+def _is_waiting(client: ApiClient, name: str) -> bool:
+    target = parse_target(name)
+    with contextlib.suppress(ApiError):  # it is not deployed
+        return target.service in find_waiting(client, target.deployment)
+    return False
+
+
+def find_waiting(client: ApiClient, deployment: str) -> list[str]:
+    """Return the services that a restore of the cluster's state has left without their data."""
+    services = client.get(deployment_path(deployment, "/status"), DeploymentProgress).services
+    return [service.name for service in services if service.scale is not None and service.scale.reason == WITHOUT_DATA]
+
+
+def print_emptied(restored: DataRestored) -> None:
+    """Name the tables whose rows no moment has."""
+    if restored.emptied_tables:
+        click.echo(
+            f"warning: unlogged tables are empty: {printable(', '.join(restored.emptied_tables))}\n"
+            f"  a dump has their rows: zlayer restore {restored.backup.deployment}/{restored.service} --table NAME",
+            err=True,
+        )
+
+
+def _print_beside(restored: DataRestored, described: str) -> None:
     if restored.unchanged_folders:
         click.echo(f"left out, for lack of room on the node's disk: {', '.join(restored.unchanged_folders)}")
     if restored.volumes:
@@ -216,8 +296,8 @@ def restore(
         click.echo(f"remove it: zlayer down {restored.deployment}{remove}")
 
 
-def _print_replaced(name: str, restored: DataRestored) -> None:
-    click.echo(f"{name} has the data of {restored.backup.id} after {restored.took_s:.0f} s")
+def _print_replaced(name: str, restored: DataRestored, data: str) -> None:
+    click.echo(f"{name} has the data {data} after {restored.took_s:.0f} s")
     if restored.unchanged_volumes:
         click.echo(f"unchanged, because the backup has no files of them: {', '.join(restored.unchanged_volumes)}")
     if restored.filled_folders:
@@ -260,16 +340,15 @@ def _undo(client: ApiClient, name: str, replica: int | None, former: str, *, yes
     click.echo(f"{name} has {data} again. The same command changes back.")
 
 
-def _restore_table(client: ApiClient, name: str, backup: DataBackup, table: str) -> None:
-    raw = client.raw(
-        "POST", _path(name, "restore/table"), body=TableRequest(table=table, backup=backup.id), timeout_s=None
-    )
+def _restore_table(client: ApiClient, name: str, request: TableRequest) -> None:
+    raw = client.raw("POST", _path(name, "restore/table"), body=request, timeout_s=None)
     restored = read_response(raw, TableRestored)
+    when = (format_local_time if request.at is None else format_moment)(restored.backup.made_at)
     new, found = shlex.quote(f"{restored.database}_restored"), shlex.quote(restored.table)
     user = 'export PGUSER="${PGUSER:-${POSTGRES_USER:-postgres}}"'
     copy = f"{user}; pg_dump --data-only --table {found} {new} | psql {shlex.quote(restored.database)}"
     click.echo(
-        f"{restored.table} of {format_local_time(backup.made_at)}, {restored.rows} rows, is in the database "
+        f"{restored.table} of {when}, {restored.rows} rows, is in the database "
         f"{restored.database}_restored, without its indexes and sequences"
     )
     click.echo(f"add its rows to the present table: zlayer exec {name} -- sh -c {shlex.quote(copy)}")
@@ -288,13 +367,14 @@ def _restore_file(client: ApiClient, name: str, backup: DataBackup, file: str, f
     click.echo(f"{file} of {format_local_time(backup.made_at)} is in {target}")
 
 
-def _list_for_restore(client: ApiClient, name: str, at: str) -> Sequence[DataBackup]:
+def _list_for_restore(client: ApiClient, name: str, at: str, *, is_empty: bool) -> Sequence[DataBackup]:
     """Return the service's backups. The node first looks at its targets if it has not done so since its state was
-    restored, if there is no backup, or if there is none with the ID `at`."""
+    restored, if there is no backup, if there is none with the ID `at`, or if the service `is_empty`."""
     backups = client.get(_path(name, "backups"), list[DataBackup])
     if any(backup.id == at for backup in backups):
         return backups
-    if why := _search_targets(client, parse_target(name).deployment, if_unread=bool(backups) and not _ID.fullmatch(at)):
+    if_unread = bool(backups) and not (_ID.fullmatch(at) or is_empty)
+    if why := _search_targets(client, parse_target(name).deployment, if_unread=if_unread):
         click.echo(f"warning: a target may have newer backups of {name}: {printable(why)}", err=True)
     return client.get(_path(name, "backups"), list[DataBackup])
 
@@ -310,18 +390,23 @@ def _search_targets(client: ApiClient, deployment: str, *, if_unread: bool) -> s
     return "it cannot be read; `zlayer status` may say why" if read_response(raw, dict[str, int]).get("unread") else ""
 
 
-def select_backup(backups: Sequence[DataBackup], at: str, now: float, name: str) -> DataBackup:
+def select_backup(
+    backups: Sequence[DataBackup], at: str, now: float, name: str, *, has_moments: bool = False
+) -> DataBackup:
     """Return the backup with the ID `at`, or the last one before that time; empty: the newest one. Times without a zone
     are local. Raises NotFoundError, UsageError."""
     newest_first = sorted(backups, key=lambda backup: (backup.made_at < now + FUTURE_S, backup.made_at), reverse=True)
+    if not newest_first and has_moments:
+        fix = f"name a moment with --at TIME; to find it: zlayer backup ls {name} --changes"
+        raise NotFoundError(f"{name} has no dump, only a continuous backup", fix=fix)
     if not newest_first:
         raise NotFoundError(f"{name} has no backup", fix=f"zlayer backup create {name}")
-    if not at:
+    if not at or at.lower() in NEWEST:
         return newest_first[0]
     for backup in newest_first:
         if backup.id == at:
             return backup
-    moment = _parse_moment(at, now)
+    moment = _read_backup_time(at, now)
     for backup in newest_first:
         if backup.made_at <= moment:
             return backup
@@ -333,21 +418,11 @@ def select_backup(backups: Sequence[DataBackup], at: str, now: float, name: str)
     )
 
 
-def _parse_moment(text: str, now: float) -> float:
-    """Return the end of the described time in Unix seconds. Raises UsageError."""
-    midnight = datetime.fromtimestamp(now, UTC).astimezone().replace(hour=0, minute=0, second=0, microsecond=0)
-    if text == "yesterday":
-        return midnight.timestamp() - 1
-    if ago := _AGO.fullmatch(text):
-        return now - int(ago[1]) * UNITS_S[ago[2]]
+def _read_backup_time(text: str, now: float) -> float:
     try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        raise click.UsageError(
-            f"--at {text!r} is neither a backup's ID nor a time; write e.g. 2h, yesterday or '2026-12-21 03:00'"
-        ) from None
-    is_day = re.fullmatch(r"\d{4}-?\d\d-?\d\d", text) is not None
-    return (moment + timedelta(days=1, seconds=-1) if is_day else moment).timestamp()
+        return read_time(text, now).at
+    except InvalidError as exc:
+        raise click.UsageError(f"{exc.what}; {exc.fix}") from None
 
 
 def _path(name: str, action: str) -> str:

@@ -11,7 +11,7 @@ import click
 
 from zlayer.cli.connection import read_response
 from zlayer.cli.output import format_local_time, printable
-from zlayer.cli.storage.data_backup import print_later_releases
+from zlayer.cli.storage.data_backup import find_waiting, print_emptied, print_later_releases
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path, service_path
 from zlayer.client.watch import watch_deployment
 from zlayer.config import SpecLimits
@@ -19,7 +19,7 @@ from zlayer.errors import TimedOutError
 from zlayer.model.api import DeploymentProgress, ServiceDetails
 from zlayer.model.deployment import Service
 from zlayer.model.previews import PREVIEW
-from zlayer.model.storage.data import WITHOUT_DATA, DataRestored, DataRestoreRequest
+from zlayer.model.storage.data import DataRestored, DataRestoreRequest
 from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.volumes import NODE_REMOVED, VolumeView
 from zlayer.model.verdict_core import judge_service
@@ -27,12 +27,12 @@ from zlayer.spec import parse
 
 
 def restore_all(client: ApiClient) -> bool:
-    """Restore the newest backup of each service that waits for its data. Return whether all of them are ready."""
+    """Restore the newest backup or moment of each service that waits for its data. Return whether all are ready."""
     waiting, previews = {}, set()
     for listed in client.deployments():
         if listed.environment == PREVIEW:
             previews.add(listed.name)
-        if (names := _find_waiting(client, listed.name)) and listed.name not in previews:
+        if (names := find_waiting(client, listed.name)) and listed.name not in previews:
             waiting[listed.name] = names
         elif names:
             fix = f"zlayer down {listed.name}, and then: zlayer ship --preview"
@@ -64,11 +64,6 @@ def restore_all(client: ApiClient) -> bool:
         else:
             click.echo(f"{name} runs with {data}")
     return not failed
-
-
-def _find_waiting(client: ApiClient, deployment: str) -> list[str]:
-    services = client.get(deployment_path(deployment, "/status"), DeploymentProgress).services
-    return [service.name for service in services if service.scale is not None and service.scale.reason == WITHOUT_DATA]
 
 
 def _restore_deployment(client: ApiClient, deployment: str, names: list[str]) -> Iterator[tuple[str, str]]:
@@ -106,6 +101,7 @@ def _restore_service(client: ApiClient, deployment: str, name: str) -> str:
     path, request = service_path(deployment, name, "/restore"), DataRestoreRequest(is_beside=False)
     restored = read_response(client.raw("POST", path, body=request, timeout_s=None), DataRestored)
     print_later_releases(restored)
+    print_emptied(restored)
     if restored.unchanged_folders:
         click.echo(f"{deployment}/{name}: unchanged host folders: {', '.join(restored.unchanged_folders)}", err=True)
     return f"the data of {format_local_time(restored.backup.made_at)}: {restored.found or restored.backup.method}"

@@ -81,6 +81,15 @@ def find_unsent_changes(status: ClusterStatus, now: float) -> Iterator[Finding]:
                     since=known.waiting_since,
                     is_due=True,
                 )
+            yield Good("backup", f"the changes of {subject}")
+            if cause := known.find_unproven(now):
+                yield _of_service(name)(
+                    subject=f"the changes of {subject}",
+                    summary=f"the newest moment of {subject} could not be restored as a test",
+                    cause=cause,
+                    command=f"zlayer backup verify {name}",
+                    is_due=True,
+                )
             if (gap := known.gap) is not None and now < (gap[1] or now) + GAP_LISTED_S:
                 end = f"to {_format_time(gap[1])}" if gap[1] else "until a new base is complete"
                 yield _of_service(name, "gap")(

@@ -22,6 +22,7 @@ from zlayer.model.storage.data import (
     PROOF_LABEL,
     QUERY_FAILED,
     QUERY_NOT_TRUE,
+    UNPROVEN_S,
     BackupContent,
     DataBackup,
     DataPart,
@@ -50,7 +51,6 @@ FUTURE_S = 300.0  # a backup that is dated later than now by more was made with 
 CLAIMED = "claimed"  # the label of a proof that has a claim; earlier releases wrote their server there
 UNCLAIMED_S = 86400.0  # a restore or proof that another server began so long ago without a claim was interrupted
 PROOF_EVERY_S = 7 * 86400.0
-UNPROVEN_S = 14 * 86400.0  # without a successful proof for so long, there is a problem
 DAY_S = 86400.0
 DAYS_OF_WEEK = 7
 QUICK_RETRIES = 3  # within 15 minutes; then once an hour
@@ -212,6 +212,20 @@ def restored_volumes(
             fix=f"name the replica that gets the data: zlayer restore {name}/{replicas[0]}",
         )
     return {key: (end[0], "1") if has_replica(key) else end for key, end in named.items()}
+
+
+def choose_database(name: str, databases: Sequence[str], table: str) -> tuple[str, str]:
+    """Return the database and the rest of `[DATABASE/][SCHEMA.]TABLE`. `databases`: those of the service `name` that
+    have tables. Raises InvalidError."""
+    database, _, rest = table.rpartition("/")
+    found = [one for one in databases if database in ("", one)]
+    if len(found) == 1 and rest:
+        return found[0], rest
+    if not databases:
+        why, fix = "this works only for PostgreSQL's tables", f"zlayer restore {name} --beside"
+    else:
+        why, fix = f"these databases have tables: {', '.join(databases)}", "write DATABASE/TABLE"
+    raise InvalidError(f"the table {table} cannot be restored alone", why=why, fix=fix)
 
 
 def find_later_releases(

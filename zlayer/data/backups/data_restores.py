@@ -2,10 +2,12 @@
 
 import asyncio
 import contextlib
+import itertools
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -17,6 +19,7 @@ from zlayer.data.backups.copy_room import yielding
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_core import (
     CLAIMED,
+    choose_database,
     definition_of,
     find_missing_folders,
     find_missing_volumes,
@@ -28,7 +31,7 @@ from zlayer.data.backups.data_exchanges import DataExchanges
 from zlayer.data.backups.dump_restores import DumpRestore
 from zlayer.data.backups.in_place_restores import InPlaceRestore, RestoreParts
 from zlayer.data.backups.other_source_core import check_receiver
-from zlayer.data.backups.proof_core import Verdict
+from zlayer.data.backups.proof_core import Verdict, describe_failure
 from zlayer.data.backups.proof_start import ProofStart
 from zlayer.data.backups.restore_switches import RestoreSwitchParts
 from zlayer.data.backups.restored_copies import RestoredCopies
@@ -38,14 +41,10 @@ from zlayer.data.node_calls import check_orders
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import (
     BackupTargetError,
-    ConflictError,
     DataBackupError,
-    HostError,
     InvalidError,
     NotFoundError,
     NotServedError,
-    StoreError,
-    UnreachableError,
     ZlayerError,
 )
 from zlayer.link import Nodes
@@ -60,7 +59,6 @@ from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import (
     FILE_METHODS,
-    NOT_TESTED,
     WITHOUT_DATA,
     DataBackup,
     DataPart,
@@ -76,7 +74,6 @@ from zlayer.model.storage.data import (
 )
 from zlayer.model.storage.host_folders import with_named_folders
 from zlayer.model.storage.volumes import VolumeKey, volume_name
-from zlayer.node.agent.data.restic import NO_REPOSITORY
 from zlayer.store import Tables, WatchCache, service_key
 
 log = logging.getLogger(__name__)
@@ -120,7 +117,7 @@ class DataRestores:
         )
         self._exchanges = DataExchanges(switch_parts, server)
         self._loads = BackupLoads(tables, cache, backups, nodes, volumes, self._copies, server)
-        self._parts = RestoreParts(
+        self.parts = RestoreParts(
             tables=tables,
             cache=cache,
             clock=clock,
@@ -130,8 +127,9 @@ class DataRestores:
             loads=self._loads,
             exchanges=self._exchanges,
         )
-        self._start = ProofStart(tables, cache, nodes, volumes, self._copies)
+        self.start = ProofStart(tables, cache, nodes, volumes, self._copies)
         self._proofs: set[str] = set()  # deployments in which this process tests backups
+        self._testing: WeakValueDictionary[tuple[str, ...], asyncio.Lock] = WeakValueDictionary()  # by service
         self._running: set[asyncio.Task[Any]] = set()
 
     @property
@@ -161,10 +159,10 @@ class DataRestores:
         InvalidError, DataBackupError, UnreachableError.
         """
         if is_beside:
-            return await self._complete(self._restore_beside(deployment, service, backup_id))
+            return await self.complete(self._restore_beside(deployment, service, backup_id))
         backup = self._find_backup(deployment, service, backup_id)
-        restore = InPlaceRestore(self._parts, deployment, self.find_service(deployment, service), backup, replica)
-        return await self._complete(restore.run(overwrites_folders=overwrites_folders))
+        restore = InPlaceRestore(self.parts, deployment, self.find_service(deployment, service), backup, replica)
+        return await self.complete(restore.run(overwrites_folders=overwrites_folders))
 
     async def restore_from(self, deployment: str, service: str, request: DataRestoreRequest) -> DataRestored:
         """Replace the data of a service by a backup of `request.source`, which need not be deployed any more. A
@@ -174,24 +172,24 @@ class DataRestores:
         other, _, name = request.source.partition("/")
         backup = self._find_backup(other, name, request.backup)
         source = await self._loads.read_spec(backup)
-        restore = InPlaceRestore(self._parts, deployment, spec, backup, request.replica, source)
-        return await self._complete(restore.run(overwrites_folders=request.overwrites_folders))
+        restore = InPlaceRestore(self.parts, deployment, spec, backup, request.replica, source)
+        return await self.complete(restore.run(overwrites_folders=request.overwrites_folders))
 
     async def load(self, deployment: str, service: str, chunks: AsyncIterator[bytes]) -> DumpLoaded:
         """Replace the application's database by a user's dump. Raises as `restore`."""
-        load = DumpRestore(self._parts, self._backups, deployment, self.find_service(deployment, service), chunks)
-        return await self._complete(load.run())
+        load = DumpRestore(self.parts, self._backups, deployment, self.find_service(deployment, service), chunks)
+        return await self.complete(load.run())
 
     async def undo(self, deployment: str, service: str, replica: int = 0, former: str = "") -> RestoreRecord:
         """Exchange the service's data and the data that the last restore replaced. Continues when the caller is
         cancelled. Raises as `DataExchanges.undo`."""
-        return await self._complete(self._exchanges.undo(deployment, service, replica, former))
+        return await self.complete(self._exchanges.undo(deployment, service, replica, former))
 
     async def _restore_passwords(self, deployment: str, service: str) -> Sequence[str]:
         read_values = self._read_values
         return await self._backups.restore_passwords(deployment, service, read_values) if read_values else ()
 
-    async def _complete(self, work: Coroutine[Any, Any, Result]) -> Result:
+    async def complete(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run `work` to its end, even if the caller is cancelled because its client has disconnected."""
         task = asyncio.create_task(work, name="restore")
         self._running.add(task)
@@ -207,32 +205,39 @@ class DataRestores:
         backup, now = self._find_backup(deployment, service, backup_id), self._clock.now()
         await check_orders(self._nodes, [self._find_service_node(backup)])
         present = self._backups.places.find_service(deployment, service)  # a restore would run this definition
-        name = f"{deployment[:40]}-proof-{id_at(now)}"
-        while name.lower() in self._proofs or self._exchanges.claims.is_held(name):  # of another service
-            now += 1.0
-            name = f"{deployment[:40]}-proof-{id_at(now)}"
-        self._proofs.add(name.lower())
-        claim = contextlib.AsyncExitStack()
         try:
-            await claim.enter_async_context(self._exchanges.claims.hold_copy(name, "is being tested"))
-            claim.push_async_callback(lambda: asyncio.shield(self._copies.remove(name)))
-            _, repository = await self._backups.targets.open(backup.target, deployment)
-            spec = present or await self._loads.read_spec(backup)
-            found, verdict = await self._test(backup, spec, name, query)
-            await self._check_snapshots(repository, backup)
+            async with self.testing(deployment, service), self.temporary(deployment) as name:
+                _, repository = await self._backups.targets.open(backup.target, deployment)
+                spec = present or await self._loads.read_spec(backup)
+                found, verdict = await self._test(backup, spec, name, query)
+                await self._check_snapshots(repository, backup)
             proof = Proof(at=now, found=f"{found}; {verdict.text}", is_healthy=verdict.is_healthy)
         except BackupTargetError:  # reveals nothing about the backup
             raise
         except ZlayerError as exc:
             log.error("backup not proven", extra={"service": f"{deployment}/{service}", "why": str(exc)})
-            is_of_node = isinstance(exc, ConflictError | HostError | UnreachableError | StoreError)
-            is_of_node |= NO_REPOSITORY in exc.why  # the disk of the target may be unmounted
-            proof = Proof(at=now, problem=f"{NOT_TESTED}: {exc.summary}" if is_of_node else exc.summary)
-        finally:
-            self._proofs.discard(name.lower())
-            await claim.aclose()
+            proof = describe_failure(exc, now)
         definition = definition_of(present) if present is not None else backup.definition
         return await self._backups.note_proof(backup, msgspec.structs.replace(proof, definition=definition))
+
+    def testing(self, deployment: str, service: str) -> asyncio.Lock:
+        """Return the lock of a service's proofs: a small node has room for one copy."""
+        return self._testing.setdefault(service_key(deployment, service), asyncio.Lock())
+
+    @contextlib.asynccontextmanager
+    async def temporary(self, deployment: str) -> AsyncIterator[str]:
+        """Yield the name for a deployment with the label of proofs, and remove that with its volumes at the end."""
+        names = (f"{deployment[:40]}-proof-{id_at(at)}" for at in itertools.count(self._clock.now()))
+        name = next(one for one in names if one.lower() not in self._proofs and not self._exchanges.claims.is_held(one))
+        self._proofs.add(name.lower())
+        try:
+            async with self._exchanges.claims.hold_copy(name, "is being tested"):
+                try:
+                    yield name
+                finally:
+                    await asyncio.shield(self._copies.remove(name))
+        finally:
+            self._proofs.discard(name.lower())
 
     async def _test(self, backup: DataBackup, spec: Service, name: str, query: str) -> tuple[str, Verdict]:
         """Restore a backup into the deployment `name`, and start the service on it. Return what was restored, and how
@@ -246,11 +251,11 @@ class DataRestores:
         if backup.method not in FILE_METHODS:
             copy = self._loads.define_copy(backup.deployment, spec, name, proven_by=CLAIMED)
             sizes = dict.fromkeys(await self._copies.place(copy, spec.name), backup.loaded_bytes)
-            async with self._yielding(backup, name, sizes):
+            async with self.yielding(backup, name, sizes):
                 found = await self._loads.restore_database(backup, copy, query, is_proof=True)
                 await self._copies.stop(name)
                 await self._loads.add_files(backup, backup.files, self._copies.volumes_of(name))
-                return found + without, await self._start.run(started, spec, is_dump=True, lacks_files=bool(empty))
+                return found + without, await self.start.run(started, spec, is_dump=True, lacks_files=bool(empty))
         if not backup.parts:
             return "checked at the target", Verdict(text=f"health not tested: {empty} does not fit on the node's disk")
         copies = [
@@ -263,17 +268,16 @@ class DataRestores:
             sizes[node] = sizes.get(node, 0) + part.read_bytes
         async with (
             self._exchanges.loading(backup.deployment, backup.service, copies, backup.id, is_temporary=True),
-            self._yielding(backup, name, sizes),
+            self.yielding(backup, name, sizes),
         ):
             volumes = await self._loads.restore_volumes(backup, spec, name)
-            verdict = await self._start.run(started, spec, is_dump=False, lacks_files=bool(empty))
+            verdict = await self.start.run(started, spec, is_dump=False, lacks_files=bool(empty))
             if not empty:
                 await check_keys(self._tables, self._cache, self._nodes, name, spec, backup)
         return f"all files of {', '.join(volume.partition('/')[2] for volume in volumes)}{without}", verdict
 
-    def _yielding(
-        self, backup: DataBackup, name: str, sizes: Mapping[NodeId, int]
-    ) -> AbstractAsyncContextManager[None]:
+    def yielding(self, backup: DataBackup, name: str, sizes: Mapping[NodeId, int]) -> AbstractAsyncContextManager[None]:
+        """See `copy_room.yielding`, for the temporary deployment `name` with a copy of the backup's service."""
         memory_bytes = self._copies.estimate_memory(backup.deployment, backup.service)
         return yielding(self._nodes, "the restore", (name,), sizes, memory_bytes)
 
@@ -290,20 +294,13 @@ class DataRestores:
         `table`: `[DATABASE/][SCHEMA.]TABLE`. Raises InvalidError, NotFoundError, ConflictError, DataBackupError.
         """
         backup = self._find_backup(deployment, service, backup_id)
-        database, _, name = table.rpartition("/")
-        parts = [part for part in backup.parts if part.tables and database in ("", part.name)]
-        if backup.method != "postgres" or len(parts) != 1 or not name:
-            names = ", ".join(part.name for part in parts)
-            raise InvalidError(
-                f"the table {table} cannot be restored alone",
-                why=f"several databases have tables: {names}" if names else "this works only for PostgreSQL's tables",
-                fix="write DATABASE/TABLE" if names else f"zlayer restore {deployment}/{service} --beside",
-            )
+        parts = {part.name: part for part in backup.parts if part.tables and backup.method == "postgres"}
+        database, name = choose_database(f"{deployment}/{service}", list(parts), table)
         _, repository = await self._backups.targets.open(backup.target, deployment)
         replica, _ = self._backups.find_replica(deployment, service)
-        call = RestoreTable(place=ContainerRef.of(replica), repository=repository, part=parts[0], table=name)
+        call = RestoreTable(place=ContainerRef.of(replica), repository=repository, part=parts[database], table=name)
         rows = await self._nodes.ask(replica.node, call)
-        return TableRestored(backup=backup, database=parts[0].name, table=name, rows=rows)
+        return TableRestored(backup=backup, database=database, table=name, rows=rows)
 
     async def read_file(self, deployment: str, service: str, backup_id: str, path: str) -> AsyncGenerator[bytes, None]:
         """Yield a file of a backup, or a folder as a tar archive. Raises InvalidError, NotFoundError,

@@ -6,10 +6,11 @@ fault of the backup. A copy that fails without having tried the network is a fau
 
 import msgspec
 
+from zlayer.errors import ConflictError, HostError, StoreError, UnreachableError, ZlayerError
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.decision import Decision
 from zlayer.model.deployment import Service
-from zlayer.model.storage.data import DataBackup, Proof
+from zlayer.model.storage.data import NO_REPOSITORY, NOT_TESTED, DataBackup, Proof
 from zlayer.model.storage.host_folders import with_named_folders
 
 STEADY_S = 3.0  # how long a copy without a health check must run, at least
@@ -30,6 +31,13 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
 def estimate_memory(used_bytes: int) -> int:
     """Return the memory that a temporary copy needs. `used_bytes`: what the original uses now."""
     return min(used_bytes, MAX_COPY_BYTES) + TOOLS_BYTES
+
+
+def describe_failure(error: ZlayerError, now: float) -> Proof:
+    """Return the result of a proof that has ended with an error."""
+    is_of_node = isinstance(error, ConflictError | HostError | UnreachableError | StoreError)
+    is_of_node |= NO_REPOSITORY in error.why  # the disk of the target may be unmounted
+    return Proof(at=now, problem=f"{NOT_TESTED}: {error.summary}" if is_of_node else error.summary)
 
 
 def describe_put_off(backup: DataBackup, proof: Proof) -> Decision:

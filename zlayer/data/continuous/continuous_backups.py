@@ -13,7 +13,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.data.backups.data_backups import DataBackups
-from zlayer.data.continuous.records_core import NO_TARGET, note_report, note_spans, with_targets
+from zlayer.data.continuous.records_core import NO_TARGET, note_proof, note_report, note_spans, with_targets
 from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
 from zlayer.errors import DataBackupError, NotFoundError, UnreachableError, ZlayerError
@@ -29,7 +29,9 @@ from zlayer.model.storage.continuous import (
     TargetChanges,
     continuous_policy,
 )
+from zlayer.model.storage.data import NO_REPOSITORY, Proof
 from zlayer.model.storage.histories_core import pieces_repository
+from zlayer.model.storage.moments_core import Covering
 from zlayer.model.storage.replication_slots import OWN_SLOTS, find_obstacle, psql_command
 from zlayer.store import Tables, WatchCache, replica_views, service_key
 
@@ -98,6 +100,29 @@ class ContinuousBackups:
             return note_spans(known, spans) if spans or known.is_active else None
 
         await self._change_targets(service_key(deployment, service), {target: change})
+
+    async def refresh(self, deployment: str, service: str = "") -> Sequence[ZlayerError]:
+        """Read the targets of which no running database reports; empty `service`: for all of the deployment. Return an
+        error for each that was not read."""
+        keys = {*self._services(), *self._cache.snapshot(self._tables.data_continuous)}
+        existing, errors = [view.name for view in self._backups.targets.list()], []
+        for key in sorted(key for key in keys if key[0] == deployment.lower() and service in ("", key[1])):
+            spec, is_running = self._services().get(key), self._find_replica(key) is not None
+            if spec is not None and not is_running:  # a restored state may be older than the service's first upload
+                wanted, policy = self._backups.targets_of(*key), continuous_policy(spec)
+                await self._change(key, partial(with_targets, wanted=wanted, existing=existing, policy=policy))
+            for known in self.find(*key).targets:
+                if known.target in existing and not (known.is_active and is_running):
+                    try:
+                        await self.survey(key[0], key[1], known.target)
+                    except ZlayerError as exc:
+                        errors += [exc] if known.spans or NO_REPOSITORY not in exc.why else []
+        return errors
+
+    async def note_proof(self, deployment: str, service: str, covering: Covering, proof: Proof) -> None:
+        """Store the result of a test of a target's newest moment."""
+        change = partial(note_proof, history=covering.span.history, proof=proof)
+        await self._change_targets(service_key(deployment, service), {covering.target: change})
 
     async def remove_all(self, deployment: str, service: str) -> int:
         """Remove the histories of a service that is not deployed, and return their number. Raises DataBackupError."""

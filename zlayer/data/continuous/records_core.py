@@ -6,6 +6,7 @@ import msgspec
 
 from zlayer.model.deployment import ContinuousPolicy
 from zlayer.model.storage.continuous import ChangeReport, ContinuousRecord, Span, TargetChanges
+from zlayer.model.storage.data import Proof
 
 NO_TARGET = "there is no target for backups of data yet"
 SLACK_S = 30.0  # an upload may take so long before its changes count as waiting
@@ -40,6 +41,13 @@ def note_report(known: TargetChanges, report: ChangeReport, now: float) -> Targe
         problem=report.problem or (known.problem if since and not report.has_uploaded else ""),
         lost_at=report.lost_at or known.lost_at,
     )
+
+
+def note_proof(known: TargetChanges, history: str, proof: Proof) -> TargetChanges:
+    """Return a target's entry after a test of this history. The last result stays if the test could not run."""
+    if proof.is_put_off:
+        return msgspec.structs.replace(known, put_off=proof.problem)
+    return msgspec.structs.replace(known, proof=proof, tested_history=history, put_off="")
 
 
 def note_spans(known: TargetChanges, spans: Sequence[Span]) -> TargetChanges:

@@ -6,7 +6,7 @@
 import msgspec
 
 from zlayer.model.deployment import ContinuousPolicy, Service
-from zlayer.model.storage.data import Repository
+from zlayer.model.storage.data import UNPROVEN_S, Proof, Repository
 
 LATE_S = 300.0
 LAST_UPLOAD_S = 20.0  # how long a stop or a sleep waits for the targets
@@ -52,10 +52,21 @@ class TargetChanges(msgspec.Struct, frozen=True, kw_only=True):
     waiting_since: float = 0.0  # of the oldest change that should be restorable by now, and is not
     problem: str = ""  # why the last attempt failed
     lost_at: float = 0.0  # when the slot was last found given up, which ends a history
+    proof: Proof | None = None  # of the last test of the newest moment that could run
+    tested_history: str = ""  # which that test has restored
+    put_off: str = ""  # why the test after it could not run
 
     def is_late(self, now: float) -> bool:
         """Return whether changes have waited for so long that an operator must act."""
         return self.is_active and 0 < self.waiting_since <= now - max(LATE_S, 2 * self.policy.every_s)
+
+    def find_unproven(self, now: float) -> str:
+        """Return why the newest history cannot be trusted: its test has failed, or was put off for two weeks."""
+        if not (self.is_active and self.spans):
+            return ""
+        if self.proof is not None and self.proof.problem and self.tested_history == self.spans[-1].history:
+            return self.proof.problem
+        return self.put_off if now > (self.proof.at if self.proof else self.spans[0].since) + UNPROVEN_S else ""
 
     @property
     def gap(self) -> tuple[float, float | None] | None:
@@ -71,9 +82,10 @@ class ContinuousRecord(msgspec.Struct, frozen=True, kw_only=True):
     targets: tuple[TargetChanges, ...] = ()
 
     def is_behind(self, now: float) -> bool:
-        """Return whether a target lacks changes that it should have by now."""
+        """Return whether a target lacks changes that it should have by now, or may be unable to restore them."""
         gaps = (one.gap for one in self.targets if one.is_active)
-        return any(one.is_late(now) for one in self.targets) or any(gap and gap[1] is None for gap in gaps)
+        is_bad = any(one.is_late(now) or one.find_unproven(now) for one in self.targets)
+        return is_bad or any(gap and gap[1] is None for gap in gaps)
 
 
 def continuous_policy(service: Service) -> ContinuousPolicy | None:

@@ -19,12 +19,15 @@ from zlayer.model.storage.volumes import VolumeKey
 
 CLUSTER_REPOSITORY = "@cluster"  # no deployment can have this name
 STATE = "state"  # the cluster's state has a plan with the key (CLUSTER_REPOSITORY, STATE)
+Moment = float | Literal["newest"]  # of a continuous backup: Unix seconds, or its last commit
 FILE_METHODS = ("files", "redis")  # their backups have the files of volumes
 DATABASE_FACTOR = 1.5  # a database with its indexes and log is larger than its dump
+UNPROVEN_S = 14 * 86400.0  # without a successful proof for so long, there is a problem
 PROOF_LABEL = "zlayer.proof"  # of the services of deployments that test a backup
 GLOBALS = "globals.sql"  # the part of a dump of PostgreSQL that has the roles; each other part is a database
 SEED_LABEL = "zlayer.seed"  # of the services of deployments that prepare the data of previews
 NOT_TESTED = "the test could not run"  # how a proof ends whose failure reveals nothing about the backup
+NO_REPOSITORY = "Is there a repository at the following location?"  # a message of restic
 # How a proof ends whose restore has worked
 QUERY_FAILED, QUERY_NOT_TRUE = "the query failed", "the query is not true"
 WITHOUT_DATA = "restored without the data of its volumes"  # why a service is stopped after a restore of the state
@@ -241,10 +244,11 @@ class BackupRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     target: str = ""  # empty: the first target in `backup.to`, else the default target
 
 
-class ProofRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class ProofRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Restore a backup as a test."""
 
     backup: str = ""  # ID; empty: the newest one
+    at: Literal["newest"] | None = None  # in place of a backup: the last moment of the continuous backup
 
 
 class DataRestoreRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -255,6 +259,7 @@ class DataRestoreRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unkno
     replica: int = 0  # replace only the volumes of the replica with this number; 0: those of all
     overwrites_folders: bool = False  # also restore files into host folders that have some
     source: str = ""  # DEPLOYMENT/SERVICE whose backup replaces the data; empty: the service itself
+    at: Moment | None = None  # in place of a backup
 
 
 class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
@@ -274,6 +279,8 @@ class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
     former_files: tuple[str, ...] = ()  # paths of the subfolders that have the replaced files of host folders
     can_undo: bool = True  # False: no named volume was replaced
     later_releases: tuple[str, ...] = ()  # DEPLOYMENT/JOB of each `release` that has run since the backup
+    committed_at: float = 0.0  # after a restore to a moment: the time of the last commit; 0: it preceded the base
+    emptied_tables: tuple[str, ...] = ()  # after a restore to a moment: the unlogged tables
 
 
 class DatabaseCommands(msgspec.Struct, frozen=True, kw_only=True):
@@ -306,11 +313,12 @@ class DumpLoaded(msgspec.Struct, frozen=True, kw_only=True):
     releases: tuple[str, ...] = ()  # DEPLOYMENT/JOB of each `release` that may have to migrate the data
 
 
-class TableRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class TableRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Restore one table."""
 
     table: str  # [DATABASE/][SCHEMA.]TABLE
     backup: str = ""  # ID; empty: the newest one
+    at: Moment | None = None  # in place of a backup
 
 
 class TableRestored(msgspec.Struct, frozen=True, kw_only=True):

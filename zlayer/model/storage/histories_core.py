@@ -80,7 +80,7 @@ class TableFile(msgspec.Struct, frozen=True, kw_only=True):
     """The name of a table or materialized view, which the WAL knows only by numbers."""
 
     database: str
-    name: str  # SCHEMA.TABLE, quoted as SQL needs it
+    name: str  # SCHEMA.TABLE, quoted as SQL needs it; empty: an index, a sequence, or a table's large values
     database_oid: int
     file: int  # pg_relation_filenode
     is_unlogged: bool = False  # it is empty after a restore

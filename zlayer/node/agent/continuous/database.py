@@ -4,24 +4,23 @@ import asyncio
 import contextlib
 import math
 import os
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from pathlib import Path
-
-import msgspec
 
 from zlayer.base.volume_paths import open_folder, open_path
 from zlayer.errors import DataBackupError, ZlayerError
 from zlayer.model.deployment import ContinuousPolicy
 from zlayer.model.storage.continuous import continuous_policy
 from zlayer.model.storage.histories_core import Base, BaseContent, TableFile
-from zlayer.node.agent.continuous.server_core import Server, check_command, read_server, tables_command
+from zlayer.node.agent.continuous.server_core import Server, check_command, read_server
+from zlayer.node.agent.continuous.table_names import list_tables
 from zlayer.node.agent.data.container_command import CommandFailedError, ContainerCommand, run_command
-from zlayer.node.agent.data.dumps_core import connection_of, list_databases
 from zlayer.node.agent.replica.replica_record import ReplicaRecord
 from zlayer.node.agent.services import NodeServices
 
 UNKNOWN_POLICY = ContinuousPolicy(keep_s=math.inf)  # nothing expires
 COMMAND_S = 120.0  # includes the checkpoint after a slot was dropped
+FORMER_TABLES = 10_000
 
 
 class Database:
@@ -40,6 +39,7 @@ class Database:
         self.server: Server | None = None  # None: the last check has failed, or there was none
         self.checked_at = 0.0  # by the node's steady clock
         self.problem = ""  # why the last check has failed
+        self.tables: Sequence[TableFile] = ()  # that this container has had, the present ones last
 
     @property
     def policy(self) -> ContinuousPolicy:
@@ -96,15 +96,19 @@ class Database:
         except OSError as exc:
             raise CommandFailedError("the upload has failed on the node", why=str(exc)) from exc
 
+    async def note_tables(self) -> Sequence[TableFile]:
+        """Return the present tables, and add them to `tables`."""
+        if self.is_paused:
+            raise CommandFailedError("the tables cannot be listed", why="the database is paused")
+        present = await list_tables(self.services.runtime, self._container)
+        numbers = {(table.database_oid, table.file) for table in present}
+        former = [table for table in self.tables if (table.database_oid, table.file) not in numbers]
+        self.tables = (*former[-FORMER_TABLES:], *present)
+        return present
+
     async def describe_base(self, base: Base, server: Server) -> BaseContent:
         """Return the content of a base that was just made."""
-        tables: list[TableFile] = []
-        listed = await self._run(list_databases(), "the databases cannot be listed")
-        for name in filter(None, listed.split("\0")):
-            with contextlib.suppress(CommandFailedError, ValueError):  # it was dropped; a restore needs no names
-                output = await self._run(tables_command(connection_of(name)), "the tables cannot be listed")
-                tables += msgspec.json.decode(output, type=list[TableFile])
-        state = self._record.state
+        state, tables = self._record.state, await self.note_tables()
         return BaseContent(
             base=base,
             spec=state.assignment.service,

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Sequence
 from zlayer.base.aio import Wakeup
 from zlayer.errors import ZlayerError
 from zlayer.model.storage.continuous import LAST_UPLOAD_S, ChangeReport, ChangeTarget
+from zlayer.model.storage.histories_core import TableFile
 from zlayer.node.agent.continuous.database import Database
 from zlayer.node.agent.continuous.target_uploads import TargetUploads
 from zlayer.node.agent.continuous.uploads_core import check_interval_s, is_check_due
@@ -17,6 +18,7 @@ from zlayer.node.agent.replica.replica_record import ReplicaRecord
 from zlayer.node.agent.services import NodeServices
 
 AFTER_FAILURE_S = 5.0  # in place of LAST_UPLOAD_S
+LISTING_PAUSES = 50  # times its duration: a server with many databases is asked for its tables less often
 
 
 class DatabaseUploads:
@@ -27,7 +29,7 @@ class DatabaseUploads:
         self._clock = services.clock
         self._wanted: Sequence[ChangeTarget] | None = None
         self._uploads: dict[str, TargetUploads] = {}
-        self._changed = Wakeup()
+        self._changed, self._checked = Wakeup(), Wakeup()
 
     def set_targets(self, targets: Sequence[ChangeTarget]) -> None:
         """Upload to these targets from now on, and drop the slots of all others."""
@@ -46,6 +48,7 @@ class DatabaseUploads:
         tasks: dict[TargetUploads, asyncio.Task[None]] = {}
         is_changed = True
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._follow_tables(), name="names of tables")
             while True:
                 for uploads in tasks.keys() - self._uploads.values():
                     tasks.pop(uploads).cancel()
@@ -56,6 +59,24 @@ class DatabaseUploads:
                     with contextlib.suppress(ZlayerError):  # the reports have the error
                         await self._database.check()
                 is_changed = await self._changed.wait(max(1.0, next_at - self._clock.now()))
+
+    @property
+    def tables(self) -> Sequence[TableFile]:
+        """The tables that the server was seen to have, also dropped ones."""
+        return self._database.tables
+
+    async def _follow_tables(self) -> None:
+        """List the tables after changes, so that one which is dropped before the next base has a name."""
+        database, listed_end = self._database, 0
+        while True:
+            await self._checked.wait()
+            if database.server is None or database.server.end == listed_end:
+                continue
+            listed_end, started_at = database.server.end, self._clock.now()
+            with contextlib.suppress(ZlayerError):  # the checks report a server that does not answer
+                await database.note_tables()
+            took_s, every_s = self._clock.now() - started_at, database.policy.every_s
+            await self._clock.sleep(max(every_s - check_interval_s(database.policy) / 2, LISTING_PAUSES * took_s))
 
     async def _is_check_due(self) -> bool:
         database = self._database
@@ -79,6 +100,7 @@ class DatabaseUploads:
             yield
 
     def _note_check(self) -> None:
+        self._checked.notify()
         for uploads in self._uploads.values():
             uploads.note_check()
 

@@ -33,9 +33,10 @@ from pg_current_wal_flush_lsn() flushed;
 """  # noqa: S608 - constants
 _TABLES = """\
 select coalesce(json_agg(json_build_object('database', datname, 'database_oid', d.oid::bigint,
-    'name', format('%I.%I', nspname, relname), 'file', relfilenode::bigint, 'is_unlogged', relpersistence = 'u')), '[]')
+    'name', case when relkind in ('r', 'm') then format('%I.%I', nspname, relname) else '' end,
+    'file', relfilenode::bigint, 'is_unlogged', relpersistence = 'u')), '[]')
 from pg_class c join pg_namespace n on n.oid = relnamespace join pg_database d on datname = current_database()
-where relkind in ('r', 'm') and relpersistence <> 't' and nspname not in ('pg_catalog', 'information_schema');
+where c.oid >= 16384 and relfilenode <> 0 and relpersistence <> 't';
 """
 # PostgreSQL renames a segment before it writes to it again, and the oldest one first
 _READ = """\

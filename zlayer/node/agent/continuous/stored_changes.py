@@ -7,6 +7,7 @@ import msgspec
 
 from zlayer.errors import DataBackupError
 from zlayer.model.storage.continuous import ChangeTarget, Span
+from zlayer.model.storage.data import NO_REPOSITORY
 from zlayer.model.storage.histories_core import (
     Base,
     Piece,
@@ -18,7 +19,7 @@ from zlayer.model.storage.histories_core import (
     read_pieces,
 )
 from zlayer.node.agent.continuous.uploads_core import DAY_S, expired_bases, spare_pieces
-from zlayer.node.agent.data.restic import NO_REPOSITORY, WRONG_PASSWORD, Restic
+from zlayer.node.agent.data.restic import WRONG_PASSWORD, Restic
 from zlayer.node.agent.data.snapshots_core import Snapshot
 
 PIECE_STALL_S = 60.0  # another attempt costs little, and may get a connection that works

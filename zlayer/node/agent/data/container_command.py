@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import os
 import re
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from types import TracebackType
 from typing import Literal, Self
 
@@ -38,13 +38,14 @@ class ContainerCommand:
         has_input: bool = False,
         has_output: bool = False,
         on_errors: Callable[[bytes], None] = lambda _: None,
+        user: str = "",
     ) -> None:
         """`has_output`: the caller reads the output of a command with input. `on_errors` gets its standard error."""
         self._has_output = has_output or not has_input
         self._on_errors = on_errors
         self._runtime = runtime
         self._container = container
-        self._spec = CommandSpec(argv, has_input=has_input)
+        self._spec = CommandSpec(argv, has_input=has_input, user=user)
         self._errors = bytearray()
         self._command: Command
 
@@ -108,12 +109,22 @@ class ContainerCommand:
             del self._errors[:-ERROR_BYTES]
 
 
-async def run_command(runtime: Runtime, container: str, argv: tuple[str, ...], failure: str) -> str:
+async def run_command(runtime: Runtime, container: str, argv: tuple[str, ...], failure: str, *, user: str = "") -> str:
     """Run a command in the container and return its output. Raises CommandFailedError with the text `failure`."""
-    async with ContainerCommand(runtime, container, argv) as command:
+    async with ContainerCommand(runtime, container, argv, user=user) as command:
         printed = b"".join([piece async for piece in command.read()])
         await command.finish(failure)
     return printed.decode(errors="replace")
+
+
+async def stream_command(
+    runtime: Runtime, container: str, argv: tuple[str, ...], failure: str
+) -> AsyncGenerator[bytes, None]:
+    """Like `run_command`, but yield the output as it comes."""
+    async with ContainerCommand(runtime, container, argv) as command:
+        async for piece in command.read():
+            yield piece
+        await command.finish(failure)
 
 
 def last_text(output: bytes) -> str:

@@ -5,7 +5,7 @@ import contextlib
 import re
 import secrets
 import time
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 
 from zlayer.errors import DataBackupError
 from zlayer.model.deployment import BackupMethod
@@ -31,7 +31,6 @@ from zlayer.node.agent.data.dumps_core import (
     user_query,
 )
 from zlayer.node.agent.data.own_login_core import own_login_commands
-from zlayer.node.agent.data.restic import Restic
 from zlayer.node.runtime import Runtime
 
 READY_S = 300.0  # a new database server creates its first files in this time
@@ -42,9 +41,12 @@ COMMAND_S = 60.0
 class DumpLoad:
     """One restore into the server of a container."""
 
-    def __init__(self, runtime: Runtime, restic: Restic, container: str) -> None:
+    def __init__(
+        self, runtime: Runtime, read: Callable[[DataPart], AsyncGenerator[bytes, None]], container: str
+    ) -> None:
+        """`read` yields a part of the dump, and raises DataBackupError if that is incomplete."""
         self._runtime = runtime
-        self._restic = restic
+        self._read = read
         self._container = container
         self._password = f"Aa1-{secrets.token_hex(16)}"  # passes the password rules of MySQL and MariaDB
 
@@ -56,7 +58,7 @@ class DumpLoad:
             raise DataBackupError("the new database server did not start in time", why=problem)
         for load in load_commands(backup.method, backup.parts, self._password):
             await self._load(load)
-        found = await self._check(request)
+        found = await self.check(backup.method, backup.parts, request.query, is_proof=request.is_proof)
         if not request.is_proof and (command := update_statistics(backup.method)):
             with contextlib.suppress(CommandFailedError):  # autovacuum does it later
                 await self._run(command, "the tables were not analyzed")
@@ -100,17 +102,16 @@ class DumpLoad:
         """Run a command with a part of the backup as its input."""
         async with (
             ContainerCommand(self._runtime, self._container, argv, has_input=True) as command,
-            self._restic.read(part.snapshot, part.file) as reading,
+            contextlib.aclosing(self._read(part)) as pieces,
         ):
-            async for piece in reading.read():
+            async for piece in pieces:  # fails before the command's input ends: half a dump must not look complete
                 await command.write(piece)
-            await reading.finish()  # before the end of the command's input: half a dump must not look complete
             await command.finish(failure, may_fail=may_fail)
 
-    async def _check(self, request: RestoreRequest) -> str:
+    async def check(self, method: BackupMethod, parts: Sequence[DataPart], query: str, *, is_proof: bool) -> str:
         """Return what was restored. Raises DataBackupError for missing tables and failed checks."""
-        method, tables, rows = request.backup.method, 0, 0
-        for part in request.backup.parts:
+        tables, rows = 0, 0
+        for part in parts:
             if command := count_rows(method, part, self._password):
                 counts = re.findall(r"\d+", await self._run(command, f"{part.name} cannot be read"))
                 if part.tables is not None and int(counts[0]) < part.tables:
@@ -118,12 +119,12 @@ class DumpLoad:
                     raise DataBackupError(f"{part.name} has only {counts[0]} tables", why=why)
                 tables, rows = tables + int(counts[0]), rows + int(counts[1])
         checks = [describe_size(tables, rows)] if tables else []
-        if request.is_proof and (command := check_files(method)):
+        if is_proof and (command := check_files(method)):
             with contextlib.suppress(CommandMissingError):  # before PostgreSQL 14
                 await self._run(command, "tables or indexes are damaged")
                 checks.append("structure checked")
-        if request.query:
-            answer = (await self._run(user_query(method, request.query, self._password), QUERY_FAILED)).strip()
+        if query:
+            answer = (await self._run(user_query(method, query, self._password), QUERY_FAILED)).strip()
             if answer not in ("t", "true", "1"):
                 raise DataBackupError(QUERY_NOT_TRUE, why=f"it returned {answer[:200] or 'nothing'}")
             checks.append("query true")

@@ -9,6 +9,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -19,9 +20,9 @@ from zlayer.base.paths import Paths
 from zlayer.config import NodePolicy
 from zlayer.errors import ConflictError, DataBackupError, HostError, InvalidError, NotFoundError
 from zlayer.model.deployment import BackupMethod
-from zlayer.model.storage.continuous import ChangeTarget, Span
 from zlayer.model.storage.data import (
     FILE_METHODS,
+    NO_REPOSITORY,
     STATE,
     BackupContent,
     DataBackup,
@@ -42,7 +43,7 @@ from zlayer.node.agent.data.folder_fills import FolderFills
 from zlayer.node.agent.data.foreign_load import ForeignLoad
 from zlayer.node.agent.data.local_copy import COPY, copy_to_new_volume, find_secret, survey_volume
 from zlayer.node.agent.data.replica_save import NOT_SAVED, ReplicaSave
-from zlayer.node.agent.data.restic import NO_REPOSITORY, Restic
+from zlayer.node.agent.data.restic import Restic
 from zlayer.node.agent.data.snapshots_core import CONTENT_TAG, Snapshot, backup_tags, incomplete_snapshots
 from zlayer.node.agent.data.storage_core import path_patterns, select_storage
 from zlayer.node.agent.data.volume_files import (
@@ -61,6 +62,9 @@ from zlayer.node.agent.volumes.volume_content import VolumeReplacement, exchange
 from zlayer.node.agent.volumes.volume_mounts import disk_image_path, remember_volume, run_in_volume_thread
 from zlayer.node.agent.volumes.volume_passes import sync_content
 from zlayer.node.runtime import Runtime
+
+if TYPE_CHECKING:
+    from zlayer.node.agent.continuous.replays import Replays
 
 CONTENT_FILE = "backup.json"
 ABANDONED_S = 86400.0  # a backup without its last part for so long was interrupted
@@ -133,10 +137,7 @@ class NodeData:
         """Return the description of a backup, a BackupContent as JSON. Raises DataBackupError, MissingToolError."""
         restic = self._restic(repository)
         await restic.prepare()
-        async with restic.read(snapshot, CONTENT_FILE) as reading:
-            content = b"".join([piece async for piece in reading.read()])
-            await reading.finish()
-        return content
+        return b"".join([piece async for piece in restic.stream(snapshot, CONTENT_FILE)])
 
     async def restore(self, container: str, request: RestoreRequest, source: SourceLogin | None = None) -> str:
         """Load a backup into a new database server, check it, and return what it consists of.
@@ -144,9 +145,12 @@ class NodeData:
         Raises DataBackupError, also when tables are missing, MissingToolError, ConflictError without space.
         """
         async with self._restoring(request.backup.loaded_bytes):
-            restic = self._restic(request.repository)
-            await restic.prepare()
-            return await DumpLoad(self._runtime, restic, container).restore(request, source)
+            return await (await self._open_load(request.repository, container)).restore(request, source)
+
+    async def _open_load(self, repository: Repository, container: str) -> DumpLoad:
+        restic = self._restic(repository)
+        await restic.prepare()
+        return DumpLoad(self._runtime, lambda part: restic.stream(part.snapshot, part.file), container)
 
     async def load(
         self, engine: Engine, present: str, new: str, command: Sequence[str], chunks: AsyncIterator[bytes]
@@ -164,10 +168,8 @@ class NodeData:
 
         Raises DataBackupError, also when the dump has no such table, MissingToolError.
         """
-        restic = self._restic(repository)
-        await restic.prepare()
         async with self._restoring(0):
-            return await DumpLoad(self._runtime, restic, container).restore_table(part, table)
+            return await (await self._open_load(repository, container)).restore_table(part, table)
 
     async def read_file(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes, None]:
         """Yield a file of a backup, or a folder as a tar archive. Raises NotFoundError, InvalidError, DataBackupError,
@@ -356,13 +358,12 @@ class NodeData:
                 found.append(msgspec.structs.replace(backup, content=snapshot.id))
         return found
 
-    async def survey_changes(
-        self, target: ChangeTarget, service: str, keep_s: float | None, removes_all: bool
-    ) -> tuple[Span, ...]:
-        """See `SurveyChanges`. Raises DataBackupError, MissingToolError."""
-        from zlayer.node.agent.continuous.stored_changes import survey_changes  # most nodes never need it
+    @property
+    def replays(self) -> "Replays":
+        """The work on continuous backups that needs no running upload."""
+        from zlayer.node.agent.continuous.replays import Replays  # most nodes never need it
 
-        return await survey_changes(target, service, self._paths.backup_cache, keep_s=keep_s, removes_all=removes_all)
+        return Replays(self._runtime, self._paths.backup_cache, self._guard.at(self._paths.volumes))
 
     async def open_repository(self, repository: Repository) -> None:
         """Raise DataBackupError or MissingToolError unless the repository can be opened."""
@@ -395,10 +396,7 @@ class NodeData:
         async with restic.save(TEST_FILE, ("test",)) as saving:
             await saving.write(content)
             stored = await saving.finish_saving()
-        async with restic.read(stored.snapshot, TEST_FILE) as reading:
-            found = b"".join([piece async for piece in reading.read()])
-            await reading.finish()
-        if found != content:
+        if b"".join([piece async for piece in restic.stream(stored.snapshot, TEST_FILE)]) != content:
             raise DataBackupError("the target returned other data than was written")
         await restic.run("forget", "--prune", stored.snapshot)
         return time.monotonic() - started_at

@@ -12,7 +12,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -23,7 +23,7 @@ import msgspec
 from zlayer.base.aio import cancel_and_wait, read_pipe, write_pipe
 from zlayer.base.process import Child, run
 from zlayer.errors import BackupTargetError, DataBackupError, MissingToolError, ProcessFailedError
-from zlayer.model.storage.data import Repository
+from zlayer.model.storage.data import NO_REPOSITORY, Repository
 from zlayer.node.agent.data.storage_core import escape
 
 STALL_S = 300.0  # restic waits without limit for a target that accepts connections and does not answer
@@ -44,7 +44,6 @@ INCOMPLETE = 3  # exit code of `restic backup` when some files could not be read
 HOST = "zlayer"  # one host name for all nodes, so that restic finds the previous backup
 # Low priority, and the end of zlayer interrupts restic: otherwise restic would store half a dump as a snapshot
 PREFIX = ("setpriv", "--pdeathsig", "INT", "nice", "-n", "10", "ionice", "-c", "2", "-n", "7")
-NO_REPOSITORY = "Is there a repository at the following location?"
 LOCKED = "repository is already locked"
 WRONG_PASSWORD = "wrong password or no key found"  # noqa: S105 - a message of restic
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -181,6 +180,14 @@ class Restic:
     def read(self, snapshot: str, file: str) -> "ResticProcess":
         """Return a process from which the file in a snapshot can be read."""
         return ResticProcess(("dump", snapshot, f"/{file}"), self._environment, self._stall_s, has_output=True)
+
+    async def stream(self, snapshot: str, file: str, *, locks: bool = True) -> AsyncGenerator[bytes, None]:
+        """Yield the file in a snapshot. Raises DataBackupError, also after the last piece, MissingToolError."""
+        argv = ("dump", *(() if locks else ("--no-lock",)), snapshot, f"/{file}")
+        async with ResticProcess(argv, self._environment, self._stall_s, has_output=True) as reading:
+            async for piece in reading.read():
+                yield piece
+            await reading.finish()
 
 
 class ResticProcess:

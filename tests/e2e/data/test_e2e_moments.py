@@ -1,0 +1,216 @@
+"""A real PostgreSQL is restored to moments of its continuous backup."""
+
+import json
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from e2e.data.test_e2e_continuous import END_SEGMENT, problems, use_newest_restic
+from rig.data.continuous import CONTINUOUS, PIECES, Shop
+from rig.data.s3_target import S3Server
+from rig.instance import Instance
+
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1800)]
+
+COPY = "shop-restored/db"
+ORDERS = "create table orders as select generate_series(1, 3000) n"
+COUNT = "select count(*) from orders"
+AS_APP = 'PGPASSWORD=$POSTGRES_PASSWORD exec psql -h "$(hostname -i | cut -d" " -f1)" -U shop -wqAtc "$0"'
+
+
+@pytest.fixture(scope="module")
+def images(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("images")
+
+
+@pytest.fixture
+def shop(images: Path) -> Iterator[Shop]:
+    with Instance() as node:
+        node.start()
+        yield Shop(node, images)
+
+
+def find_marks(shop: Shop) -> dict[str, str]:
+    """Return the moment before each change, as `--changes` prints them."""
+    lines = shop.node.zlayer("backup", "ls", "shop/db", "--changes", timeout_s=600).stdout.splitlines()[1:]
+    return {change: moment for moment, change in (line.split(maxsplit=1) for line in lines)}
+
+
+@pytest.mark.parametrize("major", [16, 17, 18])
+def test_a_moment_under_writes_has_exactly_the_rows_that_were_committed_by_then(shop: Shop, major: int) -> None:
+    node = shop.node
+    if major == 18:
+        use_newest_restic(node)
+    with S3Server(node.base / "s3", node.space) as s3:
+        shop.add_target(address=s3.address)
+        node.deploy(shop.file(major, command={"args": ["-c", "track_commit_timestamp=on"]}))
+        shop.sql("create unlogged table carts as select 1 n")
+        with shop.start_writer() as writer:
+            shop.wait_until_uploaded()
+            shop.sql(END_SEGMENT, END_SEGMENT, END_SEGMENT)
+            shop.wait_until_uploaded()
+            at, before = shop.now, len(writer.acknowledged)
+            node.wait(lambda: len(writer.acknowledged) > before + 50, "more rows")
+            summary = "select count(*), max(n) from written"
+            expected = shop.sql(f"{summary} where pg_xact_commit_timestamp(xmin) <= '{at}'")
+            beside = shop.restore("--beside", "--at", at)  # the last changes are not uploaded yet
+            assert shop.sql(summary, service=COPY) == expected
+            assert "unlogged tables are empty: shop/public.carts" in beside.stderr
+            assert shop.sql("select count(*) from pg_replication_slots", service=COPY) == "0"
+            assert f"{expected.partition('|')[0]} rows" in shop.restore("--table", "written", "--at", at).stdout
+        latest = shop.sql(summary)
+        assert re.search(r"has the data up to its commit of \S+ after", shop.restore("--at", at).stdout)
+        assert shop.sql(summary) == expected
+        shop.sql("insert into written values ('b', 0)")
+        shop.restore("--undo")
+        assert shop.sql(summary) == latest
+        assert {one["name"] for one in json.loads(node.api("GET", "/api/v1/deployments").body)} <= {
+            "shop",
+            "shop-restored",
+        }
+        assert not [one for one in node.json("volume", "ls") if "proof" in one["name"]]
+
+
+def test_the_changes_show_the_moments_before_a_delete_and_a_drop(shop: Shop) -> None:
+    """The tables are younger than the base, and have no name in it."""
+    node = shop.node
+    shop.add_target()
+    node.deploy(shop.file())
+    shop.wait_until_uploaded()
+    shop.sql(ORDERS, "create index on orders (n)", "create database other")
+    for _ in range(2):
+        shop.wait_until_uploaded()
+    with shop.start_writer():
+        shop.sql("begin; delete from orders; rollback", "update orders set n = n where n < 1000")
+        shop.sql("begin; savepoint a; delete from orders where n > 1; commit", "drop table orders")
+        shop.sql("drop database other")
+    marks = find_marks(shop)
+    assert list(marks) == [
+        "orders: 2999 rows deleted",
+        "orders: dropped, emptied or rewritten",
+        "database other: dropped",
+    ]
+    for at, rows in zip(marks.values(), ("3000", "1"), strict=False):
+        shop.restore("--beside", "--at", at)
+        assert shop.sql(COUNT, service=COPY) == rows
+        shop.remove_copy()
+    shop.restore("--at", marks["database other: dropped"])
+    assert shop.sql("select to_regclass('orders') is null", r"\connect other", "select 1") == "t\n1"
+    assert find_marks(shop) == marks
+
+
+def test_a_moment_of_each_history_is_restored_also_after_an_upgrade_and_a_new_password(shop: Shop) -> None:
+    node, moments = shop.node, {}
+
+    def write(number: int) -> None:
+        shop.wait_until_uploaded(number=number, timeout_s=120)
+        shop.sql(
+            "create table if not exists orders (n int)", "delete from orders", f"insert into orders values ({number})"
+        )
+        moments[number] = shop.now
+
+    shop.add_target()
+    node.deploy(shop.file(17))
+    write(1)
+    shop.restore("--at", moments[1])
+    write(2)
+    shop.restore("--undo")
+    write(3)
+    shop.sql("alter role shop password 'second'")
+    node.zlayer("secret", "set", "db", piped="second")
+    node.zlayer("deploy", str(node.spec_file(shop.file(18))), "--yes", timeout_s=900)
+    write(4)
+    shop.restore("--beside", "--at", moments[1])
+    assert shop.sql("select n, current_setting('server_version')::text ~ '^17' from orders", service=COPY) == "1|t"
+    assert ", 1 rows," in shop.restore("--table", "orders", "--at", moments[3]).stdout
+    for number in (2, 4, 3):
+        shop.restore("--at", moments[number])
+        assert node.zlayer("exec", "shop/db", "--", "sh", "-c", AS_APP, "select n from orders").stdout == f"{number}\n"
+    assert shop.sql("show server_version").startswith("18")
+
+
+def test_a_password_of_that_time_is_replaced_and_other_files_come_from_the_last_backup(shop: Shop) -> None:
+    node = shop.node
+    shop.add_target()
+    volumes = [
+        {"name": "data", "target": "/var/lib/postgresql/data", "size": "200Mi"},
+        {"name": "more", "target": "/m"},
+    ]
+    settings = {"args": ["-c", "max_prepared_transactions=2", "-c", "max_wal_size=32MB", "-c", "min_wal_size=32MB"]}
+    file = shop.file(volumes=volumes, command=settings, user="1234:1234")
+    node.deploy(file)
+    shop.sql(ORDERS)
+    node.zlayer("exec", "shop/db", "--", "sh", "-c", "echo 1 >/m/file")
+    node.zlayer("backup", "create", "shop/db", timeout_s=300)
+    for _ in range(14):  # more WAL than the volume has room for
+        shop.sql(END_SEGMENT, "checkpoint")
+        shop.wait_until_uploaded(number=1)
+    shop.sql("begin; delete from orders where n > 7; prepare transaction 'a'", "commit prepared 'a'")
+    at = shop.now
+    node.zlayer("exec", "shop/db", "--", "sh", "-c", "echo 2 >/m/file")
+    shop.sql("alter role shop password 'second'", "truncate orders")
+    node.zlayer("secret", "set", "db", piped="second")
+    node.deploy(file)
+    assert "orders: 2993 rows deleted" in find_marks(shop)
+    shop.restore("--at", at)
+    assert node.zlayer("exec", "shop/db", "--", "sh", "-c", f"cat /m/file; {AS_APP}", COUNT).stdout == "1\n7\n"
+
+
+def test_a_gap_and_damaged_changes_are_refused_with_the_nearest_moments(shop: Shop) -> None:
+    node = shop.node
+    target = Path(shop.add_target())
+    node.deploy(shop.file())
+    shop.sql(ORDERS)
+    first = shop.wait_until_uploaded()
+    early = shop.restore("--at", "1h ago", check=False)
+    assert (early.returncode, "the first moment that a target has is" in early.stderr) == (1, True), early.stderr
+    assert "is in the future" in shop.restore("--at", "2099-01-01 10:00", check=False).stderr
+    assert "--changes" in shop.restore(check=False).stderr
+    shop.sql(END_SEGMENT, END_SEGMENT, END_SEGMENT, "delete from orders where n > 1000")
+    shop.wait_until_uploaded()
+    packs = set(target.glob(f"{PIECES}/data/*/*"))
+    shop.sql(END_SEGMENT, "delete from orders where n > 10")
+    shop.wait_until_uploaded()
+    at = shop.now
+    node.zlayer("stop", "shop/db", timeout_s=120)
+    for pack in set(target.glob(f"{PIECES}/data/*/*")) - packs:
+        pack.unlink()
+    shutil.rmtree(node.data / "backup-cache", ignore_errors=True)
+    shop.leave_lock()
+    refused = shop.restore("--beside", "--at", at, check=False)
+    good = re.search(r"repeat this with --at (\S+)", refused.stderr)
+    assert good is not None, refused.stderr
+    shop.restore("--beside", "--at", good[1])
+    assert shop.sql(COUNT, service=COPY) == "1000"
+
+    (lock,) = target.glob(f"{PIECES}/locks/*")
+    lock.unlink()
+    node.zlayer("start", "shop/db", timeout_s=120)
+    node.wait(lambda: node.zlayer("exec", "shop/db", "--", "pg_isready", check=False).returncode == 0, "the server", 60)
+    shop.sql("select pg_drop_replication_slot('zlayer_backup_offsite')")
+    second = shop.wait_until_uploaded(number=first["number"] + 1, timeout_s=120)
+    edge = shop.state()["spans"][0]["until"]
+    between = shop.sql(f"select to_timestamp({(edge + second['since']) / 2})")
+    gap = shop.restore("--at", between, check=False)
+    assert re.search(r"no target has the changes from \S+ to \S+", gap.stderr), gap.stderr
+    assert shop.sql(COUNT) == "10"
+
+
+def test_the_newest_moment_is_proven_at_once_and_a_failed_proof_is_a_problem(shop: Shop) -> None:
+    node, proof = shop.node, {"every": "weekly", "query": "select count(*) > 0 from orders"}
+    shop.add_target()
+    node.deploy(shop.file(backup={}))
+    shop.sql(ORDERS)
+    node.deploy(shop.file(backup=CONTINUOUS | {"proof": proof}))
+    node.wait(lambda: "; proven " in node.zlayer("backup", "ls", "shop/db").stdout, "the proof", 300)
+    assert shop.state()["proof"]["found"] == "1 table, 3000 rows, structure checked, query true; health check passed"
+    shop.sql("delete from orders")
+    failed = node.zlayer("backup", "verify", "shop/db", check=False, timeout_s=300)
+    assert "the newest moment of shop/db is not proven" in failed.stderr
+    node.wait(lambda: "could not be restored as a test" in problems(shop).get("backup", ""), "the problem", 30)
+    shop.sql("insert into orders values (1)")
+    assert "1 table, 1 row," in node.zlayer("backup", "verify", "shop/db", timeout_s=300).stdout
+    node.wait(lambda: "backup" not in problems(shop), "the end of the problem", 30)
+    assert [one["name"] for one in node.json("volume", "ls")] == ["shop/data"]
