@@ -1,6 +1,8 @@
-"""A PostgreSQL on a worker uploads its changes: without a server, after a move, and after its standby took over."""
+"""A PostgreSQL on a worker uploads its changes: without a server, after a move, and after its standby took over. Both
+histories are restored."""
 
 import json
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -40,6 +42,8 @@ def test_uploads_need_no_server_and_follow_the_data(tmp_path: Path) -> None:
         server.wait(lambda: b'"streaming"' in server.api("GET", "/api/v1/standbys").body, "the standby", 120)
         assert shop.slots == ["zlayer_backup_offsite", "zlayer_standby"]
         assert shop.sql("select count(*) from pg_replication_slots", service="shop-db-standby/db") == "0"
+        at = shop.now
+        shop.sql("insert into orders default values")
         server.zlayer("node", "drain", "node-1", timeout_s=600)
         shop.wait_until_uploaded(number=2)
         runs = shop.runs()
@@ -47,3 +51,14 @@ def test_uploads_need_no_server_and_follow_the_data(tmp_path: Path) -> None:
         for run in runs:
             shop.verify(run)
         assert "gap" not in {one["kind"] for one in json.loads(server.api("GET", "/api/v1/problems").body)["problems"]}
+
+        server.zlayer("node", "undrain", "node-1")
+        server.wait(lambda: b'"streaming"' in server.api("GET", "/api/v1/standbys").body, "the next standby", 120)
+        later = shop.now
+        for moment, rows in ((later, "2"), (at, "1")):  # the standby must not keep the rows that a restore removes
+            shop.restore("--at", moment)
+            assert shop.sql("select count(*) from orders") == rows
+        shop.sql("create table restored ()")
+        psql = ("psql", "-U", "shop", "-qAtc", "select count(*), 'restored'::regclass from orders")
+        standby = partial(server.zlayer, "exec", "shop-db-standby/db", "--", *psql, check=False)
+        server.wait(lambda: standby().stdout == "1|restored\n", "a standby with the restored data", 180)

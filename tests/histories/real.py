@@ -22,7 +22,8 @@ from rig.waiting import DEADLINE_S
 
 from histories.edits import MAX_FORMAT, SECRET, Parts, apply_edits
 from histories.rules import KEEP_S, PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_other
-from histories.steps import Step
+from histories.steps import Step, has_moments
+from zlayer.model.storage.moments_core import format_utc
 
 STANDBY = {"plain": {}, "streaming": {"standby": {}}, "copied": {"standby": {"every": "1m"}}}
 ASKING = ("restore", "down", "rollout undo", "volume release", "volume move", "node lost", "node rm")
@@ -49,12 +50,17 @@ _PASSWORD = "first"
 class RealWorld:
     """Implements `histories.rules.World`."""
 
-    def __init__(self, cluster: Cluster, folder: Path, method: str) -> None:
+    def __init__(self, cluster: Cluster, folder: Path, method: str, *, is_continuous: bool) -> None:
         self.acknowledged: set[int] = set()
         self.written_twice: list[str] = []
         self.is_masked = True
         self._changes = itertools.count()
-        self._server, self._folder, self._method = cluster.server, folder, method
+        self._server, self._folder = cluster.server, folder
+        self._backup = {
+            "schedule": "never",
+            "method": method,
+            "continuous": {"every": "10s"} if is_continuous else None,
+        }
         self._machines = {machine.name: machine for machine in cluster.machines}
         self._image = write_postgres_image(folder / "image", MAX_FORMAT)
         databases = (self._image, *(f"{self._image}-{number + 1}" for number in range(MAX_FORMAT)))
@@ -164,6 +170,9 @@ class RealWorld:
         found = {"home": homes, "standby": await self._get("/api/v1/standbys")}
         return {role: views[0]["node"] for role, views in found.items() if views and views[0].get("node")}
 
+    def read_time(self) -> str:
+        return format_utc(time.time())
+
     async def find_former(self) -> str:
         commands = [former["command"] for volume in await self._volumes() for former in volume["formers"]]
         return next((command.removeprefix("zlayer ") for command in commands if "--former" in command), "")
@@ -235,7 +244,7 @@ class RealWorld:
             "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
             "volumes": [{"name": "data", "target": _HOME}],
             "placement": {"nodes": WORKERS, "singleton": True},
-            "backup": {"schedule": "never", "method": self._method},
+            "backup": {name: value for name, value in self._backup.items() if value},
         }
         masking = f"{_TABLE}; update orders set n = replace(n, 'row-', 'row--')"  # noqa: S608
         mask = {"rtype": "job", "job": {"on_deploy": "register"}, "image": {"name": self._image}}
@@ -326,7 +335,7 @@ def run_on_nodes(steps: Sequence[Step], method: str = "auto") -> tuple[str, list
         for machine in cluster.machines:
             machine.extra += ["--allow-host-path", f"{folder}/shared"]
         cluster.start()
-        world = RealWorld(cluster, Path(folder), method)
+        world = RealWorld(cluster, Path(folder), method, is_continuous=has_moments(steps))
         run = Run(world)
         try:
             return asyncio.run(play(world, run)), run.log

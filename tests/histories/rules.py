@@ -71,6 +71,9 @@ class World(Protocol):
     async def find_nodes(self) -> dict[str, str]:
         """Return the names of the nodes `home` and `standby`, where there are such."""
 
+    def read_time(self) -> str:
+        """Return the databases' time, as `--at` reads it."""
+
     async def find_former(self) -> str:
         """Return the command that brings the newest former copy back; empty: there is none."""
 
@@ -111,6 +114,7 @@ class Run:
         self._removed: set[str] = set()
         self._gone: set[int] = set()  # rows whose only disk is gone
         self._backup: tuple[set[int], set[int]] | None = None  # lower and upper bound of the newest backup
+        self._moments: dict[str, tuple[set[int], set[int]]] = {}  # the same, by time
         self._former: set[int] | None = None  # rows of the service before the last restore
         self._required: set[int] = set()
         self._forbidden: set[int] = set()
@@ -157,6 +161,14 @@ class Run:
                 self._start("backup create shop/db")
             case "restore" | "restore --undo":
                 self._start(step.action.replace("restore", "restore shop/db"))
+            case "moment":
+                rows, at = await self.world.read_service(), self.world.read_time()
+                await self.world.sleep(1.0)  # a row that was committed by then is acknowledged now
+                if rows is not None and not self._replacing:
+                    self._moments[at] = rows, set(self.world.acknowledged)
+            case "restore --at":
+                for at in list(self._moments)[-1:]:
+                    self._start(f"restore shop/db --at {at}")
             case "move" | "move --from-standby":
                 self._start(step.action.replace("move", f"volume move shop/data {node}"))
             case "move --former":
@@ -292,6 +304,8 @@ class Run:
             return
         if line == "restore shop/db" and self._backup is not None and not self._is_typing("backup"):
             self._required, self._forbidden, self._former = self._backup[0], before - self._backup[1], before
+        elif (bounds := self._moments.get(line.removeprefix("restore shop/db --at "))) is not None:
+            self._required, self._forbidden, self._former = bounds[0], before - bounds[1], before
         elif line == "restore shop/db --undo" and former is not None:
             self._required = former
 

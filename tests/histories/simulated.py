@@ -12,7 +12,7 @@ from histories.memory_store import MemoryStore, Records
 from histories.rules import PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_other
 from histories.simulated_nodes import MISSING, Folder, Node, Replica, Target
 from histories.simulated_server import CONFIG, DATA, SERVER, Server, Style
-from histories.steps import Step
+from histories.steps import Step, has_moments
 from histories.virtual_time import VirtualClock, VirtualLoop
 from zlayer.base.aio import Wakeup
 from zlayer.control.dispatch import StoreUpstream
@@ -22,6 +22,7 @@ from zlayer.model.deployment import Service
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.storage.data import TargetRequest
+from zlayer.model.storage.moments_core import format_utc
 from zlayer.model.storage.written_data import secret_in
 from zlayer.store import CLUSTER, Tables, WatchCache, allocation_spec, read_sealed_secret
 
@@ -34,11 +35,11 @@ LIMIT_S = 5 * 3600.0  # for a whole history
 class SimulatedWorld:
     """Implements `histories.rules.World`."""
 
-    def __init__(self, method: str, *, has_edits: bool = False) -> None:
+    def __init__(self, method: str, *, has_edits: bool = False, is_continuous: bool = False) -> None:
         self.acknowledged: set[int] = set()
         self.written_twice: list[str] = []
         self.is_masked = method != "files"
-        self._style = Style(method, has_password=self.is_masked or has_edits)
+        self._style = Style(method, has_password=self.is_masked or has_edits, is_continuous=is_continuous)
         self._edits: list[str] = []
         self._rows = itertools.count(1)
         self._clock = VirtualClock()
@@ -134,6 +135,9 @@ class SimulatedWorld:
         homes = [view for view in self._server.volumes.list() if view.name == "shop/data"]
         found = {"home": homes, "standby": standbys}
         return {role: views[0].node for role, views in found.items() if views and views[0].node}
+
+    def read_time(self) -> str:
+        return format_utc(self._clock.now() + 1e-6)
 
     async def find_former(self) -> str:
         formers = [former for view in self._server.volumes.list() for former in getattr(view, "formers", ())]
@@ -331,6 +335,7 @@ class SimulatedWorld:
                 row = next(self._rows)
                 replica.folder.rows.add(row)
                 self.acknowledged.add(row)
+                self._target.changes.committed_at[row] = self._clock.now()
                 for standby in self._find_standbys(replica.folder) if node.is_reached else ():
                     standby.rows |= replica.folder.rows
 
@@ -365,7 +370,8 @@ def simulate(steps: Sequence[Step], method: str = "auto") -> tuple[str, list[str
     crashes, logger, log = _Crashes(), logging.getLogger("zlayer"), []
 
     async def play() -> str:
-        world = SimulatedWorld(method, has_edits=any(step.action == "edit" for step in steps))
+        has_edits = any(step.action == "edit" for step in steps)
+        world = SimulatedWorld(method, has_edits=has_edits, is_continuous=has_moments(steps))
         run = Run(world)
         run.log = log
         await world.start()

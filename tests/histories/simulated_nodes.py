@@ -9,15 +9,20 @@ from typing import Any
 
 import msgspec
 
+from histories.virtual_time import VirtualClock
 from zlayer.data.databases.logins_core import ADOPT_POSTGRES, LIST_NAMES, LOG_IN, PRINT_VARIABLE
 from zlayer.data.databases.passwords_core import NEW_VALUE, WANTED_VALUE
 from zlayer.data.standby.standby_core import prepare_command, promote_command, watch_command
 from zlayer.errors import BackupTargetError, ConflictError, HostError, NotFoundError, NotServedError, UnreachableError
 from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.deployment import Service
+from zlayer.model.image import ImageConfig
+from zlayer.model.storage.continuous import ChangeReport, Span
 from zlayer.model.storage.data import BackupContent, DataPart
+from zlayer.model.storage.histories_core import Base, BaseContent
 from zlayer.model.storage.host_folders import data_volume_names, is_host_folder
 from zlayer.model.storage.major_upgrades import Transferred
+from zlayer.model.storage.moments_core import Covering
 from zlayer.model.storage.volume_moves import FolderSummary, PassStart
 from zlayer.model.storage.volumes import VolumeKey, VolumeUse
 from zlayer.node.runtime.protocol import ExecResult
@@ -117,11 +122,42 @@ class Replica:
         return ExecResult(int(bool(error)), output.encode(), error.encode())
 
 
+class Changes:
+    """The histories of a continuous backup. Each is the last upload from one folder: its rows only become more."""
+
+    def __init__(self) -> None:
+        self.committed_at: dict[int, float] = {}  # by row
+        self._histories: list[tuple[int, Folder, Service, Span]] = []  # with the folder's inode
+
+    @property
+    def spans(self) -> tuple[Span, ...]:
+        return tuple(span for *_, span in self._histories)
+
+    def upload(self, replica: Replica) -> None:
+        now, number, saved = VirtualClock().now(), len(self._histories) + 1, Folder()
+        saved.fill_from(replica.folder)
+        saved.has_slot, span = False, Span(history=str(number), number=number, since=now, until=now, end=0)
+        if self._histories and self._histories[-1][0] == replica.folder.inode:
+            span = msgspec.structs.replace(self._histories.pop()[3], until=now)
+        self._histories.append((replica.folder.inode, saved, replica.service, span))
+
+    def read_base(self, covering: Covering) -> BaseContent:
+        _, _, spec, span = self._histories[covering.span.number - 1]
+        base = Base(id="a", history=span.history, number=span.number, start=0, end=0, at=span.since, size_bytes=1)
+        folder = spec.volumes[0].target
+        return BaseContent(base=base, spec=spec, image_digest="", server_version=170002, data_folder=folder)
+
+    def replay(self, covering: Covering, folder: Folder) -> None:
+        folder.fill_from(self._histories[covering.span.number - 1][1])
+        folder.rows = {row for row in folder.rows if covering.at is None or self.committed_at[row] <= covering.at}
+
+
 class Target:
     """The backup target."""
 
     def __init__(self) -> None:
         self.state = "well"
+        self.changes = Changes()
         self.snapshots: dict[str, tuple[Folder, BackupContent]] = {}
 
     async def reach(self, *, is_written: bool = False) -> None:
@@ -180,7 +216,7 @@ class Node:
                 raise UnreachableError(f"{self.name} does not answer")
 
         await travel(LONG_S if kind in ("ReadChanges", "WriteChanges", "CopyVolume") else STEP_S)
-        if hasattr(work, "repository") or hasattr(work, "request"):
+        if hasattr(work, "repository") or hasattr(work, "request") or kind in ("ReadBase", "SurveyChanges"):
             await self._target.reach(is_written=kind == "SaveData")
             await travel()
         given = b"".join([chunk async for chunk in chunks]) if chunks is not None else b""
@@ -193,7 +229,7 @@ class Node:
                 self.held = set()
             return
         answers = self._fill(kind, work) or self._copy(kind, work, given) or self._restore(kind, work)
-        answers = answers or self._handle(kind, work)
+        answers = answers or self._follow_changes(kind, work) or self._handle(kind, work)
         await travel()
         for answer in answers:
             yield msgspec.json.encode(answer)
@@ -316,6 +352,28 @@ class Node:
             case _:
                 return []
         return [None]
+
+    def _follow_changes(self, kind: str, work: Any) -> list[object]:
+        changes = self._target.changes
+        match kind:
+            case "UploadChanges" | "HoldChanges":
+                replica = self.replicas.get(work.allocation)
+                if replica is None or replica.folder is None or replica.folder.is_standby:
+                    return [()]
+                if self._target.state == "well":
+                    changes.upload(replica)
+                return [[ChangeReport(target="nas", spans=changes.spans, has_uploaded=True)]]
+            case "SurveyChanges":
+                return [changes.spans]
+            case "ReadBase":
+                return [changes.read_base(work.covering)]
+            case "ReplayChanges":
+                self._check_space()
+                changes.replay(work.request.covering, self._find_replica(work).folder)
+                return [0.0]
+            case "PullImage" if changes.spans:
+                return [ImageConfig(architecture="amd64", os="linux")]
+        return []
 
     def _handle(self, kind: str, work: Any) -> list[object]:
         match kind:

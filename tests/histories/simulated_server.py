@@ -5,6 +5,7 @@ import contextlib
 import functools
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Mapping
+from datetime import datetime
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -36,6 +37,7 @@ from zlayer.link import Nodes
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
 from zlayer.model.security.secrets import SecretRequest
+from zlayer.model.storage.data import DataRestoreRequest
 from zlayer.node.runtime import LogLine
 from zlayer.security.keys.seal import new_key, seal, unseal
 from zlayer.spec import parse
@@ -55,6 +57,7 @@ class Style(NamedTuple):
 
     method: str  # of the service's backups
     has_password: bool  # without one, previews take the volume for one with plain files
+    is_continuous: bool = False
 
 
 @functools.cache
@@ -73,7 +76,7 @@ services:
     env: {{{"POSTGRES_PASSWORD" if style.has_password else "WORD"}: "word-{change}"}}
     volumes: [{{name: data, target: /var/lib/postgresql/data}}]
     placement: {{nodes: [{", ".join(WORKERS)}], singleton: true}}
-    backup: {{schedule: never, method: {method}}}
+    backup: {{schedule: never, method: {method}{", continuous: {}" * style.is_continuous}}}
     {STANDBY[kind]}
   mask: {{rtype: job, job: {{on_deploy: register}}, image: {{name: "postgres:17"}}, depends: [{{service: db}}]}}
 environments:
@@ -144,7 +147,7 @@ class Server:
         data = build_data(tables, admission, _StateBackups(), parts)
         self.volumes, self.moves, self.standbys = data.volumes, data.moves, data.standbys
         self.targets, self.backups, self.restores = data.backups.targets, data.backups, data.restores
-        self._seeds, self.secrets = data.seeds, parts.secrets
+        self._seeds, self._moments, self.secrets = data.seeds, data.moments.restores, parts.secrets
         self._deps = SimpleNamespace(
             admission=admission, deployments=self.deployments, secrets=parts.secrets, data=data
         )
@@ -161,6 +164,7 @@ class Server:
             *(loops[name] for name in ("moves of volumes", "copies of volumes", "standbys", "restores of data")),
             *(loops[name] for name in ("ends of previews", "seeds of previews")),
             *(loops[f"{name} of databases"] for name in ("passwords", "logins", "records")),
+            *(loops[name] for name in ("continuous backups", "proofs of moments") if style.is_continuous),
         )
         self._tasks = {asyncio.create_task(supervise(turn.__qualname__, turn, clock, CONFIG.loop)) for turn in turns}
 
@@ -222,6 +226,9 @@ class Server:
             ("start",): lambda: self.admission.start("shop", "db"),
             ("backup",): lambda: self.backups.create("shop", "db"),
             ("restore", "shop/db", "--undo"): lambda: self.restores.undo("shop", "db"),
+            ("restore", "shop/db", "--at"): lambda: self._moments.restore(
+                "shop", "db", datetime.fromisoformat(words[3]).timestamp(), DataRestoreRequest(is_beside=False)
+            ),
             ("restore",): lambda: self.restores.restore("shop", "db", is_beside=False),
             ("volume", "move", "--cancel"): lambda: self.moves.cancel(DATA),
             ("volume", "move"): lambda: self._move(*words[3:]),

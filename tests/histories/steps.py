@@ -57,9 +57,15 @@ def has_edits(seed: int) -> bool:
     return seed % 3 == 2
 
 
+def has_moments(steps: Sequence[Step]) -> bool:
+    """Return whether the database of this history has a continuous backup."""
+    return any(step.action == "moment" for step in steps)
+
+
 def make_history(seed: int) -> tuple[Step, ...]:
     """Return the history of a seed: a deploy, a backup, and three to eight random steps. Every third history also
-    has a preview, and one to five further steps with previews. Another third has edits of the file."""
+    has a preview, and one to five further steps with previews. Another third has edits of the file, and half of the
+    rest has restores to moments."""
     chance = random.Random(seed)
     steps = [Step("deploy", chance.choice(("streaming", *KINDS))), Step("backup", "", 17.0)]
     for action, _, arguments in chance.choices(_ACTIONS, [one[1] for one in _ACTIONS], k=chance.randint(3, 8)):
@@ -77,6 +83,11 @@ def make_history(seed: int) -> tuple[Step, ...]:
         more += [Step("nearly fill disk", "home", 1.0)] if chance.random() < 0.25 else []
         for at, step in enumerate(more):  # the first one is early, where the service probably runs
             steps.insert(chance.randint(2, len(steps) if at else 3), step)
+    if seed % 12 in (0, 3):
+        for _ in range(chance.randint(1, 3)):
+            noted = chance.randint(2, min(4, len(steps)))
+            steps.insert(noted, Step("moment", "", chance.choice(_WAITS_S)))
+            steps.insert(chance.randint(noted + 1, len(steps)), Step("restore --at", "", chance.choice(_WAITS_S)))
     return tuple(steps)
 
 

@@ -9,6 +9,7 @@ from histories.simulated_nodes import Replica
 from histories.steps import Step, make_history, shrink
 from zlayer.data.databases.seed_making import SeedMaking
 from zlayer.data.previews import Previews
+from zlayer.model.storage.moments_core import find_covering
 
 STREAMING, COPIED = Step("deploy", "streaming"), Step("deploy", "copied")
 BACKUP, RESTORE, UNDO = Step("backup", "", 17.0), Step("restore"), Step("restore --undo")
@@ -129,6 +130,16 @@ def test_a_preview_that_harms_production_or_shows_its_rows_is_found(monkeypatch,
     assert simulate(steps)[0].startswith(rule)
 
 
+def test_a_restore_to_another_moment_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    steps = (STREAMING, Step("moment"), Step("restore --at"))
+    violation, log = simulate(steps)
+    assert (violation, log[-1].rpartition(": ")[2]) == ("", "done")
+    monkeypatch.setattr(
+        "zlayer.data.continuous.moment_restores.find_covering", lambda record, _: find_covering(record, None)
+    )
+    assert simulate(steps)[0].startswith("2:")
+
+
 def test_a_roll_back_onto_converted_data_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zlayer.control.admission.kept_services.find_kept", lambda *_: {})
     assert simulate((PLAIN, FAILING_RELEASE))[0].startswith("7:")
@@ -160,3 +171,9 @@ def test_a_deletion_of_the_last_copy_is_found_and_shrunk(monkeypatch: pytest.Mon
         monkeypatch.setattr(f"{module}.decide_deletion", lambda copy: "delete")
     steps = (STREAMING, Step("kill leader"), POWER_OFF, Step("down"))
     assert shrink(steps, lambda steps: simulate(steps)[0].startswith("1:")) == (STREAMING, POWER_OFF, Step("down"))
+
+
+def test_the_leader_pauses_between_attempts_to_remove_a_copy_on_a_lost_node(caplog: pytest.LogCaptureFixture) -> None:
+    steps = (PLAIN, BACKUP, Step("moment"), Step("restore --at", "", 6.0), Step("power off", "home", 40.0))
+    assert simulate(steps, "files")[0] == ""
+    assert 0 < caplog.messages.count("restored copy not removed") < 500

@@ -8,6 +8,7 @@ import pytest
 from e2e.api.test_e2e_dashboard import linked, open_page
 from e2e.api.test_e2e_dashboard_actions import CONFIRM, button, click, count_requests, double_click, picture, result
 from rig.api.browser import Browser, browsing
+from rig.data.continuous import Shop
 from rig.data.postgres import write_postgres_image
 from rig.data.rest_target import PASSWORD, USER, rest_server
 from rig.instance import Instance
@@ -66,6 +67,31 @@ async def test_a_database_is_backed_up_tested_and_restored_by_buttons(node: Inst
             await finished(browser, f"shop/db has the data of {backup}")
             assert sql(node, "select count(*) from orders") == "1000"
             assert count_requests(browser, "/restore") == 1
+            assert browser.complaints == []
+
+
+async def test_a_database_is_restored_to_the_moment_before_a_delete(node: Instance, tmp_path: Path) -> None:
+    shop = Shop(node, tmp_path)
+    shop.add_target()
+    node.deploy(shop.file())
+    shop.wait_until_uploaded()
+    shop.sql('create table "<b>orders" as select generate_series(1, 1000) n', 'delete from "<b>orders"')
+    with linked(node) as link:
+        async with browsing(tmp_path) as browser:
+            await browser.resize(1440, 900)
+            await open_page(browser, link, "#/service/shop/db")
+            await shows(browser, "[aria-label=Moments]", "offsite", "s ago")
+            await click(browser, "Find large changes shop/db")
+            await finished(browser, "were searched")
+            await shows(browser, "[aria-label='Large changes']", '"<b>orders": 1000 rows deleted')
+            await picture(browser, "moments")
+            assert await browser.faults() == []
+            await browser.run("document.querySelector(\"[aria-label='Large changes'] button\").click()")
+            await browser.until(f"{CONFIRM} !== null")
+            await browser.run(f"document.querySelector('dialog input').value = 'db'; {CONFIRM}.click()")
+            await finished(browser, "shop/db has the data of the moment before")
+            await shows(browser, "main", "was restored from the moment")
+            assert shop.sql('select count(*) from "<b>orders"') == "1000"
             assert browser.complaints == []
 
 

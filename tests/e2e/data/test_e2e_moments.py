@@ -1,16 +1,21 @@
 """A real PostgreSQL is restored to moments of its continuous backup."""
 
 import json
+import os
 import re
 import shutil
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import yaml
+from e2e.cli.test_e2e_ship import write_project
 from e2e.data.test_e2e_continuous import END_SEGMENT, problems, use_newest_restic
 from rig.data.continuous import CONTINUOUS, PIECES, Shop
-from rig.data.s3_target import S3Server
+from rig.data.s3_target import KEY, SECRET, S3Server
 from rig.instance import Instance
+from rig.specs import endpoint
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1800)]
 
@@ -80,7 +85,7 @@ def test_the_changes_show_the_moments_before_a_delete_and_a_drop(shop: Shop) -> 
     node.deploy(shop.file())
     shop.wait_until_uploaded()
     shop.sql(ORDERS, "create index on orders (n)", "create database other")
-    for _ in range(2):
+    for _ in range(3):  # the tables are listed at the latest with the second upload
         shop.wait_until_uploaded()
     with shop.start_writer():
         shop.sql("begin; delete from orders; rollback", "update orders set n = n where n < 1000")
@@ -139,7 +144,7 @@ def test_a_password_of_that_time_is_replaced_and_other_files_come_from_the_last_
         {"name": "more", "target": "/m"},
     ]
     settings = {"args": ["-c", "max_prepared_transactions=2", "-c", "max_wal_size=32MB", "-c", "min_wal_size=32MB"]}
-    file = shop.file(volumes=volumes, command=settings, user="1234:1234")
+    file = shop.file(volumes=volumes, command=settings, user="postgres")
     node.deploy(file)
     shop.sql(ORDERS)
     node.zlayer("exec", "shop/db", "--", "sh", "-c", "echo 1 >/m/file")
@@ -172,8 +177,8 @@ def test_a_gap_and_damaged_changes_are_refused_with_the_nearest_moments(shop: Sh
     shop.wait_until_uploaded()
     packs = set(target.glob(f"{PIECES}/data/*/*"))
     shop.sql(END_SEGMENT, "delete from orders where n > 10")
-    shop.wait_until_uploaded()
     at = shop.now
+    shop.wait_until_uploaded()
     node.zlayer("stop", "shop/db", timeout_s=120)
     for pack in set(target.glob(f"{PIECES}/data/*/*")) - packs:
         pack.unlink()
@@ -196,6 +201,44 @@ def test_a_gap_and_damaged_changes_are_refused_with_the_nearest_moments(shop: Sh
     gap = shop.restore("--at", between, check=False)
     assert re.search(r"no target has the changes from \S+ to \S+", gap.stderr), gap.stderr
     assert shop.sql(COUNT) == "10"
+
+
+def test_a_destroyed_server_comes_back_with_its_shipped_app_and_lacks_only_seconds(
+    shop: Shop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, folder, key = shop.node, write_project(tmp_path, monkeypatch), tmp_path / "recovery.key"
+    file = yaml.safe_load(shop.file(backup=CONTINUOUS | {"schedule": "daily"}))
+    file["services"]["web"] = {"image": {"build": "."}, "endpoints": [endpoint()], "depends": [{"service": "db"}]}
+    (folder / "zlayer.yaml").write_text(json.dumps(file))
+    with S3Server(tmp_path / "s3", node.space) as s3:
+        shop.add_target(address=s3.address)
+        key.write_text(node.zlayer("backup", "key").stdout)
+        node.zlayer("ship", str(folder), "--builder", "buildah", timeout_s=600)
+        with shop.start_writer() as writer:
+            node.wait(lambda: node.json("backup", "ls", "shop/db"), "the first dump", 120)
+            for _ in range(3):
+                shop.wait_until_uploaded()
+            before = len(writer.acknowledged)
+            node.wait(lambda: len(writer.acknowledged) > before + 300, "rows that are not uploaded yet", 120)
+            node.kill_server()
+            node.simulate_reboot()
+        node.uninstall()
+        shutil.rmtree(node.data, ignore_errors=True)
+        shutil.rmtree(folder)
+        places = [*node.folders(), "--config-dir", str(node.config), "--instance", node.tag, "--yes"]
+        words = ["backup", "restore", "--from", s3.address, "--key-file", str(key), *places]
+        login = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
+        subprocess.run(node.space.enter([*node.command(), *words]), env=os.environ | login, check=True, timeout=300)
+        node.start()
+        assert "shop/db runs with the data of" in node.zlayer("restore", "--all", timeout_s=600).stdout
+        count, last = map(int, shop.sql("select count(*), max(n) from written").split("|"))
+        lost_s = writer.acknowledged[-1][1] - dict(writer.acknowledged).get(last, writer.acknowledged[-1][1])
+        print(f"lost {lost_s:.1f} s, {len(writer.acknowledged) - count} of {len(writer.acknowledged)} rows")
+        assert count == last
+        assert lost_s <= 10 + 15
+        node.wait(lambda: node.try_get("/") == 200, "the app", 120)
+        assert node.get("/") == (200, b"one")
+        shop.wait_until_uploaded(number=2, timeout_s=120)
 
 
 def test_the_newest_moment_is_proven_at_once_and_a_failed_proof_is_a_problem(shop: Shop) -> None:

@@ -168,6 +168,7 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "DELETE /api/v1/deployments/{deployment}/services/{service}/backups",
         "POST /api/v1/deployments/{deployment}/services/{service}/backups/verify",
         "GET /api/v1/deployments/{deployment}/services/{service}/backups/continuous",
+        "POST /api/v1/deployments/{deployment}/services/{service}/backups/changes",
         "POST /api/v1/deployments/{deployment}/services/{service}/restore",
         "POST /api/v1/deployments/{deployment}/services/{service}/restore/undo",
         "POST /api/v1/deployments/{deployment}/services/{service}/restore/table",

@@ -63,7 +63,8 @@ class RestoreSwitch(Switch[RestoreRecord]):
             at=self._clock.now() if step == "closed" else record.at,
             kept_s=0.0 if step == "starting" else record.kept_s,
         )
-        await self._store(flagged, *(self._describe_exchange() if step == "starting" else ()))
+        if step != "failed" or flagged != self._stored:  # a write would wake the leader for its next attempt at once
+            await self._store(flagged, *(self._describe_exchange() if step == "starting" else ()))
         self.step = step
 
     @contextlib.asynccontextmanager

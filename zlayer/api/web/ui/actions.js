@@ -170,14 +170,22 @@ export function verify(live, one, { id }) {
   return button(live, "operator", "Test", `${nameOf(one)} ${id}`, `The backup ${id} can be restored`, run);
 }
 
-export function restore(live, one, { id, made_at }, isBlocked) {
+// `keep` gets the large changes since that time.
+export function findChanges(live, one, since, keep) {
+  const run = () => sendAndWait(`${ofService(one, "backups")}/changes`, { since }).then(keep);
+  return button(live, "operator", "Find large changes", nameOf(one), `The changes of ${nameOf(one)} were searched`, run);
+}
+
+// Restores a backup; with `at`, that moment, which `id` describes.
+export function restore(live, one, { id, made_at, at }, isBlocked) {
   const name = nameOf(one);
-  const run = () => sendAndWait(ofService(one, "restore"), { backup: id, is_beside: false });
+  const run = () => sendAndWait(ofService(one, "restore"), { ...(at ? { at } : { backup: id }), is_beside: false });
   const text = `${name} stops for a moment, and gets its data of ${time(made_at)} (${ago(made_at)}). Its present data is kept for 7 days. To bring that back:`;
   const field = { label: `Type ${one.name} to confirm`, type: "text", pattern: one.name };
   const ask = { title: `Restore ${name}?`, text, details: command(`zlayer restore ${name} --undo`), field, button: "Restore" };
-  const done = ({ unchanged_volumes: left }) =>
-    `${name} has the data of ${id}${left.length ? `, except in ${left.join(", ")}, which that backup lacks` : ""}`;
+  const done = ({ unchanged_volumes: left, emptied_tables: emptied }) =>
+    `${name} has the data of ${id}${left.length ? `, except in ${left.join(", ")}, which that backup lacks` : ""}` +
+    (emptied.length ? `. Its unlogged tables are empty: ${emptied.join(", ")}` : "");
   return button(live, "operator", "Restore", `${name} ${id}`, done, run, ask, isBlocked);
 }
 

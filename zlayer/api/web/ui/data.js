@@ -1,15 +1,19 @@
 // The data of a service: its volumes, backups and restores.
 
-import { backUp, restore, verify } from "./actions.js";
+import { backUp, findChanges, restore, verify } from "./actions.js";
 import { now } from "./api.js";
 import { h } from "./dom.js";
-import { VOLUMES, backups, events, volumeUse } from "./feeds.js";
+import { VOLUMES, backups, events, moments, volumeUse } from "./feeds.js";
 import { ago, bytes, time } from "./format.js";
 import { command, empty, errorNotice, loading, section, state, table } from "./parts.js";
 
 const MAX_MEASURED = 10; // volumes; a node walks through all files of each
 const FAILURE_SHOWN_S = 86400; // how long a failed restore is shown
 const SHOWN_BACKUPS = 5; // older ones are folded
+const SEARCHED_S = 86400; // how far back large changes are searched
+const SHOWN_MARKS = 50;
+
+const searches = new Map(); // by service: the result of its last search for large changes
 
 // The volumes of a service, with the folders of the node that a restore has replaced. The API names no services for
 // folders, and no users while the replicas are stopped.
@@ -34,10 +38,11 @@ export function dataNotices(live, service) {
   const [last] = formers.filter((one) => one.backup && one.command.includes(` ${id.toLowerCase()} `)).sort((one, other) => other.at - one.at);
   const failure = live.value(feed.key)?.findLast((one) => one.kind === "not-restored");
   const when = ({ at }) => `${time(at)} (${ago(at)})`;
+  const source = last && (last.backup.includes(":") ? `the moment ${time(Date.parse(last.backup) / 1000)}` : `backup ${last.backup}`);
   const outcome =
     last?.why === "an undo"
-      ? `${when(last)}: the restore of backup ${last.backup} was undone. To get the restored data again: `
-      : last && `${when(last)}: ${id} was restored from backup ${last.backup}. To undo that: `;
+      ? `${when(last)}: the restore of ${source} was undone. To get the restored data again: `
+      : last && `${when(last)}: ${id} was restored from ${source}. To undo that: `;
   return [
     failure?.at > Math.max(last?.at ?? 0, now() - FAILURE_SHOWN_S) && notice("failure", `${when(failure)}: ${failure.message}.`),
     last && notice("restore", outcome, command(last.command)),
@@ -51,11 +56,15 @@ export function dataSections(live, service) {
   const { key } = backups(service.deployment, service.name);
   const found = live.value(key);
   if (!volumes.length && !found?.length) return null;
+  const feed = moments(service.deployment, service.name);
+  live.addFeeds([feed]);
+  const targets = live.value(feed.key)?.targets ?? [];
   return [
     volumes.length > 0 && section("Volumes", volumeTable(live, volumes)),
+    targets.length > 0 && section("Moments", spanList(targets), markList(live, service)),
     section(
       "Backups",
-      live.error(key) ? errorNotice(live.error(key)) : found ? backupList(live, service, found) : loading(),
+      live.error(key) ? errorNotice(live.error(key)) : found ? backupList(live, service, found, targets) : loading(),
     ),
   ];
 }
@@ -76,7 +85,45 @@ function volumeTable(live, volumes) {
   return table("Volumes", columns.filter(Boolean), volumes, (one) => one.name);
 }
 
-function backupList(live, service, found) {
+// The histories of a continuous backup, the newest first.
+function spanList(targets) {
+  const spans = targets.flatMap((known) => known.spans.map((span) => ({ ...span, known })).reverse());
+  const columns = [
+    { name: "Target", cell: (one) => one.known.target },
+    { name: "Any moment from", cell: (one) => time(one.since) },
+    { name: "To", cell: (one) => `${time(one.until)} (${ago(one.until)})` },
+    { name: "Proof", kind: "text", cell: ({ known, history }) => proof(known.tested_history === history ? known : {}) },
+  ];
+  const waiting = (one) => `Changes have waited for ${one.target || "a target"} since ${time(one.waiting_since)}. ${one.problem}`;
+  return [
+    targets.filter((one) => one.waiting_since).map((one) => h("p", { class: "notice", key: one.target }, waiting(one))),
+    spans.length
+      ? table("Moments", columns, spans, (one) => `${one.known.target} ${one.history} ${one.since}`)
+      : empty("No moment can be restored until the first base is complete."),
+  ];
+}
+
+// The moments before large changes. The node reads them from the target, so only a button starts the search.
+function markList(live, service) {
+  const id = `${service.deployment}/${service.name}`;
+  const found = searches.get(id);
+  const isBusy = volumesAndFolders(live, service).some((one) => one.activity);
+  const moment = ({ before, text }) => ({ id: `the moment before “${text}”`, made_at: before, at: before });
+  const columns = [
+    { name: "Just before", cell: (one) => time(one.before) },
+    { name: "Change", kind: "text", cell: (one) => one.text },
+    { name: "Actions", kind: "buttons", cell: (one) => restore(live, service, moment(one), isBusy) },
+  ];
+  const shown = found?.marks.slice(-SHOWN_MARKS).reverse();
+  return [
+    shown?.length > 0 && table("Large changes", columns, shown, (one) => `${one.before} ${one.text}`),
+    shown?.length === 0 && empty(`Since ${time(found.since)}, no table was dropped, and none lost 1,000 rows at once.`),
+    found?.marks.length > SHOWN_MARKS && empty("For earlier ones: ", command(`zlayer backup ls ${id} --changes`)),
+    h("div", { class: "buttons below", key: "buttons" }, findChanges(live, service, now() - SEARCHED_S, (marks) => searches.set(id, marks))),
+  ];
+}
+
+function backupList(live, service, found, targets) {
   const isBusy = volumesAndFolders(live, service).some((one) => one.activity);
   const sizeOf = (one) => [...one.parts, ...one.files].reduce((sum, part) => sum + part.read_bytes, 0);
   const columns = [
@@ -91,7 +138,7 @@ function backupList(live, service, found) {
   const list = (label, some) => table(label, columns, some, (one) => one.id);
   const older = found.slice(SHOWN_BACKUPS);
   return [
-    found.length ? list("Backups", found.slice(0, SHOWN_BACKUPS)) : empty(state("This data is in no backup.", "warn")),
+    found.length ? list("Backups", found.slice(0, SHOWN_BACKUPS)) : empty(targets.length ? "There is no dump." : state("This data is in no backup.", "warn")),
     older.length > 0 && h("details", { key: "older" }, h("summary", null, `${older.length} older`), list("Older backups", older)),
     h("div", { class: "buttons below", key: "buttons" }, backUp(live, service)),
   ];

@@ -101,6 +101,8 @@ export const variables = (name, service) =>
   plain(`variables ${name}/${service}`, 10, "deployments", name, "services", service, "variables");
 export const backups = (name, service) =>
   plain(`backups ${name}/${service}`, 3, "deployments", name, "services", service, "backups");
+export const moments = (name, service) =>
+  plain(`moments ${name}/${service}`, 5, "deployments", name, "services", service, "backups", "continuous");
 // A volume with its size. `name`: DEPLOYMENT/NAME[/REPLICA].
 export function volumeUse(name) {
   const [owner, volume, replica] = name.split("/");

@@ -18,7 +18,7 @@ from zlayer.node.agent.replica.replica_record import ReplicaRecord
 from zlayer.node.agent.services import NodeServices
 
 AFTER_FAILURE_S = 5.0  # in place of LAST_UPLOAD_S
-LISTING_PAUSES = 50  # times its duration: a server with many databases is asked for its tables less often
+DATABASE_PAUSE_S = 3.0  # between two lists of tables, for each database: each costs a session
 
 
 class DatabaseUploads:
@@ -72,11 +72,11 @@ class DatabaseUploads:
             await self._checked.wait()
             if database.server is None or database.server.end == listed_end:
                 continue
-            listed_end, started_at = database.server.end, self._clock.now()
+            listed_end, count = database.server.end, 0
             with contextlib.suppress(ZlayerError):  # the checks report a server that does not answer
-                await database.note_tables()
-            took_s, every_s = self._clock.now() - started_at, database.policy.every_s
-            await self._clock.sleep(max(every_s - check_interval_s(database.policy) / 2, LISTING_PAUSES * took_s))
+                count = len({table.database for table in await database.note_tables()})
+            policy = database.policy
+            await self._clock.sleep(max(policy.every_s - check_interval_s(policy) / 2, count * DATABASE_PAUSE_S))
 
     async def _is_check_due(self) -> bool:
         database = self._database

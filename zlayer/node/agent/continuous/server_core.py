@@ -31,12 +31,13 @@ select json_build_object('at', extract(epoch from statement_timestamp()), 'end',
         where slot_name ~ '^{BACKUP_SLOT}'))
 from pg_current_wal_flush_lsn() flushed;
 """  # noqa: S608 - constants
+# A database without tables gets one entry, so that its own name is known
 _TABLES = """\
-select coalesce(json_agg(json_build_object('database', datname, 'database_oid', d.oid::bigint,
+select json_agg(json_build_object('database', datname, 'database_oid', d.oid::bigint,
     'name', case when relkind in ('r', 'm') then format('%I.%I', nspname, relname) else '' end,
-    'file', relfilenode::bigint, 'is_unlogged', relpersistence = 'u')), '[]')
-from pg_class c join pg_namespace n on n.oid = relnamespace join pg_database d on datname = current_database()
-where c.oid >= 16384 and relfilenode <> 0 and relpersistence <> 't';
+    'file', coalesce(relfilenode::bigint, 0), 'is_unlogged', relpersistence is not distinct from 'u'))
+from pg_database d left join pg_class c on c.oid >= 16384 and relfilenode <> 0 and relpersistence <> 't'
+left join pg_namespace n on n.oid = relnamespace where datname = current_database();
 """
 # PostgreSQL renames a segment before it writes to it again, and the oldest one first
 _READ = """\
