@@ -149,6 +149,9 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "continuous-idle": {"limit-0.6%": Goal(1.0)},
         "continuous-1tps": {"limit-3.3%": Goal(1.0)},
         "continuous-100tps": {"limit-5%": Goal(1.0, 2.5)},
+        "continuous-week": {"limit-500ms": Goal(1.0)},
+        "continuous-changes": {"limit-30s": Goal(1.0)},
+        "continuous-restore": {"limit-30s": Goal(1.0)},
     },
 }
 
@@ -159,6 +162,7 @@ LIMITS: dict[str, float] = {
     "limit-20ms": 20.0,
     "limit-150ms": 150.0,
     "limit-200ms": 200.0,
+    "limit-500ms": 500.0,
     "limit-1s": 1000.0,
     "limit-1.5s": 1500.0,
     "limit-2s": 2.0,

@@ -1,7 +1,8 @@
-"""continuous-*: what the uploads of PostgreSQL's changes cost, with MinIO on the same machine."""
+"""continuous-*: what the uploads of PostgreSQL's changes cost, and how long it takes to read them."""
 
 import contextlib
 import os
+import statistics
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -16,6 +17,7 @@ from benchmarks.plan import MeasureError, Plan, Sample
 
 EVERY_S = 60
 SAMPLE_S = 0.1
+WEEK_PIECES = 3400  # of 32 MiB each, after compaction
 # Half a piece: each upload reads its piece from the start
 HALF_A_PIECE = (
     "select pg_logical_emit_message(true, 'a', string_agg(md5(n::text), '')) from generate_series(1, 500000) n"
@@ -54,6 +56,60 @@ def open_uploads(rate: int, plan: Plan) -> Iterator[Callable[[], Sample]]:
             if shop.state()["waiting_since"] or (load is not None and (load.poll() or not sample.beside["KB/min"])):
                 raise MeasureError(f"the load or the uploads have stopped: {shop.state()}")
             return Sample(max(sample.figure - without, 0.01), {**sample.beside, "% without it": without})
+
+        yield perform
+
+
+@contextlib.contextmanager
+def open_week(plan: Plan) -> Iterator[Callable[[], float]]:
+    """Milliseconds of CPU that an upload needs more when the target has the pieces of a busy week."""
+    with tempfile.TemporaryDirectory(dir=plan.folder) as images, Instance() as node:
+        node.start(warm=False)
+        shop = Shop(node, Path(images))
+        shop.add_target()
+        node.deploy(shop.file())
+        shop.sql("create table orders (n int)")
+        shop.wait_until_uploaded()
+
+        def upload() -> float:
+            shop.sql("insert into orders values (1)")
+            pid = node.server_pid()
+            before_s = own_cpu_s(pid) + _ended_children_s(pid)
+            shop.wait_until_uploaded()
+            return 1e3 * (own_cpu_s(pid) + _ended_children_s(pid) - before_s)
+
+        fresh_ms = statistics.median(upload() for _ in range(5))
+        shop.add_pieces(WEEK_PIECES)
+        node.stop_server()  # the next process reads the list of pieces
+        node.start(warm=False)
+        upload()
+        yield lambda: max(upload() - fresh_ms, 1.0)
+
+
+@contextlib.contextmanager
+def open_reading(words: tuple[str, ...], plan: Plan) -> Iterator[Callable[[], float]]:
+    """Seconds for a command that reads a base of 100 MB, and the changes of 200,000 transactions after it."""
+    with (
+        tempfile.TemporaryDirectory(dir=plan.folder) as images,
+        Instance() as node,
+        S3Server(node.base / "s3", node.space) as s3,
+    ):
+        node.start(warm=False)
+        shop = Shop(node, Path(images))
+        shop.add_target(address=s3.address)
+        node.deploy(shop.file(backup={}, command={"args": ["-c", "synchronous_commit=off"]}))
+        pgbench = ("exec", "shop/db", "--", "pgbench", "-U", "shop")
+        node.zlayer(*pgbench, "-i", "-s", "5", "shop", timeout_s=600)
+        node.deploy(shop.file(command={"args": ["-c", "synchronous_commit=off"]}))
+        shop.wait_until_uploaded(timeout_s=120)
+        node.zlayer(*pgbench, "-n", "-t", "20000" if plan.is_quick else "200000", "shop", timeout_s=1800)
+        at = shop.now
+        shop.wait_until_uploaded(timeout_s=120)
+
+        def perform() -> float:
+            begun = time.monotonic()
+            node.zlayer(*(word.format(at=at) for word in words), timeout_s=600)
+            return time.monotonic() - begun
 
         yield perform
 

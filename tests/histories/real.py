@@ -309,7 +309,7 @@ def _find_deployment(machine: Machine, pid: int) -> str:
 
 
 async def _read_rows(folder: Path) -> set[int]:
-    argv = ["grep", "-rahoE", "row--?[0-9]+-end", str(folder)]
+    argv = ["grep", "-rahoE", "row--?[0-9]+-end", "--exclude-dir=*-proof-*", str(folder)]
     done = await asyncio.to_thread(subprocess.run, argv, capture_output=True, env={"LC_ALL": "C"}, timeout=120)
     return set(map(int, _ROW.findall(done.stdout)))
 

@@ -87,7 +87,7 @@ class World(Protocol):
         """Return the rows of all volumes, copies and backups that zlayer shows, except on these nodes."""
 
     async def read_disk(self, node: str) -> set[int]:
-        """Return all rows on the disk of a node."""
+        """Return all rows on the disk of a node, except in the temporary copy of a proof."""
 
     async def write_previews(self) -> None:
         """Replace all rows of each running preview by `PREVIEW_ROW`."""

@@ -182,7 +182,8 @@ class SimulatedWorld:
         return set().union(*(folder.rows for folder in folders if folder is not None))
 
     async def read_disk(self, node: str) -> set[int]:
-        return set().union(*(folder.rows for folder in self._nodes[node].folders.values()))
+        folders = self._nodes[node].folders.items()
+        return set().union(*(folder.rows for (key, _), folder in folders if "-proof-" not in key[0]))
 
     async def write_previews(self) -> None:
         for replica in self._list_previews():

@@ -112,7 +112,9 @@ def test_a_moment_of_each_history_is_restored_also_after_an_upgrade_and_a_new_pa
     def write(number: int) -> None:
         shop.wait_until_uploaded(number=number, timeout_s=120)
         shop.sql(
-            "create table if not exists orders (n int)", "delete from orders", f"insert into orders values ({number})"
+            "create table if not exists orders (n int)",
+            "delete from orders",
+            f"insert into orders values ({number})",  # noqa: S608
         )
         moments[number] = shop.now
 

@@ -1,17 +1,23 @@
 """A real PostgreSQL with a continuous backup, and checks of its target by restic and the tools of PostgreSQL."""
 
+import base64
 import gzip
+import hashlib
 import json
 import os
 import subprocess
 import tempfile
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import msgspec
 from apps.images.publish import write_layout
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+from cryptography.hazmat.primitives.poly1305 import Poly1305
 
+from rig.data import pieces as sample
 from rig.data.postgres import BINARIES
 from rig.data.postgres_writer import Writer
 from rig.data.s3_target import KEY, SECRET
@@ -28,6 +34,7 @@ from zlayer.model.storage.histories_core import (
     Run,
     find_runs,
     format_lsn,
+    piece_tags,
     pieces_repository,
     read_bases,
     read_pieces,
@@ -178,6 +185,24 @@ class Shop:
             finally:
                 restic.kill()
         return Path(locks[0])
+
+    def add_pieces(self, count: int) -> None:
+        """Add pieces of an earlier history to the folder `offsite`: copies of a snapshot with other tags. restic would
+        need a start for each, so they are encrypted here, by "Repository Format" in its design document."""
+        keys = json.loads(self.restic(PIECES, "cat", "masterkey"))
+        cipher_key, mac_key, r = map(base64.b64decode, (keys["encrypt"], keys["mac"]["k"], keys["mac"]["r"]))
+        snapshot = json.loads(self.restic(PIECES, "cat", "snapshot", self.snapshots(PIECES)[0].id))
+        for number in range(count):
+            earlier = sample.piece(32 * number, 32 * number + 33, time.time() - count + number)
+            text = json.dumps(snapshot | {"tags": piece_tags(msgspec.structs.replace(earlier, number=0))}).encode()
+            nonce = os.urandom(16)
+            encrypted = Cipher(algorithms.AES(cipher_key), modes.CTR(nonce)).encryptor().update(text)
+            s = Cipher(algorithms.AES(mac_key), modes.ECB()).encryptor().update(nonce)  # noqa: S305 - Poly1305-AES
+            stored = nonce + encrypted + Poly1305.generate_tag(r + s, encrypted)
+            Path(self._addresses["offsite"], PIECES, "snapshots", hashlib.sha256(stored).hexdigest()).write_bytes(
+                stored
+            )
+        assert len(self.snapshots(PIECES)) > count
 
     def snapshots(self, repository: str, target: str = "offsite") -> list[Snapshot]:
         listed = self.restic(repository, "snapshots", "--json", "--no-lock", target=target)
