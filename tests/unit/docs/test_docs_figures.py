@@ -23,6 +23,10 @@ def median(benchmark, name):
     return case(benchmark, name)["zlayer"]["median"]
 
 
+def medians(benchmark, name, *peers):
+    return median(benchmark, name), *(case(benchmark, name)["peers"][peer]["median"] for peer in peers)
+
+
 def per_second(name):
     """Return how often one core does the proxy's case in a second, to two digits."""
     rounded = float(f"{1e6 / median('proxy', name):.2g}")
@@ -50,6 +54,8 @@ def agents_row(nodes):
 MEMORY = f"{median('api', 'idle-20-services'):.0f} MB"
 DEPLOY = case("lifecycle-compose", "stack-deploy")
 STACK_MEMORY = case("lifecycle-compose", "stack-idle-memory")
+BESIDE_IMAGES = medians("visitors", "chromium-images", "caddy", "nginx")
+SMALL_REQUEST = medians("proxy", "tls13-128", "nginx", "caddy")
 SCHEDULER, NODES = SchedulerLimits(), NodeLimits()
 ADDRESSES, SERVICES = (IPv4Network(text) for text in (NetworkConfig().overlay_prefix4, NetworkConfig().service_prefix4))
 MAX_NODES = (ADDRESSES.num_addresses - SERVICES.num_addresses) // 256 - 1  # a /24 for each, except the first
@@ -59,6 +65,8 @@ QUOTES = [
     ("README.md", f"need {STACK_MEMORY['zlayer']['median']:.0f} MB of memory"),
     ("README.md", f"with Docker Compose and Traefik, {STACK_MEMORY['peers']['compose']['median']:.0f} MB"),
     ("README.md", quoted_faults()),
+    ("README.md", "takes {:.2f} s; behind Caddy {:.1f} s, behind nginx {:.1f} s".format(*BESIDE_IMAGES)),
+    ("README.md", "takes {:.0f} µs of CPU time; in nginx {:.0f}, in Caddy {:.0f}".format(*SMALL_REQUEST)),
     ("README.md", f"{MAX_NODES} nodes; {SCHEDULER.addresses_of_node} containers on each node"),
     ("docs/comparison.md", f"it uses {MEMORY} |"),
     ("docs/operate.md", f"{MEMORY} of memory and {median('api', 'idle-20-services-cpu'):.1f} % of a core"),
