@@ -585,7 +585,14 @@ class ListTables(Call[tuple[TableFile, ...]], frozen=True, kw_only=True):
     """List the tables of a running PostgreSQL."""
 
     place: ContainerRef
-    has_former: bool = False  # first those that its continuous backup has seen, which may be dropped
+
+
+class RecallTables(Call[tuple[TableFile, ...]], frozen=True, kw_only=True):
+    """List the tables that a service's continuous backup has seen on this node during a span, also dropped ones."""
+
+    deployment: str
+    service: str
+    span: Span
 
 
 class CheckDatabases(Call[str], frozen=True, kw_only=True):

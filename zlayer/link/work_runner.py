@@ -252,11 +252,12 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
             case w.FindChanges(place=ref, target=target, covering=covering):
                 for chunk in _encode_long(await self._data.replays.find_changes(ref.container, target, covering)):
                     yield chunk
-            case w.ListTables(place=ref, has_former=has_former):
+            case w.ListTables(place=ref):
                 await self.wake_and_wait(ref.allocation)
-                uploads = self.find_uploads(ref.allocation) if has_former else None
-                tables = await self._data.replays.list_tables(ref.container)
-                for chunk in _encode_long((*(uploads.tables if uploads is not None else ()), *tables)):
+                for chunk in _encode_long(await self._data.replays.list_tables(ref.container)):
+                    yield chunk
+            case w.RecallTables(deployment=deployment, service=service, span=span):
+                for chunk in _encode_long(await self._data.replays.recall_tables(deployment, service, span)):
                     yield chunk
             case w.CheckDatabases(place=ref, query=query):
                 yield msgspec.json.encode(await self._data.replays.check(ref.container, query))

@@ -19,6 +19,7 @@ from rig.specs import endpoint
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1800)]
 
+ROOT = Path(__file__).parents[3]
 COPY = "shop-restored/db"
 ORDERS = "create table orders as select generate_series(1, 3000) n"
 COUNT = "select count(*) from orders"
@@ -142,17 +143,19 @@ def test_a_password_of_that_time_is_replaced_and_other_files_come_from_the_last_
     node = shop.node
     shop.add_target()
     volumes = [
-        {"name": "data", "target": "/var/lib/postgresql/data", "size": "200Mi"},
+        {"name": "data", "target": "/var/lib/postgresql/data", "size": "360Mi"},
         {"name": "more", "target": "/m"},
     ]
-    settings = {"args": ["-c", "max_prepared_transactions=2", "-c", "max_wal_size=32MB", "-c", "min_wal_size=32MB"]}
+    limits = ("max_prepared_transactions=2", "max_wal_size=32MB", "min_wal_size=32MB", "max_slot_wal_keep_size=1GB")
+    settings = {"args": [f"--{limit}" for limit in limits]}
     file = shop.file(volumes=volumes, command=settings, user="postgres")
     node.deploy(file)
     shop.sql(ORDERS)
     node.zlayer("exec", "shop/db", "--", "sh", "-c", "echo 1 >/m/file")
     node.zlayer("backup", "create", "shop/db", timeout_s=300)
-    for _ in range(14):  # more WAL than the volume has room for
-        shop.sql(END_SEGMENT, "checkpoint")
+    shop.wait_until_uploaded()
+    for _ in range(11):  # more WAL than the volume has room for
+        shop.sql(END_SEGMENT, END_SEGMENT, "checkpoint")
         shop.wait_until_uploaded(number=1)
     shop.sql("begin; delete from orders where n > 7; prepare transaction 'a'", "commit prepared 'a'")
     at = shop.now
@@ -212,6 +215,7 @@ def test_a_destroyed_server_comes_back_with_its_shipped_app_and_lacks_only_secon
     file = yaml.safe_load(shop.file(backup=CONTINUOUS | {"schedule": "daily"}))
     file["services"]["web"] = {"image": {"build": "."}, "endpoints": [endpoint()], "depends": [{"service": "db"}]}
     (folder / "zlayer.yaml").write_text(json.dumps(file))
+    monkeypatch.chdir(ROOT)  # MinIO is in its folder `build`
     with S3Server(tmp_path / "s3", node.space) as s3:
         shop.add_target(address=s3.address)
         key.write_text(node.zlayer("backup", "key").stdout)

@@ -1,5 +1,7 @@
 """The decisions of a restore to a moment. The lines are in the formats of pg_waldump 15 and 17."""
 
+from pathlib import Path
+
 import msgspec
 import pytest
 from rig.data.pieces import MIB, base, piece
@@ -12,6 +14,7 @@ from zlayer.model.storage.data import NOT_TESTED, Proof
 from zlayer.model.storage.histories_core import TableFile, find_runs
 from zlayer.model.storage.moments_core import Covering, FileChange, find_covering, name_changes
 from zlayer.node.agent.continuous.replay_core import select_before, select_run, without_overlaps
+from zlayer.node.agent.continuous.table_names import TableNames
 from zlayer.node.agent.continuous.waldump_core import LargeChanges, LastCommit
 
 DAY_S = 86400.0
@@ -135,3 +138,15 @@ def test_a_new_history_is_proven_at_once_and_then_weekly() -> None:
         False,
         True,
     ]
+
+
+def test_a_node_remembers_dropped_tables_for_the_history_that_had_them(tmp_path: Path) -> None:
+    def table(name: str, file: int) -> TableFile:
+        return TableFile(database="shop", name=name, database_oid=5, file=file)
+
+    names = TableNames(tmp_path, "Shop", "db")
+    names.add("first", 10, [table("a", 1)])
+    names.add("first", 20, [table("b", 2)])
+    names.add("restored", 50, [table("c", 1)])
+    found = ([one.name for one in TableNames(tmp_path, "shop", "db").find(*span)] for span in ((12, 40), (55, 90)))
+    assert list(found) == [["a", "b"], ["c"]]

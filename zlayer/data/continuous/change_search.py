@@ -8,8 +8,8 @@ from zlayer.data.backups.data_core import CLAIMED
 from zlayer.data.continuous.moment_copies import MomentCopies, Source
 from zlayer.data.continuous.replays_core import define_replayer
 from zlayer.errors import BackupTargetError, ZlayerError
-from zlayer.link.work import ContainerRef, FindChanges, ListTables
-from zlayer.model.storage.continuous import TargetChanges
+from zlayer.link.work import ContainerRef, FindChanges, ListTables, RecallTables
+from zlayer.model.storage.continuous import Span, TargetChanges
 from zlayer.model.storage.histories_core import TableFile
 from zlayer.model.storage.moments_core import (
     MAX_MARKS,
@@ -47,26 +47,29 @@ class ChangeSearch:
 
     async def _search_target(self, deployment: str, service: str, known: TargetChanges, since: float) -> ChangeMarks:
         marks, searched_from = list[ChangeMark](), max(since, min(span.since for span in known.spans))
-        present = await self._list_present(deployment, service)
         for span in (span for span in reversed(known.spans) if span.until >= since):
             source = await self._copies.open(deployment, service, Covering(known.target, span, None))
             changes = await self._search(source, Covering(known.target, span, max(since, span.since)))
-            # After a restore, the present server has the numbers of earlier histories, and may give them to new tables
-            base = source.content.tables
-            tables = (*base, *present) if span is known.spans[-1] else (*present, *base)
+            seen = await self._list_seen(deployment, service, span, is_current=span is known.spans[-1])
+            tables = (*source.content.tables, *seen)
             marks[:0] = name_changes([one for one in changes if one.before <= span.until], tables)
             if len(changes) >= MAX_MARKS:
                 searched_from = changes[0].before
                 break
         return ChangeMarks(marks=tuple(marks), since=searched_from)
 
-    async def _list_present(self, deployment: str, service: str) -> Sequence[TableFile]:
-        with contextlib.suppress(ZlayerError, TimeoutError):  # the base has names, too
-            replica, _ = self._copies.backups.find_replica(deployment, service)
-            call = ListTables(place=ContainerRef.of(replica), has_former=True)
+    async def _list_seen(self, deployment: str, service: str, span: Span, *, is_current: bool) -> Sequence[TableFile]:
+        """Return the tables that the service's node has seen during a history, as far as it answers."""
+        nodes, tables = self._parts.nodes, tuple[TableFile, ...]()
+        with contextlib.suppress(ZlayerError, TimeoutError):
             async with asyncio.timeout(NAMES_S):
-                return await self._parts.nodes.ask(replica.node, call)
-        return ()
+                node = self._parts.loads.find_service_node(deployment, service)
+                tables = await nodes.ask(node, RecallTables(deployment=deployment, service=service, span=span))
+                if is_current:
+                    replica, _ = self._copies.backups.find_replica(deployment, service)
+                    present = await nodes.ask(replica.node, ListTables(place=ContainerRef.of(replica)))
+                    tables += present
+        return tables
 
     async def _search(self, source: Source, covering: Covering) -> Sequence[FileChange]:
         parts, deployment, spec = self._parts, source.backup.deployment, source.content.spec

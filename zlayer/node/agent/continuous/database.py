@@ -13,14 +13,13 @@ from zlayer.model.deployment import ContinuousPolicy
 from zlayer.model.storage.continuous import continuous_policy
 from zlayer.model.storage.histories_core import Base, BaseContent, TableFile
 from zlayer.node.agent.continuous.server_core import Server, check_command, read_server
-from zlayer.node.agent.continuous.table_names import list_tables
+from zlayer.node.agent.continuous.table_names import TableNames, list_tables
 from zlayer.node.agent.data.container_command import CommandFailedError, ContainerCommand, run_command
 from zlayer.node.agent.replica.replica_record import ReplicaRecord
 from zlayer.node.agent.services import NodeServices
 
 UNKNOWN_POLICY = ContinuousPolicy(keep_s=math.inf)  # nothing expires
 COMMAND_S = 120.0  # includes the checkpoint after a slot was dropped
-FORMER_TABLES = 10_000
 
 
 class Database:
@@ -39,7 +38,8 @@ class Database:
         self.server: Server | None = None  # None: the last check has failed, or there was none
         self.checked_at = 0.0  # by the node's steady clock
         self.problem = ""  # why the last check has failed
-        self.tables: Sequence[TableFile] = ()  # that this container has had, the present ones last
+        deployment = record.state.assignment.allocation.deployment
+        self._names = TableNames(services.paths.backup_cache, deployment, self.service)
 
     @property
     def policy(self) -> ContinuousPolicy:
@@ -97,13 +97,12 @@ class Database:
             raise CommandFailedError("the upload has failed on the node", why=str(exc)) from exc
 
     async def note_tables(self) -> Sequence[TableFile]:
-        """Return the present tables, and add them to `tables`."""
+        """Return the present tables, and remember their names."""
         if self.is_paused:
             raise CommandFailedError("the tables cannot be listed", why="the database is paused")
         present = await list_tables(self.services.runtime, self._container)
-        numbers = {(table.database_oid, table.file) for table in present}
-        former = [table for table in self.tables if (table.database_oid, table.file) not in numbers]
-        self.tables = (*former[-FORMER_TABLES:], *present)
+        if (server := self.server) is not None:
+            await asyncio.to_thread(self._names.add, self._container, server.at, present)
         return present
 
     async def describe_base(self, base: Base, server: Server) -> BaseContent:

@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator, Sequence
 from zlayer.base.aio import Wakeup
 from zlayer.errors import ZlayerError
 from zlayer.model.storage.continuous import LAST_UPLOAD_S, ChangeReport, ChangeTarget
-from zlayer.model.storage.histories_core import TableFile
 from zlayer.node.agent.continuous.database import Database
 from zlayer.node.agent.continuous.target_uploads import TargetUploads
 from zlayer.node.agent.continuous.uploads_core import check_interval_s, is_check_due
@@ -59,11 +58,6 @@ class DatabaseUploads:
                     with contextlib.suppress(ZlayerError):  # the reports have the error
                         await self._database.check()
                 is_changed = await self._changed.wait(max(1.0, next_at - self._clock.now()))
-
-    @property
-    def tables(self) -> Sequence[TableFile]:
-        """The tables that the server was seen to have, also dropped ones."""
-        return self._database.tables
 
     async def _follow_tables(self) -> None:
         """List the tables after changes, so that one which is dropped before the next base has a name."""

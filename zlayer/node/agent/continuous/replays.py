@@ -25,7 +25,7 @@ from zlayer.model.storage.histories_core import (
 from zlayer.model.storage.moments_core import Covering, FileChange, ReplayRequest
 from zlayer.node.agent.continuous import replay_core as core
 from zlayer.node.agent.continuous.stored_changes import StoredChanges, survey_changes
-from zlayer.node.agent.continuous.table_names import list_tables
+from zlayer.node.agent.continuous.table_names import TableNames, list_tables
 from zlayer.node.agent.continuous.uploads_core import BACKLOG_BYTES
 from zlayer.node.agent.continuous.waldump_core import LargeChanges, LastCommit
 from zlayer.node.agent.data.container_command import CommandFailedError, ContainerCommand, run_command, stream_command
@@ -63,6 +63,10 @@ class Replays:
     async def list_tables(self, container: str) -> Sequence[TableFile]:
         """Return the tables of a running server."""
         return await list_tables(self._runtime, container)
+
+    async def recall_tables(self, deployment: str, service: str, span: Span) -> Sequence[TableFile]:
+        """See `RecallTables`."""
+        return await asyncio.to_thread(TableNames(self._cache, deployment, service).find, span.since, span.until)
 
     async def check(self, container: str, query: str) -> str:
         """Check a restored server as a loaded dump is checked, and return what it consists of."""

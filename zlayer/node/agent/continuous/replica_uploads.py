@@ -16,7 +16,6 @@ from zlayer.base.aio import supervise
 from zlayer.base.files import make_folder, remove_quietly, write_atomically
 from zlayer.errors import ZlayerError
 from zlayer.model.storage.continuous import ChangeReport, ChangeTarget, continuous_policy
-from zlayer.model.storage.histories_core import TableFile
 from zlayer.model.storage.replication_slots import BACKUP_SLOT, RELEASE_LIMIT, drop_backup_slots, psql_command
 from zlayer.model.storage.written_data import runs_postgres
 from zlayer.node.agent.data.dumps_core import TOOL_MISSING
@@ -49,11 +48,6 @@ class ReplicaUploads:
     def is_running(self) -> bool:
         """Whether the container's changes are being uploaded."""
         return self._uploads is not None
-
-    @property
-    def tables(self) -> Sequence[TableFile]:
-        """The tables that the container was seen to have, also dropped ones."""
-        return self._uploads.tables if self._uploads is not None else ()
 
     def follow(self) -> None:
         """Start or end the uploads of the running container. The service starts them, and only the leader ends them: a

@@ -19,7 +19,8 @@ from zlayer.model.storage.histories_core import (
     read_pieces,
 )
 from zlayer.node.agent.continuous.uploads_core import DAY_S, expired_bases, spare_pieces
-from zlayer.node.agent.data.restic import WRONG_PASSWORD, Restic
+from zlayer.node.agent.data.restic import Restic
+from zlayer.node.agent.data.restic_core import WRONG_PASSWORD
 from zlayer.node.agent.data.snapshots_core import Snapshot
 
 PIECE_STALL_S = 60.0  # another attempt costs little, and may get a connection that works

@@ -1,18 +1,61 @@
-"""The names of a running server's tables. The WAL has only their numbers, and a dropped table has no name any more."""
+"""Lists a server's tables, and remembers their names on the node: the WAL has only numbers, and a dropped table has no
+name any more. The numbers belong to one container's data, since a restore may give them to other tables."""
 
 import asyncio
 import contextlib
 from collections.abc import Sequence
+from pathlib import Path
 
 import msgspec
 
-from zlayer.model.storage.histories_core import TableFile
+from zlayer.base.files import make_folder, write_atomically
+from zlayer.model.storage.histories_core import TableFile, pieces_repository
 from zlayer.node.agent.continuous.server_core import tables_command
 from zlayer.node.agent.data.container_command import CommandFailedError, run_command
 from zlayer.node.agent.data.dumps_core import connection_of, list_databases
 from zlayer.node.runtime import Runtime
 
 LIST_S = 120.0  # for each database
+FORMER_TABLES = 10_000
+CONTAINERS = 10
+
+
+class _Seen(msgspec.Struct, frozen=True):
+    container: str
+    since: float  # Unix seconds
+    tables: tuple[TableFile, ...]  # the present ones last
+
+
+class TableNames:
+    """The tables that a service's last containers on this node have had. Methods block, and raise nothing: without the
+    file, only names are missing."""
+
+    def __init__(self, cache: Path, deployment: str, service: str) -> None:
+        self._file = cache / "table-names" / f"{pieces_repository(deployment, service)}.json"
+
+    def add(self, container: str, at: float, present: Sequence[TableFile]) -> None:
+        """Remember the tables that a container has at this time."""
+        seen = self._load()
+        last = seen.pop() if seen and seen[-1].container == container else _Seen(container, at, ())
+        numbers = {(table.database_oid, table.file) for table in present}
+        former = [table for table in last.tables if (table.database_oid, table.file) not in numbers]
+        if not {*present} <= {*last.tables}:
+            changed = _Seen(container, last.since, (*former[-FORMER_TABLES:], *present))
+            with contextlib.suppress(OSError):
+                make_folder(self._file.parent)
+                write_atomically(self._file, msgspec.json.encode([*seen, changed][-CONTAINERS:]), is_durable=False)
+
+    def find(self, since: float, until: float) -> Sequence[TableFile]:
+        """Return the tables of the containers that ran in this time, the later ones last."""
+        begun = [one for one in self._load() if one.since <= until]
+        first = max((at for at, one in enumerate(begun) if one.since <= since), default=0)
+        return [table for one in begun[first:] for table in one.tables]
+
+    def _load(self) -> list[_Seen]:
+        try:
+            return msgspec.json.decode(self._file.read_bytes(), type=list[_Seen])
+        except (OSError, ValueError):
+            return []
 
 
 async def list_tables(runtime: Runtime, container: str) -> Sequence[TableFile]:

@@ -24,6 +24,14 @@ from zlayer.base.aio import cancel_and_wait, read_pipe, write_pipe
 from zlayer.base.process import Child, run
 from zlayer.errors import BackupTargetError, DataBackupError, MissingToolError, ProcessFailedError
 from zlayer.model.storage.data import NO_REPOSITORY, Repository
+from zlayer.node.agent.data.restic_core import (
+    LOCKED,
+    WRONG_PASSWORD,
+    advise,
+    describe_exit,
+    find_lost_file,
+    find_reason,
+)
 from zlayer.node.agent.data.storage_core import escape
 
 STALL_S = 300.0  # restic waits without limit for a target that accepts connections and does not answer
@@ -44,12 +52,8 @@ INCOMPLETE = 3  # exit code of `restic backup` when some files could not be read
 HOST = "zlayer"  # one host name for all nodes, so that restic finds the previous backup
 # Low priority, and the end of zlayer interrupts restic: otherwise restic would store half a dump as a snapshot
 PREFIX = ("setpriv", "--pdeathsig", "INT", "nice", "-n", "10", "ionice", "-c", "2", "-n", "7")
-LOCKED = "repository is already locked"
-WRONG_PASSWORD = "wrong password or no key found"  # noqa: S105 - a message of restic
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 DIG_S = 3600.0
-_NO_SNAPSHOT = "no matching ID found"
-_NO_PACK = re.compile(r"<data/\w+>.*(no such file|not exist|\b404\b)|not found in repository")
 _NO_SPARSE = "unknown flag: --sparse"  # before restic 0.15
 # Arguments of find(1). A new hole changes a file's time, and would remove the privileges of a program.
 _DIG_HOLES = (
@@ -58,10 +62,8 @@ _DIG_HOLES = (
     *("sh", "{}", "+"),
 )
 _READ = re.compile(r"^processed \d+ files, ([\d.]+) ([KMGT]?i?B) in", re.MULTILINE)
-_REFUSED = re.compile(r"Access Denied|[Ss]ignature|Access Key Id|\b40[13]\b")
 _WRONG_KEY = re.compile(r"signature we calculated|Access Key Id")
 _NO_BUCKET = re.compile(r"specified bucket does not exist")
-_UNREACHABLE = re.compile(r"\bdial (tcp|udp)\b|no such host|x509|unable to start the sftp session|ssh command exited")
 # restic repeats a failed upload for 15 minutes, even when the target is full
 _RETRIED = re.compile(r"returned error, retrying after [^:]+: (.+)")
 _TEMPORARY = "restic-temp-"  # name of the files that restic writes before it uploads them
@@ -352,7 +354,7 @@ class ResticProcess:
     def _error(self) -> DataBackupError:
         printed = self._printed()
         failed = _RETRIED.findall(printed)
-        if full := next((line for line in (*reversed(failed), _reason(printed)) if _FULL.search(line)), ""):
+        if full := next((line for line in (*reversed(failed), find_reason(printed)) if _FULL.search(line)), ""):
             place = "the node's disk" if _TEMPORARY in full or _CACHE in full else "the target"
             return BackupTargetError(f"{place} is full", why=full, fix="free space there; the next backup tries again")
         if self._is_full:
@@ -361,30 +363,21 @@ class ResticProcess:
         if _NO_BUCKET.search(self._refusal):
             return DataBackupError(f"restic {self._argv[1]} failed", why=f"{self._refusal} {NO_REPOSITORY}")
         if self._refusal:
-            return BackupTargetError(f"restic {self._argv[1]} failed", why=self._refusal, fix=_advice(self._refusal))
-        if self._is_stalled:
+            return BackupTargetError(f"restic {self._argv[1]} failed", why=self._refusal, fix=advise(self._refusal))
+        if self._is_stalled and not find_lost_file(printed):  # restic repeats the request for a missing file
             return BackupTargetError(
                 f"restic made no progress for {self._stall_s:g} s and was stopped",
                 why=failed[-1] if failed else "the target does not answer",
                 fix="check that it is reachable; the next backup tries again",
             )
-        if (code := self._child.returncode) is not None and code < 0:  # reveals nothing about the stored data
+        if (
+            (code := self._child.returncode) is not None and code < 0 and not self._is_stalled
+        ):  # reveals nothing about the stored data
             return BackupTargetError(
                 f"restic {self._argv[1]} was killed by signal {-code}",
                 fix="try again; if the node lacked memory, `dmesg` says so",
             )
-        if missing := next((line for line in reversed(printed.splitlines()) if _NO_PACK.search(line)), ""):
-            return DataBackupError(
-                "the target has lost files of the repository",
-                why=missing[:1000],
-                fix="use another backup or target; `restic check` lists the damage",
-            )
-        reason = _reason(printed)
-        if _NO_SNAPSHOT in printed:
-            return DataBackupError("the target no longer has this backup", why=reason, fix=_advice(printed))
-        is_target = _REFUSED.search(reason) or _UNREACHABLE.search(reason)
-        error = BackupTargetError if is_target else DataBackupError
-        return error(f"restic {self._argv[1]} failed", why=reason, fix=_advice(printed))
+        return describe_exit(self._argv[1], printed)
 
     def _printed(self) -> str:
         """Return the end of restic's messages, among which some versions write retries to the standard output."""
@@ -496,34 +489,3 @@ def _environment(repository: Repository, cache: Path) -> dict[str, str]:
         "RESTIC_CACHE_DIR": str(cache),
         **credentials,
     }
-
-
-def _reason(printed: str) -> str:
-    """Return the part of restic's output that names the cause."""
-    lines = [line for line in printed.splitlines() if line.strip()]
-    if locked := next((line for line in lines if LOCKED in line), ""):
-        return locked
-    fatal = next((at for at, line in enumerate(lines) if line.startswith("Fatal:")), max(0, len(lines) - 3))
-    reason = " ".join(line.removeprefix("Fatal: ") for line in lines[fatal:])[:1000]
-    if _REFUSED.search(reason) or _UNREACHABLE.search(reason):  # then restic's question is misleading
-        reason = reason.partition(NO_REPOSITORY)[0].strip()
-    return reason or "it printed nothing"
-
-
-def _advice(printed: str) -> str:
-    if LOCKED in printed:
-        return "wait until the other restic has finished"
-    if WRONG_PASSWORD in printed:
-        return (
-            "the repository was made with another recovery key: use another folder or bucket, "
-            "or restore a state of the cluster that has that key"
-        )
-    if _NO_SNAPSHOT in printed:
-        return "this backup was removed from its target: choose another one of `zlayer backup ls DEPLOYMENT/SERVICE`"
-    if _REFUSED.search(printed):
-        return "check the credentials: `zlayer backup target add NAME ADDRESS` asks for them again"
-    if _UNREACHABLE.search(printed):
-        return "check that the node reaches the target; the next backup tries again"
-    if NO_REPOSITORY in printed:
-        return "if the backups there were deleted, `zlayer backup target add NAME ADDRESS` starts again"
-    return ""
