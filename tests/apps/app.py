@@ -193,8 +193,9 @@ class App(ABC):
         self.damage()
         assert self.read() == set()
         self.records = set(self.backed_up)
+        options = ("--overwrite-folders",) if self.folder_in_home else ()
         for service in self.with_data:
-            self.when_free("restore", f"{self.name}/{service}", "--yes")
+            self.when_free("restore", f"{self.name}/{service}", *options, "--yes")
         self.use()
 
     def example(self) -> None:
