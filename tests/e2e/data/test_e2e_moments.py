@@ -178,7 +178,7 @@ def test_a_gap_and_damaged_changes_are_refused_with_the_nearest_moments(shop: Sh
     assert (early.returncode, "the first moment that a target has is" in early.stderr) == (1, True), early.stderr
     assert "is in the future" in shop.restore("--at", "2099-01-01 10:00", check=False).stderr
     assert "--changes" in shop.restore(check=False).stderr
-    shop.sql(END_SEGMENT, END_SEGMENT, END_SEGMENT, "delete from orders where n > 1000")
+    shop.sql("delete from orders where n > 1000", END_SEGMENT, END_SEGMENT, END_SEGMENT)  # ends a piece
     shop.wait_until_uploaded()
     packs = set(target.glob(f"{PIECES}/data/*/*"))
     shop.sql(END_SEGMENT, "delete from orders where n > 10")
@@ -213,7 +213,7 @@ def test_a_destroyed_server_comes_back_with_its_shipped_app_and_lacks_only_secon
 ) -> None:
     node, folder, key = shop.node, write_project(tmp_path, monkeypatch), tmp_path / "recovery.key"
     file = yaml.safe_load(shop.file(backup=CONTINUOUS | {"schedule": "daily"}))
-    file["services"]["web"] = {"image": {"build": "."}, "endpoints": [endpoint()], "depends": [{"service": "db"}]}
+    file["services"]["web"] = {"image": {"build": "."}, "endpoints": endpoint(), "depends": [{"service": "db"}]}
     (folder / "zlayer.yaml").write_text(json.dumps(file))
     monkeypatch.chdir(ROOT)  # MinIO is in its folder `build`
     with S3Server(tmp_path / "s3", node.space) as s3:
