@@ -4,6 +4,7 @@ import fcntl
 import hashlib
 import os
 import pty
+import random
 import select
 import signal
 import struct
@@ -12,6 +13,7 @@ import sys
 import termios
 import time
 import urllib.request
+from pathlib import Path
 
 import pytest
 from rig.instance import ROOT, Instance
@@ -29,6 +31,16 @@ def test_a_command_gets_its_input_and_returns_its_exit_code(shared: Instance) ->
     argv = words(shared, "-i", "shop/web", "--", "sh", "-c", "wc -c; echo oops >&2; exit 7")
     done = subprocess.run(argv, input=b"x" * 200_000, capture_output=True, timeout=30, cwd=ROOT)
     assert (done.returncode, done.stdout.strip(), done.stderr) == (7, b"200000", b"oops\n")
+
+
+def test_bulk_input_needs_few_requests(shared: Instance, tmp_path: Path) -> None:
+    shared.deploy(web(replicas=1))
+    (file := tmp_path / "input").write_bytes(content := random.Random(1).randbytes(5_000_000))
+    argv = words(shared, "-i", "shop/web", "--", "sha256sum")
+    with file.open("rb") as source:
+        done = subprocess.run([*argv[:3], "-v", *argv[3:]], stdin=source, capture_output=True, timeout=30, cwd=ROOT)
+    assert done.stdout.split()[0].decode() == hashlib.sha256(content).hexdigest()
+    assert done.stderr.count(b"/input: 204") <= 6, "each request costs a round trip"
 
 
 def test_a_busy_command_gets_the_rest_of_its_input_later(shared: Instance) -> None:

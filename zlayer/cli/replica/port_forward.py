@@ -16,9 +16,8 @@ from zlayer.client.api_client import ApiClient, ApiError, service_path
 from zlayer.client.responses import decode_response
 from zlayer.client.target import Target
 from zlayer.errors import HostError, UnreachableError, ZlayerError
-from zlayer.model.api import ForwardRequest, SessionInput, SessionLine
+from zlayer.model.api import ForwardRequest, SessionLine
 
-CHUNK_BYTES = 32 * 1024
 MAX_PORT = 65535
 BACKLOG = 64
 
@@ -106,13 +105,13 @@ def _forward(client: ApiClient, service: Target, port: int, connection: socket.s
         except ZlayerError as exc:
             click.echo(str(exc), err=True)
         except OSError:  # the client closed the connection; returning ends the session
-            return
+            pass
         with contextlib.suppress(OSError):
             connection.shutdown(socket.SHUT_RDWR)
 
 
 def _send_input(client: ApiClient, path: str, connection: socket.socket) -> None:
-    with contextlib.suppress(OSError, ApiError, UnreachableError):  # the session has ended: _forward reports why
-        while data := connection.recv(CHUNK_BYTES):
-            send_input(client, path, data)
-        client.raw("POST", path, body=SessionInput(end=True))
+    # After an error the session has ended, and _forward reports why. It closes `connection`, whose descriptor's number
+    # the next client may get.
+    with contextlib.suppress(OSError, ApiError, UnreachableError), connection.dup() as own:
+        send_input(client, path, own.fileno())

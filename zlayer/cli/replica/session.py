@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import os
+import select
 import signal
 import sys
 import termios
@@ -16,7 +17,10 @@ from zlayer.client.target import Target
 from zlayer.errors import UnreachableError, ZlayerError
 from zlayer.model.api import SessionInput, SessionRequest, TerminalSize
 
-CHUNK_BYTES = 16 * 1024
+# Each piece of input is a request, and the next one waits for its response. So bulk input needs large pieces.
+MAX_PIECE_BYTES = 1 << 20  # as base64, it fits into the API's limit for a body
+BULK_BYTES = 16 * 1024  # less input, such as a key or a query, is sent at once
+GATHER_MS = 10  # for the writer of bulk input to fill its pipe again
 
 
 def run_session(
@@ -63,9 +67,24 @@ def write_output(stream: str, data: bytes) -> None:
     output.flush()
 
 
-def send_input(client: ApiClient, path: str, data: bytes) -> None:
-    """Send input to a session. Returns when the session has taken the data, however long that takes."""
-    client.raw("POST", path, body=SessionInput(data=base64.b64encode(data).decode()), timeout_s=None)
+def send_input(client: ApiClient, path: str, source: int) -> None:
+    """Send all that a descriptor yields to a session, and then the end. Waits however long the session needs to take
+    the data. Raises OSError, ApiError, UnreachableError."""
+    for piece in _gather(source):
+        client.raw("POST", path, body=SessionInput(data=base64.b64encode(piece).decode()), timeout_s=None)
+    client.raw("POST", path, body=SessionInput(end=True))
+
+
+def _gather(source: int) -> Iterator[bytearray]:
+    """Yield the input in pieces of up to MAX_PIECE_BYTES. One read of a pipe returns at most 64 KiB."""
+    readable = select.poll()
+    readable.register(source, select.POLLIN)
+    while piece := bytearray(os.read(source, MAX_PIECE_BYTES)):
+        while BULK_BYTES <= len(piece) < MAX_PIECE_BYTES and readable.poll(GATHER_MS):
+            if not (more := os.read(source, MAX_PIECE_BYTES - len(piece))):
+                break
+            piece += more
+        yield piece
 
 
 def _terminal_type() -> dict[str, str]:
@@ -86,9 +105,7 @@ def _follow_terminal_size(client: ApiClient, path: str) -> None:
 
 def _send_stdin(client: ApiClient, path: str) -> None:
     with contextlib.suppress(ApiError, UnreachableError):  # the command has exited: the main thread reports how
-        while data := os.read(0, CHUNK_BYTES):
-            send_input(client, path, data)
-        client.raw("POST", path, body=SessionInput(end=True))
+        send_input(client, path, 0)
 
 
 @contextlib.contextmanager
