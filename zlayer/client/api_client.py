@@ -117,12 +117,14 @@ class ApiClient:
 
     def raw_states(self) -> Iterator[bytes]:
         """Yield the state of every deployment with its services, as the API's JSON."""
-        from zlayer.model.api import DeploymentProgress
+        from zlayer.model.api import STATES_PER_PAGE, DeploymentProgress
 
         last_name = ""
         try:
             while page := self.get("/api/v1/status", list[msgspec.Raw], after=last_name):
                 yield from map(bytes, page)
+                if len(page) < STATES_PER_PAGE:  # saves the round trip for an empty page
+                    return
                 last_name = decode_response(bytes(page[-1]), DeploymentProgress, self._transport.where).deployment.name
         except ApiError as exc:
             if exc.status != http.HTTPStatus.NOT_FOUND or exc.is_unknown_name:

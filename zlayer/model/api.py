@@ -12,6 +12,7 @@ from zlayer.model.cluster_api import NodeRole
 from zlayer.model.edge.cache import CacheView
 from zlayer.model.exits import ExitRecord
 
+STATES_PER_PAGE = 100  # of GET /api/v1/status; clients take a shorter page for the last one
 DeploymentState = Literal["pending", "deploying", "ready", "degraded", "failed", "deleting", "rolled-back", "stopped"]
 
 

@@ -41,7 +41,7 @@ from zlayer.config import ApiLimits
 from zlayer.control import AdmissionResult, describe_consent, policy_warnings, with_consent
 from zlayer.data import Author
 from zlayer.errors import NotFoundError, StoreUnavailableError
-from zlayer.model.api import DeploymentDetails, DeploymentProgress, DeploymentSummary, DeployRequest
+from zlayer.model.api import STATES_PER_PAGE, DeploymentDetails, DeploymentProgress, DeploymentSummary, DeployRequest
 from zlayer.model.deployment import Deployment
 from zlayer.spec import dump, dump_short, parse, require_served, use_built_images, use_sent_files
 
@@ -52,20 +52,17 @@ Caller = Request[Any, Any, Any]
 _UNCHANGED = ResponseSpec(DeploymentDetails, generate_examples=False, description="Nothing changed")
 
 
-_MAX_STATES = 100  # deployments with all their services in one response
-
-
 @get("/api/v1/status", tags=["Deployments"], responses=problems(400), opt={"role": "reader", "scope": "own"})
 async def list_states(
     deps: Deps,
     response_cache: NamedDependency[ResponseCache],
     request: Caller,
-    limit: Annotated[int, QueryParameter(ge=1)] = _MAX_STATES,
+    limit: Annotated[int, QueryParameter(ge=1)] = STATES_PER_PAGE,
     after: FromQuery[str] = "",
 ) -> list[DeploymentProgress]:
     """Read deployments with all services and replicas, by name: at most `limit` (and 100) after the name `after`."""
     response_cache.allow_caching(request)
-    most = min(limit, _MAX_STATES)
+    most = min(limit, STATES_PER_PAGE)
     return [*deps.deployments.list_progress(visible_to(request), after=after, limit=most)]
 
 

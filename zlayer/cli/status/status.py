@@ -64,14 +64,14 @@ def status(deployment: str | None, output: str) -> int:
       zlayer status -o json
     """
     client = connect()
-    raw_node = _raw_if_allowed(client, "/api/v1/node", NULL)
-    node = None if raw_node == NULL else read_response(raw_node, NodeView)
-    if node is not None and node.role == "worker" and not deployment:
-        return _print_worker(raw_node, node, output)
-    paths = [deployment_path(deployment, "/status") if deployment else "/api/v1/status", *_ALWAYS_READ]
+    paths = ["/api/v1/node", deployment_path(deployment, "/status") if deployment else "/api/v1/status", *_ALWAYS_READ]
     if output == "table":
         paths += ["/api/v1/nodes", *(() if deployment else _READ_FOR_OVERVIEW)]
     with client.read_ahead("GET", paths):
+        raw_node = _raw_if_allowed(client, "/api/v1/node", NULL)
+        node = None if raw_node == NULL else read_response(raw_node, NodeView)
+        if node is not None and node.role == "worker" and not deployment:
+            return _print_worker(raw_node, node, output)
         return _print_status(client, deployment, raw_node, node, output)
 
 
