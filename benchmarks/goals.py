@@ -88,8 +88,8 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "beside-writing-build": {"no-build": Goal(1 / 1.1)},
     },
     "lifecycle-ship": {
-        **{f"ship-{way}": {"limit-15s": Goal(1.0, 15 / 8)} for way in ("classic", "containerd", "ssh")},
-        "status-ssh": {"limit-2s": Goal(1.0, 2 / 0.8)},
+        **{f"ship-{way}": {"limit-15s": Goal(1.0, 15 / 8)} for way in ("classic", "containerd", "ssh", "ssh-again")},
+        **{f"status-{way}": {"limit-2s": Goal(1.0, 2 / 0.8)} for way in ("ssh", "ssh-again", "relay", "relay-again")},
     },
     "lifecycle-docker": {
         f"stack-{case}": {"compose": Goal(1.0, 2.0), "swarm": Goal(1.0, 2.0)}

@@ -12,7 +12,7 @@ import sysconfig
 import tarfile
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Literal
@@ -93,9 +93,12 @@ class ShipCase:
 class RemoteShipCase:
     """Like ShipCase with the containerd image store, but Docker and the command are on a laptop."""
 
-    name = "ship-ssh"
     unit = "wall_s"
     limit_s = 400.0
+
+    def __init__(self, *, is_login_kept: bool) -> None:
+        self.name = "ship-ssh-again" if is_login_kept else "ship-ssh"
+        self._is_login_kept = is_login_kept
 
     @contextlib.contextmanager
     def contestants(self, plan: Plan) -> Iterator[Sequence[Contestant]]:
@@ -103,44 +106,82 @@ class RemoteShipCase:
         if not (PROGRAMS / "complete").exists():
             raise MeasureError("Docker is not unpacked: packaging/docker.sh")
         folder = plan.folder / self.name
-        with DockerEngine(store="containerd") as docker, _remote_node(docker.space, folder) as (node, zlayer):
+        with DockerEngine(store="containerd") as docker, _remote_node(docker.space, folder) as remote:
             _build_dependencies(docker, folder / "dependencies")
-            ship = Command("zlayer", node.space, [*zlayer, "ship", str(folder / "zlayer")], docker, folder / "zlayer")
+            argv = [*remote.zlayer, "ship", str(folder / "zlayer")]
+            ship = Command("zlayer", remote.node.space, argv, docker, folder / "zlayer")
             ship.change()
-            yield [ship]
+            yield [Measured("zlayer", partial(remote.measure, ship.measure, is_login_kept=self._is_login_kept))]
 
 
 class RemoteStatusCase:
-    """Wall seconds of `zlayer status` on a laptop, with its login."""
+    """Wall seconds of `zlayer status` on a laptop."""
 
-    name = "status-ssh"
     unit = "wall_s"
     limit_s = 100.0
+
+    def __init__(self, *, is_login_kept: bool, is_forwarded: bool = True) -> None:
+        self.name = f"status-{'ssh' if is_forwarded else 'relay'}{'-again' if is_login_kept else ''}"
+        self._is_login_kept = is_login_kept
+        self._settings = "" if is_forwarded else "AllowTcpForwarding no"
 
     @contextlib.contextmanager
     def contestants(self, plan: Plan) -> Iterator[Sequence[Contestant]]:
         """Yield the command for a node with one site."""
         with (
             contextlib.closing(Namespaces()) as laptop,
-            _remote_node(laptop, plan.folder / self.name) as (node, zlayer),
+            _remote_node(laptop, plan.folder / self.name, self._settings) as remote,
         ):
-            node.deploy(deployment("shop", web=service("web:v1")))
-            yield [Measured("zlayer", partial(_measure_status, laptop.enter([*zlayer, "status"])))]
+            remote.node.deploy(deployment("shop", web=service("web:v1")))
+            status = partial(_measure_status, laptop.enter([*remote.zlayer, "status"]))
+            status()
+            yield [Measured("zlayer", partial(remote.measure, status, is_login_kept=self._is_login_kept))]
+
+
+class RemoteNode:
+    """A node behind an sshd. `zlayer`: the command with which the laptop reaches it."""
+
+    def __init__(self, node: Instance, sshd: Sshd, laptop: Namespaces) -> None:
+        self.node = node
+        self._url = f"ssh://root@{NAME}{node.socket}"
+        self.zlayer = [sys.executable, "-m", "zlayer", "--verbose", "--host", self._url]
+        self._sshd = sshd
+        self._laptop = laptop
+
+    def measure(self, command: Callable[[], Sample], *, is_login_kept: bool) -> Sample:
+        """Measure a command with the login of the last one, or without. Raises MeasureError if sshd's log disagrees."""
+        if not is_login_kept:
+            self.end_logins()
+        before = self._sshd.sessions()
+        sample = command()
+        if (logins := self._sshd.sessions() - before) != (0 if is_login_kept else 1):
+            raise MeasureError(f"zlayer logged in {logins} times")
+        return sample
+
+    def end_logins(self) -> None:
+        """End the logins that the laptop's commands have kept."""
+        code = f"from zlayer.client.ssh_transport import end_logins; end_logins({self._url!r})"
+        output_of(self._laptop.enter([sys.executable, "-c", code]), timeout_s=30)
 
 
 @contextlib.contextmanager
-def _remote_node(laptop: Namespaces, folder: Path) -> Iterator[tuple[Instance, list[str]]]:
-    """Yield a running node behind a slow link and a real sshd, and the command with which the laptop reaches it."""
+def _remote_node(laptop: Namespaces, folder: Path, settings: str = "") -> Iterator[RemoteNode]:
+    """Yield a running node behind a slow link and a real sshd with further `settings`."""
     load_tools()
     (folder / "ssh").mkdir(parents=True)
     with (
         Instance() as node,
         slow_link(node.space, laptop, folder, LINK_MBIT) as address,
-        Sshd(folder / "ssh", f"SetEnv HOME={folder}", node.space, address),  # without this machine's .bashrc
+        # HOME: without this machine's .bashrc
+        Sshd(folder / "ssh", f"SetEnv HOME={folder}\n{settings}", node.space, address) as sshd,
     ):
         output_of(laptop.enter(["mount", "--bind", str(folder / "ssh"), "/etc/ssh"]), timeout_s=10)
         node.start()
-        yield node, [sys.executable, "-m", "zlayer", "--verbose", "--host", f"ssh://root@{NAME}{node.socket}"]
+        remote = RemoteNode(node, sshd, laptop)
+        try:
+            yield remote
+        finally:
+            remote.end_logins()
 
 
 def _measure_status(argv: list[str]) -> Sample:
@@ -275,8 +316,12 @@ class ShipBench:
         self.cases: tuple[Case, ...] = (
             ShipCase("classic", self._versions),
             ShipCase("containerd", self._versions),
-            RemoteShipCase(),
-            RemoteStatusCase(),
+            RemoteShipCase(is_login_kept=False),
+            RemoteShipCase(is_login_kept=True),
+            RemoteStatusCase(is_login_kept=False),
+            RemoteStatusCase(is_login_kept=True),
+            RemoteStatusCase(is_login_kept=False, is_forwarded=False),
+            RemoteStatusCase(is_login_kept=True, is_forwarded=False),
         )
 
     @contextlib.contextmanager

@@ -77,12 +77,8 @@ def api_places_from_here(places: Sequence[str], api: str) -> tuple[str, ...]:
 def _ssh_host(url: str) -> str:
     """Return the host to which ssh connects, which may have another name in ~/.ssh/config; empty if only a jump host
     reaches it."""
-    import subprocess
-
+    from zlayer.client.ssh_login import read_ssh_settings
     from zlayer.client.ssh_transport import parse_ssh_url
 
-    destination, _, _ = parse_ssh_url(url)
-    argv = ["ssh", "-G", "--", destination]
-    listing = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
-    options = dict(line.split(" ", 1) for line in listing.stdout.splitlines() if " " in line)
+    options = dict(read_ssh_settings(parse_ssh_url(url)))
     return "" if any(name in options for name in _PROXIES) else options.get("hostname", "")

@@ -1,21 +1,16 @@
 """Reaches a node's unix socket through ssh's own forwarding: a user who may log in there needs no port and no token.
 
-One ssh process serves all connections of a command. Its remote command reads from a pipe that this process holds, so
-ssh ends with this process, even after SIGKILL. Where sshd forwards nothing (`AllowTcpForwarding no`), each connection
-is a further command of the same login, which relays its standard streams to the socket.
+All connections share one login (`ssh_login`). Where sshd forwards nothing (`AllowTcpForwarding no`), each connection
+is a command of that login, which relays its standard streams to the socket.
 """
 
 import base64
 import contextlib
 import getpass
-import os
 import re
-import select
 import shlex
-import shutil
 import socket
 import subprocess
-import sys
 import tempfile
 import threading
 import time
@@ -24,28 +19,17 @@ from typing import IO
 from urllib.parse import unquote, urlsplit
 
 from zlayer import DEFAULT_SOCKET
-from zlayer.client.transport import user_header
-from zlayer.errors import ConfigError, MissingToolError, TimedOutError, UnreachableError
+from zlayer.client.ssh_login import LOGIN_TIMEOUT_S, Login, Logins, SshAddress, end_process, last_message
+from zlayer.client.transport import CONNECT_TIMEOUT_S, user_header
+from zlayer.errors import ConfigError, ZlayerError
 
-CONNECT_TIMEOUT_S = 10
-LOGIN_TIMEOUT_S = 15.0
-INTERACTIVE_LOGIN_TIMEOUT_S = 120.0  # ssh may ask for a password, or to confirm the host key
-EXIT_TIMEOUT_S = 2.0
-MAX_FOLDER_LENGTH = 60  # a unix socket's path has at most some 100 bytes
-_READY = b"zlayer-is-connected"
+# An earlier command's login must answer in this time. It never does after a laptop slept or changed its network.
+KEPT_ANSWER_S = 2.0
+_READY = b"zlayer-is-connected\n"
 _HOST = re.compile(r"[A-Za-z0-9_:][A-Za-z0-9._:%-]*")  # no leading `-`, which ssh would take for an option
 _USER = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._@-]*")
-_OPTIONS = {
-    "ConnectTimeout": CONNECT_TIMEOUT_S,
-    "ServerAliveInterval": 15,
-    "ServerAliveCountMax": 3,
-    "ControlPersist": "no",  # the master process would outlive this command, and keep the forwarded socket
-    "RequestTTY": "no",
-    "PermitLocalCommand": "no",
-}
-_POLL_S = 0.005
 _PROBE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
-# Needs only the standard library, so that it works with nodes of any release. PATH stands for the socket.
+# Needs only the standard library, so that it works with nodes of any release. PATH and READY are replaced.
 _RELAY = """
 import contextlib, os, socket, sys, threading
 api = socket.socket(socket.AF_UNIX)
@@ -53,6 +37,7 @@ try:
     api.connect(PATH)
 except OSError as exc:
     sys.exit(exc.strerror)
+os.write(1, READY)
 
 def send():
     with contextlib.suppress(OSError):
@@ -73,7 +58,7 @@ _FIND_PYTHON = (
 
 
 class SshTransport:
-    """The API of the node at `ssh://[USER@]HOST[:PORT][/SOCKET]`. `close` ends ssh."""
+    """The API of the node at `ssh://[USER@]HOST[:PORT][/SOCKET]`."""
 
     host = "localhost"
     is_remote = True
@@ -81,37 +66,27 @@ class SshTransport:
     def __init__(self, url: str) -> None:
         """Raises ConfigError."""
         self.where = url
-        self._destination, self._port, self._remote_socket = parse_ssh_url(url)
+        self._address = parse_ssh_url(url)
         self._lock = threading.Lock()
-        self._folder: tempfile.TemporaryDirectory[str] | None = None
-        self._ssh: subprocess.Popen[bytes] | None = None
+        self._login: Login | None = None
         self._stderr: IO[bytes] | None = None
         self._is_forwarded = True
-        self._relays: list[subprocess.Popen[bytes]] = []
-        self._spare: socket.socket | None = None  # opened during the login, which saves the first request a round trip
+        self._commands: list[subprocess.Popen[bytes]] = []  # that run in the login
 
     def open(self, timeout_s: float | None) -> socket.socket:
-        """Connect through ssh. Starts ssh at the first call, and again when it has exited, for example after a laptop
-        slept."""
+        """Connect through ssh. Finds or starts a login at the first call, and again when that has ended, for example
+        after a laptop slept."""
         with self._lock:
-            if self._ssh is not None and self._ssh.poll() is not None:
-                self.close()
-            if self._folder is None:
-                self._start_ssh()
-            if not self._is_forwarded:
-                return self._start_relay(timeout_s)
-            spare, self._spare = self._spare, None
-        if spare is not None:
-            spare.settimeout(timeout_s)
-            return spare
-        assert self._folder is not None  # noqa: S101  # _start_ssh sets it
-        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        try:
-            sock.settimeout(timeout_s)
-            sock.connect(_local_socket(self._folder.name))
-        except BaseException:
-            sock.close()
-            raise
+            if self._login is not None and not self._login.hold():
+                self._login.release()  # if another command has ended the login, running relays continue
+                self._login = None
+            if self._login is None:
+                sock = self._log_in()
+            elif self._is_forwarded:
+                sock = _connect(self._login.api_path)
+            else:
+                sock, _ = self._start_relay(self._login, LOGIN_TIMEOUT_S)
+        sock.settimeout(timeout_s)
         return sock
 
     def headers(self) -> dict[str, str]:
@@ -123,130 +98,91 @@ class SshTransport:
 
     def advice(self) -> str:
         """Return ssh's own last message, with what to check on the node."""
-        message = self._last_message()
-        question = f"is `zlayer serve` running there, and may {self._destination} open {self._remote_socket}?"
+        message = "" if self._stderr is None else last_message(self._stderr)
+        question = f"is `zlayer serve` running there, and may {self._address.destination} open {self._address.socket}?"
         return f"{question} ssh says: {message}" if message else question
 
     def close(self) -> None:
-        """End ssh and remove its files. May be called twice."""
-        spare, self._spare = self._spare, None
-        if spare is not None:
-            spare.close()
-        ssh, self._ssh = self._ssh, None
-        if ssh is not None:
-            assert ssh.stdin is not None  # noqa: S101  # a pipe
-            assert ssh.stdout is not None  # noqa: S101
-            with contextlib.suppress(OSError):
-                ssh.stdin.close()
-            for process in (*self._relays, ssh):
-                _end(process)
-            self._relays = []
-            ssh.stdout.close()
+        """End the relays, and leave the login to later commands. May be called twice."""
+        while self._commands:
+            end_process(self._commands.pop())
+        login, self._login = self._login, None
+        if login is not None:
+            login.release()
         if self._stderr is not None:
             self._stderr.close()
             self._stderr = None
-        if self._folder is not None:
-            self._folder.cleanup()
-            self._folder = None
 
     # -- parts ---------------------------------------------------------------------------------------------------------
 
-    def _command(self, script: str, *options: str) -> list[str]:
-        """Return the command line that runs a script on the node. Raises MissingToolError."""
-        program = shutil.which("ssh")
-        if program is None:
-            raise MissingToolError("there is no ssh here", where=self.where, fix="install OpenSSH's client")
-        assert self._folder is not None  # noqa: S101  # _start_ssh sets it
-        settings = {**_OPTIONS, "ControlPath": f"{self._folder.name}/login"}
-        argv = [program, *(word for name, value in settings.items() for word in ("-o", f"{name}={value}")), *options]
-        return [*argv, *(("-p", str(self._port)) if self._port else ()), "--", self._destination, script]
+    def _log_in(self) -> socket.socket:
+        """Return the first connection. An earlier command's login is replaced unless it reaches the node: the user's
+        groups, too, are those of the time of the login."""
+        self._stderr = self._stderr or tempfile.TemporaryFile()  # noqa: SIM115  # `close` closes it
+        logins = Logins(self._address)
+        if (kept := logins.find()) is not None:
+            self._login = kept
+            with contextlib.suppress(OSError):
+                if (sock := self._connect_again(kept)) is not None:
+                    return sock
+            self._login = None
+            kept.end()
+        self._login = login = logins.start(self.where, self._stderr)
+        # sshd sets TCP_NODELAY when the first command starts. Without it, a response in parts takes two round trips.
+        null = subprocess.DEVNULL
+        self._commands.append(subprocess.Popen(login.command("true"), stdin=null, stdout=null, stderr=null))
+        sock, is_answered = _connect_with_probe(login.api_path, CONNECT_TIMEOUT_S)
+        self._is_forwarded = is_answered is not False  # a slow node counts as reached
+        if self._is_forwarded:
+            return sock
+        sock.close()
+        started_at = time.monotonic()
+        sock, is_ready = self._start_relay(login, LOGIN_TIMEOUT_S)
+        if is_ready:
+            login.note_relay(time.monotonic() - started_at)
+        return sock
 
-    def _start_ssh(self) -> None:
-        self._folder = tempfile.TemporaryDirectory(prefix="zl-", dir=socket_parent())  # of mode 0700
-        self._stderr = tempfile.TemporaryFile()  # noqa: SIM115  # `close` closes it
-        local, script = _local_socket(self._folder.name), f"echo {_READY.decode()}; exec cat >/dev/null"
-        try:  # without start_new_session, so that ssh can ask for a password at the terminal
-            argv = self._command(script, "-o", "ControlMaster=yes", "-L", f"{local}:{self._remote_socket}")
-            self._ssh = subprocess.Popen(
-                argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._stderr, close_fds=True
-            )
-            with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:  # a slow node counts as reached
-                self._is_forwarded = self._await_login(self._ssh, probe, local) and _is_answered(probe) is not False
-        except BaseException:
-            self.close()
-            raise
+    def _connect_again(self, kept: Login) -> socket.socket | None:
+        """Return a connection through an earlier command's login, if the node answers soon. Raises OSError."""
+        relay_start_s = kept.relay_start_s
+        self._is_forwarded = relay_start_s is None
+        if relay_start_s is None:
+            sock, is_answered = _connect_with_probe(kept.api_path, KEPT_ANSWER_S)
+        else:
+            sock, is_answered = self._start_relay(kept, KEPT_ANSWER_S + relay_start_s)
+        if is_answered:
+            return sock
+        sock.close()
+        return None
 
-    def _await_login(self, ssh: subprocess.Popen[bytes], probe: socket.socket, local: str) -> bool:
-        """Return whether the probe was sent. That happens while ssh starts the remote command, so it adds no round
-        trip. An answer ends the wait, since the user's shell may take long to start."""
-        limit_s = INTERACTIVE_LOGIN_TIMEOUT_S if sys.stdin.isatty() else LOGIN_TIMEOUT_S
-        deadline, output, is_sent = time.monotonic() + limit_s, b"", False
-        assert ssh.stdout is not None  # noqa: S101  # a pipe
-        while _READY not in output:
-            is_sent = is_sent or self._send_probe(probe, local)
-            if is_sent and _is_answered(probe, 0.0):
-                return True
-            if time.monotonic() > deadline:
-                raise TimedOutError(
-                    f"ssh did not log in within {limit_s:g} s",
-                    where=self.where,
-                    why=self._last_message(),
-                    fix=f"try it by hand: ssh {self._destination}",
-                )
-            if not select.select([ssh.stdout], [], [], _POLL_S)[0]:
-                continue
-            piece = os.read(ssh.stdout.fileno(), 4096)
-            if not piece:
-                ssh.wait()
-                raise UnreachableError(
-                    "ssh cannot log in",
-                    where=self.where,
-                    why=self._last_message() or f"ssh exited with {ssh.returncode}",
-                    fix=f"try it by hand: ssh {self._destination}",
-                )
-            output = (output + piece)[-4096:]  # a login script may print something first
-        return is_sent or self._send_probe(probe, local)
-
-    def _send_probe(self, probe: socket.socket, local: str) -> bool:
-        """Return False while ssh does not listen."""
-        if probe.connect_ex(local) != 0:
-            return False
-        self._spare = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        with contextlib.suppress(OSError):  # sshd has refused the probe already, or ssh has exited
-            probe.sendall(_PROBE)
-            self._spare.connect(local)
-        return True
-
-    def _start_relay(self, timeout_s: float | None) -> socket.socket:
-        """Return a connection whose other end is the standard input and output of a relay on the node."""
-        self._relays = [relay for relay in self._relays if relay.poll() is None]
-        code = base64.b64encode(_RELAY.replace("PATH", repr(self._remote_socket)).encode()).decode()
-        script = f'echo {_READY.decode()}; {_FIND_PYTHON} -I -c "$(echo {code} | base64 -d)"'
-        argv = self._command(in_any_shell(script), "-o", "ControlMaster=no", "-o", "ClearAllForwardings=yes")
+    def _start_relay(self, login: Login, timeout_s: float) -> tuple[socket.socket, bool]:
+        """Return a connection whose other end is the standard input and output of a relay on the node, and whether the
+        relay has reached the node. Raises TimeoutError."""
+        self._commands = [command for command in self._commands if command.poll() is None]
+        code = _RELAY.replace("READY", repr(_READY)).replace("PATH", repr(self._address.socket))
+        script = f'{_FIND_PYTHON} -I -S -c "$(echo {base64.b64encode(code.encode()).decode()} | base64 -d)"'
+        argv = login.command(in_any_shell(script))
         near, far = socket.socketpair()
         try:
             with far:
-                self._relays.append(
+                self._commands.append(
                     subprocess.Popen(argv, stdin=far.fileno(), stdout=far.fileno(), stderr=self._stderr)
                 )
-            near.settimeout(LOGIN_TIMEOUT_S)
-            output = b""
-            while not output.endswith(_READY + b"\n") and (byte := near.recv(1)):  # after a login script's output
-                output = output[-100:] + byte
             near.settimeout(timeout_s)
+            output = b""
+            while not output.endswith(_READY) and (byte := near.recv(1)):  # after a login script's output
+                output = output[-100:] + byte
         except BaseException:
             near.close()
             raise
-        return near
+        return near, output.endswith(_READY)
 
-    def _last_message(self) -> str:
-        """Return the last line that ssh wrote to its standard error."""
-        if self._stderr is None:
-            return ""
-        size = os.fstat(self._stderr.fileno()).st_size
-        text = os.pread(self._stderr.fileno(), 2000, max(0, size - 2000)).decode(errors="replace")
-        lines = [line.strip() for line in text.split("\n") if line.strip()]
-        return "".join(char if char.isprintable() else " " for char in lines[-1]) if lines else ""
+
+def end_logins(url: str) -> None:
+    """End the logins that commands have kept for a URL; other URLs than ssh:// have none."""
+    if url.startswith("ssh://"):
+        with contextlib.suppress(ZlayerError):  # without a valid URL, or without ssh, there is no login
+            Logins(parse_ssh_url(url)).end()
 
 
 def in_any_shell(script: str, prefix: Sequence[str] = ()) -> str:
@@ -256,28 +192,34 @@ def in_any_shell(script: str, prefix: Sequence[str] = ()) -> str:
     return shlex.join([*prefix, "sh", "-c", f'eval "$(echo {word} | base64 -d)"'])
 
 
-def _is_answered(probe: socket.socket, timeout_s: float = CONNECT_TIMEOUT_S) -> bool | None:
-    """Return False if the connection was closed without an answer, and None if nothing has happened in time."""
-    if not select.select([probe], [], [], timeout_s)[0]:
-        return None
+def _connect(path: str) -> socket.socket:
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        return bool(probe.recv(1, socket.MSG_PEEK))
-    except OSError:
-        return False
+        sock.settimeout(CONNECT_TIMEOUT_S)
+        sock.connect(path)
+    except BaseException:
+        sock.close()
+        raise
+    return sock
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
-    process.terminate()
-    try:
-        process.wait(EXIT_TIMEOUT_S)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.wait()
+def _connect_with_probe(path: str, timeout_s: float) -> tuple[socket.socket, bool | None]:
+    """Return a connection, and whether the node has answered on a second one: False if that was closed, None if nothing
+    has happened in time. sshd opens both in the same round trip. Raises OSError."""
+    with _connect(path) as probe:
+        sock = _connect(path)
+        try:
+            probe.settimeout(timeout_s)
+            probe.sendall(_PROBE)
+            return sock, bool(probe.recv(1))
+        except TimeoutError:
+            return sock, None
+        except OSError:
+            return sock, False
 
 
-def parse_ssh_url(url: str) -> tuple[str, int, str]:
-    """Return ssh's destination, the port (0: as ssh is configured), and the path of the remote socket. Raises
-    ConfigError."""
+def parse_ssh_url(url: str) -> SshAddress:
+    """Return the parts of `ssh://[USER@]HOST[:PORT][/SOCKET]`. Raises ConfigError."""
     try:
         parts = urlsplit(url.strip())
         port = parts.port or 0
@@ -298,20 +240,8 @@ def parse_ssh_url(url: str) -> tuple[str, int, str]:
     remote_socket = DEFAULT_SOCKET if path in ("", "/") else path
     if not remote_socket.isprintable() or ":" in remote_socket:
         raise _invalid_url(url, "ssh cannot forward a socket with this name")
-    return (f"{user}@{original_host}" if user else original_host), port, remote_socket
+    return SshAddress(f"{user}@{original_host}" if user else original_host, port, remote_socket)
 
 
 def _invalid_url(url: str, why: str) -> ConfigError:
     return ConfigError(f"{url!r} is not the address of a node", why=why, fix="ssh://root@HOST")
-
-
-def _local_socket(folder: str) -> str:
-    return f"{folder}/api"
-
-
-def socket_parent() -> str:
-    """Return where to create the folder of the local socket. XDG_RUNTIME_DIR is removed when the user logs out, so it
-    is cleaned up even after SIGKILL. The temporary folder of macOS is too long for a socket's path."""
-    runtime_dir = os.environ.get("XDG_RUNTIME_DIR", "")
-    folder = runtime_dir if os.access(runtime_dir, os.W_OK) else tempfile.gettempdir()
-    return folder if len(folder) < MAX_FOLDER_LENGTH else "/tmp"  # noqa: S108

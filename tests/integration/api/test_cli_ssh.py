@@ -1,8 +1,10 @@
 """A node that is reached only by ssh: a real sshd, and ssh's forwarding of the unix socket."""
 
 import asyncio
+import contextlib
 import os
 import select
+import signal
 import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import Iterator, Sequence
@@ -38,47 +40,105 @@ async def zlayer(sshd: Sshd, api: ControlPlane, *argv: str, program: Sequence[st
     return Ended(child.returncode, out.decode(), err.decode())
 
 
-async def test_a_deploy_logs_in_once_and_leaves_no_ssh_process(tmp_path: Path, sshd: Sshd) -> None:
-    file = tmp_path / "shop.yaml"
-    file.write_text(shop())
-    async with serving(tmp_path) as api:
-        before = sshd.sessions()
-        done = await zlayer(sshd, api, "deploy", str(file))
-        assert (done.code, api.deployments.get("shop").status) == (0, "ready"), done
-        assert (sshd.sessions(), sshd.clients()) == (before + 1, [])
+async def wait_for_end(pids: Sequence[int]) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            process = os.pidfd_open(pid)
+            ended, _, _ = await asyncio.to_thread(select.select, [process], [], [], DEADLINE_S)
+            os.close(process)
+            assert ended, "ssh goes on"
 
 
-async def test_a_killed_command_ends_its_ssh_process(tmp_path: Path, sshd: Sshd) -> None:
+async def count_logins(sshd: Sshd, api: ControlPlane, *argv: str) -> int:
+    """Run a command, whose pipes must end with it, and return how often it has logged in."""
+    before = sshd.sessions()
+    done = await zlayer(sshd, api, *(argv or ("get", "deployments")))
+    assert done.code == 0, done
+    return sshd.sessions() - before
+
+
+@pytest.mark.parametrize("settings", ["", "AllowTcpForwarding no"])
+async def test_commands_share_one_login_until_the_context_is_removed(tmp_path: Path, settings: str) -> None:
+    (file := tmp_path / "shop.yaml").write_text(shop())
+    (tmp_path / "ssh").mkdir()
+    with Sshd(tmp_path / "ssh", f"SetEnv HOME={tmp_path}\n{settings}") as own:
+        async with serving(tmp_path) as api:
+            assert await count_logins(own, api, "ctx", "add", "lab", f"ssh://{NAME}{api.socket}") == 1
+            assert await count_logins(own, api, "deploy", str(file)) == 0
+            assert api.deployments.get("shop").status == "ready"
+            assert await count_logins(own, api, "ctx", "rm", "lab") == 0
+        await wait_for_end(own.clients())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("settings", ["", "AllowTcpForwarding no"])
+@pytest.mark.parametrize("fault", ["silent server", "killed master"])
+async def test_a_dead_login_is_replaced(tmp_path: Path, settings: str, fault: str) -> None:
+    (tmp_path / "ssh").mkdir()
+    with Sshd(tmp_path / "ssh", f"SetEnv HOME={tmp_path}\n{settings}") as own:
+        async with serving(tmp_path, controllers=False) as api:
+            assert await count_logins(own, api) == 1
+            if fault == "killed master":
+                os.kill(master := own.clients()[0], signal.SIGKILL)
+                await wait_for_end([master])
+            else:  # as after a change of the network: the connection is open, but nothing arrives
+                for pid in own.connections():
+                    os.kill(pid, signal.SIGSTOP)
+            assert [await count_logins(own, api) for _ in range(2)] == [1, 0]
+
+
+@pytest.mark.long
+async def test_another_key_or_setting_needs_a_new_login(tmp_path: Path, sshd: Sshd) -> None:
+    async with serving(tmp_path, controllers=False) as api:
+        assert await count_logins(sshd, api) == 1
+        os.utime(sshd.folder / "user")
+        assert await count_logins(sshd, api) == 1
+        with sshd.client_setting("Compression yes"):
+            assert await count_logins(sshd, api) == 1
+
+
+@pytest.mark.parametrize("setting", ["ControlPersist no", pytest.param("ControlPath none", marks=pytest.mark.long)])
+async def test_the_users_settings_can_end_the_login_with_its_command(tmp_path: Path, sshd: Sshd, setting: str) -> None:
+    others = set(sshd.clients())
+    async with serving(tmp_path, controllers=False) as api:
+        with sshd.client_setting(setting):
+            assert await count_logins(sshd, api) == 1
+    await wait_for_end([*set(sshd.clients()) - others])
+
+
+@pytest.mark.long
+async def test_a_login_that_is_not_kept_ends_after_a_killed_command(tmp_path: Path, sshd: Sshd) -> None:
+    others = set(sshd.clients())
     async with serving(tmp_path) as api:
         await api.deployed(shop())
-        forwarding = await start_command(sshd, api, "port-forward", "shop/web", "0:80")
-        assert forwarding.stdout is not None
-        assert await asyncio.wait_for(forwarding.stdout.readline(), DEADLINE_S)
-        [ssh] = map(os.pidfd_open, sshd.clients())
+        with sshd.client_setting("ControlPersist no"):
+            forwarding = await start_command(sshd, api, "port-forward", "shop/web", "0:80")
+            assert forwarding.stdout is not None
+            assert await asyncio.wait_for(forwarding.stdout.readline(), DEADLINE_S)
+        own = [*set(sshd.clients()) - others]
+        assert own
         forwarding.kill()
         await forwarding.communicate()
-        assert (await asyncio.to_thread(select.select, [ssh], [], [], DEADLINE_S))[0], "ssh goes on"
-        os.close(ssh)
+        await wait_for_end(own)
 
 
 RECONNECT = """
 import sys
 from zlayer.client.api_client import ApiClient
-from zlayer.client.ssh_transport import SshTransport
-transport = SshTransport(sys.argv[1])
-client = ApiClient(transport)
+from zlayer.client.ssh_transport import SshTransport, end_logins
+client = ApiClient(SshTransport(sys.argv[1]))
 client.raw("GET", "/livez")
-transport._ssh.kill()
-transport._ssh.wait()
-client.raw("GET", "/livez")
+end_logins(sys.argv[1])
+list(client.lines("/livez"))  # on a new connection
 client.close()
 """
 
 
-async def test_a_broken_ssh_connection_is_opened_again(tmp_path: Path, sshd: Sshd) -> None:
+async def test_a_program_logs_in_again_when_its_login_has_ended(tmp_path: Path, sshd: Sshd) -> None:
+    before = sshd.sessions()
     async with serving(tmp_path, controllers=False) as api:
         done = await zlayer(sshd, api, program=["-c", RECONNECT, f"ssh://{NAME}{api.socket}"])
-    assert (done.code, sshd.clients()) == (0, []), done
+    assert (done.code, sshd.sessions() - before) == (0, 2), done
 
 
 async def test_a_missing_node_is_reported_with_the_message_of_ssh(tmp_path: Path, sshd: Sshd) -> None:
@@ -90,16 +150,7 @@ async def test_a_missing_node_is_reported_with_the_message_of_ssh(tmp_path: Path
 
 async def test_a_host_with_another_key_gets_no_request(tmp_path: Path, sshd: Sshd) -> None:
     async with serving(tmp_path, controllers=False) as api:
+        await count_logins(sshd, api)
         with sshd.replaced():
             done = await zlayer(sshd, api, "status")
     assert (done.code, "ssh cannot log in" in done.err, "verification failed" in done.err) == (1, True, True), done
-
-
-async def test_a_server_that_forwards_nothing_is_reached_by_the_same_login(tmp_path: Path) -> None:
-    (file := tmp_path / "shop.yaml").write_text(shop())
-    (tmp_path / "ssh").mkdir()
-    with Sshd(tmp_path / "ssh", "AllowTcpForwarding no") as hardened:
-        async with serving(tmp_path) as api:
-            done = await zlayer(hardened, api, "deploy", str(file))
-            assert (done.code, api.deployments.get("shop").status) == (0, "ready"), done
-        assert (hardened.sessions(), hardened.clients()) == (1, [])

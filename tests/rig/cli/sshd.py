@@ -42,7 +42,7 @@ class Sshd:
         self, folder: Path, more: str = "", space: Namespaces | None = None, address: str = "127.0.0.1"
     ) -> None:
         self._address = address
-        self._folder = folder
+        self.folder = folder
         self._more = more
         self._has_own_space = space is None
         self.space = space or Namespaces()
@@ -51,16 +51,16 @@ class Sshd:
     def __enter__(self) -> "Sshd":
         program, keygen = need("sshd", "openssh-server"), need("ssh-keygen", "openssh-client")
         for name in ("host", "user"):
-            subprocess.run([keygen, "-q", "-t", "ed25519", "-N", "", "-f", self._folder / name], check=True, timeout=20)
-        values = {"folder": self._folder, "port": PORT, "name": NAME, "more": self._more, "address": self._address}
-        (self._folder / "sshd_config").write_text(SERVER.format(**values))
-        (self._folder / "ssh_config").write_text(CLIENT.format(**values))
-        (self._folder / "known").write_text(f"{NAME} {(self._folder / 'host.pub').read_text()}")
-        self._inside("mount", "--bind", self._folder, "/etc/ssh")
+            subprocess.run([keygen, "-q", "-t", "ed25519", "-N", "", "-f", self.folder / name], check=True, timeout=20)
+        values = {"folder": self.folder, "port": PORT, "name": NAME, "more": self._more, "address": self._address}
+        (self.folder / "sshd_config").write_text(SERVER.format(**values))
+        (self.folder / "ssh_config").write_text(CLIENT.format(**values))
+        (self.folder / "known").write_text(f"{NAME} {(self.folder / 'host.pub').read_text()}")
+        self._inside("mount", "--bind", self.folder, "/etc/ssh")
         # The folder to which sshd confines its unprivileged process. Existing namespaces need the files in /run.
         run = "mount -t tmpfs tmpfs /run && " if self._has_own_space else ""
         self._inside("sh", "-c", f"{run}mkdir -p -m 755 /run/sshd")
-        self._inside(program, "-f", self._folder / "sshd_config", "-E", self._log)  # returns when sshd listens
+        self._inside(program, "-f", self.folder / "sshd_config", "-E", self._log)  # returns when sshd listens
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -72,13 +72,29 @@ class Sshd:
     @contextlib.contextmanager
     def replaced(self) -> Iterator[None]:
         """Simulate a replaced machine: its host key differs from the known one."""
-        known = self._folder / "known"
+        known = self.folder / "known"
         before = known.read_text()
-        known.write_text(f"{NAME} {(self._folder / 'user.pub').read_text()}")
+        known.write_text(f"{NAME} {(self.folder / 'user.pub').read_text()}")
         try:
             yield
         finally:
             known.write_text(before)
+
+    @contextlib.contextmanager
+    def client_setting(self, line: str) -> Iterator[None]:
+        """Add a line to the configuration of ssh."""
+        config = self.folder / "ssh_config"
+        before = config.read_text()
+        config.write_text(f"{before}  {line}\n")
+        try:
+            yield
+        finally:
+            config.write_text(before)
+
+    def connections(self) -> list[int]:
+        """Return the pids of the processes of sshd that serve logins."""
+        servers = [pid for pid in self.space.processes() if _name(pid).startswith("sshd")]
+        return [pid for pid in servers if b"[listener]" not in Path(f"/proc/{pid}/cmdline").read_bytes()]
 
     def sessions(self) -> int:
         """Return the number of logins."""

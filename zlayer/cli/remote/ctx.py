@@ -219,7 +219,7 @@ def use(name: str) -> None:
 def remove(names: tuple[str, ...]) -> None:
     """Remove contexts. Their keys stay valid: to revoke them, type `zlayer access key rm` on the node.
 
-    If you signed in to a context, that session ends.
+    If you signed in to a context, that session ends; so does a login by ssh.
 
     \b
     Example:
@@ -281,8 +281,11 @@ def _sign_in(context: Context, provider: str) -> Context:
 
 
 def _sign_out(contexts: Contexts, name: str) -> None:
-    """End the session of a person who signed in to the context, if the node answers soon."""
-    if name not in contexts.names or not contexts.get(name).is_signed_in:
+    """End the context's logins by ssh, or the session of a person who signed in, if the node answers soon."""
+    if name not in contexts.names:
+        return
+    _end_ssh_logins(contexts.get(name))
+    if not contexts.get(name).is_signed_in:
         return
     client = ApiClient(transport_to(contexts.get(name).hosts, contexts.get(name).ca, contexts.get(name).token))
     with suppress(ZlayerError):  # the session ends by itself
@@ -290,8 +293,16 @@ def _sign_out(contexts: Contexts, name: str) -> None:
     client.close()
 
 
+def _end_ssh_logins(context: Context) -> None:
+    from zlayer.client.ssh_transport import end_logins  # slow to import
+
+    for url in context.hosts:
+        end_logins(url)
+
+
 def _save(name: str, context: Context, *, is_used: bool) -> None:
     """Add the context to the user's file, if the node accepts its credentials."""
+    _end_ssh_logins(context)  # an earlier login would not show that the key still works
     client = ApiClient(transport_to(context.hosts, context.ca, context.token))
     try:
         rights = _describe_rights(client)

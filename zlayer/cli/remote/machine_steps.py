@@ -30,6 +30,7 @@ from zlayer.cli.remote.release import ReleaseSource
 from zlayer.client.address import transport_to
 from zlayer.client.api_client import ApiClient, ApiError, node_path
 from zlayer.client.contexts import Context, edit_contexts
+from zlayer.client.ssh_transport import end_logins
 from zlayer.errors import ConflictError, DeployFailedError, InvalidError, TimedOutError, UnreachableError, ZlayerError
 from zlayer.model.api import LabelRequest, NodeView, SettingView
 from zlayer.model.cluster import JOIN_PORT, LINK_PORT, MESH_PORT
@@ -80,7 +81,8 @@ def start_cluster(url: str, source: ReleaseSource, options: NodeOptions, context
         with edit_contexts() as contexts:
             contexts.put(context_name, Context(hosts=(url,)))
             contexts.use(context_name)
-        with closing(ApiClient(transport_to((url,), "", ""))) as cluster:  # a new login, which has the user's new group
+        end_logins(url)  # only a new login has the user's new group, and shows that later commands can log in
+        with closing(ApiClient(transport_to((url,), "", ""))) as cluster:
             _try_machine(setup, cluster, _read_name(cluster, context_name))
             _say(setup, f'ready. Context "{context_name}" leads there, by ssh')
             ask_for_terms(setup)

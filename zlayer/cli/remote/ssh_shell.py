@@ -6,27 +6,21 @@ Keys, jump hosts, aliases and known host keys are those of the user's ssh. Host 
 import contextlib
 import os
 import shlex
-import shutil
 import subprocess
 import tempfile
 from pathlib import Path
 
 from zlayer.cli.remote.machine_core import explain_login_failure, remote_error
-from zlayer.client.ssh_transport import in_any_shell, parse_ssh_url, socket_parent
-from zlayer.errors import MissingToolError, ZlayerError
+from zlayer.client.ssh_login import OPTIONS, socket_parent, ssh_command
+from zlayer.client.ssh_transport import in_any_shell, parse_ssh_url
+from zlayer.errors import ZlayerError
 
 SSH_FAILED = 255  # the exit code of ssh(1) when ssh itself fails
 EXIT_TIMEOUT_S = 5.0
 _OPTIONS = {
-    "ConnectTimeout": 10,
-    "ServerAliveInterval": 15,
-    "ServerAliveCountMax": 3,
+    **OPTIONS,
     "ControlMaster": "auto",
     "ControlPersist": 60,  # seconds; the master process exits then, even if this process was killed
-    "ClearAllForwardings": "yes",
-    "PermitLocalCommand": "no",
-    "RemoteCommand": "none",
-    "RequestTTY": "no",
 }
 
 
@@ -34,20 +28,14 @@ class SshShell:
     """The login at `ssh://[USER@]HOST[:PORT]`. Use as a context manager, which ends it."""
 
     def __init__(self, url: str) -> None:
-        """Raises ConfigError, MissingToolError."""
-        self.destination, port, _ = parse_ssh_url(url)
+        """Raises ConfigError."""
+        self._address = parse_ssh_url(url)
+        self.destination, port, _ = self._address
         self.host = self.destination.rpartition("@")[2]
-        program = shutil.which("ssh")
-        if program is None:
-            raise MissingToolError("there is no ssh here", where=url, fix="install OpenSSH's client")
         self.become_root: tuple[str, ...] = ()  # the command that runs another one as root
-        self._port = port
         self.typed = shlex.join(["ssh", *(["-p", str(port)] if port else []), self.destination])  # by users
         self._folder = tempfile.TemporaryDirectory(prefix="zl-", dir=socket_parent())  # of mode 0700
-        options = {**_OPTIONS, "ControlPath": f"{self._folder.name}/login"}
-        self._ssh = [program, *(word for name, value in options.items() for word in ("-o", f"{name}={value}"))]
-        if port:
-            self._ssh += ["-p", str(port)]
+        self._options = {**_OPTIONS, "ControlPath": f"{self._folder.name}/login"}
 
     def __enter__(self) -> "SshShell":
         return self
@@ -56,7 +44,7 @@ class SshShell:
         if Path(self._folder.name, "login").exists():
             with contextlib.suppress(subprocess.TimeoutExpired):  # ControlPersist ends it later
                 subprocess.run(
-                    [*self._ssh, "-O", "exit", "--", self.destination],
+                    ssh_command(self._address, self._options, "-O", "exit"),
                     stdin=subprocess.DEVNULL,
                     capture_output=True,
                     timeout=EXIT_TIMEOUT_S,
@@ -77,7 +65,7 @@ class SshShell:
                 # Without start_new_session, so that ssh can ask for a password at the terminal. A file for its
                 # messages, because the master process keeps that descriptor open.
                 done = subprocess.run(
-                    [*self._ssh, "--", self.destination, command],
+                    [*ssh_command(self._address, self._options), command],
                     stdin=data if file is not None else source,
                     stdout=subprocess.PIPE,
                     stderr=messages,
@@ -92,6 +80,6 @@ class SshShell:
 
     def _error(self, exit_code: int, output: str, messages: str) -> ZlayerError:
         if exit_code == SSH_FAILED:
-            return explain_login_failure(messages, self.host, self.typed, self._port)
+            return explain_login_failure(messages, self.host, self.typed, self._address.port)
         # The script writes its errors to its output. So messages are of ssh or the login, such as an expired password.
         return remote_error(output if output.strip() else messages, exit_code, self.host)
