@@ -99,6 +99,7 @@ class Watcher:
                     self.twice.append(f"{time.time():.1f} {' '.join(running)}")
 
 
+@pytest.mark.long  # tests/integration/data/test_standbys.py checks the controllers with simulated nodes
 def test_a_standby_receives_every_row(tmp_path: Path) -> None:
     with database_with_standby(tmp_path, 2) as cluster:
         sql(cluster, "insert into orders select generate_series(1, 1000)")

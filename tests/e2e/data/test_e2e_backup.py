@@ -106,6 +106,7 @@ def save_state_and_stop(node: Instance, *later: tuple[str, ...]) -> str:
     return str(node.base / "node.zlbackup")
 
 
+@pytest.mark.long  # test_backup_restore.py checks the keys without a node
 def test_a_recovery_key_that_is_newer_than_a_restored_state_stays(node: Instance) -> None:
     restore(node, save_state_and_stop(node, ("backup", "key", "--new"), ("backup", "create", "shop/web")))
     node.start()
@@ -114,6 +115,7 @@ def test_a_recovery_key_that_is_newer_than_a_restored_state_stays(node: Instance
     assert (node.base / "order").read_text() == "7"
 
 
+@pytest.mark.long  # test_later_backups.py checks the search without a node
 def test_a_folder_that_is_not_mounted_after_a_restore_is_reported_and_read_later(node: Instance) -> None:
     restore(node, save_state_and_stop(node, ("backup", "create", "shop/web")))
     (node.base / "nas").rename(node.base / "away")
@@ -128,6 +130,7 @@ def test_a_folder_that_is_not_mounted_after_a_restore_is_reported_and_read_later
     assert (node.base / "order").read_text() == "7"
 
 
+@pytest.mark.long  # the test with the only target checks the same message
 def test_the_backup_of_a_removed_target_names_the_command_that_adds_it_again(node: Instance) -> None:
     node.zlayer("backup", "target", "add", "first", str(node.base / "first"))
     save_state_and_stop(node, ("backup", "create", "shop/web", "--to", "nas"), ("backup", "target", "rm", "nas", "-y"))
@@ -164,6 +167,7 @@ def test_no_volume_changes_under_a_replica_that_waits_for_node_confirm(node: Ins
     assert order.read_text() == "7"
 
 
+@pytest.mark.long  # test_later_backups.py checks the search without a node
 def test_an_unfinished_search_for_later_backups_is_reported_and_outlasts_a_restart(node: Instance) -> None:
     save_state_and_stop(node, ("backup", "create", "shop/web"))
     node.start()

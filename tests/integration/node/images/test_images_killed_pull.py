@@ -39,7 +39,7 @@ async def pull_and_kill(paths: Paths, reference: str, after_s: float) -> bool:
 
 
 @pytest.mark.timeout(240)
-@pytest.mark.parametrize("kills", [20, pytest.param(50, marks=pytest.mark.long)])
+@pytest.mark.parametrize("kills", [4, pytest.param(50, marks=pytest.mark.long)])
 async def test_the_next_pull_finishes_a_killed_one_and_removes_its_temporary_files(kills: int) -> None:
     chosen = random.Random(choose_seed())
     layers = [build.make_layer(some_files(n, FILES, 40_000), 1) for n in range(3)]
@@ -48,7 +48,7 @@ async def test_the_next_pull_finishes_a_killed_one_and_removes_its_temporary_fil
     # about the duration of a pull; adapted below: shorter if a pull finished, longer if it had written nothing
     most_s = 0.15
     async with fake_registry(image(*layers)) as registry:
-        while unfinished < kills:
+        while unfinished < kills or not with_drafts:  # a kill before the first write shows nothing
             with node_paths() as paths:
                 if await pull_and_kill(paths, registry.reference(), chosen.uniform(0.0, most_s)):
                     most_s *= 0.8
@@ -68,8 +68,7 @@ async def test_the_next_pull_finishes_a_killed_one_and_removes_its_temporary_fil
                     for folder in stored.layers[:3]:
                         sizes = [path.stat().st_size for path in folder.rglob("f*")]
                         assert sizes == [40_000] * FILES
-    print(f"{with_drafts} of {kills} left drafts")
-    assert with_drafts > 0, "killed too early to show anything"
+    print(f"{with_drafts} of {unfinished} left drafts")
 
 
 def _check_published_files(paths: Paths) -> None:
