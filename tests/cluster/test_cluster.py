@@ -113,7 +113,7 @@ def test_exec_and_cp_on_the_server_reach_replicas_of_every_node(cluster: Cluster
     place = f"shop/web/{there['replica']}"
     assert there["address4"] in zlayer("exec", place, "--", "ip", "address").stdout
     assert zlayer("exec", place, "--", "sh", "-c", "exit 7", check=False).returncode == 7
-    assert zlayer("exec", "-i", place, "--", "wc", "-c", piped="x" * 300_000).stdout.strip() == "300000"
+    assert zlayer("exec", "-i", place, "--", "wc", "-c", piped="x" * 3_000_000).stdout.strip() == "3000000"
     (tmp_path / "sent").write_bytes(bytes(range(256)) * 8000)
     zlayer("cp", str(tmp_path / "sent"), f"{place}:/tmp/kept")
     zlayer("cp", f"{place}:/tmp/kept", str(tmp_path / "back"))
