@@ -164,8 +164,8 @@ class Logins:
 
     def end(self) -> None:
         """End the logins, whichever settings they have."""
-        for folder in self._folders(self._prefix):
-            Login(self._address, folder).end()
+        for login in self._started():
+            login.end()
 
     def find(self) -> Login | None:
         """Return a running login with ssh's present settings and keys, and hold it. Its server may not answer.
@@ -173,9 +173,8 @@ class Logins:
         Raises MissingToolError.
         """
         self._prefix = f"{_hash(self._address)}{_hash(_describe_settings(self._address))}"
-        for folder in self._folders(self._prefix):
-            login = Login(self._address, folder)
-            if Path(login.api_path).exists() and login.hold():
+        for login in self._started():
+            if login.hold():
                 return login
             login.release()
         return None
@@ -191,6 +190,11 @@ class Logins:
             login.end()
             raise
         return login
+
+    def _started(self) -> list[Login]:
+        """Return the logins, except those that other commands are starting now."""
+        logins = (Login(self._address, folder) for folder in self._folders(self._prefix))
+        return [login for login in logins if Path(login.api_path).exists()]
 
     def _folders(self, prefix: str) -> list[Path]:
         return [] if self._parent is None else sorted(self._parent.glob(f"{prefix}*"))

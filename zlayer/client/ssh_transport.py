@@ -131,11 +131,13 @@ class SshTransport:
         # sshd sets TCP_NODELAY when the first command starts. Without it, a response in parts takes two round trips.
         null = subprocess.DEVNULL
         self._commands.append(subprocess.Popen(login.command("true"), stdin=null, stdout=null, stderr=null))
-        sock, is_answered = _connect_with_probe(login.api_path, CONNECT_TIMEOUT_S)
-        self._is_forwarded = is_answered is not False  # a slow node counts as reached
-        if self._is_forwarded:
-            return sock
-        sock.close()
+        with contextlib.suppress(FileNotFoundError, ConnectionRefusedError):  # another command has ended the login
+            sock, is_answered = _connect_with_probe(login.api_path, CONNECT_TIMEOUT_S)
+            if is_answered is not False:  # a slow node counts as reached
+                self._is_forwarded = True
+                return sock
+            sock.close()
+        self._is_forwarded = False
         started_at = time.monotonic()
         sock, is_ready = self._start_relay(login, LOGIN_TIMEOUT_S)
         if is_ready:

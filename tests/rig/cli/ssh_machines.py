@@ -9,6 +9,7 @@ import select
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 from typing import NamedTuple
@@ -57,6 +58,8 @@ class Laptop:
         self.release = release
         self.within_s = WITHIN_S  # for one command
         self.space = Namespaces()
+        # For ssh's sockets, whose paths must be short. The laptops of all tests use the same addresses.
+        self._runtime = tempfile.TemporaryDirectory(prefix="zl-laptop-", dir="/tmp")
         for name in ("host", "user"):
             keygen = need("ssh-keygen", "openssh-client")
             subprocess.run([keygen, "-q", "-t", "ed25519", "-N", "", "-f", folder / name], check=True, timeout=20)
@@ -176,10 +179,11 @@ install -m 644 {self.folder}/user.pub /etc/ssh/authorized_keys
     def close(self) -> None:
         """End everything that runs on the laptop."""
         self.space.close()
+        self._runtime.cleanup()
 
     def _environment(self) -> dict[str, str]:
         own = {name: value for name, value in os.environ.items() if not name.startswith(("ZLAYER_", "SSH_"))}
-        return {**own, "XDG_CONFIG_HOME": str(self.folder), "XDG_RUNTIME_DIR": "/run"}
+        return {**own, "XDG_CONFIG_HOME": str(self.folder), "XDG_RUNTIME_DIR": self._runtime.name}
 
     def _run(self, script: str) -> None:
         subprocess.run(self.space.enter(["sh", "-ec", script]), check=True, timeout=20)

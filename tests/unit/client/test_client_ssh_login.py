@@ -49,3 +49,11 @@ def test_the_longest_path_fits_into_a_socket_of_macos() -> None:
     address_hash = Logins(SshAddress("root@lab", 0, "/run/zlayer/zlayer.sock"))._prefix
     path = f"/zlayer-ssh-{2**32 - 2}/{address_hash * 2}12345678/login.0123456789abcdef"
     assert MAX_PARENT_LENGTH + len(path) <= MACOS_SOCKET_BYTES
+
+
+@pytest.mark.usefixtures("parent")
+def test_a_login_that_another_command_is_starting_is_not_ended() -> None:
+    logins = Logins(SshAddress("root@lab", 0, "/run/zlayer/zlayer.sock"))
+    starting = Path(tempfile.mkdtemp(prefix=logins._prefix, dir=_private_folder()))
+    logins.end()
+    assert starting.exists()
