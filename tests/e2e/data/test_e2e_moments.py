@@ -228,6 +228,7 @@ def test_a_destroyed_server_comes_back_with_its_shipped_app_and_lacks_only_secon
             node.wait(lambda: len(writer.acknowledged) > before + 300, "rows that are not uploaded yet", 120)
             node.kill_server()
             node.simulate_reboot()
+        shutil.rmtree(node.run)
         node.uninstall()
         shutil.rmtree(node.data, ignore_errors=True)
         shutil.rmtree(folder)

@@ -4,6 +4,7 @@ The primary shuts down. The standby is promoted only after it has replayed the c
 not after SWITCHOVER_S, the drain is taken back, and the primary starts again.
 """
 
+import asyncio
 import contextlib
 from collections.abc import Sequence
 from typing import Literal
@@ -14,6 +15,7 @@ from zlayer.data.node_calls import run_command
 from zlayer.data.standby.standby_core import last_shutdown_command, shut_down_command
 from zlayer.data.standby.standby_records import StandbyRecords
 from zlayer.errors import ZlayerError
+from zlayer.link.work import HoldChanges
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.volumes import TAKEN_OVER, TAKEOVER, VolumeRecord
 from zlayer.store import Compare, Operation, Record, find_operation, replica_views
@@ -85,6 +87,10 @@ class Switchover(StandbyRecords):
 
     async def _begin_switchover(self, home: Record[VolumeRecord], node: NodeId) -> None:
         primary = self._find_ready(node)
+        if primary and self._key in self._cache.snapshot(self._tables.data_continuous):
+            with contextlib.suppress(ZlayerError, TimeoutError):  # then its history ends up to `every` earlier
+                async with asyncio.timeout(COMMAND_S):
+                    await self._nodes.ask(primary.node, HoldChanges(allocation=primary.id, most_s=0.0))
         text = f"the standby on {self._name_of(self._record.node)} takes over: {self._name_of(node)} is drained"
         guards = (self._tables.nodes.compare(self._cache.find(self._tables.nodes, node)),)
         if await self._begin_takeover(home, node, guards, self._event(text, "info"), switchover="stopping") and primary:
