@@ -149,6 +149,7 @@ def test_a_listed_backup_that_its_target_has_lost_is_named_as_removed(node: Inst
     assert (node.data / "volumes/shop/data/order").read_text() == "7"
 
 
+@pytest.mark.long
 def test_no_volume_changes_under_a_replica_that_waits_for_node_confirm(node: Instance) -> None:
     file = save_state_and_stop(node, ("backup", "create", "shop/web"), ("restart", "shop/web"))
     order = node.data / "volumes/shop/data/order"
@@ -208,6 +209,7 @@ def test_a_proof_fails_if_the_target_has_lost_a_file_that_the_node_has_cached(no
     assert not list((node.data / "backup-staging").iterdir())
 
 
+@pytest.mark.long
 def test_a_proof_fails_if_the_target_has_lost_the_description_of_the_backup(node: Instance) -> None:
     save_state_and_stop(node, ("backup", "create", "shop/web"))
     node.start()
@@ -227,6 +229,7 @@ def test_the_backup_of_the_only_target_names_the_command_that_adds_it_again(node
     assert "zlayer backup target add nas ADDRESS" in node.zlayer("restore", "shop/web", "--yes", check=False).stderr
 
 
+@pytest.mark.long
 def test_a_service_that_waits_for_its_data_and_has_no_backup_can_be_started(node: Instance) -> None:
     key = node.base / "key"
     key.write_text(node.zlayer("backup", "key").stdout)
@@ -256,6 +259,7 @@ time.sleep(600)
 """
 
 
+@pytest.mark.long
 def test_a_replica_of_a_restored_state_starts_only_after_the_unknown_one_has_stopped(node: Instance) -> None:
     volumes, folder = [{"name": "data", "target": "/data"}], node.data / "volumes/shop/data"
     db = service(command=program(LOCKS_ITS_VOLUME), volumes=volumes, endpoints=[], health={}, stop={"grace": "10s"})
