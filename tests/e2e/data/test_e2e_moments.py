@@ -1,7 +1,6 @@
 """A real PostgreSQL is restored to moments of its continuous backup."""
 
 import json
-import os
 import re
 import shutil
 import subprocess
@@ -232,10 +231,12 @@ def test_a_destroyed_server_comes_back_with_its_shipped_app_and_lacks_only_secon
         node.uninstall()
         shutil.rmtree(node.data, ignore_errors=True)
         shutil.rmtree(folder)
+        s3.stop()  # it shares the node's namespaces, so the power cut has killed it
+        s3.start()
         places = [*node.folders(), "--config-dir", str(node.config), "--instance", node.tag, "--yes"]
         words = ["backup", "restore", "--from", s3.address, "--key-file", str(key), *places]
-        login = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
-        subprocess.run(node.space.enter([*node.command(), *words]), env=os.environ | login, check=True, timeout=300)
+        login = f"{KEY}\n{SECRET}\n".encode()
+        subprocess.run(node.space.enter([*node.command(), *words]), input=login, check=True, timeout=300)
         node.start()
         assert "shop/db runs with the data of" in node.zlayer("restore", "--all", timeout_s=600).stdout
         count, last = map(int, shop.sql("select count(*), max(n) from written").split("|"))
