@@ -1,11 +1,13 @@
 """MinIO, used by boto3."""
 
+import contextlib
 import io
 import random
 from functools import cached_property
 from typing import Any
 
 import boto3
+import httpx
 from botocore.config import Config
 
 from apps.app import NO_EXAMPLES, REQUEST_LIMIT_S, App
@@ -59,9 +61,13 @@ class Minio(App):
     def request(self) -> None:
         self.s3.head_bucket(Bucket=BUCKET)
 
+    def _has_console(self) -> bool:
+        with contextlib.suppress(httpx.TransportError):  # its port opens a moment after the one that the node checks
+            return "MinIO Console" in self.http.get(f"http://{self.host}:{self.console_port}/").text
+        return False
+
     def try_features(self) -> None:
-        console = f"http://{self.host}:{self.console_port}/"  # opens a moment after the port that the node checks
-        self.server.wait(lambda: "MinIO Console" in self.http.get(console).text, "the console")
+        self.server.wait(self._has_console, "the console")
         for key in ODD_KEYS:
             self.s3.put_object(Bucket=BUCKET, Key=key, Body=key.encode())
             presigned = self.s3.generate_presigned_url("get_object", {"Bucket": BUCKET, "Key": key})

@@ -18,6 +18,7 @@ NEEDED_MODULES = (
     "libpqwalreceiver.so",
 )  # the first two are needed by initdb
 DUMP_PROGRAMS = ("pg_dump", "pg_dumpall", "pg_restore", "pg_amcheck", "pg_basebackup", "vacuumdb")
+REPLAY_PROGRAMS = ("pg_controldata", "pg_verifybackup", "pg_waldump")
 OWNER = 70
 START = (
     "test -d /data/db || initdb -D /data/db -A trust -U postgres --no-sync --no-locale -E UTF8 >/dev/null && "
@@ -30,7 +31,9 @@ def write_postgres_image(folder: Path, variants: int = 0) -> str:
     """Write the image's OCI layout to a folder; return the image's name. `variants`: further images NAME-1 and so on,
     which have that number in the variable VARIANT."""
     assert BINARIES.exists(), "PostgreSQL is not installed: apt-get install -y --no-install-recommends postgresql"
-    programs = [BINARIES / name for name in ("postgres", "initdb", "psql", "pg_isready", *DUMP_PROGRAMS)]
+    programs = [
+        BINARIES / name for name in ("postgres", "initdb", "psql", "pg_isready", *DUMP_PROGRAMS, *REPLAY_PROGRAMS)
+    ]
     files = [*programs, *(MODULES / name for name in NEEDED_MODULES)]
     libraries = {found for file in files for found in build.libraries_of(file)}
     entries = [build.Entry(str(file)[1:], file.resolve().read_bytes(), 0o755) for file in {*files, *libraries}]

@@ -13,13 +13,17 @@ from zlayer.errors import DataBackupError
 from zlayer.model.storage.database_logins import POSTGRES_TOOLS
 from zlayer.model.storage.histories_core import Base, Piece, Run, format_lsn, parse_lsn
 from zlayer.model.storage.moments_core import Covering, format_utc
+from zlayer.node.agent.data.dumps_core import TOOL_MISSING
 
 WAL_FOLDER = "/tmp/zlayer-wal"  # noqa: S108 - in the container
 FLUSH_S = 10.0  # a commit reaches the disk after its time, so it may be in a later piece
 _START = f"{POSTGRES_TOOLS}set -e\nexport LC_ALL=C TZ=UTC0\n"
 # $1: the data folder. Prints its owner, and the manifest's line with the range of WAL that the base needs.
 _UNPACK = f"""\
-{_START}umask 022
+{_START}for tool in pg_controldata pg_verifybackup pg_waldump postgres tar; do
+  command -v $tool >/dev/null || {{ echo "the image has no $tool" >&2; exit {TOOL_MISSING}; }}
+done
+umask 022
 mkdir -p "$1"
 cd "$1"
 rm -rf ./* ./.[!.]*

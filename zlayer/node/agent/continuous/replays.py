@@ -157,7 +157,7 @@ class Replays:
             present = {name: at for name, at in present.items() if at >= start}
 
     async def _unpack(self, container: str, restic: Restic, request: ReplayRequest) -> core.Unpacked:
-        argv, failure = core.unpack_command(request.folder), "the base is damaged, or cannot be written"
+        argv, failure = core.unpack_command(request.folder), "the base was not unpacked and verified"
         async with (
             ContainerCommand(self._runtime, container, argv, has_input=True, has_output=True) as command,
             contextlib.aclosing(restic.stream(request.base.snapshot, BASE_FILE, locks=False)) as chunks,
