@@ -62,3 +62,32 @@ def test_uploads_need_no_server_and_follow_the_data(tmp_path: Path) -> None:
         psql = ("psql", "-U", "shop", "-qAtc", "select count(*), 'restored'::regclass from orders")
         standby = partial(server.zlayer, "exec", "shop-db-standby/db", "--", *psql, check=False)
         server.wait(lambda: standby().stdout == "1|restored\n", "a standby with the restored data", 180)
+
+
+def test_after_a_lost_worker_a_restore_takes_the_last_moment_that_had_data(tmp_path: Path) -> None:
+    """The base names only that worker as its node, and the empty database has a newer history and dump."""
+    with cluster_of(2) as cluster:
+        cluster.start()
+        server, worker = cluster.machines
+        shop = Shop(server, tmp_path)
+        shop.add_target()
+        server.deploy(shop.file(placement={"nodes": ["node-2"]}))
+        shop.wait_until_uploaded(number=1)
+        server.zlayer("node", "cordon", "node-1")
+        server.deploy(shop.file())
+        server.zlayer("node", "undrain", "node-1")
+        shop.sql("create table orders as select 7 n")
+        shop.wait_until_uploaded(number=1)
+        worker.kill_server()
+        worker.simulate_reboot()
+        (worker.run / "boot_id").unlink()  # `uninstall` refuses a folder that has only this file
+        server.wait(
+            lambda: server.zlayer("node", "rm", "node-2", "--force", "--yes", check=False).returncode == 0, "rm"
+        )
+        server.zlayer("volume", "release", "shop/data", "--yes")
+        server.wait(lambda: len(shop.state()["spans"]) == 2, "the history of the empty database", 120)
+        server.zlayer("backup", "create", "shop/db", timeout_s=300)
+        shop.restore("--beside")
+        assert shop.sql("select n from orders", service="shop-restored/db") == "7"
+        assert "its last moment before `zlayer volume release`" in shop.restore().stderr
+        assert shop.sql("select n from orders") == "7"

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -11,7 +12,7 @@ import pytest
 import yaml
 from e2e.cli.test_e2e_ship import write_project
 from e2e.data.test_e2e_continuous import END_SEGMENT, problems, use_newest_restic
-from rig.data.continuous import CONTINUOUS, PIECES, Shop
+from rig.data.continuous import CONTINUOUS, PIECES, PORT, Shop
 from rig.data.s3_target import KEY, SECRET, S3Server
 from rig.instance import Instance
 from rig.specs import endpoint
@@ -104,6 +105,38 @@ def test_the_changes_show_the_moments_before_a_delete_and_a_drop(shop: Shop) -> 
     shop.restore("--at", marks["database other: dropped"])
     assert shop.sql("select to_regclass('orders') is null", r"\connect other", "select 1") == "t\n1"
     assert find_marks(shop) == marks
+
+
+def test_the_printed_commands_bring_rows_back_and_run_none_as_sql(shop: Shop) -> None:
+    node = shop.node
+    shop.add_target()
+    node.deploy(shop.file())
+    shop.wait_until_uploaded()
+    shop.sql(
+        "create table notes (n int primary key, text text)",
+        "insert into notes values (1, 'a'), (2, 'b; create table public.ran (); --')",
+        "create table events (n int) partition by list (n)",
+    )
+    at = shop.now
+    shop.sql("delete from notes where n = 2")
+    printed = shop.restore("--table", "notes", "--at", at).stdout
+    add, copy = (shlex.split(line) for line in re.findall(r": zlayer (exec .*)", printed))
+    node.zlayer(*add)
+    assert shop.sql("select count(*) from notes") == "2"
+    assert node.zlayer(*copy, check=False).returncode != 0
+    shop.sql("drop table notes")
+    assert node.zlayer(*add, check=False).returncode != 0
+    node.zlayer(*copy)
+    assert shop.sql("select count(*), to_regclass('ran') from notes") == "2|"
+    assert "in its partitions" in shop.restore("--table", "events", "--at", shop.now, check=False).stderr
+
+    node.deploy(shop.file().replace('"shop"', '"staging"', 1).replace(str(PORT), str(PORT + 1)).replace("$S:db", "a"))
+    refused = node.zlayer("restore", "staging/db", "--from", "shop/db", "--at", at, "--yes", check=False)
+    beside, dump, load = re.search(r"zlayer (.*), and then: zlayer (.*) \| zlayer (.*);", refused.stderr).groups()
+    node.zlayer(*beside.split(), timeout_s=600)
+    dumped = subprocess.run([*node.command(), *dump.split()], capture_output=True, check=True, timeout=120).stdout
+    subprocess.run([*node.command(), *load.split()], input=dumped, check=True, timeout=600)
+    assert shop.sql("select count(*) from notes", service="staging/db") == "2"
 
 
 def test_a_moment_of_each_history_is_restored_also_after_an_upgrade_and_a_new_password(shop: Shop) -> None:

@@ -6,13 +6,16 @@ import msgspec
 import pytest
 from rig.data.pieces import MIB, base, piece
 
-from zlayer.data.continuous.records_core import note_proof
+from zlayer.data.backups.data_core import choose_database
+from zlayer.data.continuous.records_core import note_proof, with_release
 from zlayer.data.continuous.replays_core import find_due_proofs
 from zlayer.errors import DataBackupError
+from zlayer.model.ids import NodeId
 from zlayer.model.storage.continuous import ContinuousRecord, Span, TargetChanges
 from zlayer.model.storage.data import NOT_TESTED, Proof
 from zlayer.model.storage.histories_core import TableFile, find_runs
 from zlayer.model.storage.moments_core import Covering, FileChange, find_covering, name_changes
+from zlayer.model.storage.volumes import VolumeRecord
 from zlayer.node.agent.continuous.replay_core import select_before, select_run, without_overlaps
 from zlayer.node.agent.continuous.table_names import TableNames
 from zlayer.node.agent.continuous.waldump_core import LargeChanges, LastCommit
@@ -122,6 +125,24 @@ def test_the_newest_moment_is_that_of_the_target_which_reaches_furthest() -> Non
         "b",
         None,
     ]
+
+
+@pytest.mark.parametrize(
+    ("released_at", "replaced_at", "now", "number"),
+    [(950, 950, 2000, 1), (950, 970, 2000, 2), (950, 950, 950 + DAY_S, 2), (800, 800, 2000, 2), (0, 0, 2000, 2)],
+)
+def test_the_history_of_a_released_volume_is_not_the_newest_until_a_restore(
+    released_at, replaced_at, now, number
+) -> None:
+    empty = Span(history="b", number=2, since=1000, until=2000, end=0)
+    record = ContinuousRecord(targets=(TargetChanges(target="a", spans=(SPAN, empty)),))
+    volume = VolumeRecord(node=None, released_at=released_at, replaced_at=replaced_at).bound_to(NodeId("node-2"), 960)
+    assert find_covering(with_release(record, volume, now), None).span.number == number
+
+
+def test_an_earlier_restore_of_a_table_does_not_make_the_next_one_ambiguous() -> None:
+    assert choose_database("shop/db", ["shop", "shop_restored"], "orders") == ("shop", "orders")
+    assert choose_database("shop/db", ["shop", "shop_restored"], "shop_restored/a") == ("shop_restored", "a")
 
 
 def test_a_new_history_is_proven_at_once_and_then_weekly() -> None:

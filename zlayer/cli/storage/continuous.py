@@ -15,7 +15,14 @@ from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.errors import InvalidError
 from zlayer.model.storage.continuous import ContinuousRecord, TargetChanges
 from zlayer.model.storage.data import DataBackup, Moment
-from zlayer.model.storage.moments_core import MANY_ROWS, ChangeMarks, ChangesRequest, find_covering, refuse_moment
+from zlayer.model.storage.moments_core import (
+    MANY_ROWS,
+    ChangeMarks,
+    ChangesRequest,
+    find_covering,
+    is_newer,
+    refuse_moment,
+)
 
 AHEAD_S = 60.0  # by which this machine's clock may be behind the database's
 
@@ -78,12 +85,11 @@ def list_changes(client: ApiClient, name: str, backups_path: str, age_s: float, 
     found = read_response(raw, ChangeMarks)
     if found.marks or output != "table":
         print_response(raw, output, ChangeMarks, _table, lambda _: [format_moment(one.before) for one in found.marks])
-    since = f"since {_format_second(found.since)}"
+    searched = f"dropped a table, or deleted or updated {MANY_ROWS} of its rows, since {_format_second(found.since)}"
+    click.echo(f"{'these' if found.marks else 'no'} transactions {searched}", err=True)
     if found.marks:
         look = f"zlayer restore {name} --beside --at {format_moment(found.marks[-1].before)}"
-        click.echo(f"these are all {since}. To look at the data before the last one: {look}", err=True)
-    else:
-        click.echo(f"{since}, no transaction dropped a table, or deleted or updated {MANY_ROWS} of its rows", err=True)
+        click.echo(f"to look at the data before the last one: {look}", err=True)
 
 
 def _table(found: ChangeMarks) -> Rows:
@@ -98,10 +104,12 @@ def select_moment(
     if not record.targets or not text or any(backup.id == text for backup in backups):
         return None
     if text.lower() in NEWEST:
-        return "newest" if is_active or not backups else None
+        return "newest" if is_active or is_newer(record, backups) else None
     reading = read_time(text, now)
     at, is_covered = reading.at, find_covering(record, reading.at) is not None
-    if not (is_active or is_covered):
+    dump = next((backup for backup in backups if backup.made_at <= at), None)
+    spans = (span for known in record.targets for span in known.spans)
+    if not (is_active or any(span.since <= at and span.until > (dump.made_at if dump else 0.0) for span in spans)):
         return None
     if reading.other is not None:
         raise InvalidError(
@@ -118,10 +126,19 @@ def select_moment(
             fix="name its day or zone, such as 'yesterday 14:07' or '14:07 +01:00'",
         )
     newest = find_covering(record, None)
-    if is_covered or newest is None or at > newest.span.until:  # the node uploads its last changes first
+    if is_covered or newest is None or (is_active and at > newest.span.until):  # the node uploads its last changes
         return at
-    dump = next((backup.id for backup in backups if backup.made_at <= at), "")
-    raise refuse_moment(name, record, at, dump, format_moment)
+    raise refuse_moment(name, record, at, dump.id if dump else "", format_moment)
+
+
+def refuse_other_moment(name: str, source: str, at: Moment) -> InvalidError:
+    """Return the error for `--from` with a moment: only a dump can get the receiver's login."""
+    copy = f"{source.partition('/')[0][:40]}-restored/{source.partition('/')[2]}"
+    return InvalidError(
+        f"--from takes only dumps, and this time is a moment of the continuous backup of {source}",
+        fix=f"zlayer restore {source} --beside --at {'now' if at == 'newest' else format_moment(at)}, and then: "
+        f"zlayer db dump {copy} | zlayer db load {name} --yes; or give --at the ID of a dump",
+    )
 
 
 def describe_moment(record: ContinuousRecord, at: Moment) -> str:
@@ -129,6 +146,8 @@ def describe_moment(record: ContinuousRecord, at: Moment) -> str:
     if at != "newest":
         return f"{format_moment(at)} ({format_age(at)} ago)"
     newest = find_covering(record, None)
+    if newest is not None and record.emptied_at:
+        return f"{format_moment(newest.span.until)}, its last moment before `zlayer volume release`"
     return "its newest moment" + (f", {format_age(newest.span.until)} ago or later" if newest is not None else "")
 
 
@@ -137,6 +156,5 @@ def advise_moments(name: str, record: ContinuousRecord, backup: DataBackup) -> I
     if not any(span.until > backup.made_at for known in record.targets for span in known.spans):
         return
     yield f"{name} can also be restored to a later moment, by --at TIME. To find it: zlayer backup ls {name} --changes"
-    ends = [span.until for known in record.targets for span in known.spans[:-1] if span.until > backup.made_at]
-    if ends:
-        yield f"its data before the last gap or replacement: zlayer restore {name} --at {format_moment(max(ends))}"
+    if any(span.until > backup.made_at for known in record.targets for span in known.spans[:-1]):
+        yield f"its data was replaced since that backup; where each earlier history ends: zlayer backup ls {name}"

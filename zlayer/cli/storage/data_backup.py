@@ -23,6 +23,7 @@ from zlayer.cli.storage.continuous import (
     format_moment,
     list_changes,
     read_continuous,
+    refuse_other_moment,
     select_moment,
     span_lines,
 )
@@ -205,13 +206,14 @@ def restore(
         if not other.service or other.replica:
             raise click.UsageError(f"--from {source!r} names no service; write {SERVICE}")
         source = f"{other.deployment}/{other.service}"
-    record = ContinuousRecord() if source or file else read_continuous(client, _path(name, "backups"))
-    is_empty = bool(record.targets) and _is_waiting(client, name)
+    record = ContinuousRecord() if file else read_continuous(client, _path(source or name, "backups"))
+    is_empty = bool(record.targets) and not source and (record.emptied_at > 0 or _is_waiting(client, name))
     backups, now, backup_id = _list_for_restore(client, source or name, at, is_empty=is_empty), time.time(), ""
     record = read_continuous(client, _path(name, "backups")) if is_empty else record
-    moment = (
-        "newest" if is_empty and not at and is_newer(record, backups) else select_moment(name, record, backups, at, now)
-    )
+    wanted = "now" if is_empty and not at and is_newer(record, backups) else at
+    moment = select_moment(source or name, record, backups, wanted, now)
+    if source and moment is not None:
+        raise refuse_other_moment(name, source, moment)
     if moment is None:
         backup = select_backup(backups, at, now, source or name, has_moments=find_covering(record, None) is not None)
         is_proven = backup.proof is not None and not backup.proof.problem
@@ -222,7 +224,7 @@ def restore(
                 f"{' and was restored as a test' if is_proven else ''}."
             ),
         )
-        for line in () if at else advise_moments(name, record, backup):
+        for line in () if at else advise_moments(source or name, record, backup):
             click.echo(line, err=True)
         if file is not None:
             _restore_file(client, name, backup, file, to)
@@ -346,12 +348,16 @@ def _restore_table(client: ApiClient, name: str, request: TableRequest) -> None:
     when = (format_local_time if request.at is None else format_moment)(restored.backup.made_at)
     new, found = shlex.quote(f"{restored.database}_restored"), shlex.quote(restored.table)
     user = 'export PGUSER="${PGUSER:-${POSTGRES_USER:-postgres}}"'
-    copy = f"{user}; pg_dump --data-only --table {found} {new} | psql {shlex.quote(restored.database)}"
+    # After an error in a COPY, psql would run the rows as SQL
+    load = f"--table {found} {new} | psql -X1 -v ON_ERROR_STOP=1 -f - {shlex.quote(restored.database)}"
+    add = f"{user}; pg_dump --data-only --column-inserts --rows-per-insert 1000 --on-conflict-do-nothing {load}"
     click.echo(
         f"{restored.table} of {when}, {restored.rows} rows, is in the database "
         f"{restored.database}_restored, without its indexes and sequences"
     )
-    click.echo(f"add its rows to the present table: zlayer exec {name} -- sh -c {shlex.quote(copy)}")
+    click.echo(f"add its rows to the present table: zlayer exec {name} -- sh -c {shlex.quote(add)}")
+    click.echo("  rows whose key is there stay as they are")
+    click.echo(f"if it was dropped, copy it: zlayer exec {name} -- sh -c {shlex.quote(f'{user}; pg_dump {load}')}")
 
 
 def _restore_file(client: ApiClient, name: str, backup: DataBackup, file: str, folder: Path) -> None:

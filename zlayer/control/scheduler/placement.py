@@ -246,6 +246,4 @@ class Scheduler:
         guard = volumes.compare(record or Found(key, None, 0))
         if record is not None and record.value.node == node:
             return guard, None
-        return guard, volumes.op_put(
-            key, VolumeRecord(node=node, at=now, replaced_at=record.value.replaced_at if record else 0.0)
-        )
+        return guard, volumes.op_put(key, (record.value if record else VolumeRecord(node=None)).bound_to(node, now))

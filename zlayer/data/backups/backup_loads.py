@@ -4,6 +4,8 @@ import contextlib
 import secrets
 from collections.abc import Collection, Mapping, Sequence
 
+import msgspec
+
 from zlayer.data.backups.copies_core import restored_deployment
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_core import BACKUP_CONTENT, folder_parts, without_parts
@@ -103,7 +105,10 @@ class BackupLoads:
     def define_copy(
         self, source: str, spec: Service, name: str, *, proven_by: str = "", is_temporary: bool = False
     ) -> Deployment:
-        """Return the deployment `name`, into which a dump is loaded for the deployment `source`."""
+        """Return the deployment `name`, into which a dump is loaded for the deployment `source`. It runs where the
+        present service may: the nodes that an earlier `spec` names may be gone."""
+        if (present := self._backups.places.find_service(source, spec.name)) is not None:
+            spec = msgspec.structs.replace(spec, placement=present.placement)
         known = self._cache.snapshot(self._tables.secrets).values()
         usable = {record.value.name for record in known if record.value.lets(source.lower())}
         password = secrets.token_urlsafe(18)

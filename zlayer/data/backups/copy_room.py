@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import AsyncIterator, Collection, Mapping
 
 from zlayer.base.disk_guard import stopped_by
-from zlayer.errors import BackupTargetError, ConflictError, NotServedError, ZlayerError
+from zlayer.errors import BackupTargetError, ConflictError, InvalidError, NotServedError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import CheckRoom, WatchRoom
 from zlayer.model.ids import NodeId
@@ -44,7 +44,7 @@ async def _yielding_on(
     async with stopped_by(_watch(nodes, node, watch)):
         try:
             yield
-        except (ConflictError, BackupTargetError):
+        except (ConflictError, BackupTargetError, InvalidError):
             raise
         except ZlayerError as exc:
             if await nodes.ask(node, CheckRoom(work=need.work)) == kills:

@@ -218,7 +218,8 @@ def choose_database(name: str, databases: Sequence[str], table: str) -> tuple[st
     """Return the database and the rest of `[DATABASE/][SCHEMA.]TABLE`. `databases`: those of the service `name` that
     have tables. Raises InvalidError."""
     database, _, rest = table.rpartition("/")
-    found = [one for one in databases if database in ("", one)]
+    copies = {f"{one}_restored" for one in databases}  # of earlier restores of tables
+    found = [one for one in databases if one == database or not (database or one in copies)]
     if len(found) == 1 and rest:
         return found[0], rest
     if not databases:

@@ -13,7 +13,14 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.data.backups.data_backups import DataBackups
-from zlayer.data.continuous.records_core import NO_TARGET, note_proof, note_report, note_spans, with_targets
+from zlayer.data.continuous.records_core import (
+    NO_TARGET,
+    note_proof,
+    note_report,
+    note_spans,
+    with_release,
+    with_targets,
+)
 from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
 from zlayer.errors import DataBackupError, NotFoundError, UnreachableError, ZlayerError
@@ -33,6 +40,7 @@ from zlayer.model.storage.data import NO_REPOSITORY, Proof
 from zlayer.model.storage.histories_core import pieces_repository
 from zlayer.model.storage.moments_core import Covering
 from zlayer.model.storage.replication_slots import OWN_SLOTS, find_obstacle, psql_command
+from zlayer.model.storage.written_data import find_database
 from zlayer.store import Tables, WatchCache, replica_views, service_key
 
 log = logging.getLogger(__name__)
@@ -67,7 +75,11 @@ class ContinuousBackups:
     def find(self, deployment: str, service: str) -> ContinuousRecord:
         """Return what the service's targets can restore, as last reported."""
         key = service_key(deployment, service)
-        return self._cache.find(self._tables.data_continuous, *key).value or ContinuousRecord()
+        record, spec = self._cache.find(self._tables.data_continuous, *key).value, self._all_services().get(key)
+        if record is None or spec is None or (database := find_database(spec)) is None:
+            return record or ContinuousRecord()
+        volume = self._cache.snapshot(self._tables.volumes).get((key[0], database.volume))
+        return with_release(record, volume and volume.value, self._clock.now())
 
     async def open(self, target: str, deployment: str, service: str) -> ChangeTarget:
         """Return the service's repositories at a target. Raises NotFoundError, SealError."""

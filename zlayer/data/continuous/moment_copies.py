@@ -91,9 +91,8 @@ class MomentCopies:
         try:
             await run_command(self._parts.nodes, replica, _WAIT, {}, READY_S)
         except (HostError, TimeoutError) as exc:
-            raise DataBackupError(
-                "the server of the restored copy did not start", fix=f"zlayer logs {copy.name}/{service}"
-            ) from exc
+            fix = f"zlayer logs {copy.name}/{service} --since 1h"
+            raise DataBackupError("the server of the restored copy did not start", fix=fix) from exc
         return replica
 
     @contextlib.asynccontextmanager

@@ -42,7 +42,9 @@ class MomentRestores:
     async def choose(self, deployment: str, service: str, request: DataRestoreRequest) -> Moment | None:
         """Return the moment to restore; None: a backup. A service without data gets whichever is newest."""
         scale = self._parts.cache.find(self._parts.tables.scale, *service_key(deployment, service)).value
-        if request.at is not None or request.backup or scale is None or scale.reason != WITHOUT_DATA:
+        is_waiting = scale is not None and scale.reason == WITHOUT_DATA
+        is_emptied = self._copies.continuous.find(deployment, service).emptied_at > 0
+        if request.at is not None or request.backup or not (is_waiting or is_emptied):
             return request.at
         errors = await self._copies.continuous.refresh(deployment, service)
         record = self._copies.continuous.find(deployment, service)
@@ -128,10 +130,10 @@ class MomentRestores:
             copy = parts.loads.define_copy(deployment, source.content.spec, name)
             try:
                 committed_at = await self._copies.fill(source, copy)
+                await self._copies.start(copy)
             except ZlayerError:
                 await parts.copies.remove(name)  # it would be in the way of the next attempt
                 raise
-        await self._copies.start(copy)
         restored = DataRestored(
             backup=source.backup,
             deployment=name,

@@ -348,7 +348,7 @@ class Volumes(VolumeViews):
                     f"{view.node}; if its node is lost, too: zlayer node rm {self._name_of(standby.node)} --force",
                 )
             now = self._clock.now()
-            released = VolumeRecord(node=None, at=now, replaced_at=now)
+            released = VolumeRecord(node=None, at=now, replaced_at=now, released_at=now)
             event = Decision(
                 at=now,
                 kind="volume-released",

@@ -80,6 +80,7 @@ class ContinuousRecord(msgspec.Struct, frozen=True, kw_only=True):
     """`data/continuous/D/S`: the last reports of the database's node. The targets may have later pieces."""
 
     targets: tuple[TargetChanges, ...] = ()
+    emptied_at: float = 0.0  # not stored: since then the service runs without the data of its earlier histories
 
     def is_behind(self, now: float) -> bool:
         """Return whether a target lacks changes that it should have by now, or may be unable to restore them."""

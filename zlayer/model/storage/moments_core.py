@@ -1,5 +1,6 @@
 """Restores of PostgreSQL to a moment: which history has that moment, and what the servers and a node exchange. Pure."""
 
+import math
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Literal
@@ -77,19 +78,20 @@ def format_utc(at: float) -> str:
 
 
 def find_covering(record: ContinuousRecord, at: float | None) -> Covering | None:
-    """Return the history that has a moment; with `at` None, the one that reaches furthest. If several have it, the
-    first target's newest one counts."""
+    """Return the history that has a moment; with `at` None, the one that reaches furthest, except that of an
+    emptied database. If several have it, the first target's newest one counts."""
     if at is None:
-        newest = [Covering(known.target, known.spans[-1], None) for known in record.targets if known.spans]
-        return max(newest, key=lambda one: one.span.until, default=None)
+        end = record.emptied_at or math.inf
+        kept = {known.target: span for known in record.targets for span in known.spans if span.since < end}
+        return max((Covering(*one, None) for one in kept.items()), key=lambda one: one.span.until, default=None)
     spans = ((known.target, span) for known in record.targets for span in reversed(known.spans))
     return next((Covering(target, span, at) for target, span in spans if span.since <= at <= span.until), None)
 
 
-def is_newer(record: ContinuousRecord, newest_first: Sequence[DataBackup]) -> bool:
-    """Return whether a target has a moment that is later than all these backups."""
-    newest = find_covering(record, None)
-    return newest is not None and not (newest_first and newest_first[0].made_at > newest.span.until)
+def is_newer(record: ContinuousRecord, backups: Iterable[DataBackup]) -> bool:
+    """Return whether a target has a moment that is later than these backups, except those of an emptied database."""
+    newest, end = find_covering(record, None), record.emptied_at or math.inf
+    return newest is not None and not any(newest.span.until < backup.made_at < end for backup in backups)
 
 
 def refuse_moment(

@@ -62,6 +62,7 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     # Unix seconds; extended while the operation runs, so that a killed server blocks nothing for long
     busy_until: float = 0.0
     replaced_at: float = 0.0  # when it last got other data, by a restore, a release or a takeover
+    released_at: float = 0.0  # equals `replaced_at` while it has only what was written since a release
     seed: SeedMark | None = None
     claim: str = ""  # ID of the claim whose operation has the lock, or MOVE, or one of LASTING; `busy` is only shown
 
@@ -69,6 +70,10 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     def holder(self) -> str:
         """The lock's claim. Earlier releases stored none, so their text shows it."""
         return self.claim or (MOVE if self.busy.startswith("is being moved") else _EARLIER_LOCKS.get(self.busy, ""))
+
+    def bound_to(self, node: NodeId, now: float) -> "VolumeRecord":
+        """Return the record of a new or released volume whose first replica runs on this node."""
+        return VolumeRecord(node=node, at=now, replaced_at=self.replaced_at, released_at=self.released_at)
 
     def unlocked(self) -> "VolumeRecord":
         """Return the record without its lock."""

@@ -1,6 +1,7 @@
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
 
 from zlayer.cli.storage.continuous import advise_moments, select_moment
@@ -83,7 +84,10 @@ def test_with_a_continuous_backup_a_time_is_that_moment(text: str, expected: obj
 def test_without_one_a_time_names_a_backup_unless_a_former_history_has_it() -> None:
     assert select_moment("shop/db", ContinuousRecord(), [DUMP], "90m", NOW) is None
     former = record((7200, 3600), is_active=False)
-    assert [select_moment("shop/db", former, [DUMP], text, NOW) for text in ("90m", "5m")] == [NOW - 5400, None]
+    assert [select_moment("shop/db", former, [DUMP], text, NOW) for text in ("90m", "5h")] == [NOW - 5400, None]
+    with pytest.raises(NotFoundError, match="the last moment that a target has"):
+        select_moment("shop/db", former, [DUMP], "5m", NOW)
+    assert select_moment("shop/db", former, [msgspec.structs.replace(DUMP, made_at=NOW - 600)], "5m", NOW) is None
 
 
 @pytest.mark.parametrize(
@@ -104,4 +108,4 @@ def test_no_other_moment_is_taken_silently(text: str, error: type[Exception], wo
 def test_a_restore_of_a_dump_names_the_later_moments() -> None:
     first, second = advise_moments("shop/db", TWO, DUMP)
     assert first.endswith("zlayer backup ls shop/db --changes")
-    assert at(second.rpartition(" ")[2]) == NOW - 3600
+    assert second.endswith("zlayer backup ls shop/db")

@@ -7,7 +7,7 @@ import secrets
 import time
 from collections.abc import AsyncGenerator, Callable, Sequence
 
-from zlayer.errors import DataBackupError
+from zlayer.errors import DataBackupError, InvalidError
 from zlayer.model.deployment import BackupMethod
 from zlayer.model.storage.data import QUERY_FAILED, QUERY_NOT_TRUE, DataPart, RestoreRequest, SourceLogin
 from zlayer.node.agent.data.container_command import (
@@ -81,7 +81,11 @@ class DumpLoad:
             await self._feed(load.argv, part, failure)
         # pg_restore reports no error for a table that the dump does not have
         hint = ', or its name has a dot and needs "quotes"' if "." in table and '"' not in table else ""
-        return int(await self._run(count, f"the backup has no table {table}{hint}"))
+        kind, _, rows = (await self._run(count, f"the backup has no table {table}{hint}")).partition("|")
+        if kind == "p":
+            why, fix = "its rows are in its partitions", "name a partition, or write --beside in place of --table"
+            raise InvalidError(f"the table {table} cannot be restored alone", why=why, fix=fix)
+        return int(rows)
 
     async def _load(self, load: Load) -> None:
         if load.part is None:

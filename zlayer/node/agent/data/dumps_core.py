@@ -297,8 +297,8 @@ def last_commands(method: BackupMethod, parts: Iterable[DataPart], password: str
 
 
 def load_table(database: str, table: str) -> tuple[tuple[str, ...], Load, tuple[str, ...]]:
-    """Return the commands that create the database `DATABASE_restored`, load one table of a dump into it, and count its
-    rows. `table`: may start with a schema and a dot; a name with a dot is in double quotes."""
+    """Return the commands that create the database `DATABASE_restored`, load one table of a dump into it, and print its
+    kind and rows. `table`: may start with a schema and a dot; a name with a dot is in double quotes."""
     parts = _TABLE.fullmatch(table)
     schema, name = (_unquoted(part) for part in (parts.groups("") if parts else ("", table)))
     new, quoted = f"{database}_restored", ".".join(_identifier(part) for part in (schema, name) if part)
@@ -310,7 +310,9 @@ def load_table(database: str, table: str) -> tuple[tuple[str, ...], Load, tuple[
     create = _postgres("sh", "-c", script, "sh", make, *words, "-d", connection_of(new), "-c", prepare)
     only = ("--schema", schema) if schema else ()
     load = _postgres("pg_restore", "--clean", "--if-exists", "-d", connection_of(new), *only, "--table", name)
-    count = _postgres(*words, "-d", connection_of(new), "-c", f"select count(*) from {quoted}")  # noqa: S608 - quoted
+    literal = "E'" + quoted.replace("\\", "\\\\").replace("'", "''") + "'"
+    kind = f"select relkind from pg_class where oid = {literal}::regclass"  # noqa: S608 - quoted
+    count = _postgres(*words, "-d", connection_of(new), "-c", f"select ({kind}), count(*) from {quoted}")  # noqa: S608
     return create, Load(DataPart(name=database, file=""), load), count
 
 
