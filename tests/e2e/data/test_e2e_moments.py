@@ -282,6 +282,22 @@ def test_a_destroyed_server_comes_back_with_its_shipped_app_and_lacks_only_secon
         shop.wait_until_uploaded(number=2, timeout_s=120)
 
 
+def test_a_moment_comes_from_the_second_target_when_the_first_is_gone(shop: Shop) -> None:
+    first = Path(shop.add_target())
+    shop.add_target("near-by")
+    shop.node.deploy(shop.file(backup=CONTINUOUS | {"to": ["offsite", "near-by"]}))
+    for target in ("offsite", "near-by"):
+        shop.wait_until_uploaded(target)
+    shop.sql(ORDERS)
+    at = shop.now
+    shop.sql("delete from orders")
+    shop.wait_until_uploaded()
+    first.rename(first.with_name("unplugged"))
+    assert list(find_marks(shop)) == ["orders: 3000 rows deleted"]
+    shop.restore("--at", at)
+    assert shop.sql(COUNT) == "3000"
+
+
 def test_the_newest_moment_is_proven_at_once_and_a_failed_proof_is_a_problem(shop: Shop) -> None:
     node, proof = shop.node, {"every": "weekly", "query": "select count(*) > 0 from orders"}
     shop.add_target()

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from zlayer.data.backups.data_core import CLAIMED
 from zlayer.data.continuous.moment_copies import MomentCopies, Source
 from zlayer.data.continuous.replays_core import define_replayer
-from zlayer.errors import BackupTargetError, ZlayerError
+from zlayer.errors import DataBackupError, ZlayerError
 from zlayer.link.work import ContainerRef, FindChanges, ListTables, RecallTables
 from zlayer.model.storage.continuous import Span, TargetChanges
 from zlayer.model.storage.histories_core import TableFile
@@ -41,7 +41,7 @@ class ChangeSearch:
             for known in sorted((one for one in record.targets if one.spans), key=lambda one: -one.spans[-1].until):
                 try:
                     return await self._search_target(deployment, service, known, since)
-                except BackupTargetError as exc:
+                except DataBackupError as exc:  # another target may have them
                     errors = (*errors, exc)
         raise errors[0] if errors else refuse_moment(f"{deployment}/{service}", record, None)
 

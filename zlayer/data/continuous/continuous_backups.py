@@ -79,7 +79,7 @@ class ContinuousBackups:
         if record is None or spec is None or (database := find_database(spec)) is None:
             return record or ContinuousRecord()
         volume = self._cache.snapshot(self._tables.volumes).get((key[0], database.volume))
-        return with_release(record, volume and volume.value, self._clock.now())
+        return with_release(record, volume.value if volume else None, self._clock.now())
 
     async def open(self, target: str, deployment: str, service: str) -> ChangeTarget:
         """Return the service's repositories at a target. Raises NotFoundError, SealError."""
