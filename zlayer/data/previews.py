@@ -120,6 +120,11 @@ class Previews:
         if any(one.value.deployment.lower() == key for one in self._cache.snapshot(tables.allocations).values()):
             return
         await self._remove_volumes(key)
+        for stored in [one for at, one in self._cache.snapshot(tables.data_restores).items() if at[0] == key]:
+            if (stored.value.kept[0],) in self._cache.snapshot(tables.deployments):  # a load still runs
+                return
+            await self._remove_volumes(stored.value.kept[0])
+            await self._cache.write(tables, (), (tables.data_restores.op_delete(stored.key),))
         await self._remove_images(key)
         unchanged = tables.deployments.compare(record)
         for (name,), secret in self._cache.snapshot(tables.secrets).items():

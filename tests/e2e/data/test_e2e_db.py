@@ -89,6 +89,7 @@ def start(module_node: Instance, tmp_path: Path) -> Iterator[Callable[..., Datab
 def test_postgres_takes_the_dumps_of_another_host(start: Callable[..., Database]) -> None:
     old = start("source", "postgres:17", postgres=17)
     old.ask(SOURCE)
+    old.ask("alter database old set timezone = 'Europe/Berlin'")
 
     def export(*argv: str) -> bytes:
         return old.succeed("exec", old.name, "--", *argv)
@@ -96,6 +97,7 @@ def test_postgres_takes_the_dumps_of_another_host(start: Callable[..., Database]
     db = start("shop", "postgres:17", postgres=17, env={"POSTGRES_PASSWORD": "$S:password"})
     db.ask("create table mine (n int); create role analyst login; create database queue")
     db.ask("create table jobs as select 7 as n", "-d", "queue")
+    db.ask("select format('alter database %I set search_path = \"a b\", public', current_database()) \\gexec")
     plain, custom = export("pg_dump", "old"), export("pg_dump", "-Fc", "old")
     for dump, why in (
         (plain[: plain.index(b"\n40000\t")] + b"\n", "the dump is incomplete"),
@@ -117,12 +119,22 @@ def test_postgres_takes_the_dumps_of_another_host(start: Callable[..., Database]
         assert db.ask("select n from jobs", "-At", "-d", "queue") == "7"
         db.succeed("restore", db.name, "--undo", "--yes")
         assert db.ask("select count(*) from mine", "-At") == "0"
-    db.load(plain)
+    db.load(custom)
     assert "2 tables, 50001 rows" in db.load(db.dump())
+    assert db.ask("show search_path; show timezone", "-At").splitlines() == ['"a b", public', "Europe/Berlin"]
+    db.load(plain)
     login = 'PGPASSWORD=$1 psql -Atw -h "$(hostname -i | cut -d" " -f1)" -c "select count(*) from orders"'
     assert db.succeed("exec", db.name, "--", "sh", "-c", login, "sh", PASSWORD) == b"50000\n"
     assert db.use_url(lambda url: ["psql", "-Atw", url, "-c", "select count(*) from orders"]) == "50000"
     assert db.type("db", "shell", db.name, piped=b"select mistake").returncode != 0
+
+    (file := db.node.base / "one.sql").write_text("create table one as select 1 n;")
+    words = [*db.node.command(), "db", "load", db.name, str(file), "--yes"]
+    with subprocess.Popen(words, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as loading:
+        db.node.wait(lambda: any(one["activity"] for one in db.node.json("volume", "ls")), "the load's start")
+        loading.send_signal(signal.SIGINT)
+        assert "afterwards: zlayer restore shop/db --undo" in loading.communicate(timeout=60)[1]
+    db.node.wait(lambda: db.type("db", "shell", db.name, piped=b"table one").returncode == 0, "the load", 120)
 
 
 @pytest.mark.parametrize("image", ["mariadb:10.11", "mysql:8.4"])

@@ -15,6 +15,7 @@ from zlayer.model.cluster import ClusterSettings
 from zlayer.model.previews import preview_name
 from zlayer.model.records import ScaleRecord
 from zlayer.model.security.access import ApiKeyRequest
+from zlayer.model.storage.data import RestoreRecord
 from zlayer.model.storage.volumes import VolumeRecord
 from zlayer.spec import parse
 from zlayer.store import CLUSTER
@@ -167,8 +168,10 @@ async def test_an_ended_preview_leaves_nothing(tmp_path, end):
     text = FILE.replace("max: 2", "keep: 1ms") if end == "expiry" else FILE
     async with production(tmp_path, text) as api:
         assert (await ship(api)).status == 201
-        volumes = [api.tables.volumes.op_put((name, "db"), VolumeRecord(node=NODE)) for name in ("shop", NAME)]
-        await api.cache.write(api.tables, (), volumes)
+        names = ("shop", NAME, copy := f"{NAME}-restored-tqu8ic")
+        volumes = [api.tables.volumes.op_put((name, "db"), VolumeRecord(node=NODE)) for name in names]
+        loaded = RestoreRecord(volume=(NAME, "db"), kept=(copy, "db"), node=NODE, backup="the dump", at=1.0)
+        await api.cache.write(api.tables, (), (*volumes, api.tables.data_restores.op_put((NAME, "db", copy), loaded)))
         if end == "down":
             await api.request("DELETE", f"{PATH}/{NAME}")
         previews = previews_of(api)
@@ -179,6 +182,15 @@ async def test_an_ended_preview_leaves_nothing(tmp_path, end):
                     await api.until(lambda: NAME not in keys(api, api.tables.deployments))
         assert (keys(api, api.tables.secrets), keys(api, api.tables.volumes)) == (["shop/key"], ["shop/db"])
         assert not await api.secrets.read_values(f"{NAME}/key")
+        assert not keys(api, api.tables.data_restores)
+
+
+async def test_mysql_gets_more_memory_than_other_services_of_a_preview(tmp_path):
+    text = FILE.replace("environments:", "  my: {mysql: 8.4}\nenvironments:")
+    async with production(tmp_path, text) as api:
+        assert (await ship(api, text)).status == 201
+        services = api.cache.find(api.tables.deployments, NAME).value.spec.services
+        assert services["my"].resources.memory_bytes == 1 << 30
 
 
 async def test_workers_run_only_while_their_preview_is_awake(tmp_path):

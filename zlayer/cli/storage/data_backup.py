@@ -6,7 +6,7 @@ import itertools
 import re
 import shlex
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath
 from urllib.parse import quote
 
@@ -246,7 +246,8 @@ def restore(
         overwrites_folders=overwrite_folders,
         source=source,
     )
-    restored = read_response(client.raw("POST", _path(name, "restore"), body=request, timeout_s=None), DataRestored)
+    with contextlib.nullcontext() if beside else continuing(name):
+        restored = read_response(client.raw("POST", _path(name, "restore"), body=request, timeout_s=None), DataRestored)
     data = f"of {restored.backup.id}"
     if moment is not None:
         data = f"up to its commit of {format_moment(restored.committed_at)}" if restored.committed_at else data
@@ -258,6 +259,17 @@ def restore(
     else:
         _print_replaced(name, restored, data)
     print_emptied(restored)
+
+
+@contextlib.contextmanager
+def continuing(name: str) -> Iterator[None]:
+    """After Ctrl-C, say that the node still replaces the service's data."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        click.echo(f"\nthe node goes on, and replaces the data of {name}: `zlayer volume ls` shows that", err=True)
+        click.echo(f"to get the present data back afterwards: zlayer restore {name} --undo", err=True)
+        raise
 
 
 def _is_waiting(client: ApiClient, name: str) -> bool:

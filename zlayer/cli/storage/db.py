@@ -20,6 +20,7 @@ from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.parameters import SERVICE
 from zlayer.cli.replica.port_forward import MAX_PORT, forward_forever, listen
 from zlayer.cli.replica.session import run_session, write_output
+from zlayer.cli.storage.data_backup import continuing
 from zlayer.client.api_client import service_path
 from zlayer.client.session import run_command
 from zlayer.client.target import Target
@@ -111,7 +112,7 @@ def load(service: Target, file: BinaryIO, yes: bool) -> None:
     """Replace the application's database by the dump in FILE or standard input. A bad dump changes nothing.
 
     The dump is loaded into a new server, and the service is then stopped for seconds. Its former data is kept for 7
-    days: `zlayer restore --undo`. The server's accounts and other databases are copied before the stop.
+    days: `zlayer restore --undo`. The server's accounts, settings and other databases are copied before the stop.
 
     A dump is SQL, an archive of pg_dump or mongodump, or an RDB file, each also compressed by gzip. It may have another
     database's name. PostgreSQL creates its owners and grantees, which cannot log in; in MySQL, the
@@ -128,8 +129,13 @@ def load(service: Target, file: BinaryIO, yes: bool) -> None:
     find_format(engine, head)
     with _terminal_as_input():
         confirm(f"The current data of {name} is kept for 7 days.\nReplace it by the dump?", yes=yes)
-    with StatusLine() as status:
-        answer = connect().upload(_path(service, "/dump"), _read_with_progress(file, head, name, status))
+    with contextlib.ExitStack() as sent, StatusLine() as status:
+
+        def read() -> Iterator[bytes]:
+            yield from _read_with_progress(file, head, name, status)
+            sent.enter_context(continuing(name))  # until then, Ctrl-C changes nothing
+
+        answer = connect().upload(_path(service, "/dump"), read())
     loaded = read_response(answer, DumpLoaded)
     click.echo(f"{name} has the data of the dump: {loaded.found}")
     if loaded.kept:

@@ -35,9 +35,11 @@ from zlayer.model.previews import NONE, PREVIEW, SEED_MARK, PreviewPolicy, is_po
 from zlayer.model.records import DeploymentRecord
 from zlayer.model.security.certificates import service_host
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN
+from zlayer.model.storage.written_data import find_database
 
 _IDLE_S = 900.0
 _MEMORY_BYTES = 512 << 20
+_MYSQL_MEMORY_BYTES = 1 << 30  # an idle MySQL 8 takes nearly 512 MiB
 _CPU_WEIGHT = 20
 _MAX_SHOWN = 5
 _STOP_S = 60.0  # a drain of the node waits for each replica
@@ -78,7 +80,7 @@ def as_preview(
     services = {
         name: msgspec.structs.replace(
             service,
-            resources=_limit_resources(service.resources, production.services.get(name)),
+            resources=_limit_resources(service, production.services.get(name)),
             endpoints=tuple(_guard_endpoint(endpoint, policy) for endpoint in service.endpoints),
             logs=_limit_logs(service.logs, production.services.get(name)),
             stop=_limit_stop(service.stop, production.services.get(name)),
@@ -111,9 +113,10 @@ def _setting_password(health: Health) -> Health:
     return msgspec.structs.replace(health, check=CommandCheck(argv=("sh", "-c", _SET_PASSWORD, "sh", *argv)))
 
 
-def _limit_resources(asked: Resources, in_production: Service | None) -> Resources:
-    most = in_production.resources if in_production is not None else Resources()
-    memory_bytes = most.memory_bytes or _MEMORY_BYTES
+def _limit_resources(service: Service, in_production: Service | None) -> Resources:
+    asked, most = service.resources, in_production.resources if in_production is not None else Resources()
+    is_mysql = in_production is not None and (found := find_database(in_production)) and found.engine == "mysql"
+    memory_bytes = most.memory_bytes or (_MYSQL_MEMORY_BYTES if is_mysql else _MEMORY_BYTES)
     return msgspec.structs.replace(
         asked,
         memory_bytes=min(asked.memory_bytes or memory_bytes, memory_bytes),

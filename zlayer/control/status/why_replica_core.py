@@ -18,6 +18,7 @@ from zlayer.model.allocation import BY_THE_MACHINE, WAITS_FOR_VOLUME, Allocation
 from zlayer.model.deployment import HealthCheck, HttpCheck, Service, TcpCheck
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord, NodeStats
+from zlayer.model.previews import PREVIEW
 from zlayer.model.records import Decision
 from zlayer.model.storage.volumes import volume_keys, volume_name
 from zlayer.model.why import Listening, WhyFact
@@ -140,7 +141,8 @@ def _process_fact(view: AllocationView, service: Service, context: Context) -> W
     if exited is not None:
         why, fix = _split_fix(exited.reason or status.message or "its process exited")
         if exited.oom_killed:
-            fix = f"raise `resources.memory` of {service.name}, then: zlayer deploy FILE"
+            place = " in production, which limits its previews" if f"-{PREVIEW}-" in allocation.deployment else ""
+            fix = f"raise `resources.memory` of {service.name}{place}, then: zlayer deploy FILE"
         elif exited.code == 0:
             fix = f"if it is meant to exit, declare {service.name} with `rtype: job`; else see: zlayer logs {name}"
         elif exited.code in _SHELL_CODES:

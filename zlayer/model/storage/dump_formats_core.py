@@ -22,14 +22,16 @@ _SIGNATURES: Mapping[bytes, tuple[Engine, DumpFormat]] = {
     b"\x6d\xe2\x99\x81": ("mongodb", "mongorestore"),
     b"REDIS": ("redis", "rdb"),
 }
-# The comment with which a program starts its dump → the engine, and the comment with which it ends
+# The text with which a program starts its dump → the engine, and the text with which it ends
 _FRAMES: Mapping[bytes, tuple[Engine, bytes]] = {
     b"-- PostgreSQL database cluster dump": ("postgres", b"-- PostgreSQL database cluster dump complete"),
     b"-- PostgreSQL database dump": ("postgres", b"-- PostgreSQL database dump complete"),
     b"-- MySQL dump": ("mysql", b"-- Dump completed"),
     b"-- MariaDB dump": ("mysql", b"-- Dump completed"),
+    # with --skip-comments
+    b"/*!40101 SET @OLD_CHARACTER_SET_CLIENT": ("mysql", b"SET CHARACTER_SET_CLIENT=@OLD_CHARACTER_SET_CLIENT"),
 }
-_FRAME_START = re.compile(b"^(?:" + b"|".join(_FRAMES) + b")", re.MULTILINE)
+_FRAME_START = re.compile(b"^(?:" + b"|".join(map(re.escape, _FRAMES)) + b")", re.MULTILINE)
 _MAKERS: Mapping[Engine, str] = {
     "postgres": "pg_dump --format=custom --file FILE",
     "mysql": "mysqldump --result-file FILE DATABASE",

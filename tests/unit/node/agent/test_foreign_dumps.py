@@ -96,6 +96,10 @@ def test_a_dump_needs_the_end_that_its_program_writes():
     check_complete(b"create table a ();", b"")
     with pytest.raises(InvalidError, match="incomplete"):
         check_complete(POSTGRES, POSTGRES[:-9])
+    without_comments = b"\n/*!40101 SET @OLD_CHARACTER_SET_CLIENT=@@CHARACTER_SET_CLIENT */;\n"
+    check_complete(without_comments, b"/*!40101 SET CHARACTER_SET_CLIENT=@OLD_CHARACTER_SET_CLIENT */;\n")
+    with pytest.raises(InvalidError, match="incomplete"):
+        check_complete(without_comments, b"UNLOCK TABLES;\n")
 
 
 def test_only_errors_that_mean_a_loss_count():

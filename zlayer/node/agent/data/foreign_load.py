@@ -49,6 +49,7 @@ class ForeignLoad:
         self._present = present
         self._new = new
         self._command = command
+        self._archive_head = bytearray()
 
     async def run(self, chunks: AsyncIterator[bytes]) -> DumpLoaded:
         """Load the dump, and return what the server has then. Raises InvalidError, DataBackupError."""
@@ -116,6 +117,7 @@ class ForeignLoad:
             async def write() -> None:
                 try:
                     async for piece in pieces:
+                        self._archive_head += piece[: commands.ARCHIVE_HEAD_BYTES - len(self._archive_head)]
                         await converter.write(piece)
                         if converter.has_failed:
                             break
@@ -154,9 +156,27 @@ class ForeignLoad:
         kept = await self._copy_databases(others)
         with contextlib.suppress(CommandFailedError):  # autovacuum does it later
             await self._run(update_statistics("postgres"), "the tables were not analyzed")
+        await self._copy(*commands.copy_settings())
+        if self._archive_head:
+            await self._run(commands.apply_settings(await self._read_definitions()), NOT_LOADED)
         await self._copy_accounts(is_last=True)
         tables, rows = (sum(sizes[name][place] for name in loaded) for place in (0, 1))
         return DumpLoaded(found=describe_size(tables, rows), kept=tuple(name for name in kept if name != "postgres"))
+
+    async def _read_definitions(self) -> str:
+        """Return the archive's definitions as SQL; nothing if they exceed the head that was kept."""
+        argv = commands.ARCHIVE_DEFINITIONS
+        async with ContainerCommand(self._runtime, self._new, argv, has_input=True, has_output=True) as converter:
+
+            async def write() -> None:
+                await converter.write(bytes(self._archive_head))
+                await converter.close_input()
+
+            async def read() -> bytes:
+                return b"".join([piece async for piece in converter.read()])
+
+            _, printed = await asyncio.gather(write(), read())
+        return printed.decode(errors="replace")
 
     async def _finish_mysql(self) -> DumpLoaded:
         tables, rows = map(int, re.findall(r"\d+", await self._run(commands.count_mysql_rows(), NOT_LOADED)))

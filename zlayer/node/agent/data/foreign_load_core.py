@@ -1,6 +1,7 @@
 """Which commands load a user's dump into a new server, and bring over what else the present server has. Pure."""
 
 import json
+import re
 from collections.abc import Sequence
 
 from zlayer.model.storage.data import DataPart
@@ -69,6 +70,19 @@ checked=$("$(command -v redis-check-rdb || echo valkey-check-rdb)" "./$file") ||
 echo "$checked" >&2
 """
 ARCHIVE_AS_SQL = with_postgres("exec pg_restore -f -")
+# An archive has the settings of its database, and pg_restore prints them only with the statement that creates it
+ARCHIVE_DEFINITIONS = with_postgres("exec pg_restore --create --schema-only -f -")
+ARCHIVE_HEAD_BYTES = 8 << 20  # the table of contents, which has all definitions, comes first
+_SETTING = re.compile(r"""^ALTER DATABASE (?:"(?:[^"\n]|"")+"|\S+) (SET .*;)$""", re.MULTILINE)
+_PRINT_SETTINGS = """\
+select format('insert into pg_db_role_setting select d.oid, r.oid, %L from pg_database d,
+    (select oid from pg_roles where rolname = %L union all select 0 where %L) r
+    where datname = current_database()
+    and not exists (select from pg_db_role_setting where (setdatabase, setrole) = (d.oid, r.oid));',
+    setconfig, rolname, setrole = 0)
+from pg_db_role_setting left join pg_roles on pg_roles.oid = setrole
+where setdatabase = (select oid from pg_database where datname = current_database())"""
+_WRITING = "export PGOPTIONS='-c default_transaction_read_only=off -c role=none' PGCLIENTENCODING=UTF8\n"
 
 
 def empty_database(engine: Engine) -> tuple[str, ...]:
@@ -85,6 +99,21 @@ def read_dump(engine: Engine, kind: DumpFormat, command: Sequence[str]) -> tuple
     if engine == "mysql":
         return with_mysql(f'exec {_MYSQL} --comments --database="$database"')
     return with_postgres("LC_ALL=C PGCLIENTENCODING=UTF8 exec psql -Xqw --echo-errors -v VERBOSITY=verbose -f -")
+
+
+def copy_settings() -> tuple[Dump, Load]:
+    """Return the commands that print the settings of PostgreSQL's application database, and that give them to another
+    server's, unless its dump had some."""
+    part = DataPart(name="the settings", file="")
+    printing = with_postgres(f'{_WRITING}exec {_PSQL} -c "$1"', _PRINT_SETTINGS)
+    return Dump(part, printing), Load(part, with_postgres(f"{_WRITING}exec {_PSQL} -f -"))
+
+
+def apply_settings(definitions: str) -> tuple[str, ...]:
+    """Return the command that gives the application's database the settings in the output of ARCHIVE_DEFINITIONS. One
+    that this server does not know is left out."""
+    script = "".join(f'alter database :"app" {setting}\n' for setting in _SETTING.findall(definitions))
+    return with_postgres(f'{_WRITING}printf %s "$1" | {_PSQL} -v ON_ERROR_STOP=0 -d postgres -f -', script)
 
 
 def create_roles(roles: Sequence[str]) -> tuple[str, ...]:
