@@ -33,7 +33,6 @@ from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.target import parse_target
 from zlayer.errors import DataBackupError, InvalidError, NotFoundError, ZlayerError
 from zlayer.model.api import DeploymentProgress
-from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import (
     NOT_TESTED,
     WITHOUT_DATA,
@@ -41,6 +40,7 @@ from zlayer.model.storage.data import (
     DataBackup,
     DataRestored,
     DataRestoreRequest,
+    Moment,
     Proof,
     ProofRequest,
     RestoreRecord,
@@ -206,38 +206,19 @@ def restore(
         if not other.service or other.replica:
             raise click.UsageError(f"--from {source!r} names no service; write {SERVICE}")
         source = f"{other.deployment}/{other.service}"
-    record = ContinuousRecord() if file else read_continuous(client, _path(source or name, "backups"))
-    is_empty = bool(record.targets) and not source and (record.emptied_at > 0 or _is_waiting(client, name))
-    backups, now, backup_id = _list_for_restore(client, source or name, at, is_empty=is_empty), time.time(), ""
-    record = read_continuous(client, _path(name, "backups")) if is_empty else record
-    wanted = "now" if is_empty and not at and is_newer(record, backups) else at
-    moment = select_moment(source or name, record, backups, wanted, now)
-    if source and moment is not None:
-        raise refuse_other_moment(name, source, moment)
-    if moment is None:
-        backup = select_backup(backups, at, now, source or name, has_moments=find_covering(record, None) is not None)
-        is_proven = backup.proof is not None and not backup.proof.problem
-        backup_id, described = (
-            backup.id,
-            (
-                f"Backup {backup.id} of {format_local_time(backup.made_at)} is {format_age(backup.made_at)} old"
-                f"{' and was restored as a test' if is_proven else ''}."
-            ),
-        )
-        for line in () if at else advise_moments(source or name, record, backup):
-            click.echo(line, err=True)
-        if file is not None:
-            _restore_file(client, name, backup, file, to)
-            return
-        question = f"{described} The current data of {name} is kept for 7 days.\nRestore the backup?"
-    else:
-        click.echo(f"restoring {name} as of {describe_moment(record, moment)}", err=True)
-        described, question = "", f"The current data of {name} is kept for 7 days.\nRestore that moment?"
+    if file is not None and table is None:
+        _restore_file(client, name, select_backup(_list_for_restore(client, name, at), at, time.time(), name), file, to)
+        return
+    chosen = _choose(client, name, source, at)
+    backup_id, moment = (chosen.id, None) if isinstance(chosen, DataBackup) else ("", chosen)
     if table is not None:
         _restore_table(client, name, TableRequest(table=table, backup=backup_id, at=moment))
         return
-    if not beside:
-        confirm(question, yes=yes)
+    kept = f"The current data of {name} is kept for 7 days."
+    if not beside and isinstance(chosen, DataBackup):
+        confirm(f"{_describe(chosen)} {kept}\nRestore the backup?", yes=yes)
+    elif not beside:
+        confirm(f"{kept}\nRestore that moment?", yes=yes)
     request = DataRestoreRequest(
         backup=backup_id,
         at=moment,
@@ -249,16 +230,43 @@ def restore(
     with contextlib.nullcontext() if beside else continuing(name):
         restored = read_response(client.raw("POST", _path(name, "restore"), body=request, timeout_s=None), DataRestored)
     data = f"of {restored.backup.id}"
-    if moment is not None:
-        data = f"up to its commit of {format_moment(restored.committed_at)}" if restored.committed_at else data
-        described = f"The copy has the data {data}."
-    elif restored.found:
+    if restored.committed_at:
+        data = f"up to its commit of {format_moment(restored.committed_at)}"
+    if restored.found and moment is None:
         click.echo(f"checked: {restored.found}")
     if beside:
-        _print_beside(restored, described)
+        _print_beside(
+            restored, _describe(chosen) if isinstance(chosen, DataBackup) else f"The copy has the data {data}."
+        )
     else:
         _print_replaced(name, restored, data)
     print_emptied(restored)
+
+
+def _choose(client: ApiClient, name: str, source: str, at: str) -> DataBackup | Moment:
+    """Return what `--at` names, and print how a moment was read. Without it, only a service that has no data gets a
+    moment. `source`: that of `--from`."""
+    owner = source or name
+    record = read_continuous(client, _path(owner, "backups"))
+    is_empty = bool(record.targets) and not source and (record.emptied_at > 0 or _is_waiting(client, name))
+    backups = _list_for_restore(client, owner, at, is_empty=is_empty)
+    if is_empty:  # the node has just read its targets
+        record = read_continuous(client, _path(owner, "backups"))
+        at = at or ("now" if is_newer(record, backups) else "")
+    if (moment := select_moment(owner, record, backups, at, time.time())) is not None:
+        if source:
+            raise refuse_other_moment(name, source, moment)
+        click.echo(f"restoring {name} as of {describe_moment(record, moment)}", err=True)
+        return moment
+    backup = select_backup(backups, at, time.time(), owner, has_moments=find_covering(record, None) is not None)
+    for line in () if at else advise_moments(owner, record, backup):
+        click.echo(line, err=True)
+    return backup
+
+
+def _describe(backup: DataBackup) -> str:
+    tested = " and was restored as a test" if backup.proof is not None and not backup.proof.problem else ""
+    return f"Backup {backup.id} of {format_local_time(backup.made_at)} is {format_age(backup.made_at)} old{tested}."
 
 
 @contextlib.contextmanager
@@ -385,7 +393,7 @@ def _restore_file(client: ApiClient, name: str, backup: DataBackup, file: str, f
     click.echo(f"{file} of {format_local_time(backup.made_at)} is in {target}")
 
 
-def _list_for_restore(client: ApiClient, name: str, at: str, *, is_empty: bool) -> Sequence[DataBackup]:
+def _list_for_restore(client: ApiClient, name: str, at: str, *, is_empty: bool = False) -> Sequence[DataBackup]:
     """Return the service's backups. The node first looks at its targets if it has not done so since its state was
     restored, if there is no backup, if there is none with the ID `at`, or if the service `is_empty`."""
     backups = client.get(_path(name, "backups"), list[DataBackup])
