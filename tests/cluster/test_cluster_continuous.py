@@ -89,5 +89,5 @@ def test_after_a_lost_worker_a_restore_takes_the_last_moment_that_had_data(tmp_p
         server.zlayer("backup", "create", "shop/db", timeout_s=300)
         shop.restore("--beside")
         assert shop.sql("select n from orders", service="shop-restored/db") == "7"
-        assert "its last moment before `zlayer volume release`" in shop.restore().stderr
+        assert "its last moment before it started without data" in shop.restore().stderr
         assert shop.sql("select n from orders") == "7"

@@ -14,9 +14,10 @@ from zlayer.model.allocation import AllocationStatus
 from zlayer.model.deployment import ImageSpec, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.image import ImageConfig
-from zlayer.model.storage.data import ExchangedVolume
+from zlayer.model.storage.data import ExchangedVolume, TableRestored
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN
 from zlayer.model.storage.volumes import VolumeKey, VolumeUse
+from zlayer.node.agent import describe_table
 from zlayer.node.images import Credential, Images
 
 ANSWER_S = 5.0  # for the way to the node and back
@@ -50,6 +51,13 @@ async def run_command(
         errors = [line for line in lines if "error" in line.lower() or "fatal" in line.lower()]
         raise HostError("a command of PostgreSQL failed", why=(errors or lines)[-1][:300])
     return result.stdout.decode(errors="replace")
+
+
+async def with_columns(nodes: Nodes, replica: AllocationStatus, restored: TableRestored) -> TableRestored:
+    """Return a table that was restored into this server, with its names as SQL needs them."""
+    output = await run_command(nodes, replica, describe_table(restored.database, restored.table), {}, CHECKPOINT_S)
+    name, _, columns = output.removesuffix("\n").partition("\0")
+    return msgspec.structs.replace(restored, sql_name=name, columns=columns)
 
 
 async def with_present_sizes(nodes: Nodes, spec: Service, exchanges: Iterable[ExchangedVolume]) -> Service:

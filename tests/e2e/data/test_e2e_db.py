@@ -134,7 +134,7 @@ def test_postgres_takes_the_dumps_of_another_host(start: Callable[..., Database]
         db.node.wait(lambda: any(one["activity"] for one in db.node.json("volume", "ls")), "the load's start")
         loading.send_signal(signal.SIGINT)
         assert "afterwards: zlayer restore shop/db --undo" in loading.communicate(timeout=60)[1]
-    db.node.wait(lambda: db.type("db", "shell", db.name, piped=b"table one").returncode == 0, "the load", 120)
+    db.node.wait(lambda: not any(one["activity"] for one in db.node.json("volume", "ls")), "the load's end", 120)
 
 
 @pytest.mark.parametrize("image", ["mariadb:10.11", "mysql:8.4"])

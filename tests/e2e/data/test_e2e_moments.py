@@ -113,21 +113,30 @@ def test_the_printed_commands_bring_rows_back_and_run_none_as_sql(shop: Shop) ->
     node.deploy(shop.file())
     shop.wait_until_uploaded()
     shop.sql(
-        "create table notes (n int primary key, text text)",
-        "insert into notes values (1, 'a'), (2, 'b; create table public.ran (); --')",
+        'create table "Notes" (n int generated always as identity primary key, r text, '
+        "m int generated always as (n) stored)",
+        """insert into "Notes" (r) values ('a'), ('b; create table public.ran (); --')""",
+        "create table log as select generate_series(1, 100) n",
         "create table events (n int) partition by list (n)",
     )
     at = shop.now
-    shop.sql("delete from notes where n = 2")
-    printed = shop.restore("--table", "notes", "--at", at).stdout
-    add, copy = (shlex.split(line) for line in re.findall(r": zlayer (exec .*)", printed))
-    node.zlayer(*add)
-    assert shop.sql("select count(*) from notes") == "2"
-    assert node.zlayer(*copy, check=False).returncode != 0
-    shop.sql("drop table notes")
-    assert node.zlayer(*add, check=False).returncode != 0
-    node.zlayer(*copy)
-    assert shop.sql("select count(*), to_regclass('ran') from notes") == "2|"
+    shop.sql('delete from "Notes" where n = 2', "delete from log where n > 70", "insert into log values (0)")
+
+    def paste(table: str, *codes: int) -> None:
+        """Run the printed commands that add the rows, copy the table, and remove the restored one."""
+        printed = re.findall(r": (zlayer .*)", shop.restore("--table", table, "--at", at).stdout)
+        for line, code in zip(printed, codes, strict=False):
+            script = f'zlayer() {{ {shlex.join(node.command())} "$@"; }}; {line}'
+            done = subprocess.run(["sh", "-c", script], stdin=subprocess.DEVNULL, capture_output=True, timeout=600)
+            assert done.returncode == code, done.stderr
+
+    paste("log", 0)
+    paste("Notes", 0)
+    assert shop.sql("select count(*) from log", 'select sum(m) from "Notes"') == "101\n3"
+    shop.sql('drop table "Notes"')
+    paste("Notes", 1, 0, 0)
+    assert shop.sql("""insert into "Notes" (r) values ('c') returning n, to_regclass('ran')""") == "3|"
+    shop.remove_copy()
     assert "in its partitions" in shop.restore("--table", "events", "--at", shop.now, check=False).stderr
 
     node.deploy(shop.file().replace('"shop"', '"staging"', 1).replace(str(PORT), str(PORT + 1)).replace("$S:db", "a"))
@@ -136,7 +145,7 @@ def test_the_printed_commands_bring_rows_back_and_run_none_as_sql(shop: Shop) ->
     node.zlayer(*beside.split(), timeout_s=600)
     dumped = subprocess.run([*node.command(), *dump.split()], capture_output=True, check=True, timeout=120).stdout
     subprocess.run([*node.command(), *load.split()], input=dumped, check=True, timeout=600)
-    assert shop.sql("select count(*) from notes", service="staging/db") == "2"
+    assert shop.sql('select count(*) from "Notes"', service="staging/db") == "2"
 
 
 def test_a_moment_of_each_history_is_restored_also_after_an_upgrade_and_a_new_password(shop: Shop) -> None:

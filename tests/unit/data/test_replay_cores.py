@@ -129,7 +129,14 @@ def test_the_newest_moment_is_that_of_the_target_which_reaches_furthest() -> Non
 
 @pytest.mark.parametrize(
     ("released_at", "replaced_at", "now", "number"),
-    [(950, 950, 2000, 1), (950, 970, 2000, 2), (950, 950, 950 + DAY_S, 2), (800, 800, 2000, 2), (0, 0, 2000, 2)],
+    [
+        (950, 950, 2000, 1),
+        (950, 970, 2000, 2),
+        (950, 950, 950 + DAY_S, 2),
+        (800, 800, 2000, 2),
+        (0, 0, 2000, 1),
+        (0, 970, 2000, 2),
+    ],
 )
 def test_the_history_of_a_released_volume_is_not_the_newest_until_a_restore(
     released_at, replaced_at, now, number

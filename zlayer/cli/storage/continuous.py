@@ -24,6 +24,7 @@ from zlayer.model.storage.moments_core import (
     refuse_moment,
 )
 
+SHOWN_HISTORIES = 3
 AHEAD_S = 60.0  # by which this machine's clock may be behind the database's
 
 
@@ -147,7 +148,7 @@ def describe_moment(record: ContinuousRecord, at: Moment) -> str:
         return f"{format_moment(at)} ({format_age(at)} ago)"
     newest = find_covering(record, None)
     if newest is not None and record.emptied_at:
-        return f"{format_moment(newest.span.until)}, its last moment before `zlayer volume release`"
+        return f"{format_moment(newest.span.until)}, its last moment before it started without data"
     return "its newest moment" + (f", {format_age(newest.span.until)} ago or later" if newest is not None else "")
 
 
@@ -156,5 +157,13 @@ def advise_moments(name: str, record: ContinuousRecord, backup: DataBackup) -> I
     if not any(span.until > backup.made_at for known in record.targets for span in known.spans):
         return
     yield f"{name} can also be restored to a later moment, by --at TIME. To find it: zlayer backup ls {name} --changes"
-    if any(span.until > backup.made_at for known in record.targets for span in known.spans[:-1]):
-        yield f"its data was replaced since that backup; where each earlier history ends: zlayer backup ls {name}"
+    yield from advise_histories(name, record)
+
+
+def advise_histories(name: str, record: ContinuousRecord) -> Iterator[str]:
+    """Yield the ends of the last histories before the present one, which may be that of an empty database."""
+    ended = max((known.spans[:-1] for known in record.targets), key=len, default=())[-SHOWN_HISTORIES:]
+    if ended:
+        yield f"{name} had other data before a loss, restore or takeover. The last moments of that data:"
+    for span in reversed(ended):
+        yield f"  --at {format_moment(span.until)}   which had served since {_format_second(span.since)}"

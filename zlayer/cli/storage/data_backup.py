@@ -4,7 +4,6 @@ import contextlib
 import http
 import itertools
 import re
-import shlex
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath
@@ -18,6 +17,7 @@ from zlayer.cli.connection import connect, read_response
 from zlayer.cli.families import see_also
 from zlayer.cli.output import Rows, format_age, format_local_time, print_response, printable
 from zlayer.cli.storage.continuous import (
+    advise_histories,
     advise_moments,
     describe_moment,
     format_moment,
@@ -28,11 +28,13 @@ from zlayer.cli.storage.continuous import (
     span_lines,
 )
 from zlayer.cli.storage.download import save_download
+from zlayer.cli.storage.table_advice_core import advise_table
 from zlayer.cli.storage.times_core import NEWEST, read_time
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.target import parse_target
 from zlayer.errors import DataBackupError, InvalidError, NotFoundError, ZlayerError
 from zlayer.model.api import DeploymentProgress
+from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.data import (
     NOT_TESTED,
     WITHOUT_DATA,
@@ -218,7 +220,7 @@ def restore(
     if not beside and isinstance(chosen, DataBackup):
         confirm(f"{_describe(chosen)} {kept}\nRestore the backup?", yes=yes)
     elif not beside:
-        confirm(f"{kept}\nRestore that moment?", yes=yes)
+        confirm(f"{kept}\nReplace all of it by the data of that moment?", yes=yes)
     request = DataRestoreRequest(
         backup=backup_id,
         at=moment,
@@ -254,10 +256,14 @@ def _choose(client: ApiClient, name: str, source: str, at: str) -> DataBackup | 
         record = read_continuous(client, _path(owner, "backups"))
         at = at or ("now" if is_newer(record, backups) else "")
     if (moment := select_moment(owner, record, backups, at, time.time())) is not None:
-        if source:
+        if not source:
+            click.echo(f"restoring {name} as of {describe_moment(record, moment)}", err=True)
+            for line in advise_histories(name, record) if moment == "newest" and not is_empty else ():
+                click.echo(line, err=True)
+            return moment
+        receiver = client.get(deployment_path(parse_target(name).deployment, "/status"), DeploymentProgress)
+        if receiver.deployment.environment != PREVIEW:  # the node refuses a preview, which must get no unmasked rows
             raise refuse_other_moment(name, source, moment)
-        click.echo(f"restoring {name} as of {describe_moment(record, moment)}", err=True)
-        return moment
     backup = select_backup(backups, at, time.time(), owner, has_moments=find_covering(record, None) is not None)
     for line in () if at else advise_moments(owner, record, backup):
         click.echo(line, err=True)
@@ -271,11 +277,11 @@ def _describe(backup: DataBackup) -> str:
 
 @contextlib.contextmanager
 def continuing(name: str) -> Iterator[None]:
-    """After Ctrl-C, say that the node still replaces the service's data."""
+    """After Ctrl-C, say that the node may still replace the service's data."""
     try:
         yield
     except KeyboardInterrupt:
-        click.echo(f"\nthe node goes on, and replaces the data of {name}: `zlayer volume ls` shows that", err=True)
+        click.echo(f"\nthe node may go on, and replace the data of {name}: `zlayer volume ls` shows that", err=True)
         click.echo(f"to get the present data back afterwards: zlayer restore {name} --undo", err=True)
         raise
 
@@ -366,18 +372,12 @@ def _restore_table(client: ApiClient, name: str, request: TableRequest) -> None:
     raw = client.raw("POST", _path(name, "restore/table"), body=request, timeout_s=None)
     restored = read_response(raw, TableRestored)
     when = (format_local_time if request.at is None else format_moment)(restored.backup.made_at)
-    new, found = shlex.quote(f"{restored.database}_restored"), shlex.quote(restored.table)
-    user = 'export PGUSER="${PGUSER:-${POSTGRES_USER:-postgres}}"'
-    # After an error in a COPY, psql would run the rows as SQL
-    load = f"--table {found} {new} | psql -X1 -v ON_ERROR_STOP=1 -f - {shlex.quote(restored.database)}"
-    add = f"{user}; pg_dump --data-only --column-inserts --rows-per-insert 1000 --on-conflict-do-nothing {load}"
     click.echo(
         f"{restored.table} of {when}, {restored.rows} rows, is in the database "
         f"{restored.database}_restored, without its indexes and sequences"
     )
-    click.echo(f"add its rows to the present table: zlayer exec {name} -- sh -c {shlex.quote(add)}")
-    click.echo("  rows whose key is there stay as they are")
-    click.echo(f"if it was dropped, copy it: zlayer exec {name} -- sh -c {shlex.quote(f'{user}; pg_dump {load}')}")
+    for line in advise_table(name, restored, restored.backup.id):
+        click.echo(printable(line))
 
 
 def _restore_file(client: ApiClient, name: str, backup: DataBackup, file: str, folder: Path) -> None:

@@ -37,7 +37,7 @@ from zlayer.data.backups.restore_switches import RestoreSwitchParts
 from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.databases.keys import check_keys
 from zlayer.data.databases.passwords import ReadValues
-from zlayer.data.node_calls import check_orders
+from zlayer.data.node_calls import check_orders, with_columns
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import (
     BackupTargetError,
@@ -300,7 +300,8 @@ class DataRestores:
         replica, _ = self._backups.find_replica(deployment, service)
         call = RestoreTable(place=ContainerRef.of(replica), repository=repository, part=parts[database], table=name)
         rows = await self._nodes.ask(replica.node, call)
-        return TableRestored(backup=backup, database=database, table=name, rows=rows)
+        restored = TableRestored(backup=backup, database=database, table=name, rows=rows)
+        return await with_columns(self._nodes, replica, restored)
 
     async def read_file(self, deployment: str, service: str, backup_id: str, path: str) -> AsyncGenerator[bytes, None]:
         """Yield a file of a backup, or a folder as a tar archive. Raises InvalidError, NotFoundError,

@@ -10,7 +10,7 @@ from zlayer.data.backups.in_place_restores import InPlaceRestore
 from zlayer.data.continuous.moment_copies import MomentCopies, Source
 from zlayer.data.continuous.replays_core import find_data_folder, name_unlogged
 from zlayer.data.databases.major_upgrades_core import find_server
-from zlayer.data.node_calls import NodeImages, check_orders
+from zlayer.data.node_calls import NodeImages, check_orders, with_columns
 from zlayer.errors import ZlayerError
 from zlayer.link.work import ContainerRef, CopyTable, ListTables, TransferDatabases
 from zlayer.model.allocation import AllocationStatus
@@ -166,4 +166,5 @@ class MomentRestores:
                 source=ContainerRef.of(reader), place=ContainerRef.of(replica), database=database, table=name
             )
             rows = await nodes.ask(replica.node, call)
-        return TableRestored(backup=source.backup, database=database, table=name, rows=rows)
+        restored = TableRestored(backup=source.backup, database=database, table=name, rows=rows)
+        return await with_columns(nodes, replica, restored)

@@ -11,7 +11,7 @@ from zlayer.model.storage.volumes import VolumeRecord
 
 NO_TARGET = "there is no target for backups of data yet"
 SLACK_S = 30.0  # an upload may take so long before its changes count as waiting
-EMPTIED_S = 86400.0  # later, what the database has got since its release counts as its data
+EMPTIED_S = 86400.0  # later, what the database has got since counts as its data
 
 
 def with_targets(
@@ -46,8 +46,8 @@ def note_report(known: TargetChanges, report: ChangeReport, now: float) -> Targe
 
 
 def with_release(record: ContinuousRecord, volume: VolumeRecord | None, now: float) -> ContinuousRecord:
-    """Return the record with `emptied_at`, if the database's volume was released recently, and nothing restored."""
-    at = volume.released_at if volume is not None and volume.released_at == volume.replaced_at else 0.0
+    """Return the record with `emptied_at`, if the database's volume is new or was released, and nothing restored."""
+    at = volume.released_at or volume.at if volume is not None and volume.released_at == volume.replaced_at else 0.0
     ends = [span.until for known in record.targets for span in known.spans if span.since < at]
     is_emptied = ends and max(ends) <= at and now < at + EMPTIED_S  # a history that continues has kept its data
     return msgspec.structs.replace(record, emptied_at=at) if is_emptied else record

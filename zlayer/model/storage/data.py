@@ -328,6 +328,8 @@ class TableRestored(msgspec.Struct, frozen=True, kw_only=True):
     database: str
     table: str
     rows: int
+    sql_name: str = ""  # SCHEMA.TABLE, quoted as SQL needs it
+    columns: str = ""  # the same for the list of its columns, except generated ones
 
 
 class ExchangedVolume(msgspec.Struct, frozen=True, kw_only=True):

@@ -103,7 +103,7 @@ def refuse_moment(
     if at is None or not spans:
         problems = [known.problem for known in record.targets if known.problem]
         why = problems[0] if problems else "its first base is not complete" if record.targets else ""
-        fix = f"zlayer restore {name} --at {dump}" if dump else f"zlayer backup ls {name}"
+        fix = f"repeat this with --at {dump}" if dump else f"zlayer backup ls {name}"
         return NotFoundError(f"{name} has no continuous backup", why=why, fix=fix)
     before = max((span.until for span in spans if span.until < at), default=None)
     after = min((span.since for span in spans if span.since > at), default=None)
@@ -113,7 +113,7 @@ def refuse_moment(
     else:
         why = f"the {'first' if before is None else 'last'} moment that a target has is {nearest[0]}"
     choices = [*nearest, *([f"{dump} (the last backup before)"] if dump and before is None else [])]
-    fix = f"zlayer restore {name} --at {', or --at '.join(choices)}"
+    fix = f"repeat this with --at {', or --at '.join(choices)}"  # a whole command would lose --beside or --table
     return NotFoundError(f"{name} cannot be restored to {write(at)}", why=why, fix=fix)
 
 

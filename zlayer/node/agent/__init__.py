@@ -4,7 +4,7 @@ status."""
 from zlayer.node.agent.agent import Agent
 from zlayer.node.agent.continuous.replica_uploads import ReplicaUploads
 from zlayer.node.agent.data.client_commands_core import open_prompt, print_dump, print_login
-from zlayer.node.agent.data.dumps_core import count_keys, find_method
+from zlayer.node.agent.data.dumps_core import count_keys, describe_table, find_method
 from zlayer.node.agent.data.node_data import NodeData, fetch_state
 from zlayer.node.agent.data.node_upgrades import NodeUpgrades
 from zlayer.node.agent.data.target_images import TargetImages
@@ -33,6 +33,7 @@ __all__ = [
     "TargetImages",
     "VolumeCopies",
     "count_keys",
+    "describe_table",
     "fetch_state",
     "find_method",
     "find_unknown_volumes",

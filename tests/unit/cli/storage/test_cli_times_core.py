@@ -93,7 +93,7 @@ def test_without_one_a_time_names_a_backup_unless_a_former_history_has_it() -> N
 @pytest.mark.parametrize(
     ("text", "error", "words"),
     [
-        ("45m", NotFoundError, r"no target has the changes from \S+ to \S+"),
+        ("45m", NotFoundError, r"no target has the changes from \S+ to .*repeat this with --at"),
         ("5h", NotFoundError, r"or --at tqh4g2 \(the last backup before\)"),
         ("2026-12-29 20:00Z", InvalidError, "is in the future"),
         ("2026-10-25 02:30 Europe/Berlin", InvalidError, "is ambiguous"),
@@ -106,6 +106,6 @@ def test_no_other_moment_is_taken_silently(text: str, error: type[Exception], wo
 
 
 def test_a_restore_of_a_dump_names_the_later_moments() -> None:
-    first, second = advise_moments("shop/db", TWO, DUMP)
+    first, _, last = advise_moments("shop/db", TWO, DUMP)
     assert first.endswith("zlayer backup ls shop/db --changes")
-    assert second.endswith("zlayer backup ls shop/db")
+    assert at(last.split()[1]) == NOW - 3600

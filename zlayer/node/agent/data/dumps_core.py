@@ -299,9 +299,7 @@ def last_commands(method: BackupMethod, parts: Iterable[DataPart], password: str
 def load_table(database: str, table: str) -> tuple[tuple[str, ...], Load, tuple[str, ...]]:
     """Return the commands that create the database `DATABASE_restored`, load one table of a dump into it, and print its
     kind and rows. `table`: may start with a schema and a dot; a name with a dot is in double quotes."""
-    parts = _TABLE.fullmatch(table)
-    schema, name = (_unquoted(part) for part in (parts.groups("") if parts else ("", table)))
-    new, quoted = f"{database}_restored", ".".join(_identifier(part) for part in (schema, name) if part)
+    (schema, name), new, quoted = _split_table(table), f"{database}_restored", _quote_table(table)
     prepare = f"create schema if not exists {_identifier(schema)}" if schema else "select 1"
     words = ("psql", "--no-psqlrc", "-qAt", "-v", "ON_ERROR_STOP=1")
     # The database may exist from an earlier restore
@@ -310,10 +308,19 @@ def load_table(database: str, table: str) -> tuple[tuple[str, ...], Load, tuple[
     create = _postgres("sh", "-c", script, "sh", make, *words, "-d", connection_of(new), "-c", prepare)
     only = ("--schema", schema) if schema else ()
     load = _postgres("pg_restore", "--clean", "--if-exists", "-d", connection_of(new), *only, "--table", name)
-    literal = "E'" + quoted.replace("\\", "\\\\").replace("'", "''") + "'"
-    kind = f"select relkind from pg_class where oid = {literal}::regclass"  # noqa: S608 - quoted
+    kind = f"select relkind from pg_class where oid = {_table_oid(table)}"  # noqa: S608 - quoted
     count = _postgres(*words, "-d", connection_of(new), "-c", f"select ({kind}), count(*) from {quoted}")  # noqa: S608
     return create, Load(DataPart(name=database, file=""), load), count
+
+
+def describe_table(database: str, table: str) -> tuple[str, ...]:
+    """Return the command that prints the quoted name of a table in `DATABASE_restored`, a NUL, and the list of the
+    columns that take values."""
+    query = f"""select format('%I.%I', nspname, relname), (select string_agg(quote_ident(attname), ', ' order by attnum)
+    from pg_attribute a where attrelid = c.oid and attnum > 0 and not attisdropped
+    and coalesce(to_json(a)->>'attgenerated', '') = '')
+    from pg_class c join pg_namespace n on n.oid = relnamespace where c.oid = {_table_oid(table)}"""  # noqa: S608
+    return _postgres("psql", "--no-psqlrc", "-qAtz", "-d", connection_of(f"{database}_restored"), "-c", query)
 
 
 def load_types(database: str) -> tuple[str, ...]:
@@ -397,6 +404,19 @@ def _postgres_load(part: DataPart) -> Load:
     other = "template1" if part.name == "postgres" else "postgres"  # no server drops a database that is connected
     argv = _postgres("pg_restore", "--clean", "--if-exists", "--create", "-d", other)
     return Load(part, argv, fallback=_postgres("sh", "-c", _LOAD_WITH_SEARCH_PATH, "sh", other))
+
+
+def _split_table(table: str) -> tuple[str, ...]:
+    parts = _TABLE.fullmatch(table)
+    return tuple(map(_unquoted, parts.groups("") if parts else ("", table)))
+
+
+def _quote_table(table: str) -> str:
+    return ".".join(_identifier(part) for part in _split_table(table) if part)
+
+
+def _table_oid(table: str) -> str:
+    return "E'" + _quote_table(table).replace("\\", "\\\\").replace("'", "''") + "'::regclass"
 
 
 def _identifier(name: str) -> str:

@@ -9,7 +9,6 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -36,6 +35,7 @@ from zlayer.model.storage.data import (
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.storage.written_data import Engine
+from zlayer.node.agent.continuous.replays import Replays
 from zlayer.node.agent.data.data_folders import DataFolders
 from zlayer.node.agent.data.dump_load import DumpLoad
 from zlayer.node.agent.data.dumps_core import has_database
@@ -62,9 +62,6 @@ from zlayer.node.agent.volumes.volume_content import VolumeReplacement, exchange
 from zlayer.node.agent.volumes.volume_mounts import disk_image_path, remember_volume, run_in_volume_thread
 from zlayer.node.agent.volumes.volume_passes import sync_content
 from zlayer.node.runtime import Runtime
-
-if TYPE_CHECKING:
-    from zlayer.node.agent.continuous.replays import Replays
 
 CONTENT_FILE = "backup.json"
 ABANDONED_S = 86400.0  # a backup without its last part for so long was interrupted
@@ -359,10 +356,8 @@ class NodeData:
         return found
 
     @property
-    def replays(self) -> "Replays":
+    def replays(self) -> Replays:
         """The work on continuous backups that needs no running upload."""
-        from zlayer.node.agent.continuous.replays import Replays  # most nodes never need it
-
         return Replays(self._runtime, self._paths.backup_cache, self._guard.at(self._paths.volumes))
 
     async def open_repository(self, repository: Repository) -> None:
