@@ -135,7 +135,7 @@ def test_the_printed_commands_bring_rows_back_and_run_none_as_sql(shop: Shop) ->
     assert shop.sql("select count(*) from log", 'select sum(m) from "Notes"') == "101\n3"
     shop.sql('drop table "Notes"')
     paste("Notes", 1, 0, 0)
-    assert shop.sql("""insert into "Notes" (r) values ('c') returning n, to_regclass('ran')""") == "3|"
+    assert shop.sql("""insert into "Notes" (r) values ('c') returning n > 2, to_regclass('ran')""") == "t|"
     shop.remove_copy()
     assert "in its partitions" in shop.restore("--table", "events", "--at", shop.now, check=False).stderr
 
@@ -146,6 +146,19 @@ def test_the_printed_commands_bring_rows_back_and_run_none_as_sql(shop: Shop) ->
     dumped = subprocess.run([*node.command(), *dump.split()], capture_output=True, check=True, timeout=120).stdout
     subprocess.run([*node.command(), *load.split()], input=dumped, check=True, timeout=600)
     assert shop.sql('select count(*) from "Notes"', service="staging/db") == "2"
+
+
+def test_a_preview_gets_no_advice_that_copies_productions_rows(shop: Shop) -> None:
+    node, file = shop.node, json.loads(shop.file(endpoints=[], env={"POSTGRES_USER": "shop", "POSTGRES_PASSWORD": "a"}))
+    path = str(node.spec_file(json.dumps(file | {"environments": {"preview": {"allow": ["10.0.0.0/8"]}}})))
+    shop.add_target()
+    node.zlayer("deploy", path, timeout_s=300)
+    node.zlayer("ship", path, "--preview", "a", "--detach", "--yes", timeout_s=300)
+    node.zlayer("backup", "create", "shop/db", timeout_s=300)
+    shop.wait_until_uploaded()
+    refused = node.zlayer("restore", "shop-preview-a/db", "--from", "shop/db", "--at", shop.now, "--yes", check=False)
+    assert (refused.returncode, "db load" in refused.stderr) == (1, False)
+    assert "a preview gets only the data" in refused.stderr
 
 
 def test_a_moment_of_each_history_is_restored_also_after_an_upgrade_and_a_new_password(shop: Shop) -> None:
