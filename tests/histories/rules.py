@@ -23,6 +23,7 @@ WORKERS = ("node-2", "node-3", "node-4")
 # Production's rows are positive. The job that masks them makes them negative.
 PREVIEW_ROW = 0  # what a preview's users write, after they have deleted all other rows
 KEEP_S = 600.0  # of previews
+ACKNOWLEDGE_TRIES = 40  # then the database takes no writes
 MAX_COMMANDS = 7  # that an operator types until the service runs again
 _COMMAND = re.compile(
     r"zlayer (node lost node-\d|node rm node-\d --force|volume release shop/(?:data|more)"
@@ -163,7 +164,11 @@ class Run:
                 self._start(step.action.replace("restore", "restore shop/db"))
             case "moment":
                 rows, at = await self.world.read_service(), self.world.read_time()
-                await self.world.sleep(1.0)  # a row that was committed by then is acknowledged now
+                count = len(self.world.acknowledged)
+                for _ in range(ACKNOWLEDGE_TRIES):  # the open write may have committed before `at`
+                    if len(self.world.acknowledged) > count:
+                        break
+                    await self.world.sleep(0.5)
                 if rows is not None and not self._replacing:
                     self._moments[at] = rows, set(self.world.acknowledged)
             case "restore --at":

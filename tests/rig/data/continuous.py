@@ -48,7 +48,7 @@ CONTINUOUS = {"continuous": {"every": "10s"}}
 # $1: timeline. $2: the end of the WAL. The input is the base with its WAL. Prints the number of commits.
 _VERIFY = """\
 set -e
-folder=$(mktemp -d /var/tmp/verify-XXXXXX)
+folder=$(mktemp -d -p /var/tmp)
 trap 'rm -rf "$folder"' EXIT
 cd "$folder"
 tar -xiz
