@@ -19,7 +19,7 @@ class Span(msgspec.Struct, frozen=True, kw_only=True):
     number: int  # of the history, counted from 1
     since: float
     until: float  # later than the last piece if the database was found unchanged since
-    end: int  # the position in the WAL at `until`
+    end: int  # the LSN that the history's last piece reaches
 
 
 class ChangeTarget(msgspec.Struct, frozen=True, kw_only=True):

@@ -110,7 +110,7 @@ class Run(msgspec.Struct, frozen=True):
 
     @property
     def span(self) -> Span | None:
-        """The moments that can be restored; None: there is no base."""
+        """The run's restorable time range; None: the run has no base."""
         if not self.bases:
             return None
         last, since = self.pieces[-1], self.bases[0].at

@@ -20,7 +20,7 @@ _REMOVED = "dropped, emptied or rewritten"
 
 
 class Covering(msgspec.Struct, frozen=True):
-    """A history at a target, and a moment in it."""
+    """The backup target and history from which a moment is restored."""
 
     target: str
     span: Span
@@ -39,7 +39,7 @@ class ReplayRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FileChange(msgspec.Struct, frozen=True):
-    """What a transaction did to one file, as the WAL has it."""
+    """A transaction's large change, with the WAL's numbers for database and table."""
 
     before: float  # the last moment without it
     kind: ChangeKind

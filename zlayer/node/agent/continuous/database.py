@@ -35,7 +35,7 @@ class Database:
         self.services = services
         self.service = record.state.assignment.service.name
         self.targets: Collection[str] | None = None  # whose slots stay; None: not known, so all do
-        self.server: Server | None = None  # None: the last check has failed, or there was none
+        self.server: Server | None = None  # PostgreSQL's state at the last check; None: that failed, or none ran
         self.checked_at = 0.0  # by the node's steady clock
         self.problem = ""  # why the last check has failed
         deployment = record.state.assignment.allocation.deployment

@@ -57,7 +57,7 @@ class ReplicaUploads:
         if not (has_started or self._job):
             return
         if self._job is None and self._targets is None and runs_postgres(service):
-            with contextlib.suppress(OSError, ValueError):  # there are none, or the leader sends them again
+            with contextlib.suppress(OSError, ValueError):  # without the file, the leader sends the targets again
                 self._targets = msgspec.json.decode(self._file.read_bytes(), type=tuple[ChangeTarget, ...])
         job = (self._record.container_id, continuous_policy(service) is not None or bool(self._targets))
         if job == self._job:

@@ -58,7 +58,7 @@ class TargetUploads:
         self._holds = 0
         self._guard: DiskGuard | None = None  # of a target that is a folder on the node's own disk
         self._has_lists = self._has_uploaded = self._had_slot = False
-        self._unchanged_at = self._lost_at = 0.0  # by the database's clock; the others are by the node's
+        self._unchanged_at = self._lost_at = 0.0  # PostgreSQL's time; the fields below have the node's
         self._sent_at = self._retry_at = self._compact_at = 0.0
         self._unsent_since: float | None = None
         self._base_failed_since: float | None = None

@@ -142,7 +142,7 @@ def spare_pieces(pieces: Sequence[Piece], bases: Sequence[Base], keep_s: float, 
         if run.bases:
             first = max(at for at, piece in enumerate(run.pieces) if piece.start <= run.bases[0].start)
             needed |= {piece.snapshot for piece in run.pieces[first:]}
-        else:  # a base may be on its way
+        else:  # the run's first base may still be uploading
             needed |= {piece.snapshot for piece in run.pieces if piece.at > now - max(keep_s, DAY_S)}
     needed |= {run.pieces[-1].snapshot for run in runs[-1:]}
     return [piece for piece in pieces if piece.snapshot not in needed]
