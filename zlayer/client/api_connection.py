@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import BinaryIO, cast
 
-from zlayer.client.transport import Transport
+from zlayer.client.transport import EarlySender, Transport
 
 CHUNK_BYTES = 1 << 16
 MAX_IDLE_S = 15.0  # a connection that was idle for longer is not reused: the server may be closing it
@@ -38,15 +38,16 @@ class ApiConnection(http.client.HTTPConnection):
     def pipeline(
         self, method: str, targets: Sequence[str], headers: Mapping[str, str]
     ) -> Iterator[tuple[str, int, bytes]]:
-        """Send all requests at once (RFC 9112 §9.3.2), and yield each target with its status and body. Ends early if
-        the server closes the connection after a response. Raises OSError, http.client.HTTPException."""
-        if self.sock is None:
-            self.connect()
+        """Send GET or HEAD requests at once (RFC 9112 §9.3.2), and yield each target with its status and body. Ends
+        early if the server closes the connection after a response. Raises OSError, http.client.HTTPException."""
         fields = "".join(f"{name}: {value}\r\n" for name, value in {"Host": self.host, **headers}.items())
+        requests = "".join(f"{method} {target} HTTP/1.1\r\n{fields}\r\n" for target in targets).encode("latin-1")
         sent_at = time.monotonic()
-        self.sock.sendall(
-            "".join(f"{method} {target} HTTP/1.1\r\n{fields}\r\n" for target in targets).encode("latin-1")
-        )
+        if self.sock is None and isinstance(self._transport, EarlySender):
+            self.sock = self._transport.open_with(requests, self.timeout)
+        else:
+            self.sock = self.sock or self._transport.open(self.timeout)
+            self.sock.sendall(requests)
         with self.sock.makefile("rb") as stream:
             for target in targets:
                 response = http.client.HTTPResponse(cast("socket.socket", _SharedStream(stream)), method=method)

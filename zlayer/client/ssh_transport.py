@@ -74,18 +74,22 @@ class SshTransport:
         self._commands: list[subprocess.Popen[bytes]] = []  # that run in the login
 
     def open(self, timeout_s: float | None) -> socket.socket:
-        """Connect through ssh. Finds or starts a login at the first call, and again when that has ended, for example
-        after a laptop slept."""
+        """Connect through ssh."""
+        return self.open_with(b"", timeout_s)
+
+    def open_with(self, requests: bytes, timeout_s: float | None) -> socket.socket:
+        """Connect, and send requests that may arrive twice. Finds or starts a login at the first call, and again when
+        that has ended, for example after a laptop slept."""
         with self._lock:
             if self._login is not None and not self._login.hold():
                 self._login.release()  # if another command has ended the login, running relays continue
                 self._login = None
             if self._login is None:
-                sock = self._log_in()
+                sock = self._log_in(requests)
             elif self._is_forwarded:
-                sock = _connect(self._login.api_path)
+                sock = _connect(self._login.api_path, requests)
             else:
-                sock, _ = self._start_relay(self._login, LOGIN_TIMEOUT_S)
+                sock, _ = self._start_relay(self._login, requests, LOGIN_TIMEOUT_S)
         sock.settimeout(timeout_s)
         return sock
 
@@ -115,7 +119,7 @@ class SshTransport:
 
     # -- parts ---------------------------------------------------------------------------------------------------------
 
-    def _log_in(self) -> socket.socket:
+    def _log_in(self, requests: bytes) -> socket.socket:
         """Return the first connection. An earlier command's login is replaced unless it reaches the node: the user's
         groups, too, are those of the time of the login."""
         self._stderr = self._stderr or tempfile.TemporaryFile()  # noqa: SIM115  # `close` closes it
@@ -123,7 +127,7 @@ class SshTransport:
         if (kept := logins.find()) is not None:
             self._login = kept
             with contextlib.suppress(OSError):
-                if (sock := self._connect_again(kept)) is not None:
+                if (sock := self._connect_again(kept, requests)) is not None:
                     return sock
             self._login = None
             kept.end()
@@ -132,32 +136,32 @@ class SshTransport:
         null = subprocess.DEVNULL
         self._commands.append(subprocess.Popen(login.command("true"), stdin=null, stdout=null, stderr=null))
         with contextlib.suppress(FileNotFoundError, ConnectionRefusedError):  # another command has ended the login
-            sock, is_answered = _connect_with_probe(login.api_path, CONNECT_TIMEOUT_S)
+            sock, is_answered = _connect_with_probe(login.api_path, requests, CONNECT_TIMEOUT_S)
             if is_answered is not False:  # a slow node counts as reached
                 self._is_forwarded = True
                 return sock
             sock.close()
         self._is_forwarded = False
         started_at = time.monotonic()
-        sock, is_ready = self._start_relay(login, LOGIN_TIMEOUT_S)
+        sock, is_ready = self._start_relay(login, requests, LOGIN_TIMEOUT_S)
         if is_ready:
             login.note_relay(time.monotonic() - started_at)
         return sock
 
-    def _connect_again(self, kept: Login) -> socket.socket | None:
+    def _connect_again(self, kept: Login, requests: bytes) -> socket.socket | None:
         """Return a connection through an earlier command's login, if the node answers soon. Raises OSError."""
         relay_start_s = kept.relay_start_s
         self._is_forwarded = relay_start_s is None
         if relay_start_s is None:
-            sock, is_answered = _connect_with_probe(kept.api_path, KEPT_ANSWER_S)
+            sock, is_answered = _connect_with_probe(kept.api_path, requests, KEPT_ANSWER_S)
         else:
-            sock, is_answered = self._start_relay(kept, KEPT_ANSWER_S + relay_start_s)
+            sock, is_answered = self._start_relay(kept, requests, KEPT_ANSWER_S + relay_start_s)
         if is_answered:
             return sock
         sock.close()
         return None
 
-    def _start_relay(self, login: Login, timeout_s: float) -> tuple[socket.socket, bool]:
+    def _start_relay(self, login: Login, requests: bytes, timeout_s: float) -> tuple[socket.socket, bool]:
         """Return a connection whose other end is the standard input and output of a relay on the node, and whether the
         relay has reached the node. Raises TimeoutError."""
         self._commands = [command for command in self._commands if command.poll() is None]
@@ -174,6 +178,7 @@ class SshTransport:
             output = b""
             while not output.endswith(_READY) and (byte := near.recv(1)):  # after a login script's output
                 output = output[-100:] + byte
+            _send(near, requests)  # not earlier: a login script could read them
         except BaseException:
             near.close()
             raise
@@ -194,25 +199,30 @@ def in_any_shell(script: str, prefix: Sequence[str] = ()) -> str:
     return shlex.join([*prefix, "sh", "-c", f'eval "$(echo {word} | base64 -d)"'])
 
 
-def _connect(path: str) -> socket.socket:
+def _connect(path: str, requests: bytes) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         sock.settimeout(CONNECT_TIMEOUT_S)
         sock.connect(path)
+        _send(sock, requests)
     except BaseException:
         sock.close()
         raise
     return sock
 
 
-def _connect_with_probe(path: str, timeout_s: float) -> tuple[socket.socket, bool | None]:
+def _send(sock: socket.socket, requests: bytes) -> None:
+    with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # ssh has closed it, which the reader notices
+        sock.sendall(requests)
+
+
+def _connect_with_probe(path: str, requests: bytes, timeout_s: float) -> tuple[socket.socket, bool | None]:
     """Return a connection, and whether the node has answered on a second one: False if that was closed, None if nothing
-    has happened in time. sshd opens both in the same round trip. Raises OSError."""
-    with _connect(path) as probe:
-        sock = _connect(path)
+    has happened in time. Both connections share their round trips. Raises OSError."""
+    with _connect(path, _PROBE) as probe:
+        sock = _connect(path, requests)
         try:
             probe.settimeout(timeout_s)
-            probe.sendall(_PROBE)
             return sock, bool(probe.recv(1))
         except TimeoutError:
             return sock, None

@@ -5,7 +5,7 @@ import socket
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 from urllib.parse import urlsplit
 
 from zlayer.client.distribution import is_node_installed
@@ -44,6 +44,14 @@ class Transport(Protocol):
 
     def close(self) -> None:
         """Release what all connections share. May be called twice."""
+
+
+@runtime_checkable
+class EarlySender(Protocol):
+    """A transport that saves a round trip if it gets the first requests before it connects."""
+
+    def open_with(self, requests: bytes, timeout_s: float | None) -> socket.socket:
+        """Return a new connection on which the requests were sent. They may arrive twice. Raises like `open`."""
 
 
 class UnixTransport:

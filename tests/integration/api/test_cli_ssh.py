@@ -16,6 +16,7 @@ from rig.control.control_plane import ROOT, ControlPlane, Ended, serving, shop
 from rig.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.root
+END_LOGINS = "import sys; from zlayer.client.ssh_transport import end_logins; end_logins(sys.argv[1])"
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +68,9 @@ async def test_commands_share_one_login_until_the_context_is_removed(tmp_path: P
             assert await count_logins(own, api, "deploy", str(file)) == 0
             assert api.deployments.get("shop").status == "ready"
             assert await count_logins(own, api, "ctx", "rm", "lab") == 0
+            for logins in (1, 0):  # `status` sends its requests before it knows whether sshd forwards them
+                assert await count_logins(own, api, "status", "shop") == logins
+            assert (await zlayer(own, api, program=("-c", END_LOGINS, f"ssh://{NAME}{api.socket}"))).code == 0
         await wait_for_end(own.clients())
 
 
