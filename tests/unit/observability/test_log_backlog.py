@@ -131,6 +131,24 @@ def test_parts_are_joined_by_stream_and_equal_lines_get_distinct_times() -> None
     assert ([len(text) for _, _, text in lines], len(state.begun["stdout"])) == ([LINE_BYTES], 8192)
 
 
+def test_records_give_the_same_lines_together_as_one_by_one() -> None:
+    draw = random.Random(1).choice
+    heads = (
+        (b"2026-11-23T22:40:00.", b"2026-11-23T22:40:00.", b"2026-11-23T22:40:01.", b"damaged"),
+        (b"123456789", b"123456789", b"123457000", b"999999999", b"000000001", b"123", b"12345678x"),
+        (b"+00:00", b"+00:00", b"+01:00", b""),
+        (b" stdout", b" stdout", b" stderr"),
+        (b" F ", b" F ", b" P "),
+    )
+    records = [b"".join(map(draw, heads)) + b"%d" % number for number in range(20_000)]
+    expected, state = [], LineState()
+    for one in records:
+        lines, state = parse_lines([one], state, AT_NS)
+        expected += lines
+    assert len(expected) > 1000
+    assert parse_lines(records, LineState(), AT_NS) == (expected, state)
+
+
 def test_lines_of_any_length_and_encoding_are_valid_otlp() -> None:
     texts = [*(b"x" * length for length in (*range(300), 16_350, 16_384, LINE_BYTES)), b"\xc3\xa9\xff\0"]
     body = encode_lines([({"service.name": "web"}, [(AT_NS, "stderr", text) for text in texts])])

@@ -32,25 +32,33 @@ def parse_lines(records: list[bytes], state: LineState, since_ns: int) -> tuple[
     """
     lines: list[Line] = []
     last_ns, begun = state.last_ns, dict(state.begun)
-    last_stamp, stamp_ns = b"", -1
-    head, head_bytes, stream = _NO_HEAD, 0, ""  # of the last record, if that was a whole line
+    # Of the last record, if that was a whole line: the bytes before its text, and those around the fraction of its time
+    head, second, after_fraction = _NO_HEAD, _NO_HEAD, b""
+    head_bytes, second_ns, stream = 0, 0, ""
     for record in records:
         if record.startswith(head):  # most lines of a flood: conmon has read them together
             last_ns += 1
             lines.append((last_ns, stream, record[head_bytes:]))
             continue
-        head, parts = _NO_HEAD, record.split(b" ", 3)
+        fraction = record[20:29]
+        if record.startswith(second) and record.startswith(after_fraction, 29) and fraction.isdigit():
+            stamp_ns = second_ns + int(fraction)  # the other lines of a flood differ only in this part of their head
+            if stamp_ns >= since_ns:
+                last_ns = last_ns + 1 if 0 <= last_ns - stamp_ns < _SAME_READ_NS else stamp_ns
+                lines.append((last_ns, stream, record[head_bytes:]))
+                head = record[:head_bytes]
+            continue
+        head, second, parts = _NO_HEAD, _NO_HEAD, record.split(b" ", 3)
         if len(parts) != 4 or not (stream := _STREAMS.get(parts[1], "")):
             continue
         stamp, _, tag, text = parts
-        if stamp != last_stamp:
-            last_stamp, stamp_ns = stamp, _nanoseconds(stamp)
-        if stamp_ns < since_ns:
+        if (stamp_ns := _nanoseconds(stamp)) < since_ns:
             continue
         last_ns = last_ns + 1 if 0 <= last_ns - stamp_ns < _SAME_READ_NS else stamp_ns
         if tag == b"F":
             head_bytes = len(record) - len(text)
-            head = record[:head_bytes]
+            head, second, after_fraction = record[:head_bytes], record[:20], record[29:head_bytes]
+            second_ns = stamp_ns - stamp_ns % 10**9
         if begun:
             text = begun.pop(stream, b"") + text
         if tag == b"P" and len(text) < LINE_BYTES:
