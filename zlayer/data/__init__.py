@@ -1,7 +1,7 @@
 """The data of services and of the cluster: volumes, backups, standbys. Runs on servers; nodes do the work."""
 
 from zlayer.data.backups.data_backups import DataBackups
-from zlayer.data.backups.data_core import BACKUP_CONTENT, find_data_problems, restored_name
+from zlayer.data.backups.data_core import BACKUP_CONTENT, find_data_problems
 from zlayer.data.backups.data_exchanges import check_restored_passwords
 from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.data_schedule import DataSchedule
@@ -29,6 +29,7 @@ from zlayer.data.volumes.collector import VolumeCopiesCollector
 from zlayer.data.volumes.standby_copies import StandbyCopies
 from zlayer.data.volumes.volume_moves import VolumeMoves
 from zlayer.data.volumes.volumes import Volumes
+from zlayer.model.storage.data import restored_name
 
 __all__ = [
     "BACKUP_CONTENT",

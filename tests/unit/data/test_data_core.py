@@ -19,7 +19,6 @@ from zlayer.data.backups.data_core import (
     next_attempt,
     note_result,
     present_volumes,
-    restored_name,
     restored_volumes,
     sort_backups,
     unprotected_services,
@@ -35,6 +34,7 @@ from zlayer.model.storage.data import (
     check_target,
     is_proof,
     repository_address,
+    restored_name,
 )
 from zlayer.security.keys import SealingKey
 from zlayer.spec import parse

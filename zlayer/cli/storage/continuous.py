@@ -14,7 +14,7 @@ from zlayer.cli.storage.times_core import NEWEST, read_time
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.errors import InvalidError
 from zlayer.model.storage.continuous import ContinuousRecord, TargetChanges
-from zlayer.model.storage.data import DataBackup, Moment
+from zlayer.model.storage.data import DataBackup, Moment, restored_name
 from zlayer.model.storage.moments_core import (
     MANY_ROWS,
     ChangeMarks,
@@ -134,7 +134,8 @@ def select_moment(
 
 def refuse_other_moment(name: str, source: str, at: Moment) -> InvalidError:
     """Return the error for `--from` with a moment: only a dump can get the receiver's login."""
-    copy = f"{source.partition('/')[0][:40]}-restored/{source.partition('/')[2]}"
+    deployment, _, service = source.partition("/")
+    copy = f"{restored_name(deployment)}/{service}"
     return InvalidError(
         f"--from takes only dumps, and this time is a moment of the continuous backup of {source}",
         fix=f"zlayer restore {source} --beside --at {'now' if at == 'newest' else format_moment(at)}, and then: "

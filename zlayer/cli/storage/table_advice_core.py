@@ -6,7 +6,8 @@ psql must stop at the first error: after one in a COPY, it would run the rows as
 import shlex
 from collections.abc import Iterator
 
-from zlayer.model.storage.data import TableRestored
+from zlayer.model.storage.data import TableRestored, restored_name
+from zlayer.model.storage.database_logins import connection_of
 
 _STRICT = ("-1", "-v", "ON_ERROR_STOP=1")
 
@@ -34,7 +35,7 @@ def advise_table(name: str, restored: TableRestored, at: str) -> Iterator[str]:
     deployment, _, service = name.partition("/")
     options = shlex.join(("--strict-names", "--table", table, "-d", _connection(restored.database)))
     script = f'PGUSER="${{PGUSER:-${{POSTGRES_USER:-postgres}}}}" pg_dump {options} || echo "pg_dump has failed;"'
-    dumping = shlex.join(("zlayer", "exec", f"{deployment[:40]}-restored/{service}", "--", "sh", "-c", script))
+    dumping = shlex.join(("zlayer", "exec", f"{restored_name(deployment)}/{service}", "--", "sh", "-c", script))
     yield (
         f"if it was dropped, take it with its keys from a whole copy: zlayer restore {name} --beside --at {at} && "
         f"{dumping} | {shell(restored.database, *_STRICT, '-f', '-')}"
@@ -44,6 +45,5 @@ def advise_table(name: str, restored: TableRestored, at: str) -> Iterator[str]:
 
 
 def _connection(database: str) -> str:
-    """Return what psql takes for this database: a name with `=` would be read as a connection string."""
-    escaped = database.replace("\\", "\\\\").replace("'", "\\'")
-    return f"dbname='{escaped}'" if "=" in database else database
+    """Return the shortest form that psql takes for this database."""
+    return connection_of(database) if "=" in database else database

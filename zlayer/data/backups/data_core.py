@@ -46,7 +46,6 @@ from zlayer.model.workload import fingerprint
 
 BACKUP_CONTENT = FileFormat(BackupContent)
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
-RESTORED = "-restored"
 FUTURE_S = 300.0  # a backup that is dated later than now by more was made with a wrong clock
 CLAIMED = "claimed"  # the label of a proof that has a claim; earlier releases wrote their server there
 UNCLAIMED_S = 86400.0  # a restore or proof that another server began so long ago without a claim was interrupted
@@ -137,11 +136,6 @@ def is_abandoned(copy: Deployment, server: str, now: float) -> bool:
     if any(service.labels.get(PROOF_LABEL) in (CLAIMED, server) for service in copy.services.values()):
         return True
     return now > int(copy.name.rpartition("-")[2], len(_DIGITS)) + UNCLAIMED_S  # see `id_at`
-
-
-def restored_name(deployment: str) -> str:
-    """Return the name of the deployment with restored data. Names have at most 63 characters."""
-    return f"{deployment[:40]}{RESTORED}"
 
 
 def present_volumes(deployment: str, spec: Service, known: Iterable[VolumeKey], replica: int) -> tuple[VolumeKey, ...]:

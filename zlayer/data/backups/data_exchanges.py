@@ -8,7 +8,7 @@ from functools import partial
 
 import msgspec
 
-from zlayer.data.backups.data_core import UNCLAIMED_S, id_at, restore_record, restored_name
+from zlayer.data.backups.data_core import UNCLAIMED_S, id_at, restore_record
 from zlayer.data.backups.restore_switches import HEALTHY_S, RestoreSwitch, RestoreSwitchParts
 from zlayer.data.node_calls import check_orders
 from zlayer.data.volumes.former_copies import RunningTime, read_original
@@ -26,7 +26,7 @@ from zlayer.link.work import (
 )
 from zlayer.model.deployment import Service
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import ExchangedVolume, RestoreRecord
+from zlayer.model.storage.data import ExchangedVolume, RestoreRecord, restored_name
 from zlayer.model.storage.deletion_core import KEPT_S, DataCopy, decide_deletion
 from zlayer.model.storage.host_folders import data_volume_names, is_host_folder
 from zlayer.model.storage.operations_core import RESTORING

@@ -25,7 +25,6 @@ from zlayer.data.backups.data_core import (
     find_missing_volumes,
     id_at,
     is_abandoned,
-    restored_name,
 )
 from zlayer.data.backups.data_exchanges import DataExchanges
 from zlayer.data.backups.dump_restores import DumpRestore
@@ -71,6 +70,7 @@ from zlayer.model.storage.data import (
     RestoreRecord,
     TableRestored,
     is_proof,
+    restored_name,
 )
 from zlayer.model.storage.host_folders import with_named_folders
 from zlayer.model.storage.volumes import VolumeKey, volume_name

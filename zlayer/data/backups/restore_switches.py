@@ -10,14 +10,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 import msgspec
 
 from zlayer.control import Admission
-from zlayer.data.backups.data_core import restored_name
 from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.volumes.switch import Switch, SwitchParts
 from zlayer.data.volumes.switch_core import SwitchStep
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, ZlayerError
 from zlayer.model.edge.cache import PurgeRequest
 from zlayer.model.records import Decision, Level
-from zlayer.model.storage.data import RestoreRecord
+from zlayer.model.storage.data import RestoreRecord, restored_name
 from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import volume_name
 from zlayer.store import Operation, service_key

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 
 import msgspec
 
-from zlayer.data.backups.data_core import choose_database, restored_name
+from zlayer.data.backups.data_core import choose_database
 from zlayer.data.backups.in_place_restores import InPlaceRestore
 from zlayer.data.continuous.moment_copies import MomentCopies, Source
 from zlayer.data.continuous.replays_core import find_data_folder, name_unlogged
@@ -23,6 +23,7 @@ from zlayer.model.storage.data import (
     DumpLoaded,
     Moment,
     TableRestored,
+    restored_name,
 )
 from zlayer.model.storage.moments_core import find_covering, format_utc, is_newer, refuse_moment
 from zlayer.model.storage.volumes import volume_name

@@ -414,6 +414,11 @@ def is_temporary(deployment: Deployment) -> bool:
     return any(PROOF_LABEL in service.labels or SEED_LABEL in service.labels for service in copies)
 
 
+def restored_name(deployment: str) -> str:
+    """Return the name of the deployment with restored data. Names have at most 63 characters."""
+    return f"{deployment[:40]}-restored"
+
+
 def check_target(name: str, request: TargetRequest) -> None:
     """Raise InvalidError for a name, address or credentials that cannot work."""
     if not _TARGET_NAME.fullmatch(name):

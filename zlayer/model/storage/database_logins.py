@@ -44,6 +44,12 @@ _REQUIREPASS = re.compile(r"""--requirepass[ =]+(?:"([^"]*)"|'([^']*)'|([^\s;]+)
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?", re.ASCII)
 
 
+def connection_of(database: str) -> str:
+    """Return a connection string of PostgreSQL: a plain name with `=` in it would be read as one."""
+    escaped = database.replace("\\", "\\\\").replace("'", "\\'")
+    return f"dbname='{escaped}'"
+
+
 def read_requirepass(command: Sequence[str]) -> tuple[str, str]:
     """Return the password in the command of a Redis server, or else the variable that a script has in its place."""
     if "--requirepass" in command[:-1]:

@@ -9,10 +9,11 @@ from pathlib import Path
 import msgspec
 
 from zlayer.base.files import make_folder, write_atomically
+from zlayer.model.storage.database_logins import connection_of
 from zlayer.model.storage.histories_core import TableFile, pieces_repository
 from zlayer.node.agent.continuous.server_core import tables_command
 from zlayer.node.agent.data.container_command import CommandFailedError, run_command
-from zlayer.node.agent.data.dumps_core import connection_of, list_databases
+from zlayer.node.agent.data.dumps_core import list_databases
 from zlayer.node.runtime import Runtime
 
 LIST_S = 120.0  # for each database

@@ -11,7 +11,7 @@ import msgspec
 
 from zlayer.model.deployment import BackupMethod
 from zlayer.model.storage.data import GLOBALS, DataPart
-from zlayer.model.storage.database_logins import POSTGRES_LOGIN, SETTING, read_requirepass
+from zlayer.model.storage.database_logins import POSTGRES_LOGIN, SETTING, connection_of, read_requirepass
 
 # a file in the data folder → the method
 MARKERS: Mapping[str, BackupMethod] = MappingProxyType(
@@ -426,12 +426,6 @@ def _identifier(name: str) -> str:
 
 def _unquoted(name: str) -> str:
     return name[1:-1].replace('""', '"') if _QUOTED.fullmatch(name) else name
-
-
-def connection_of(database: str) -> str:
-    """Return a connection string: a plain name with `=` in it would be read as one."""
-    escaped = database.replace("\\", "\\\\").replace("'", "\\'")
-    return f"dbname='{escaped}'"
 
 
 def _postgres(*argv: str) -> tuple[str, ...]:
