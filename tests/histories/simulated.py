@@ -27,6 +27,7 @@ from zlayer.model.storage.written_data import secret_in
 from zlayer.store import CLUSTER, Tables, WatchCache, allocation_spec, read_sealed_secret
 
 START_S = 0.5  # until a node follows its orders
+MAX_VOLUME_WRITES = 300  # of one record in a history
 WRITE_S = 4.0  # the client writes so often, and also before each message to a node
 QUIET_S = 700.0
 LIMIT_S = 5 * 3600.0  # for a whole history
@@ -67,6 +68,12 @@ class SimulatedWorld:
         self._server = Server(self._records, self._cache, self._nodes, self._style, self._edits)
         await self._report_again()
         await self._server.targets.put("nas", TargetRequest(address="/nas"))
+
+    def check_locks(self) -> None:
+        """Raise ViolationError if a loop has locked a volume in each of its turns: every lock is a write to disk."""
+        for key, count in self._records.puts.items():
+            if key.startswith(self._tables.volumes.prefix) and count > MAX_VOLUME_WRITES:
+                raise ViolationError(f"{key} was written {count} times")
 
     async def stop(self) -> None:
         await self._server.kill()
@@ -379,6 +386,7 @@ def simulate(steps: Sequence[Step], method: str = "auto") -> tuple[str, list[str
         try:
             async with asyncio.timeout(LIMIT_S):
                 await run.play(steps)
+            world.check_locks()
         except ViolationError as exc:
             return str(exc)
         except TimeoutError:

@@ -7,7 +7,7 @@ from zlayer.config import NodeLimits
 from zlayer.control import Admission, Secrets
 from zlayer.data.volumes.former_copies import read_original
 from zlayer.data.volumes.volumes import Volumes
-from zlayer.errors import ConflictError, NotServedError
+from zlayer.errors import ConflictError, NotServedError, UnreachableError
 from zlayer.link import Nodes
 from zlayer.link.work import RemoveVolume, ShiftFormer
 from zlayer.model.storage.deletion_core import DataCopy, decide_deletion
@@ -34,7 +34,7 @@ class StandbyParts(msgspec.Struct, frozen=True, kw_only=True):
 async def remove_copy(parts: StandbyParts, record: StandbyRecord, deployment: str) -> bool:
     """Remove a standby of `deployment`; its data becomes a former copy. Return False while it still stops.
 
-    Raises ConflictError while it could take over, and may have the last copy of the database.
+    Raises ConflictError while it could take over, and may have the last copy of the database; UnreachableError.
     """
     if not record.copy:
         return True
@@ -50,8 +50,15 @@ async def remove_copy(parts: StandbyParts, record: StandbyRecord, deployment: st
         return False
     for key, volume in copies.items():
         stored = volumes[key].value
+        home = nodes.get((stored.node or "",))
+        if home is not None and home.key not in parts.cache.snapshot(parts.tables.stats):
+            # Before the lock, which would cost two writes in each turn
+            raise UnreachableError(
+                f"the former standby's node {home.value.name} does not report",
+                fix=f"start that node again, or: zlayer node rm {home.value.name} --force",
+            )
         async with parts.volumes.lock(key, "is being removed") as lock:
-            if stored.node is not None and (stored.node,) in nodes:
+            if home is not None:
                 await _put_aside(parts, record, stored, key, volume)
             lock.is_removed = True
     return True
