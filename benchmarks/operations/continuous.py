@@ -49,7 +49,10 @@ def open_uploads(rate: int, plan: Plan) -> Iterator[Callable[[], Sample]]:
         node.deploy(shop.file(backup={"continuous": {"every": f"{EVERY_S}s"}}))
         node.wait(lambda: shop.state().get("spans"), "the base", 120)
         shop.sql(HALF_A_PIECE)
-        shop.wait_until_uploaded()
+        if rate:
+            shop.wait_until_uploaded(timeout_s=2 * EVERY_S)
+        else:
+            shop.wait_until_idle()
 
         def perform() -> Sample:
             sample = _watch(pids, objects, EVERY_S if plan.is_quick else 2 * EVERY_S)

@@ -4,7 +4,9 @@ import contextlib
 import json
 import os
 import re
+import select
 import signal
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,13 +15,14 @@ from apps.images.layers import build, unpack
 from apps.images.programs import RESTIC
 from rig.data.continuous import PIECES, Shop, sql_without_node
 from rig.data.postgres_writer import Writer
-from rig.data.s3_target import S3Server
+from rig.data.s3_target import PORT, S3Server
 from rig.instance import Instance
 from rig.namespaces import need
 from rig.small_machine import memory_limit, use_small_disk
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1800)]
 
+IDLE_S = 600
 END_SEGMENT = "select pg_logical_emit_message(true, 'a', 'b'), pg_switch_wal()"
 SHORTER = """\
 import zlayer.model.storage.continuous as model, zlayer.node.agent.continuous.uploads_core as core
@@ -88,9 +91,22 @@ def test_it_is_switched_on_under_writes_without_a_restart(shop: Shop, major: int
     assert re.match(r"offsite: any moment from \S+ \S+ to \w+ ago\n", node.zlayer("backup", "ls", "shop/db").stdout)
 
 
-def test_a_hanging_target_costs_no_write_and_no_gap_and_an_idle_database_no_request(shop: Shop, s3: S3Server) -> None:
+def test_an_idle_database_costs_no_request(shop: Shop, s3: S3Server) -> None:
+    shop.node.deploy(shop.file())
+    shop.sql("create table orders as select generate_series(1, 1000) n")
+    since = shop.wait_until_idle()["until"]
+    s3.stop()
+    with shop.node.space.socket() as listener:  # in the place of the target
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind(("127.0.0.1", PORT))
+        listener.listen()
+        assert not select.select([listener], [], [], IDLE_S)[0], "the target got a connection"
+    assert shop.wait_until_uploaded(number=1)["until"] > since + IDLE_S  # idle time is no gap
+
+
+def test_a_hanging_target_costs_no_write_and_no_gap(shop: Shop, s3: S3Server) -> None:
     node = shop.node
-    node.deploy(shop.file(command={"args": ["-c", "autovacuum=off"]}))
+    node.deploy(shop.file())
     with shop.start_writer() as writer:
         shop.wait_until_uploaded()
         s3.send(signal.SIGSTOP)
@@ -101,19 +117,6 @@ def test_a_hanging_target_costs_no_write_and_no_gap_and_an_idle_database_no_requ
         shop.wait_until_uploaded(number=1)
     assert has_lost_no_write(writer)
     node.wait(lambda: "continuous" not in problems(shop), "the end of the problem", 30)
-
-    def is_idle() -> bool:  # PostgreSQL logs its running transactions up to 15 s after the last change
-        first, position = shop.wait_until_uploaded(), shop.position
-        later = node.wait(
-            lambda: (one := shop.wait_until_uploaded())["until"] > first["until"] + 15 and one, "time", 60
-        )
-        return bool(first["end"] == later["end"] == position)
-
-    node.wait(is_idle, "an idle database", 120)
-    s3.send(signal.SIGSTOP)  # a request would hang, and the span would not grow
-    for _ in range(2):
-        shop.wait_until_uploaded(number=1)
-    s3.send(signal.SIGCONT)
     (run,) = shop.runs()
     assert shop.verify(run) > 0
 

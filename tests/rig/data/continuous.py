@@ -159,6 +159,24 @@ class Shop:
         span: dict[str, Any] = self.node.wait(find_span, f"the upload to {target}", timeout_s)
         return span
 
+    def wait_until_idle(self, timeout_s: float = 600) -> dict[str, Any]:
+        """Do the work that PostgreSQL would do later, and wait until its WAL rests and is uploaded. Return the span."""
+        for _ in range(2):  # the first run changes the tables of statistics
+            self.node.zlayer("exec", "shop/db", "--", "vacuumdb", "-U", "shop", "--all", "--analyze", timeout_s=600)
+        self.sql("checkpoint")
+
+        def find_resting_span() -> dict[str, Any] | None:  # PostgreSQL logs its transactions up to 15 s after a change
+            first, position = self.wait_until_uploaded(timeout_s=120), self.position
+            later = self.node.wait(
+                lambda: (one := self.wait_until_uploaded(timeout_s=120))["until"] > first["until"] + 15 and one,
+                "a later check",
+                240,
+            )
+            return later if first["end"] == later["end"] == position else None
+
+        span: dict[str, Any] = self.node.wait(find_resting_span, "an idle database", timeout_s)
+        return span
+
     # -- the target, read without zlayer's code for it ----------------------------------------------------------------
 
     def restic(self, repository: str, *argv: str, target: str = "offsite") -> bytes:
