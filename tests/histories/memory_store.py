@@ -2,7 +2,7 @@
 
 import asyncio
 import operator
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Sequence
 
 from zlayer.config import StoreLimits
@@ -33,7 +33,7 @@ class Records:
     def __init__(self) -> None:
         self.items: dict[str, KeyValue] = {}
         self.batches: list[WatchBatch] = []
-        self.puts: Counter[str] = Counter()  # by key
+        self.written_at: defaultdict[str, list[float]] = defaultdict(list)  # by key
         self.hub = WatchHub(1, self._history, StoreLimits())
 
     async def _history(self, prefix: str, first: int, last: int) -> list[WatchBatch]:
@@ -104,7 +104,7 @@ class MemoryStore:
     def _apply(self, operation: Operation, revision: int, events: list[Event]):
         items, key = self._records.items, operation.key
         if isinstance(operation, Put):
-            self._records.puts[key] += 1
+            self._records.written_at[key].append(asyncio.get_running_loop().time())
             before = items.get(key)
             created, version = (before.create_revision, before.version) if before else (revision, 0)
             items[key] = KeyValue(key, operation.value, created, revision, version + 1)

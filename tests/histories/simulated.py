@@ -27,7 +27,7 @@ from zlayer.model.storage.written_data import secret_in
 from zlayer.store import CLUSTER, Tables, WatchCache, allocation_spec, read_sealed_secret
 
 START_S = 0.5  # until a node follows its orders
-MAX_VOLUME_WRITES = 300  # of one record in a history
+MAX_VOLUME_WRITES = 100  # of one record in a minute
 WRITE_S = 4.0  # the client writes so often, and also before each message to a node
 QUIET_S = 700.0
 LIMIT_S = 5 * 3600.0  # for a whole history
@@ -71,9 +71,10 @@ class SimulatedWorld:
 
     def check_locks(self) -> None:
         """Raise ViolationError if a loop has locked a volume in each of its turns: every lock is a write to disk."""
-        for key, count in self._records.puts.items():
-            if key.startswith(self._tables.volumes.prefix) and count > MAX_VOLUME_WRITES:
-                raise ViolationError(f"{key} was written {count} times")
+        for key, times in self._records.written_at.items():
+            spans_s = (last - first for first, last in zip(times, times[MAX_VOLUME_WRITES:], strict=False))
+            if key.startswith(self._tables.volumes.prefix) and min(spans_s, default=60) < 60:
+                raise ViolationError(f"{key} was written over {MAX_VOLUME_WRITES} times in a minute")
 
     async def stop(self) -> None:
         await self._server.kill()

@@ -92,6 +92,10 @@ def test_it_is_switched_on_under_writes_without_a_restart(shop: Shop, major: int
 
 
 def test_an_idle_database_costs_no_request(shop: Shop, s3: S3Server) -> None:
+    shop.node.stop_server()
+    # With or without this function, a node reads each target 5 minutes after its start, and then every 6 hours
+    shop.node.preparation = "import zlayer.data.backups.target_checks as checks; checks.RETRY_SHARE = 1"
+    shop.node.start(warm=False)
     shop.node.deploy(shop.file())
     shop.sql("create table orders as select generate_series(1, 1000) n")
     since = shop.wait_until_idle()["until"]
