@@ -1,5 +1,6 @@
 """Restoring a backup of several servers: on a remaining server, and on a new machine when all servers are lost."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -220,3 +221,46 @@ def test_no_volume_changes_on_a_worker_that_waits_for_node_confirm(tmp_path: Pat
         server.zlayer("restore", "shop/web", "--yes", timeout_s=60)
         assert order.read_text() == "7"
         server.zlayer("backup", "verify", "shop/web")
+
+
+@pytest.mark.parametrize("source", ["target", "earlier file"])
+def test_data_that_has_moved_to_a_worker_outlasts_the_server(tmp_path: Path, source: str) -> None:
+    with cluster_of(3) as cluster:
+        first, worker, new = cluster.machines
+        first.start()
+        target, key, file = tmp_path / "nas", tmp_path / "key", tmp_path / "prod.zlbackup"
+        first.zlayer("backup", "target", "add", "nas", str(target))
+        volumes = [{"name": "data", "target": "/data"}]
+        first.deploy(deployment("shop", web=service(volumes=volumes, backup={"schedule": "never"})))
+        (first.data / "volumes/shop/data/order").write_text("7")
+        join(cluster, worker)
+        key.write_text(first.zlayer("backup", "key").stdout)
+        first.zlayer("backup", "create", "-o", str(file))
+        first.zlayer("backup", "create", "shop/web")
+        copies = set((target / "@cluster/snapshots").iterdir())
+        first.zlayer("volume", "move", "shop/data", "node-2", "--yes")
+        order = worker.data / "volumes/shop/data/order"
+        order.write_text("8")
+        first.wait(lambda: {*(target / "@cluster/snapshots").glob("?" * 64)} - copies, "a copy of the state", 60)
+        first.stop_server()
+
+        new.name = "node-1"
+        words = ("--from", str(target)) if source == "target" else (str(file), "--stopped")
+        more = ("--key-file", str(key), "--config-dir", str(new.config), "--yes")
+        restored = new.run_on_machine("backup", "restore", *words, *more)
+        assert restored.returncode == 0, restored.stderr
+        new.start()
+        cluster.server = new
+        new.zlayer("restore", "--all", "--yes")
+        worker.stop_server()
+        worker.join_with(cluster.token())
+        confirm(worker)
+        if source == "earlier file":
+            pattern = r"node-2 has other data of volume shop/data.*?to use it: zlayer ([^;]+)"
+            advice = new.wait(
+                lambda: re.search(pattern, new.zlayer("status", check=False).stdout, re.DOTALL), "the warning", 60
+            )
+            new.zlayer(*advice[1].split(), "--yes", timeout_s=120)
+        new.wait(lambda: list(pids(new, "shop/web")) == ["node-2"], "the replica on the worker", 60)
+        assert order.read_text() == "8"
+        assert "other data" not in new.zlayer("status", check=False).stdout

@@ -7,7 +7,9 @@ from functools import partial
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
 from zlayer.model.storage.data import CLUSTER_REPOSITORY
+from zlayer.model.storage.former_data import STRAY
 from zlayer.model.storage.own_files import describe_unmounted
+from zlayer.model.storage.volumes import volume_name
 
 STATE = "cluster state"  # subject of problems with backups of the cluster's own state
 GAP_LISTED_S = 86400.0
@@ -152,6 +154,24 @@ def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             )
         else:
             yield (Good if standby.state == "streaming" else Undecided)("backup", subject)
+
+
+def find_stray_data(status: ClusterStatus, _now: float) -> Iterator[Finding]:
+    """Yield the data that was found on another node than its volume's, until an operator has chosen one of both."""
+    names = {node.id: node.name for node in status.nodes}
+    for former in status.formers:
+        if former.why == STRAY and former.node in names and not (former.is_ordered or former.is_returning):
+            volume, node = volume_name(former.volume), names[former.node]
+            deleting = f"zlayer volume rm {volume} --former {former.id}"
+            yield Problem(
+                kind="stray-data",
+                subject=f"{volume} on {node}",
+                summary=f"{node} has other data of volume {volume}, which may be newer",
+                cause="a restored state lacks the moves and takeovers since its backup",
+                command=f"to use it: {former.command(node)}; to delete it: {deleting}",
+                deployment=former.volume[0],
+                since=former.at,
+            )
 
 
 def find_unprotected_data(status: ClusterStatus, _now: float) -> Iterator[Finding]:

@@ -10,6 +10,7 @@ from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import DataPlan, TargetRecord
 from zlayer.model.storage.data_summary import DataProblem
+from zlayer.model.storage.former_data import FormerRecord
 from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volume_copies import CopyRecord
 
@@ -32,6 +33,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     targets: Mapping[str, TargetRecord] = {}  # of backups, by name
     stored_at: Mapping[str, Set[str]] = {}  # by a target that cannot be read: the services with backups there
     copies: Mapping[str, CopyRecord] = {}  # of volumes on other nodes, by DEPLOYMENT/NAME[/REPLICA]
+    formers: Sequence[FormerRecord] = ()
     standbys: Sequence[StandbyView] = ()
     has_receiver: bool = True  # there is an address for messages
     unsent: str = ""  # which of these addresses cannot be reached

@@ -43,6 +43,7 @@ KINDS: Mapping[str, Kind] = {
     "continuous": Kind("the changes of {} are uploaded again", has_good=True),
     "gap": Kind("", is_repeated=False),
     "target": Kind("the backup target {} can be read again", "degraded_after_s", has_good=True),
+    "stray-data": Kind(""),
     "messages": Kind("messages can be sent again"),
     "no-volume": Kind(
         "{} has no database outside its volumes any more", "backup_after_s", "backup_after_s", is_repeated=False

@@ -64,7 +64,7 @@ class Problems:
             *(tables.deployments, tables.scale, tables.rollouts, tables.pauses, tables.allocations, tables.status),
             *(tables.jobs, tables.runs, tables.nodes, tables.outages, tables.certificates, tables.hosts),
             *(tables.backups, tables.data_plans, tables.data_targets, tables.volume_copies, tables.notice_targets),
-            tables.data_continuous,
+            *(tables.data_continuous, tables.volume_formers),
         )
 
     def remember(self, observation: Observation, shortest_s: float) -> Records:
@@ -112,6 +112,7 @@ class Problems:
             targets=targets,
             stored_at={name: self._services_at(name) for name, target in targets.items() if target.problem},
             copies={volume_name(key): record.value for key, record in cache.snapshot(tables.volume_copies).items()},
+            formers=[record.value for record in cache.snapshot(tables.volume_formers).values()],
             standbys=sources.standbys(),
             has_receiver=any(record.value.channel != "heartbeat" for record in receivers),
             unsent=sources.unsent(),

@@ -1,9 +1,9 @@
 """Copies the cluster's state to every target for services' data, so that a new machine needs only one target and the
 recovery key.
 
-The leader runs `turn` in a loop, which follows the daily backups of the state, and each deploy of an uploaded image.
-Each backup of data calls `copy`, so that its target has the secrets and deployments of that time. The uploaded images
-are copied before the state that needs them.
+The leader runs `turn` in a loop, which follows the daily backups of the state, each deploy of an uploaded image, and
+the volumes on other nodes, which outlast this server. Each backup of data calls `copy`, so that its target has the
+secrets and deployments of that time. The uploaded images are copied before the state that needs them.
 """
 
 import asyncio
@@ -24,6 +24,7 @@ from zlayer.link.work import (
 from zlayer.model.ids import NodeId
 from zlayer.model.image import Upload
 from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, is_temporary
+from zlayer.model.storage.volumes import is_image_volume
 from zlayer.node.agent import TargetImages
 from zlayer.store import Tables, WatchCache
 
@@ -58,11 +59,14 @@ class StateUploads:
         self._nodes = nodes
         self._clock = clock
         self._node = node
-        self._changed = cache.changed(tables.backups, tables.data_targets, tables.image_uploads, tables.deployments)
-        self._locks: dict[str, asyncio.Lock] = {}  # by target, like the next three
+        self._changed = cache.changed(
+            tables.backups, tables.data_targets, tables.image_uploads, tables.deployments, tables.volumes
+        )
+        self._locks: dict[str, asyncio.Lock] = {}  # by target, like the next four
         self._occasions: dict[str, object] = {}  # `_occasion` at the last copy that this process made
         self._contents: dict[str, object] = {}  # `_content` then
         self._uploads: dict[str, Sequence[Upload]] = {}  # the images then
+        self._homes: dict[str, object] = {}  # `_list_homes` then
 
     async def turn(self) -> None:
         """One turn of the leader's loop: wait until the state is to be copied, then copy it."""
@@ -72,7 +76,7 @@ class StateUploads:
         plan = stored.value or DataPlan(line="", since=now, interval_s=NEVER_LATE_S)
         targets = [view.name for view in self._targets.list()]
         due = [target for target in targets if self._occasions.get(target) != self._occasion()]
-        pending = [one for one in targets if one in due or self._uploads.get(one) != await self._list_uploads(one)]
+        pending = [one for one in targets if one in due or await self._is_behind(one)]
         due_at = next_attempt(plan, target_changed_at=self._targets.changed_at, now=now) if plan.failures else now
         if not (pending or plan.failures) or due_at > now:
             await self._changed.wait(timeout_s=min(due_at - now, MAX_WAIT_S) if plan.failures else MAX_WAIT_S)
@@ -90,6 +94,10 @@ class StateUploads:
         result = note_result(plan, now, "; ".join(problems), self._clock.now())
         await self._cache.write(self._tables, (plans.compare(stored),), (plans.op_put(KEY, result),))
 
+    async def _is_behind(self, target: str) -> bool:
+        is_moved = self._homes.get(target) != self._list_homes()
+        return is_moved or self._uploads.get(target) != await self._list_uploads(target)
+
     async def copy(self, target: str) -> None:
         """Copy the state to a target, unless that has the present deployments, secrets and targets. Raises
         DataBackupError, but not for images: `turn` repeats their copy, and reports its failure."""
@@ -98,13 +106,14 @@ class StateUploads:
     async def _copy(self, target: str) -> DataBackupError | None:
         """Like `copy`. Return why the images were not copied: the state is copied all the same."""
         async with self._locks.setdefault(target, asyncio.Lock()):
-            occasion, content = self._occasion(), self._content()
+            occasion, content, homes = self._occasion(), self._content(), self._list_homes()
             image_error, is_outdated = None, False
             try:
                 is_outdated = await self._copy_images(target, is_due=self._occasions.get(target) != occasion)
             except ZlayerError as exc:
                 what = f"uploaded images were not copied to {target}"
                 image_error = DataBackupError(what, why=exc.summary, fix=exc.fix)
+            is_outdated |= self._homes.get(target) != homes
             if is_outdated or (self._occasions.get(target), self._contents.get(target)) != (occasion, content):
                 self._occasions.pop(target, None)
                 try:
@@ -114,7 +123,7 @@ class StateUploads:
                 except ZlayerError as exc:
                     what = f"the cluster's state was not copied to {target}"
                     raise DataBackupError(what, why=exc.summary, fix=exc.fix) from exc
-                self._occasions[target], self._contents[target] = occasion, content
+                self._occasions[target], self._contents[target], self._homes[target] = occasion, content, homes
             return image_error
 
     async def _copy_images(self, target: str, *, is_due: bool) -> bool:
@@ -132,6 +141,18 @@ class StateUploads:
         if self._images is None or not self._targets.images_choice(target):
             return ()
         return await self._images[0].list_stored_needed()
+
+    def _list_homes(self) -> object:
+        """Return the nodes of the volumes that are not on this server. Previews have no backups."""
+        cache, tables = self._cache, self._tables
+        specs = (record.value.spec for record in cache.snapshot(tables.deployments).values())
+        lasting = {spec.key for spec in specs if not (is_temporary(spec) or spec.branch)}
+        homes = {key: record.value.node for key, record in cache.snapshot(tables.volumes).items()}
+        return {
+            key: node
+            for key, node in homes.items()
+            if node != self._node and key[0] in lasting and not is_image_volume(key)
+        }
 
     def _occasion(self) -> object:
         """Return what changes with each backup of the state, and with each change of a target."""

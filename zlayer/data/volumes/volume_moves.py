@@ -21,6 +21,7 @@ from zlayer.data.volumes.former_returns import FormerReturns
 from zlayer.data.volumes.move_plans import MovePlan, MovePlans
 from zlayer.data.volumes.running_services import Expected
 from zlayer.data.volumes.standby_takeovers import StandbyTakeovers
+from zlayer.data.volumes.stray_data import StrayData
 from zlayer.data.volumes.transfer import Transfer, measure_volumes, prepare_copies
 from zlayer.data.volumes.volume_moves_core import formers_of_earlier_release, is_forgotten, steps_to_drop_copy
 from zlayer.data.volumes.volumes import Volumes
@@ -86,6 +87,7 @@ class VolumeMoves:
         self._plans = MovePlans(tables, cache, clock, config, volumes)
         self._takeovers = StandbyTakeovers(tables, cache, clock, volumes, self._plans, nodes)
         self._formers = FormerCopies(tables, cache, clock, nodes)
+        self._strays = StrayData(tables, cache, clock, nodes)
         self._returns = FormerReturns(tables, cache, clock, volumes, self._plans, nodes)
         self._changed = cache.changed(tables.volume_moves, tables.outages)  # a node that is back has a copy
         self._formers_changed = cache.changed(tables.volume_formers, tables.outages, tables.volumes, tables.nodes)
@@ -168,6 +170,7 @@ class VolumeMoves:
         running: dict[VolumeKey, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_formers(), name="former copies")
+            group.create_task(self._strays.run(), name="stray data")
             while True:
                 running = {key: task for key, task in running.items() if not task.done()}
                 for key, record in self._records().items():

@@ -10,6 +10,7 @@ from zlayer.model.storage.volumes import VolumeKey, volume_name
 # Steps of a node. keep volume, keep copy: the volume's folder, or its regular copy, becomes the former copy. use: the
 # former copy becomes the volume. check: nothing changes
 FormerStep = Literal["keep volume", "keep copy", "check", "use", "drop"]
+STRAY = "it was found on this node"  # `FormerRecord.why` of data that the store did not know
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 
