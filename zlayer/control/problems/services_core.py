@@ -93,6 +93,7 @@ def _judge_service(
         yield error(kind="service", summary=summary, command="zlayer restore --all")
     elif is_down(service) and name.lower() in status.served and not is_expected:  # else its first deploy fails
         has_waited = is_changing and not is_crashing and not node and now < changed_at + 2 * CHANGE_S
+        has_waited &= changed_at > deployment.updated_at or not _is_rolled_out(status, deployment, service.name)
         yield error(kind="service", summary=f"{name} has no ready replica", since=changed_at if has_waited else None)
     elif service.awaits_decision:
         command = f"zlayer rollout status {deployment.name}"
@@ -122,6 +123,13 @@ def is_down(service: ServiceDetails) -> bool:
     is_intended = service.is_asleep or service.in_maintenance or service.status in ("stopped", "deleting")
     is_frozen = bool(service.instances) and all(replica.desired == "frozen" for replica in service.instances)
     return service.desired_replicas > 0 and service.replicas == 0 and not is_intended and not is_frozen
+
+
+def _is_rolled_out(status: ClusterStatus, deployment: DeploymentDetails, service: str) -> bool:
+    """Return whether the service was ready after the last deploy, so that a later stop has another cause."""
+    observed = status.records.get(deployment.name)
+    rollout = observed.rollouts.get(service) if observed is not None else None
+    return rollout is not None and rollout.state == "done" and not rollout.is_unproven
 
 
 def _describe_pause(service: ServiceDetails, *, has_outages: bool) -> str:

@@ -29,9 +29,10 @@ from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.jobs import RunRecord
 from zlayer.model.machine import MachineUsage
 from zlayer.model.node import NodeCheck, NodeRecord, NodeStats, OutageRecord
-from zlayer.model.records import DeploymentRecord
+from zlayer.model.records import DeploymentRecord, RolloutRecord
 from zlayer.model.storage.data import WITHOUT_DATA, DataPlan, TargetRecord
 from zlayer.model.storage.data_summary import DataProblem
+from zlayer.model.storage.former_data import STRAY, FormerRecord
 from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volume_copies import CopyRecord
 
@@ -69,6 +70,22 @@ def records(*views: AllocationView, **spec: Any) -> dict[str, ObservedDeployment
     services = {"web": Service(name="web", image=ImageSpec(name="web:1"), **spec)}
     record = DeploymentRecord(spec=Deployment(name="shop", services=services), revision=3, created_at=0, updated_at=0)
     return {"shop": ObservedDeployment(record=record, views={"web": views})}
+
+
+@pytest.mark.parametrize(("state", "since"), [("rolling", NOW - 150), ("done", None)])
+def test_a_stop_after_a_finished_deploy_does_not_count_from_that_deploy(state: Any, since: float | None) -> None:
+    rollout = RolloutRecord(revision=3, state=state, started_at=NOW - 150, progress_at=NOW - 140)
+    observed = {"shop": changed(records()["shop"], rollouts={"web": rollout})}
+    found = find(changed(WEB, replicas=0, status="deploying"), changed(SHOP, updated_at=NOW - 150), records=observed)
+    assert found.problems["service/shop/web"].since == since
+
+
+def test_data_that_was_found_on_another_node_is_a_problem_until_it_is_used_or_deleted() -> None:
+    stray = FormerRecord(volume=("shop", "data"), node=NODE.id, id="x1", at=NOW, why=STRAY)
+    (problem,) = find(formers=[stray], **reported()).problems.values()
+    assert "zlayer volume move shop/data db1 --former x1" in problem.command
+    for fields in ({"why": "a move"}, {"is_ordered": True}, {"is_returning": True}):
+        assert not find(formers=[changed(stray, **fields)], **reported()).problems
 
 
 def test_a_service_without_a_ready_replica_is_a_problem() -> None:
