@@ -181,6 +181,16 @@ async def test_a_script_undoes_an_upgrade_of_postgresql_without_yes(tmp_path: Pa
         assert "to its data from before the upgrade" in done.err
 
 
+async def test_a_script_that_undoes_a_failed_deploy_does_not_get_earlier_data(tmp_path: Path) -> None:
+    async with with_database(tmp_path) as (plane, node):
+        assert (await deploy(plane, shop(17, web="stuck").replace("60s", "1s"))).status == 201
+        await plane.until(lambda: plane.deployments.get("shop").status == "rolled-back")
+        refused = await plane.zlayer("rollout", "undo", "shop", "--to", "1")
+        assert (refused.code, "--yes" in refused.err, node.volumes[DATA][0]) == (2, True, "17")
+        done = await plane.zlayer("rollout", "undo", "shop", "--to", "1", "--yes")
+        assert (done.code, node.volumes[DATA][0]) == (0, "16")
+
+
 async def test_a_limited_key_upgrades_its_own_deployment(tmp_path: Path) -> None:
     async with with_database(tmp_path) as (plane, node), reached(plane) as remote:
         for allowed, status, major in (("blog", 403, "16"), ("shop", 201, "17")):

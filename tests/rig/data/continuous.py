@@ -163,19 +163,24 @@ class Shop:
         """Do the work that PostgreSQL would do later, and wait until its WAL rests and is uploaded. Return the span."""
         for _ in range(2):  # the first run changes the tables of statistics
             self.node.zlayer("exec", "shop/db", "--", "vacuumdb", "-U", "shop", "--all", "--analyze", timeout_s=600)
-        self.sql("checkpoint")
 
         def find_resting_span() -> dict[str, Any] | None:  # PostgreSQL logs its transactions up to 15 s after a change
+            if self._has_work_for_checkpoint():
+                self.sql("checkpoint")
             first, position = self.wait_until_uploaded(timeout_s=120), self.position
             later = self.node.wait(
                 lambda: (one := self.wait_until_uploaded(timeout_s=120))["until"] > first["until"] + 15 and one,
                 "a later check",
                 240,
             )
-            return later if first["end"] == later["end"] == position else None
+            return later if first["end"] == later["end"] == position and not self._has_work_for_checkpoint() else None
 
         span: dict[str, Any] = self.node.wait(find_resting_span, "an idle database", timeout_s)
         return span
+
+    def _has_work_for_checkpoint(self) -> bool:
+        """Return whether the WAL has more after the last checkpoint's record than a list of running transactions."""
+        return self.sql("select pg_current_wal_insert_lsn() - checkpoint_lsn > 200 from pg_control_checkpoint()") == "t"
 
     # -- the target, read without zlayer's code for it ----------------------------------------------------------------
 

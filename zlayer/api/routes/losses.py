@@ -89,7 +89,8 @@ async def _find_undo_risks(deps: ServerDeps, transition: Transition) -> Sequence
     if not transition.is_undo:
         return ()
     undone = {change.after.spec.name: change for change, _ in await deps.data.upgrades.plan_undo(transition.after)}
-    losses = [loss for change in undone.values() for loss in find_undo_losses(change)]
+    is_rolled_back = transition.before is not None and transition.before.rolled_back_from is not None
+    losses = [loss for change in undone.values() for loss in find_undo_losses(change, is_rolled_back=is_rolled_back)]
     return [*losses, *(risk for risk in deps.admission.find_undo_risks(transition.after) if risk.name not in undone)]
 
 

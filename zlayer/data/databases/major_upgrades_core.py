@@ -293,13 +293,14 @@ def describe_upgrade(change: VersionChange) -> str:
     )
 
 
-def find_undo_losses(change: VersionChange) -> list[Loss]:
+def find_undo_losses(change: VersionChange, *, is_rolled_back: bool = False) -> list[Loss]:
     """Return what the user confirms to go back to the data from before an upgrade. The command line confirms
-    `upgrades_data` for scripts, as release 0.2.0 did for PostgreSQL. Any other product needs `accepts_losses`."""
+    `upgrades_data` for scripts, as release 0.2.0 did for PostgreSQL. Any other product needs `accepts_losses`.
+    So does an undo after a roll-back: a script that undoes each failed deploy expects no other data."""
     volume, version = change.data.volume[1], f"{change.product} {change.after.major}"
     what = f"{change.name} goes back to {version}, and to its data from before the upgrade"
     losses = [Loss(kind="volume", name=volume, what=what, confirmed_by="upgrades_data")]
-    if change.product != POSTGRES:
+    if change.product != POSTGRES or is_rolled_back:
         what = f"{change.name} keeps the newer data only as a former copy"
         losses.append(Loss(kind="volume", name=volume, what=what, confirmed_by="accepts_losses"))
     return losses
