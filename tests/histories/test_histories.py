@@ -108,7 +108,7 @@ def test_a_restore_after_which_the_service_lacks_a_folder_does_not_succeed() -> 
     assert "but does not run yet" in next(line for line in log if line.startswith("restore"))
 
 
-@pytest.mark.parametrize("first", [0, 25, *(pytest.param(first, marks=pytest.mark.long) for first in (50, 75))])
+@pytest.mark.parametrize("first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in (25, 50, 75))])
 def test_random_histories_break_no_rule(first: int) -> None:
     for seed in range(first, first + 25):
         violation, log = simulate(make_history(seed), method_of(seed))

@@ -58,6 +58,7 @@ def curl(node: Instance, host: str, ca: str = "") -> subprocess.CompletedProcess
     )
 
 
+@pytest.mark.long
 def test_a_host_that_the_ask_url_approves_gets_a_certificate(instance: Instance, tmp_path: Path) -> None:
     with Pebble(enter=instance.space.enter, http=8080, tls=8443) as pebble, asked(instance, tmp_path / "asked"):
         instance.extra += ["--https-port", "8443", "--acme-agree-terms", "--acme-contact", "ops@example.com"]

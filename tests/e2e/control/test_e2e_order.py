@@ -175,6 +175,7 @@ def kills(count: int) -> Iterator[float]:
 
 
 @pytest.mark.parametrize("count", [2, pytest.param(20, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
+@pytest.mark.long
 def test_an_init_step_survives_the_control_process_and_runs_once(node: Instance, count: int) -> None:
     for number, moment_s in enumerate(kills(count), start=1):
         migrate = step(

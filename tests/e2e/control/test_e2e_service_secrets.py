@@ -110,6 +110,7 @@ def test_only_its_service_can_read_a_secret(shared: Instance) -> None:
     uses_secrets(shared, ())
 
 
+@pytest.mark.long
 def test_containerd_stores_no_secret(instance: Instance, daemon: Containerd) -> None:
     instance.extra += ["--runtime", "containerd"]
     instance.start()

@@ -24,6 +24,7 @@ def test_a_second_serve_is_refused_with_the_pid_of_the_first(node: Instance) -> 
 
 
 @pytest.mark.parametrize("command", ["serve", "uninstall"])
+@pytest.mark.long
 def test_a_second_process_with_other_folders_cannot_use_a_running_nodes_containers(
     node: Instance, command: str
 ) -> None:
@@ -129,6 +130,7 @@ def test_data_of_a_newer_build_is_refused_untouched(instance: Instance) -> None:
     assert [path.name for path in instance.data.iterdir() if path.is_file()] == ["layout_version"]
 
 
+@pytest.mark.long
 def test_containers_keep_running_when_the_store_is_lost(instance: Instance) -> None:
     instance.start()
     instance.deploy(deployment("shop", web=service("web:v1")))
@@ -252,6 +254,7 @@ def uninstall(node: Instance, *words: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("knows", [True, False])
+@pytest.mark.long
 def test_uninstall_removes_only_the_folders_of_its_own_node(node: Instance, *, knows: bool) -> None:
     node.deploy(deployment("shop", web=service("web:v1")))
     (pid,) = [replica["pid"] for replica in node.replicas("shop/web")]

@@ -14,6 +14,7 @@ def origin(systemd: Systemd, name: str) -> str:
     return " ".join(next(line for line in shown if line.removeprefix("# ").startswith(f"{name}:")).split())
 
 
+@pytest.mark.long
 def test_reload_applies_settings_and_refuses_invalid_ones(tmp_path: Path) -> None:
     with Systemd(tmp_path) as systemd:
         pid = systemd.run("systemctl", "show", "-p", "MainPID", "zlayer").stdout

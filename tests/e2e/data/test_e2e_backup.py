@@ -16,6 +16,7 @@ def restore(node: Instance, *words: str) -> str:
     return node.zlayer("backup", "restore", *words, *folders).stdout
 
 
+@pytest.mark.long
 def test_replicas_unknown_to_a_restored_state_keep_running_until_confirmed(node: Instance) -> None:
     node.deploy(deployment("shop", web=service("web:v1")))
     (before,) = node.replicas("shop/web")
@@ -74,6 +75,7 @@ def test_a_backup_restores_the_node_on_an_empty_machine(node: Instance) -> None:
     assert node.deploy(text).returncode == 0  # the restored node accepts deployments
 
 
+@pytest.mark.long
 def test_backups_of_data_that_are_newer_than_a_restored_state_are_found(node: Instance) -> None:
     node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
     web = service("web:v1", volumes=[{"name": "data", "target": "/data"}], backup={"schedule": "never"})
@@ -138,6 +140,7 @@ def test_the_backup_of_a_removed_target_names_the_command_that_adds_it_again(nod
     assert "zlayer backup target add nas ADDRESS" in node.zlayer("restore", "shop/web", "--yes", check=False).stderr
 
 
+@pytest.mark.long
 def test_a_listed_backup_that_its_target_has_lost_is_named_as_removed(node: Instance) -> None:
     save_state_and_stop(node, ("backup", "create", "shop/web"))
     for snapshot in (node.base / "nas/shop/snapshots").iterdir():
@@ -223,6 +226,7 @@ def test_a_proof_fails_if_the_target_has_lost_the_description_of_the_backup(node
     assert "the target no longer has this backup" in refused.stderr
 
 
+@pytest.mark.long
 def test_the_backup_of_the_only_target_names_the_command_that_adds_it_again(node: Instance) -> None:
     save_state_and_stop(node, ("backup", "create", "shop/web"), ("backup", "target", "rm", "nas", "-y"))
     node.start()

@@ -585,6 +585,7 @@ async def test_a_message_with_brackets_is_printed_unchanged(tmp_path: Path) -> N
         ("zlayer deploy --t", {"--timeout"}),
     ],
 )
+@pytest.mark.long
 async def test_bash_completes_commands_and_options(line: str, wanted: set[str]) -> None:
     words = line.split(" ")
     script = "\n".join(

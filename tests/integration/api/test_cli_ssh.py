@@ -145,6 +145,7 @@ async def test_a_program_logs_in_again_when_its_login_has_ended(tmp_path: Path, 
     assert (done.code, sshd.sessions() - before) == (0, 2), done
 
 
+@pytest.mark.long
 async def test_a_missing_node_is_reported_with_the_message_of_ssh(tmp_path: Path, sshd: Sshd) -> None:
     async with serving(tmp_path, controllers=False) as api:
         api.socket.unlink()

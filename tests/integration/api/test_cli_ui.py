@@ -116,6 +116,7 @@ async def test_top_without_a_terminal_prints_one_table(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("code", [0, 143])
+@pytest.mark.long
 async def test_top_restores_the_terminal(tmp_path: Path, code: int) -> None:
     """`zlayer top` ends after pressing q, and after SIGTERM."""
     async with serving(tmp_path) as api:

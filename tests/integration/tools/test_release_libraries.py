@@ -74,6 +74,7 @@ def test_no_untested_minor_version_of_dns_lexicon_is_installed() -> None:
     assert f"{tested.major}.{tested.minor + 1}.0" not in lexicon.specifier
 
 
+@pytest.mark.long
 def test_the_modules_of_dns_lexicon_have_the_private_parts_that_zlayer_uses() -> None:
     """Replacing a method that a module no longer has would raise nothing, and correct nothing."""
     providers = describe_provider("").providers

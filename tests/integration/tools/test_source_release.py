@@ -23,6 +23,7 @@ SOURCE = runpy.run_path(str(ROOT / "packaging" / "release" / "source.py"))
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 
+@pytest.mark.long
 def test_pip_builds_a_client_that_knows_its_source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "wheel", "-q", "--no-deps", "--no-index"]
     subprocess.run([*pip, "-w", tmp_path, ROOT / "client"], check=True, timeout=200)

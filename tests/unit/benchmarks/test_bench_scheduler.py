@@ -4,6 +4,7 @@ import contextlib
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from benchmarks.plan import Plan
 from benchmarks.scheduler.agents import Agents
@@ -73,6 +74,7 @@ def test_a_few_simulated_nodes_are_measured(tmp_path: Path) -> None:
     assert sample.beside["memory KB/node, with the simulated node"] > 0
 
 
+@pytest.mark.long
 def test_the_deploy_of_many_services_is_measured(tmp_path: Path) -> None:
     with ManyServices("few", services=100, nodes=500).contestants(Plan((), 1, True, tmp_path, print)) as [deploys]:
         sample = deploys.measure()

@@ -13,6 +13,7 @@ PIECES = (
 )
 
 
+@pytest.mark.long
 def test_damaged_caddyfiles_are_read_or_refused() -> None:
     draw = random.Random(3)
     texts = [" ".join(draw.choices(PIECES, k=draw.randrange(2, 14))) for _ in range(20_000)]

@@ -73,6 +73,7 @@ def test_a_run_continues_with_the_suite_that_failed(clone):
         ("tests/FAULTS.md", set()),
     ],
 )
+@pytest.mark.long
 def test_a_dry_run_lists_the_suites_that_a_change_concerns(clone, changed, due):
     release(clone)
     (clone / changed).write_text("2")

@@ -30,6 +30,7 @@ def days_from_now(start: int, end: int) -> tuple[str, str]:
     return first.isoformat(), last.isoformat()
 
 
+@pytest.mark.long
 async def test_a_retry_after_of_a_day_during_validation_is_shortened(tmp_path: Path) -> None:
     with Pebble() as pebble:
         async with AcmeFront(pebble) as acme:
@@ -41,6 +42,7 @@ async def test_a_retry_after_of_a_day_during_validation_is_shortened(tmp_path: P
                 assert pebble.orders() == 1
 
 
+@pytest.mark.long
 async def test_the_configured_profile_is_requested_and_an_unknown_one_is_named(tmp_path: Path) -> None:
     with Pebble() as pebble:
         async with AcmeFront(pebble) as acme:
@@ -61,6 +63,7 @@ async def test_the_configured_profile_is_requested_and_an_unknown_one_is_named(t
                 assert "no profile short: the authority has classic, shortlived" in view.message
 
 
+@pytest.mark.long
 async def test_an_address_is_ordered_as_lets_encrypt_requires_and_renewed(tmp_path: Path) -> None:
     """Let's Encrypt refuses other profiles, and an address as the common name."""
     address = "2001:db8::7"

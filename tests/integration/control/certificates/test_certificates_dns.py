@@ -123,6 +123,7 @@ async def test_a_challenge_that_leads_to_an_unknown_zone_fails_at_once(tmp_path:
                     await node.certificates.zones.follow_cnames(f"_acme-challenge.{name}.{ZONE}", [ZONE])
 
 
+@pytest.mark.long
 async def test_a_failed_order_is_repeated_when_a_zone_is_added(tmp_path: Path) -> None:
     host = f"*.{ZONE}"
     with loopback_only(), NameServer() as server, Pebble(name_server=f"{server.address}:53") as pebble:

@@ -19,6 +19,7 @@ def issuer_of(chain: str) -> str:
     return x509.load_pem_x509_certificate(chain.encode()).issuer.rfc4514_string()
 
 
+@pytest.mark.long
 async def test_terms_accepted_in_reloaded_settings_are_sufficient(tmp_path: Path) -> None:
     with Pebble() as pebble:
         accepted = config_for(pebble, msgspec.structs.replace(QUICK, resync_s=60.0))
@@ -56,6 +57,7 @@ async def test_a_host_gets_its_certificate(tmp_path: Path, kind: str) -> None:
             assert material.not_after == leaf.not_valid_after_utc.timestamp()
 
 
+@pytest.mark.long
 async def test_the_host_where_people_sign_in_gets_a_certificate(tmp_path: Path) -> None:
     with Pebble() as pebble:
         node = CertificateNode(tmp_path, config_for(pebble))

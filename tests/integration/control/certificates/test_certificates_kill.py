@@ -124,6 +124,7 @@ async def test_another_server_takes_over_from_a_stopped_issuer(tmp_path: Path) -
             await first.store.close()
 
 
+@pytest.mark.long
 async def test_a_challenge_is_started_when_every_live_node_can_answer_it(tmp_path: Path) -> None:
     """The authority may connect to any of the nodes."""
     with Pebble() as pebble:

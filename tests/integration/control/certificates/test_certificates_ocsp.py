@@ -82,6 +82,7 @@ def stapled_response(node: CertificateNode) -> bytes:
     return found[0] if found else b""
 
 
+@pytest.mark.long
 async def test_a_response_is_stapled_and_refreshed_at_half_its_lifetime(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with Pebble(ocsp_url=f"http://127.0.0.1:{port}/") as pebble:

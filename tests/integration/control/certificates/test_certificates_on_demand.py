@@ -4,6 +4,7 @@ import asyncio
 from pathlib import Path
 
 import msgspec
+import pytest
 from aiohttp import web
 from rig.control.certificate_node import QUICK, CertificateNode, config_for
 from rig.control.pebble import Pebble, free_ports
@@ -145,6 +146,7 @@ async def test_an_ask_url_that_fails_neither_approves_nor_refuses(tmp_path: Path
             await node.until(lambda: node.view("a.test") is not None, "the approval")
 
 
+@pytest.mark.long
 async def test_the_certificate_of_a_former_customer_is_not_renewed(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with Pebble() as pebble:

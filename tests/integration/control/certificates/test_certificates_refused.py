@@ -172,6 +172,7 @@ LIMITED = {"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many
         (400, {"type": "urn:ietf:params:acme:error:accountDoesNotExist", "detail": "who"}, "", "account", None),
     ],
 )
+@pytest.mark.long
 async def test_each_error_of_an_authority_is_classified(
     status: int, problem: dict[str, Any], retry_after: str, kind: str, wait_s: float | None
 ) -> None:
@@ -187,6 +188,7 @@ async def test_each_error_of_an_authority_is_classified(
     assert "PRIVATE" not in reply.failure.message
 
 
+@pytest.mark.long
 async def test_retry_after_is_obeyed(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     async with FakeAuthority(port, 429, LIMITED, "3600") as server:

@@ -155,6 +155,7 @@ def kill_when(there: Path, words: list[str]) -> None:
 
 
 @pytest.mark.parametrize("moment", MOMENTS)
+@pytest.mark.long
 async def test_a_move_killed_at_any_moment_leaves_one_complete_store(place: Path, moment: str) -> None:
     config = config_in(place)
     paths = Paths.of(config)

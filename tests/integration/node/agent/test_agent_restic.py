@@ -52,6 +52,7 @@ async def test_what_was_saved_can_be_read(server: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("signal_", [None, signal.SIGINT, signal.SIGKILL])
+@pytest.mark.long
 async def test_an_interrupted_backup_leaves_no_snapshot(
     server: str, tmp_path: Path, signal_: signal.Signals | None
 ) -> None:

@@ -166,6 +166,7 @@ def test_one_oci_runtime_is_enough(monkeypatch: pytest.MonkeyPatch, there: str, 
     ],
     ids=["free ones are chosen", "wider", "wider in another table", "the set ones are taken", "of a node that runs"],
 )
+@pytest.mark.long
 def test_addresses_in_use_by_another_route_are_reported(tmp_path: Path, route: str, settings: str, taken: bool) -> None:
     (tmp_path / "config.yaml").write_text(settings)
     network_setup = (
