@@ -551,6 +551,9 @@ class Stop(msgspec.Struct, frozen=True, kw_only=True):
 
 
 SENT_PATH = "files"  # the file or folder of a `source`, at the root of its image
+# Beside a folder that comes from a git repository: a JSON object of the paths in it that git knows. True: git tracks
+# the file, or it was deleted there. False: git no longer tracks it, or the sender only leaves it out.
+SENT_TRACKED = "tracked.json"
 ANONYMOUS = "anonymous."  # starts the name of a volume that the user has not named: a running mount keeps its own
 
 

@@ -327,7 +327,10 @@ VOLUME = Table(
             "that of a database. A path keeps the volume that it has in a stored revision, or that the service had at "
             "`target`. The files belong to the container's user; with root, they keep their owners. At a terminal, "
             "more than 100 MiB need a confirmation. A machine sends only changed files, but all of them the first time "
-            "and every 32nd time.",
+            "and every 32nd time. A file that the sender lacks is removed from the volume only if the sender has a git "
+            "repository, and git tracked the file when it was last sent or has its deletion in the history. Other "
+            "files stay, with one warning. So the deploy after a `git add` in a writable folder replaces its "
+            "containers.",
             default_text="none",
         ),
         Field(

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from apps.images.publish import write_layout
 from rig.cli.docker_engine import DockerEngine
+from rig.cli.git import clone, commit_all
 from rig.cluster import cluster_of
 from rig.convert.project_folder import ProjectFolder
 from rig.earlier_release import earlier_release
@@ -35,6 +36,31 @@ def test_edits_of_the_project_are_deployed_and_the_apps_files_stay(shared: Insta
     assert seen.split() == ["2", "2", "2", "2", "app", "app", "app"]
     shop.write({"conf/b": "2\n"})
     assert "no change of ./conf reaches the node, because b has changed there" in shop.type("ship", code=2).stderr
+
+
+@pytest.mark.long
+def test_a_clone_removes_what_git_has_deleted_and_keeps_the_uploads(shared: Instance, tmp_path: Path) -> None:
+    laptop, ci = ProjectFolder(shared, tmp_path, "pics"), ProjectFolder(shared, tmp_path / "ci", "pics")
+    laptop.compose(web="volumes: ['./www:/www', './www/conf:/conf:ro']")
+    laptop.write({"zlayer.yaml": f"compose: [compose.yaml]\nservices: {{web: {{{QUICK}}}}}\n", ".gitignore": "*.jpg"})
+    laptop.write({"www/2025/a b.jpg": "1", "www/old/page": "1", "www/conf/old": "1", "www/conf/new": "1"})
+    laptop.type("ship")
+    commit_all(laptop.path)
+    laptop.type("ship")
+    (laptop.path / "www/conf/old").unlink()
+    shutil.rmtree(laptop.path / "www/old")
+    commit_all(laptop.path)
+    clone(laptop.path, ci.path, "--depth=1")
+    [warning] = [line for line in ci.type("ship").stderr.splitlines() if "stays on the node" in line]
+    listing = "cd /www; find * -type f | sort"
+    assert ci.inside("web", listing).splitlines() == ["2025/a b.jpg", "conf/new"]
+    assert "warning: services" not in laptop.type("ship").stderr + ci.type("ship").stderr
+    ci.type(*shlex.split(warning.partition("To remove it: zlayer ")[2]))
+    assert ci.inside("web", listing) == "conf/new"
+    said = laptop.type("ship").stderr
+    assert "sent " not in said
+    laptop.type(*shlex.split(said.partition("To bring it back: zlayer ")[2].splitlines()[0]))
+    assert ci.inside("web", "cat /www/2025/*") == "1"
 
 
 @pytest.mark.long
@@ -74,6 +100,7 @@ def test_a_large_folder_takes_little_memory_and_one_changed_file_is_sent_alone(
     shop = ProjectFolder(shared, tmp_path)
     shop.write({f"site/{number % 100}/{number}": f"{number:10}" * 1500 for number in range(20_000)})  # 300 MB
     shop.compose(web="volumes: ['./site:/site']")
+    commit_all(shop.path)
     argv = [sys.executable, "-m", "zlayer", "ship", "--yes"]
     watch = "import resource as r, subprocess as s, sys; s.run(sys.argv[1:], check=True); print(r.getrusage(-1)[2])"
     env = shop.env | {"PYTHONPATH": str(ROOT)}

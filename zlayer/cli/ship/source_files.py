@@ -3,6 +3,9 @@
 The image's tag is a hash of names, content and modes, so equal files deploy nothing, from any machine. The user's cache
 lists what was sent last. With that list, an image is the last one plus a layer with the changed files. An
 environment gets its own version of a file where there is one: `settings.ini.staging` as `settings.ini`.
+
+A node removes only files of git from a volume. So a last layer lists them, and the tag of a writable folder also
+depends on which of its files git tracks.
 """
 
 import contextlib
@@ -31,11 +34,12 @@ from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.output import printable
 from zlayer.cli.ship.ignore_core import IgnoreRules
 from zlayer.cli.ship.known_layers import cache_file
+from zlayer.cli.ship.tracked_files import TrackedFiles
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
 from zlayer.model.api import DeployRequest
-from zlayer.model.deployment import SENT_PATH, Deployment
+from zlayer.model.deployment import SENT_PATH, SENT_TRACKED, Deployment
 from zlayer.spec.reference import BUILT_REGISTRY
 
 IGNORE_FILE = ".zlayerignore"
@@ -78,9 +82,11 @@ class SourceFiles:
         """Read the paths, which start at `folder`. `may_ask`: before a large one is read. Raises InvalidError."""
         mounts = [volume for service in deployment.services.values() for volume in service.volumes if volume.source]
         sources = sorted({volume.source or "" for volume in mounts})
+        written = {volume.source or "" for volume in mounts if volume.name or not volume.read_only}
         ignored = _read_ignored(folder)
         self.names: dict[str, str] = {}
         self._paths: dict[str, tuple[Path, dict[str, _File]]] = {}
+        self._tracked: dict[str, TrackedFiles] = {}
         self._key = deployment.base.lower() or deployment.key
         for source in sources:
             try:
@@ -100,6 +106,10 @@ class SourceFiles:
             tag = hashlib.sha256()
             for name in sorted(files):
                 tag.update(msgspec.json.encode((name, files[name].identity)))
+            if stat.S_ISDIR(files[""].mode):
+                tracked = self._tracked[source] = TrackedFiles(folder, path)
+                if any(map(PurePosixPath(source).is_relative_to, written)):  # the volume learns of a `git add`
+                    tag.update("\0".join(sorted(tracked.names & files.keys())).encode())
             label = "-".join(re.findall("[a-z0-9]+", source.lower()))[-60:].strip("-") or "project"
             self.names[source] = f"{BUILT_REGISTRY}/{deployment.key}/files/{label}:{tag.hexdigest()[:24]}"
             self._paths[source] = path, files
@@ -119,8 +129,10 @@ class SourceFiles:
             changed = _find_changed(last.files, files)
             layers = [Blob(digest, size_bytes, _refuse_to_open) for digest, size_bytes in last.layers]
             layers += [make_blob(partial(_write_layer, path, files, changed))] if changed else []
+            tracked = self._tracked[source].describe(files) if source in self._tracked else None
+            of_git = [] if tracked is None else [make_blob(partial(_write_tracked, tracked))]
             with StatusLine() as line:
-                sent = send_image(client, join_layers(layers), self.names[source], line)
+                sent = send_image(client, join_layers(layers + of_git), self.names[source], line)
             self._write_cache(path, _Sent(files, [(layer.digest, layer.size_bytes) for layer in layers]))
             total = sum(not stat.S_ISDIR(file.mode) for file in files.values())
             count = sum(name in files and not stat.S_ISDIR(files[name].mode) for name in changed)
@@ -275,6 +287,13 @@ def _write_layer(top: Path, files: Mapping[str, _File], changed: Sequence[str]) 
             yield from read_file(_place_of(top, name, file), file.size_bytes)
             yield bytes(-file.size_bytes % tarfile.BLOCKSIZE)
     yield bytes(2 * tarfile.BLOCKSIZE)
+
+
+def _write_tracked(tracked: Mapping[str, bool]) -> Iterator[bytes]:
+    """Yield a tar archive with the file SENT_TRACKED."""
+    info, content = tarfile.TarInfo(SENT_TRACKED), msgspec.json.encode(tracked)
+    info.size = len(content)
+    yield info.tobuf(tarfile.GNU_FORMAT) + content + bytes(-len(content) % tarfile.BLOCKSIZE + 2 * tarfile.BLOCKSIZE)
 
 
 def _refuse_to_open() -> BinaryIO:

@@ -21,13 +21,13 @@ def volume(tmp_path: Path) -> Path:
     return tmp_path / "volume"
 
 
-def send(volume: Path, files: dict[str, str]) -> Changes:
+def send(volume: Path, files: dict[str, str], tracked: dict[str, bool] | None = None) -> Changes:
     folder = volume.with_name(f"image-{next(_numbers)}")
     for name, text in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(text)
     changes = update_files(
-        volume, Volume(source="./a", target="/a", image=folder.name), ImageEntry("/", (folder,)), None
+        volume, Volume(source="./a", target="/a", image=folder.name), ImageEntry("/", (folder,)), None, tracked
     )
     assert changes is not None
     return changes
@@ -57,12 +57,49 @@ def test_a_conflict_changes_nothing_until_both_versions_are_equal(volume: Path) 
 
 
 def test_files_are_removed_only_from_a_folder_without_data_of_containers(volume: Path) -> None:
-    send(volume, {"a": "1", "b/c": "1", "d": "1"})
-    send(volume, {"a": "1", "b": "a file now"})
+    send(volume, {"a": "1", "b/c": "1", "d": "1"}, {"a": True, "b/c": True, "d": True})
+    send(volume, {"a": "1", "b": "a file now"}, {"a": True, "b": True})
     assert content(volume) == {"a": "1", "b": "a file now"}
     (volume / "upload").write_text("app")
-    assert send(volume, {"b/c": "a folder again"}).kept == ["a"]
+    assert send(volume, {"b/c": "a folder again"}, {}).kept == ["a"]
     assert content(volume) == {"a": "1", "b/c": "a folder again", "upload": "app"}
+
+
+@pytest.mark.parametrize("tracked", [None, {".gitkeep": True}])
+def test_files_that_a_sender_lacks_stay_and_are_reported_once(volume: Path, tracked: dict[str, bool] | None) -> None:
+    laptop = {".gitkeep": "", "2025/1.jpg": "1", "2025/2.jpg": "2", "2025/3.jpg": "3"}
+    send(volume, laptop, tracked)
+    assert send(volume, {".gitkeep": ""}, tracked).kept == ["2025/1.jpg", "2025/2.jpg", "2025/3.jpg"]
+    assert content(volume) == laptop
+    (volume / "2025/1.jpg").write_text("app")
+    (volume / "2025/2.jpg").unlink()
+    again = send(volume, laptop, tracked)
+    assert (again.written, again.conflicts, again.missing) == ([], [], ["2025/2.jpg"])
+    assert send(volume, {".gitkeep": ""}, tracked).kept == []
+    assert send(volume, laptop, tracked).missing == []
+    assert content(volume) == {".gitkeep": "", "2025/1.jpg": "app", "2025/3.jpg": "3"}
+
+
+def test_a_deleted_file_of_git_is_removed_but_not_the_data_beside_it(volume: Path) -> None:
+    send(volume, {"a": "1", "b/page": "1", "b/photo": "1", "c/d/page": "1"}, {"b/page": True, "c/d/page": True})
+    assert send(volume, {"a": "1"}).removed == []  # this sender has no git
+    assert send(volume, {"a": "1"}, {}).removed == ["b/page", "c", "c/d", "c/d/page"]
+    assert send(volume, {"a": "1", "b": "a file now"}, {"b": True}).conflicts == ["b"]
+    assert content(volume) == {"a": "1", "b/photo": "1"}
+
+
+def test_the_history_of_git_decides_for_files_that_it_has_gained_or_let_go(volume: Path) -> None:
+    send(volume, {"a": "1", "new": "1", "ignored": "1", "untracked": "1"}, {"ignored": True, "untracked": False})
+    send(volume, {"a": "1"}, {"new": True, "ignored": False, "untracked": True})
+    send(volume, {"a": "1"}, {})  # a shallow clone
+    assert content(volume) == {"a": "1", "ignored": "1", "untracked": "1"}
+
+
+def test_a_file_of_git_returns_after_it_was_kept_and_removed_by_hand(volume: Path) -> None:
+    send(volume, {"a": "1", "b": "1"}, {"b": True})
+    send(volume, {"a": "1"})
+    (volume / "b").unlink()
+    assert send(volume, {"a": "1", "b": "1"}, {"b": True}).written == ["b"]
 
 
 @pytest.mark.parametrize("planted", ["b", "b/c", LIST, f"{LIST}.new"])
@@ -73,7 +110,7 @@ def test_a_link_of_a_container_reaches_nothing(volume: Path, planted: str) -> No
     shutil.rmtree(volume / planted) if planted == "b" else (volume / planted).unlink(missing_ok=True)
     (volume / planted).symlink_to(outside if planted == "b" else outside / "c")
     send(volume, {"b/c": "2", "b/d": "2"})
-    send(volume, {"other": "1"})
+    send(volume, {"other": "1"}, {"b/c": True, "b/d": True})
     assert content(outside) == {"c": "1"}
 
 
@@ -81,7 +118,7 @@ def test_a_forged_list_removes_nothing_outside(volume: Path) -> None:
     (outside := volume.with_name("outside")).write_text("1")
     forged = {"../outside": ["blocked", 0], str(outside): ["blocked", 0], "..": ["folder", 0]}
     (volume / LIST).write_text(json.dumps({"files": forged}))
-    send(volume, {"a": "1"})
+    send(volume, {"a": "1"}, dict.fromkeys(forged, True))
     assert (outside.read_text(), content(volume)) == ("1", {"a": "1"})
 
 

@@ -4,10 +4,11 @@ import asyncio
 import contextlib
 import errno
 import os
+import shlex
 import shutil
 import stat
 from collections.abc import AsyncIterator, Mapping
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 import msgspec
 
@@ -25,9 +26,11 @@ from zlayer.node.agent.volumes.sent_files import (
     find_subpath,
     is_absent,
     make_subfolder,
+    read_tracked,
     update_files,
     walk_sent,
 )
+from zlayer.node.agent.volumes.sent_files_core import Changes
 from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
 from zlayer.node.images import ImageEntry, StoredImage, read_text
 from zlayer.node.runtime import MAX_ACCOUNTS_BYTES, ContainerSpec, Mount, resolve_account
@@ -51,6 +54,7 @@ async def provide_sources(spec: ContainerSpec, record: ReplicaRecord, services: 
     if not volumes:
         return spec
     folder, warnings = services.states.sources_of(record.id), list[str]()
+    name = f"{record.state.assignment.allocation.deployment}/{service.name}"
 
     def provide(images: Mapping[str, StoredImage]) -> tuple[Mount, ...]:
         owner, mounts = _find_owner(spec), []
@@ -64,9 +68,10 @@ async def provide_sources(spec: ContainerSpec, record: ReplicaRecord, services: 
                     place = _link_files(sent, folder / str(number), owner)
                     mounts.append(msgspec.structs.replace(mount, source=place, is_file=not sent.is_folder))
                 elif mount.source is not None:
-                    if sent is not None and _takes_files(service, mount.source, volume, sent):
-                        warnings.extend(_update(mount.source, volume, sent, owner))
                     subpath = find_subpath(mount.source, volume, sent)
+                    if sent is not None and _takes_files(service, mount.source, volume, sent):
+                        changes = update_files(mount.source, volume, sent, owner, read_tracked(images[volume.digest]))
+                        warnings.extend(_describe(changes, volume, subpath, name) if changes is not None else ())
                     with open_folder(mount.source) as root:
                         make_subfolder(root, subpath, owner)
                     mounts.append(msgspec.structs.replace(mount, subpath=subpath, is_own=not subpath))
@@ -114,14 +119,27 @@ def _takes_files(service: Service, folder: Path, volume: Volume, sent: ImageEntr
     return volume != find_database_mount(service) and is_absent(folder, volume, sent)
 
 
-def _update(folder: Path, volume: Volume, sent: ImageEntry, owner: Owner | None) -> list[str]:
-    """Update the volume's files, and return warnings."""
-    changes = update_files(folder, volume, sent, owner)
-    if changes is not None and changes.conflicts:
+def _describe(changes: Changes, volume: Volume, subpath: str, service: str) -> list[str]:
+    """Return the warnings for an update of a volume's files. `service`: DEPLOYMENT/SERVICE."""
+    if changes.conflicts:
         return [". Try: ".join(describe_conflicts(volume, changes.conflicts))]
-    if changes is not None and changes.kept:
-        return [f"{list_some(changes.kept)} stays on the node, because {volume.source} has data of containers there"]
-    return []
+    kept, missing = (
+        [path.removeprefix(subpath).lstrip("/") for path in paths] for paths in (changes.kept, changes.missing)
+    )
+    warnings = []
+    if kept:
+        inside = shlex.quote(str(PurePosixPath(volume.target, kept[0])))
+        warnings.append(
+            f"{volume.source} lacks {list_some(kept)}, which stays on the node because it may be data. "
+            f"To remove it: zlayer exec {service} -- rm {inside}"
+        )
+    if missing:
+        paths = (f"{volume.source}/{missing[0]}", f"{service}:{PurePosixPath(volume.target, missing[0])}")
+        warnings.append(
+            f"{volume.source} has {list_some(missing)}, which was removed on the node and stays removed. "
+            f"To bring it back: zlayer cp {shlex.join(paths)}"
+        )
+    return warnings
 
 
 def _link_files(sent: ImageEntry, target: Path, owner: Owner | None) -> Path:

@@ -18,7 +18,7 @@ from zlayer.model.ids import AllocationId
 from zlayer.model.storage.host_folders import folder_path, is_host_folder
 from zlayer.model.storage.volumes import IMAGE_VOLUMES, VolumeKey, VolumeUse, is_image_volume, volume_name
 from zlayer.node.agent.volumes.initial_content import TEMPORARY
-from zlayer.node.agent.volumes.sent_files import find_conflicts, find_sent
+from zlayer.node.agent.volumes.sent_files import find_conflicts, find_sent, read_tracked
 from zlayer.node.agent.volumes.volume_archive import pack, unpack
 from zlayer.node.agent.volumes.volume_content import (
     VolumeReplacement,
@@ -98,7 +98,7 @@ class NodeVolumes:
             folder, sent = volume_folder(self._paths, volume), find_sent(image)
             if sent is None or not await run_in_volume_thread(open_volume, folder):
                 return []
-            return await run_in_volume_thread(find_conflicts, folder, mount, sent)
+            return await run_in_volume_thread(lambda: find_conflicts(folder, mount, sent, read_tracked(image)))
 
     async def remove(self, volume: VolumeKey) -> None:
         """Delete the volume and its data. Raises ConflictError, HostError."""

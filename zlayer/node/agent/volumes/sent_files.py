@@ -27,11 +27,11 @@ from zlayer.base.volume_paths import (
     remove_entry,
     walk_folder,
 )
-from zlayer.model.deployment import SENT_PATH, Volume
+from zlayer.model.deployment import SENT_PATH, SENT_TRACKED, Volume
 from zlayer.native import sync_file_system
 from zlayer.node.agent.volumes.initial_content import Owner, copy_content
 from zlayer.node.agent.volumes.sent_files_core import BLOCKED, FOLDER, Changes, Sent, plan_changes
-from zlayer.node.images import ImageEntry, StoredImage
+from zlayer.node.images import ImageEntry, StoredImage, read_text
 
 LIST = ".zlayer-sent"
 _TEMPORARY = ".zlayer-sent.new"
@@ -51,6 +51,14 @@ def find_sent(image: StoredImage) -> ImageEntry | None:
     """Return the file or folder in an image of a `source`."""
     entry = ImageEntry("/", image.layers[::-1]).entry(SENT_PATH)
     return entry if entry is not None and not entry.place.is_symlink() else None
+
+
+def read_tracked(image: StoredImage) -> dict[str, bool] | None:
+    """Return the content of SENT_TRACKED in an image of a `source`; None: it has no valid one."""
+    try:
+        return msgspec.json.decode(read_text(image.layers, f"/{SENT_TRACKED}", _MAX_LIST_BYTES), type=dict[str, bool])
+    except msgspec.DecodeError:
+        return None
 
 
 def walk_sent(top: ImageEntry, path: str) -> Iterator[tuple[str, ImageEntry]]:
@@ -82,17 +90,19 @@ def is_absent(folder: Path, volume: Volume, sent: ImageEntry) -> bool:
         return _read_content(root, subpath) is None
 
 
-def find_conflicts(folder: Path, volume: Volume, sent: ImageEntry) -> list[str]:
+def find_conflicts(folder: Path, volume: Volume, sent: ImageEntry, tracked: Mapping[str, bool] | None) -> list[str]:
     """Return the files that both the sender and a container have changed."""
     subpath = find_subpath(folder, volume, sent)
     with _lock, open_folder(folder) as root:
-        return _plan(root, _read_list(root), subpath, _describe(dict(walk_sent(sent, subpath)))).conflicts
+        return _plan(root, _read_list(root), subpath, _describe(dict(walk_sent(sent, subpath))), tracked).conflicts
 
 
-def update_files(folder: Path, volume: Volume, sent: ImageEntry, owner: Owner | None) -> Changes | None:
+def update_files(
+    folder: Path, volume: Volume, sent: ImageEntry, owner: Owner | None, tracked: Mapping[str, bool] | None = None
+) -> Changes | None:
     """Apply the sender's changes, unless there are conflicts. Return them; None: the volume has these files already.
 
-    `owner`: that of new files; None: their owner on the sender's machine.
+    `owner`: that of new files; None: their owner on the sender's machine. `tracked`: from `read_tracked`.
     """
     subpath = find_subpath(folder, volume, sent)
     with _lock, open_folder(folder) as root:
@@ -101,7 +111,7 @@ def update_files(folder: Path, volume: Volume, sent: ImageEntry, owner: Owner | 
             return None
         entries = dict(walk_sent(sent, subpath))
         now = _describe(entries)
-        changes = _plan(root, last, subpath, now)
+        changes = _plan(root, last, subpath, now, tracked)
         if changes.conflicts:
             return changes
         # A service that mounts a path inside this one may have started first
@@ -120,7 +130,7 @@ def update_files(folder: Path, volume: Volume, sent: ImageEntry, owner: Owner | 
         sync_file_system(root)
         images = {at: one for at, one in last.images.items() if not (_is_in(at, subpath) or _is_in(subpath, at))}
         files = {path: one for path, one in last.files.items() if not _is_in(path, subpath)}
-        _write_list(root, _List(images=images | {subpath: volume.image or ""}, files=files | now))
+        _write_list(root, _List(images=images | {subpath: volume.image or ""}, files=files | changes.known))
         return changes
 
 
@@ -160,7 +170,7 @@ def _describe(entries: Mapping[str, ImageEntry]) -> dict[str, Sent]:
     return described
 
 
-def _plan(root: int, last: _List, subpath: str, now: Mapping[str, Sent]) -> Changes:
+def _plan(root: int, last: _List, subpath: str, now: Mapping[str, Sent], tracked: Mapping[str, bool] | None) -> Changes:
     before = {path: sent for path, sent in last.files.items() if _is_in(path, subpath)}
 
     @cache
@@ -169,7 +179,8 @@ def _plan(root: int, last: _List, subpath: str, now: Mapping[str, Sent]) -> Chan
             paths = (_join(subpath, path) for path in walk_folder(top))
             return any(path not in before and path not in now and not path.startswith(LIST) for path in paths)
 
-    return plan_changes(before, now, partial(_read_content, root), has_other_files)
+    in_volume = None if tracked is None else {_join(subpath, path): tracked[path] for path in tracked}
+    return plan_changes(before, now, in_volume, partial(_read_content, root), has_other_files)
 
 
 def _read_content(root: int, path: str) -> str | None:

@@ -2,10 +2,10 @@
 
 Three states are compared: the files that were sent last, those that are sent now, and those in the volume. Only what
 has changed on the sender's machine is replaced, and all of it or nothing: files that belong together, as those of a
-database do, are never mixed.
+database do, are never mixed. Only files of git are removed: any other file may be data, which this sender lacks.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 FOLDER = "folder"
@@ -17,6 +17,8 @@ class Sent(NamedTuple):
 
     content: str  # FOLDER, `link TARGET`, or a hash
     mode: int = 0
+    is_tracked: bool | None = None  # see `SENT_TRACKED`; None: git does not know the path
+    was_kept: bool = False  # it has stayed in the volume when a sender lacked it, and that was reported
 
 
 class Changes(NamedTuple):
@@ -25,35 +27,88 @@ class Changes(NamedTuple):
     written: list[str]
     new_modes: list[str]
     removed: list[str]
-    kept: list[str]  # the sender has removed them
+    kept: list[str]  # files that the sender lacks; each is listed once
+    missing: list[str]  # files that were kept and then removed in the volume, and that the sender has again
     conflicts: list[str]
+    known: dict[str, Sent]  # `before` of the next deploy
 
 
 def plan_changes(
     before: Mapping[str, Sent],
     now: Mapping[str, Sent],
+    tracked: Mapping[str, bool] | None,
     read_content: Callable[[str], str | None],
     has_other_files: Callable[[], bool],
 ) -> Changes:
     """Return what brings the volume from `before` to `now`.
 
-    `read_content`: returns what the volume has at a path, as in `Sent`; None: nothing. `has_other_files`: whether it
-    has paths that were never sent. Then nothing is removed: the folder has data, which another sender may lack.
+    `tracked`: see `SENT_TRACKED`; None: the sender has no git. `read_content`: returns what the volume has at a path,
+    as in `Sent`; None: nothing. `has_other_files`: whether it has paths that were never sent. Then nothing is removed:
+    the folder has data of containers.
     """
-    changes = Changes([], [], [], [], [])
-    gone = {path: read_content(path) for path in sorted(before.keys() - now.keys())}
-    gone = {path: content for path, content in gone.items() if content not in (None, BLOCKED)}
-    is_data = bool(gone) and (any(before[path].content != gone[path] for path in gone) or has_other_files())
-    (changes.kept if is_data else changes.removed).extend(gone)
-    written: set[str] = set()
-    for path in sorted(path for path in now if now[path] != before.get(path)):
+    changes = Changes([], [], [], [], [], [], {})
+    gone = {path: before[path] for path in sorted(before.keys() - now.keys())}
+    staying = _plan_removals(changes, gone, tracked, read_content, has_other_files)
+    for path in changes.removed:
+        del gone[path]
+    # What the sender lacks stays known, so a sender that has it does not undo changes and removals of containers
+    for path, sent in gone.items():
+        if all(now[folder].content == FOLDER for folder in _list_parents([path]) if folder in now):
+            is_tracked = False if tracked is not None and tracked.get(path) is False else sent.is_tracked
+            changes.known[path] = sent._replace(is_tracked=is_tracked, was_kept=path in staying)
+    in_use, written = _list_parents(staying), set[str]()
+    for path, sent in sorted(now.items()):
+        former = before.get(path, Sent(""))
+        is_tracked = former.is_tracked if tracked is None else tracked.get(path)
+        changes.known[path] = sent._replace(is_tracked=is_tracked, was_kept=former.was_kept and not is_tracked)
+        is_unchanged = (sent.content, sent.mode) == (former.content, former.mode)
+        if is_unchanged and not former.was_kept:
+            continue
         content = None if path.rpartition("/")[0] in written else read_content(path)
-        former = before[path].content if path in before else None
-        if content == now[path].content:
-            changes.new_modes.extend([path] if former == content else [])
-        elif content is None or (content == former and (content != FOLDER or not (is_data or has_other_files()))):
+        if is_unchanged and not (content is None and is_tracked):
+            if content is None:
+                changes.known[path] = changes.known[path]._replace(was_kept=False)
+                changes.missing.extend([path] if sent.content != FOLDER else [])
+        elif content == sent.content:
+            changes.new_modes.extend([path] if former.content == content else [])
+        elif content is None or (
+            content == former.content and (content != FOLDER or not (path in in_use or has_other_files()))
+        ):
             written.add(path)
             changes.written.append(path)
         else:
             changes.conflicts.append(path)
     return changes
+
+
+def _plan_removals(
+    changes: Changes,
+    gone: Mapping[str, Sent],
+    tracked: Mapping[str, bool] | None,
+    read_content: Callable[[str], str | None],
+    has_other_files: Callable[[], bool],
+) -> set[str]:
+    """Fill `removed` and `kept`, and return the paths of `gone` that stay in the volume."""
+    # Either sender's git must know the file as tracked, and neither as one that is meant to stay
+    deleted = {
+        path
+        for path, sent in gone.items()
+        if tracked is not None and {sent.is_tracked, tracked.get(path)} - {None} == {True}
+    }
+    deleted |= _list_parents(deleted) & gone.keys()
+    # Kept files are not read again: they may be gigabytes of photos
+    unread = {path for path, sent in gone.items() if sent.was_kept and path not in deleted}
+    present = {path: content for path in gone.keys() - unread if (content := read_content(path)) not in (None, BLOCKED)}
+    deleted &= present.keys()
+    if deleted and (any(gone[path].content != present[path] for path in deleted) or has_other_files()):
+        deleted.clear()
+    staying = (unread | present.keys()) - deleted
+    staying |= _list_parents(staying) & deleted
+    changes.removed.extend(sorted(deleted - staying))
+    changes.kept.extend(sorted(path for path in staying if not gone[path].was_kept and gone[path].content != FOLDER))
+    return staying
+
+
+def _list_parents(paths: Iterable[str]) -> set[str]:
+    """Return all folders above the paths, except the volume's root."""
+    return {path[:end] for path in paths for end, char in enumerate(path) if char == "/"}

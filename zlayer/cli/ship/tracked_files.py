@@ -1,0 +1,56 @@
+"""Asks git which files of a mounted folder are the project's source. A deploy removes no others from a volume."""
+
+import os
+import subprocess
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+from zlayer.cli.ship.programs import ANSWER_TIMEOUT_S
+
+
+class TrackedFiles:
+    """The files of git in `top`, a folder of the project in `folder`. Names start at `top`."""
+
+    def __init__(self, folder: Path, top: Path) -> None:
+        # Git never runs in `top`, where a stranger's branch could have put a repository whose settings name programs
+        self._folder, self._top = folder, top
+        self._prefix = "".join(f"{part}/" for part in top.relative_to(os.path.realpath(folder)).parts)
+        self._paths = ("--", f":(literal)./{self._prefix}")
+        index = self._ask("ls-files", "-z", "-t", *self._paths)
+        self._has_git = index is not None
+        self.names = {line[2:].removeprefix(self._prefix) for line in index or ()}
+        self._sparse = {line[2:].removeprefix(self._prefix) for line in index or () if line.startswith("S")}
+
+    def describe(self, sent: Collection[str]) -> dict[str, bool] | None:
+        """Return the content of `SENT_TRACKED` for an image with the files `sent`; None: there is no repository.
+
+        The history names deleted files that were last sent before their first commit. A shallow clone has none.
+        """
+        if not self._has_git:
+            return None
+        log = self._ask("log", "-z", "--format=", "--name-only", "--no-renames", "--relative", *self._paths)
+        former = {name.removeprefix(self._prefix) for name in log or ()} - self.names
+        tracked = {name: name in self.names for name in (*self.names, *former) if name in sent}
+        tracked |= {name: True for name in sent if f"{self._prefix}{name}".startswith(".git/")}  # packs would pile up
+        lacking = {name for name in (*self.names, *former) if name not in sent}
+        # After `git rm --cached`, the history has a deletion although the file is meant to stay
+        ignored = self._ask("check-ignore", "-z", "--stdin", names=lacking) if lacking else ()
+        spared = lacking if ignored is None else {name.removeprefix(f"./{self._prefix}") for name in ignored}
+        for name in lacking:
+            tracked[name] = not (name in spared or name in self._sparse or os.path.lexists(self._top / name))
+        return {name: tracked[name] for name in sorted(tracked) if name.isprintable()}
+
+    def _ask(self, *words: str, names: Iterable[str] = ()) -> list[str] | None:
+        """Return the entries that git prints; None: it is not installed, or has failed."""
+        try:
+            done = subprocess.run(
+                ["git", "--no-optional-locks", "-C", str(self._folder), *words],
+                input=b"".join(os.fsencode(f"./{self._prefix}{name}\0") for name in names),
+                capture_output=True,
+                timeout=ANSWER_TIMEOUT_S,
+                check=False,
+            )
+        except (OSError, subprocess.TimeoutExpired):
+            return None
+        has_failed = done.returncode not in (0, 1)  # 1: `check-ignore` has found nothing
+        return None if has_failed else [os.fsdecode(entry) for entry in done.stdout.split(b"\0") if entry]
