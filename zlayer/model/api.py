@@ -13,6 +13,7 @@ from zlayer.model.edge.cache import CacheView
 from zlayer.model.exits import ExitRecord
 
 STATES_PER_PAGE = 100  # of GET /api/v1/status; clients take a shorter page for the last one
+CONVERTED = " (converted)"  # ends `DeployRequest.source` of a compose project, whose lines are those of no file
 DeploymentState = Literal["pending", "deploying", "ready", "degraded", "failed", "deleting", "rolled-back", "stopped"]
 
 

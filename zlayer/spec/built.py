@@ -5,6 +5,7 @@ from collections.abc import Mapping
 import msgspec
 
 from zlayer.errors import InvalidError
+from zlayer.model.api import CONVERTED
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.edge.static import SITE_PATH
 from zlayer.spec.mistakes import Mistake, SpecInvalidError
@@ -73,5 +74,5 @@ def _not_built(parsed: Parsed, service: str) -> Mistake:
     draft, key, text = drafts[service].child("image"), "build", "the image has to be built first"
     if not draft.is_written(key):
         draft, key, text = drafts[service], "static", "the folder has to be sent first"
-    fix = f"type: zlayer ship {parsed.report.source}"
+    fix = f"type: zlayer ship {parsed.report.source.removesuffix(CONVERTED)}"
     return parsed.report.mistake(draft.key_index(key), (*draft.path, key), text, fix)

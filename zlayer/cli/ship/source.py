@@ -16,7 +16,7 @@ from zlayer.config import SpecLimits
 from zlayer.convert import Needs, check_host, deployment_name, exposed_ports, usual_files
 from zlayer.convert.dockerfile import read_stages
 from zlayer.errors import InvalidError, NotFoundError
-from zlayer.model.api import DeployRequest
+from zlayer.model.api import CONVERTED, DeployRequest
 from zlayer.model.deployment import Deployment
 from zlayer.spec import SpecInvalidError, parse, read_compose, read_located, write_plain
 
@@ -65,7 +65,7 @@ class Source(msgspec.Struct, frozen=True):
         return DeployRequest(
             spec=self.text,
             sent={volume.source: "" for volume in volumes if volume.source and not volume.image},
-            source=f"{self.path} (converted)" if self.compose_files else str(self.path),
+            source=f"{self.path}{CONVERTED}" if self.compose_files else str(self.path),
             folder="" if is_remote else str(self.folder),
             error_pages=self.error_pages,
             environment=self.environment,

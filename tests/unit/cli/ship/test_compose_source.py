@@ -14,7 +14,7 @@ from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.config import SpecLimits
 from zlayer.convert import Direct, Disk, convert
 from zlayer.errors import InvalidError, NotFoundError
-from zlayer.spec import SpecInvalidError, parse
+from zlayer.spec import SpecInvalidError, parse, use_built_images
 
 COMPOSE = """\
 services:
@@ -212,3 +212,10 @@ def test_a_folder_outside_of_the_project_is_the_nodes_or_a_volume(tmp_path: Path
     text = convert(files, disk, {"HOME": str(tmp_path)}, direct=direct).text
     volumes = parse(text, source="", limits=SpecLimits()).require().services["web"].volumes
     assert [volume.source for volume in volumes] == sources
+
+
+def test_the_advice_to_ship_is_a_command() -> None:
+    Path("zlayer.yaml").write_text("compose: [compose.yaml]\nservices: {worker: {image: {build: .}}}\n")
+    request = read("compose.yaml").request(is_remote=True)
+    with pytest.raises(SpecInvalidError, match=r"type: zlayer ship zlayer\.yaml$"):
+        use_built_images(parse(request.spec, source=request.source, limits=SpecLimits()), {})
