@@ -135,6 +135,11 @@ async def test_secrets_of_a_compose_project_replace_no_others(tmp_path: Path) ->
         refused = await ship(api, project, **found)
         assert (refused.code, "which is not only for my-shop" in refused.err) == (1, True), refused
         assert [secret["version"] for secret in (await api.get("/api/v1/secrets")).json] == [1]
+        await api.zlayer("secret", "grant", "my-shop-api-token", "blog", "--revoke")
+        granted = await api.zlayer("secret", "grant", "my-shop-api-token", "my-shop", "my-shop-preview")
+        assert "warning: everyone who may push a branch" in granted.err, granted
+        shared = await ship(api, project, **found)
+        assert "try: zlayer secret grant my-shop-api-token my-shop-preview --revoke\n" in shared.err, shared
         await api.zlayer("secret", "rm", "my-shop-api-token", "--yes")
         place = {
             "ZLAYER_HOST": f"https://127.0.0.1:{remote.port}",

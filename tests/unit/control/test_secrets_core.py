@@ -38,6 +38,27 @@ def test_all_problems_with_secrets_are_reported_together_with_their_fixes() -> N
     assert "services.web.env.PASSWORD" in caught.value.why
 
 
+def advise(may_use: tuple[str, ...], branch: str = "fix") -> str:
+    name = f"Shop-preview-{branch}" if branch else "Shop"
+    spec = Deployment(name=name, base="Shop" if branch else "", branch=branch, services={"web": service()})
+    with pytest.raises(SecretRefusedError) as caught:
+        with_versions(spec, {"db": secret(may_use=may_use)})
+    return caught.value.fix
+
+
+@pytest.mark.parametrize("may_use", [("shop",), ("*",)])
+def test_a_preview_is_not_advised_to_get_productions_secret(may_use: tuple[str, ...]) -> None:
+    fix = advise(may_use)
+    assert "zlayer secret grant" not in fix
+    assert fix.index("${URL:SERVICE}") < fix.index(".env.preview") < fix.index("push a branch")
+
+
+@pytest.mark.parametrize(("owner", "branch"), [("shop-staging", "fix"), ("shop-preview", "")])
+def test_a_grant_that_shares_a_secret_with_previews_comes_last_and_with_its_risk(owner: str, branch: str) -> None:
+    fix = advise((owner,), branch)
+    assert fix.index("another secret") < fix.index("push a branch") < fix.index("zlayer secret grant db")
+
+
 def test_a_standby_may_use_the_secrets_of_its_service() -> None:
     copy = deployment(service(env={"A": "$S:db"}, follows="Shop/web"), name="shop-web-standby")
     assert with_versions(copy, {"db": secret()}).services["web"].secrets == {"db": 1}

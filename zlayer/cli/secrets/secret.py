@@ -15,7 +15,8 @@ from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response
 from zlayer.cli.secrets.secret_value import Value, parse_value
 from zlayer.model.edge.dns_zones import SECRET_PREFIX as ZONE_PREFIX
-from zlayer.model.security.secrets import EVERYONE, SecretRequest, SecretView
+from zlayer.model.previews import PREVIEW
+from zlayer.model.security.secrets import EVERYONE, SecretRequest, SecretView, describe_preview_readers
 
 PATH = "/api/v1/secrets"
 RANDOM_BYTES = 32  # 43 characters
@@ -145,6 +146,8 @@ def grant(name: str, deployments: tuple[str, ...], is_all: bool, revoke: bool) -
     body = SecretRequest(revoke=names) if revoke else SecretRequest(grant=names)
     view = connect().send("PUT", _path(name), body, SecretView)
     click.echo(f"{view.name}: for {_format_users(view.may_use)}")
+    if not revoke:
+        _warn_of_previews(view)
 
 
 @secret.command("ls")
@@ -224,6 +227,15 @@ def _source_name(path: Path | None) -> str:
     return "standard input" if path is None or str(path) == "-" else str(path)
 
 
+def _warn_of_previews(view: SecretView) -> None:
+    """Warn if both a deployment and its previews may use the secret."""
+    for user in view.may_use:
+        base = user.removesuffix(f"-{PREVIEW}")
+        if base != user and (base in view.may_use or EVERYONE in view.may_use):
+            undo = f"zlayer secret grant {view.name} {user} --revoke"
+            click.echo(f"warning: {describe_preview_readers(view.name)}, which {base} has, too. Undo: {undo}", err=True)
+
+
 def _store(name: str, value: Value, grant: tuple[str, ...]) -> None:
     body = SecretRequest(text=value.text, data=value.data, grant=grant)
     view = connect().send("PUT", _path(name), body, SecretView)
@@ -235,6 +247,7 @@ def _store(name: str, value: Value, grant: tuple[str, ...]) -> None:
     elif not view.may_use:
         text += f": zlayer secret grant {view.name} DEPLOYMENT"
     click.echo(text)
+    _warn_of_previews(view)
     for database in view.interrupted:
         click.echo(f"note: until the rollout has ended, new connections to the database {database} may fail", err=True)
     for database in view.locked_out:

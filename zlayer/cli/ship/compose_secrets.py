@@ -10,11 +10,11 @@ import msgspec
 
 from zlayer.cli.app.plan import print_plan, request_plan, show_plan
 from zlayer.cli.exit import CHANGES
-from zlayer.cli.ship.source import Source
+from zlayer.cli.ship.source import FILE, Source
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.errors import ConflictError, ZlayerError
 from zlayer.model.api import DeployRequest
-from zlayer.model.security.secrets import SecretRequest, SecretView
+from zlayer.model.security.secrets import EVERYONE, SecretRequest, SecretView
 
 PATH = "/api/v1/secrets"
 _NOT_ALLOWED = "warning: only a key with the role operator and without --deployment may store secrets, so "
@@ -61,11 +61,7 @@ class ComposeSecrets:
         stored = {view.name: view for view in self._client.get(PATH, list[SecretView])} if self._values else {}
         for name in sorted(stored.keys() & self._values.keys()):
             if [user.lower() for user in stored[name].may_use] != [self._deployment.lower()]:
-                raise ConflictError(
-                    f"there is a secret {name} already, which is not only for {self._deployment}",
-                    why="ship would store a password of the compose file under this name",
-                    fix="write another `name:` in the compose file",
-                )
+                raise _refuse_shared(stored[name], self._deployment)
         self._used = {name for name, view in stored.items() if view.used_by}
         return [name for name in self._values if name not in stored]
 
@@ -95,6 +91,25 @@ class ComposeSecrets:
     def _store(self, name: str) -> SecretView:
         body = SecretRequest(text=self._values[name], grant=(self._deployment,))
         return self._client.send("PUT", f"{PATH}/{quote(name)}", body, SecretView)
+
+
+def _refuse_shared(secret: SecretView, deployment: str) -> ConflictError:
+    """Return the error for a secret that is not granted to `deployment` alone."""
+    name, others = secret.name, [user for user in secret.may_use if user.lower() != deployment.lower()]
+    what = f"there is a secret {name} already, which is not only for {deployment}"
+    if len(others) == len(secret.may_use):
+        return ConflictError(
+            what,
+            why="ship would store a password of the compose file under this name",
+            fix=f"if nothing needs it: zlayer secret rm {name}; or, for a new project, write another `deployment` in "
+            f"{FILE}, or without that file another `name:` in the compose file",
+        )
+    grantees = (" ".join(user for user in others if user != EVERYONE), "--all" * (EVERYONE in others))
+    fix = "; ".join(f"zlayer secret grant {name} {one} --revoke" for one in grantees if one)
+    if any(not user.lower().startswith(f"{deployment.lower()}/") for user in secret.used_by):
+        fix += "  # after you have removed the secret from their services, or their previews by `zlayer down`"
+    readers = ", ".join("all deployments" if user == EVERYONE else user for user in others)
+    return ConflictError(what, why=f"{readers} could read the password that ship stores under this name", fix=fix)
 
 
 def with_stored_secrets(

@@ -11,10 +11,11 @@ import msgspec
 from zlayer.control.rollout.deployment_core import last_good
 from zlayer.errors import SecretRefusedError
 from zlayer.model.allocation import Allocation, AllocationView
-from zlayer.model.deployment import IN_ENDPOINT, Deployment
+from zlayer.model.deployment import IN_ENDPOINT, Deployment, environment_deployment
 from zlayer.model.edge.http_rules import BasicAuth
+from zlayer.model.previews import PREVIEW
 from zlayer.model.records import DeploymentRecord, RevisionRecord
-from zlayer.model.security.secrets import SecretRecord, generated_prefix
+from zlayer.model.security.secrets import SecretRecord, describe_preview_readers, generated_prefix
 from zlayer.model.storage.stored_passwords import live_passwords
 
 KEPT_VERSIONS = 3  # always kept, even if no revision names them: a revision that does may be about to be written
@@ -62,6 +63,8 @@ def check_secrets(spec: Deployment, secrets: Mapping[str, SecretRecord]) -> None
             if problem is not None and spec.branch and secret.startswith(generated_prefix(spec.base)):
                 own = secret.removeprefix(generated_prefix(spec.base))
                 problem = problem[0], f"write $R:{own} for a value of its own; {secret} is production's"
+            elif problem is not None and record is not None and not record.lets_use(user.lower(), grantee.lower()):
+                problem = problem[0], _advise_on_grant(spec, record, problem[1])
             if problem is not None:
                 problems.setdefault(secret, (f"{problem[0]} (services.{name}.{place})", problem[1]))
     if problems:
@@ -82,6 +85,24 @@ def _find_problem(
     if in_text and not secret.is_text:
         return f"{name} is not text, and a text cannot contain it", f"use {name} in `files`, as `secret: {name}`"
     return None
+
+
+def _advise_on_grant(spec: Deployment, secret: SecretRecord, command: str) -> str:
+    """Return the fix for a secret that is not granted. If `command` would let previews read the value of another
+    deployment, the fix starts with the safe way, and says what the grant exposes."""
+    name, readers = secret.name, describe_preview_readers(secret.name)
+    otherwise = f"or, if you accept that {readers}: {command}"
+    if spec.branch and secret.lets(spec.base.lower()):
+        return (
+            f"give previews their own value in place of {name}: `${{URL:SERVICE}}` for a database, which in a compose "
+            f"project has the password in .env.{PREVIEW}; else `$R:NAME`, or another secret in "
+            f"environments.{PREVIEW}.services. It is production's: after a grant to {spec.grantee}, {readers}"
+        )
+    if spec.branch:
+        return f"write `$R:NAME` or another secret in environments.{PREVIEW}.services; {otherwise}"
+    if environment_deployment(spec.base or spec.name, PREVIEW).lower() in secret.may_use:
+        return f"give {spec.name} another secret; {otherwise}"
+    return command
 
 
 def login_secrets(spec: Deployment) -> dict[str, str]:

@@ -19,6 +19,11 @@ def generated_prefix(deployment: str) -> str:
     return f"app_{prefix}" if prefix[0].isdigit() else prefix
 
 
+def describe_preview_readers(secret: str) -> str:
+    """Return what a grant to previews exposes. Each advice that leads to such a grant has this text."""
+    return f"everyone who may push a branch or has a key for previews can read {secret}"
+
+
 class SecretRecord(msgspec.Struct, frozen=True, kw_only=True):
     """`secrets/names/NAME`: the current version of a secret, and which deployments may use it."""
 
