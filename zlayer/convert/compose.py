@@ -22,7 +22,7 @@ from zlayer.convert.proxies.client_filters import withdraw_filtered_ports
 from zlayer.convert.proxies.hosts import route_hosts, serve_at
 from zlayer.convert.remarks import Remark
 from zlayer.convert.service import add_fields
-from zlayer.convert.service_draft import ServiceDraft, deployment_name
+from zlayer.convert.service_draft import ServiceDraft, deployment_name, service_name
 from zlayer.convert.service_names import add_aliases, make_names_unique
 from zlayer.convert.shared_networks import share_networks
 from zlayer.errors import SpecError
@@ -79,7 +79,8 @@ def convert(
     file's folder; without it, that of the first compose file. `moves_passwords`: the file only refers to passwords, and
     they are returned apart. Raises SpecError, InvalidError.
     """
-    project = read_project(files, disk.read, environment, profiles, folder)
+    jobs = direct.jobs if direct is not None else ()
+    project = read_project(files, disk.read, environment, profiles, folder, lambda name: service_name(name) in jobs)
     is_renamed = direct is not None and direct.deployment not in ("", deployment_name(project.name))
     name = direct.deployment if direct is not None and is_renamed else project.name
     project = msgspec.structs.replace(project, name=name, direct=direct)
@@ -87,7 +88,7 @@ def convert(
     make_names_unique(drafts)
     awaited = {name for draft in drafts for name, condition in _conditions(draft) if condition == "completed"}
     for draft in drafts:
-        if draft.old_name in awaited:
+        if draft.old_name in awaited or draft.name in jobs:
             draft.set_field("rtype", "job", draft.compose)
         add_fields(draft, disk)
         add_mounts(draft, disk)

@@ -30,6 +30,7 @@ class Direct(msgspec.Struct, frozen=True, kw_only=True):
     secret_owner: str = ""  # the deployment that gets the secrets, if that is an environment
     is_remote: bool = False  # the node is another machine
     copies_files: bool = False  # as `zlayer convert` does: nodes of earlier releases cannot receive files
+    jobs: Collection[str] = ()  # the services that the deployment file makes jobs or crons
     running_env: Mapping[str, Mapping[str, str]] = {}  # `env` of the deployed services
     running_volumes: Collection[tuple[str, str]] = ()  # service and target of their named volumes
     exposed_ports: Callable[[str], Sequence[int]] = lambda _: ()  # returns those of an image
@@ -79,10 +80,15 @@ def named_files(folder: str, read: Reader, environment: Mapping[str, str]) -> tu
 
 
 def read_project(
-    files: tuple[str, ...], read: Reader, environment: Mapping[str, str], profiles: frozenset[str], target: str = ""
+    files: tuple[str, ...],
+    read: Reader,
+    environment: Mapping[str, str],
+    profiles: frozenset[str],
+    target: str = "",
+    is_named: Callable[[str], bool] = lambda _: False,
 ) -> Project:
-    """Read compose files, given by absolute paths. `target`: the folder of the deployment file. Raises
-    SpecInvalidError and SpecError."""
+    """Read compose files, given by absolute paths. `target`: the folder of the deployment file. `is_named`: whether a
+    service counts whatever its profiles are, as with `docker compose run`. Raises SpecInvalidError and SpecError."""
     folder = posixpath.dirname(files[0])
     raw = read(posixpath.join(folder, ".env"))
     of_caller = Variables(environment)
@@ -102,7 +108,7 @@ def read_project(
     named = whole.map["name"].text if "name" in whole.map else ""
     name = variables.get("COMPOSE_PROJECT_NAME") or named or posixpath.basename(folder)
     asked = frozenset(one.strip() for one in (variables.get("COMPOSE_PROFILES") or "").split(","))
-    services, remarks = _select_services(whole, profiles or asked)
+    services, remarks = _select_services(whole, profiles or asked, is_named)
     services = {name: _with_volumes_from(service, services) for name, service in services.items()}
     if not services:
         fix = "select a profile with --profile" if remarks else "pass the path of the compose file"
@@ -215,7 +221,9 @@ def _find_override(files: tuple[str, ...], read: Reader) -> Iterator[Remark]:
         yield Remark(files[0], 1, "", text)
 
 
-def _select_services(whole: Item, profiles: frozenset[str]) -> tuple[dict[str, Item], list[Remark]]:
+def _select_services(
+    whole: Item, profiles: frozenset[str], is_named: Callable[[str], bool]
+) -> tuple[dict[str, Item], list[Remark]]:
     """Return the services that compose would start, and remarks about the others."""
     services, remarks = dict[str, Item](), list[Remark]()
     for name, service in whole.map["services"].map.items():
@@ -226,7 +234,7 @@ def _select_services(whole: Item, profiles: frozenset[str]) -> tuple[dict[str, I
             continue
         own = service.map.get("profiles")
         names = [item.text for item in own.items] if own else []
-        if own is None or not names or "*" in profiles or profiles & {*names}:
+        if own is None or not names or "*" in profiles or profiles & {*names} or is_named(name):
             services[name] = service
         else:
             text = f"left out, because its profile is not selected: add --profile {names[0]}"

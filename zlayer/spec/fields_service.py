@@ -542,7 +542,9 @@ SERVICE = ServiceTable(
             "write `${E:NAME}` and `${S:name}`. With `expand`, `$R:name` and `${R:name}` are a secret that zlayer "
             "generates, `${URL:service}` is a service's URL, and `${HOST:service}` its public host. A database "
             "also has `${URL:service:SCHEME}`, and `${URL:service.PART}` for host, port, user, password and database. "
-            "A second `$` "
+            "Databases are services with a line such as `postgres`, and servers of PostgreSQL, MySQL, MariaDB, Redis "
+            "or MongoDB with `like_docker`, as those of compose files, whose login is in the official image's "
+            "variables. A second `$` "
             "before any of them keeps the text as it is. Values keep the text that is written: `1.10` stays `1.10`. "
             "Names contain neither spaces nor =. In the user or password of a URL, special characters of a secret are "
             "percent-encoded.",

@@ -3,7 +3,7 @@
 import contextlib
 import os
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -28,10 +28,12 @@ from zlayer.config import SpecLimits
 from zlayer.convert import Converted, Direct, Disk, convert, named_files, usual_files
 from zlayer.convert.project import Reader
 from zlayer.errors import InvalidError, NotFoundError
-from zlayer.model.deployment import environment_deployment
+from zlayer.model.deployment import Service, environment_deployment
 from zlayer.model.image_api import ImageDetails, PullRequest
 from zlayer.model.previews import PREVIEW
-from zlayer.spec import Compose, parse, read_compose, read_located, write_plain
+from zlayer.model.storage.database_ports import database_port
+from zlayer.model.storage.written_data import find_database, secret_in
+from zlayer.spec import Compose, Located, parse, read_compose, read_located, write_plain
 
 _OVERRIDE = "warning: {} is merged with {}, as by docker compose. If it is for development, remove it in " + FILE
 _CHOICES = ("docker compose reads it, too", "its profile is not selected")  # in remarks that are not repeated
@@ -81,7 +83,8 @@ def read_compose_source(
     variables = without_exported(os.environ, Path(files[0]).with_name(".env")) if target[0] else os.environ
     convert_files = partial(convert, files, profiles=frozenset(), hosts=(*hosts.values(),), folder=str(folder))
     run = partial(convert_files, Disk(read, list_names), variables)
-    name = _name_in(text) or run(direct=Direct(exposed_ports=lambda _: (1,))).deployment
+    jobs = _jobs_in(text)
+    name = _name_in(text) or run(direct=Direct(jobs=jobs, exposed_ports=lambda _: (1,))).deployment
     owner = environment_deployment(name, target[0]).lower()
     running = _read_running(client, owner) if client is not None and target[0] != PREVIEW else {}
     direct = Direct(
@@ -89,6 +92,7 @@ def read_compose_source(
         secret_owner=owner,
         is_remote=client is not None and client.is_remote,
         copies_files=copies_files,
+        jobs=jobs,
         running_env={name: service.get("env") or {} for name, service in running.items()},
         running_volumes={
             (name, volume["target"])
@@ -109,6 +113,8 @@ def read_compose_source(
     source = Source(path, "", made_from, environment=target[0], branch=target[1], own_text=own, compose_files=files)
     with_passwords = _complete(source, run(direct=direct))
     source = _complete(source, converted)
+    if copies_files:
+        _refuse_database_urls(source)
     texts = require_own_files(converted.needs, folder, target[0]) if target[0] else ()
     if texts and target[0] == PREVIEW:
         of_production = msgspec.structs.replace(direct, secret_owner=name.lower())
@@ -129,9 +135,18 @@ def _find_files(file: Path) -> tuple[str, ...]:
 
 
 def _name_in(text: str) -> str:
-    whole = read_located(text, source="", limits=SpecLimits()).value
-    name = whole["deployment"].value if isinstance(whole, dict) and "deployment" in whole else ""
+    name = _value_at(read_located(text, source="", limits=SpecLimits()), "deployment")
     return name if isinstance(name, str) else ""
+
+
+def _jobs_in(text: str) -> frozenset[str]:
+    services = _value_at(read_located(text, source="", limits=SpecLimits()), "services")
+    entries = services.items() if isinstance(services, dict) else ()
+    return frozenset(name for name, service in entries if _value_at(service, "rtype") in ("job", "cron"))
+
+
+def _value_at(located: Located, key: str) -> object:
+    return located.value[key].value if isinstance(located.value, dict) and key in located.value else None
 
 
 def _complete(source: Source, converted: Converted) -> Source:
@@ -160,10 +175,31 @@ def _complete(source: Source, converted: Converted) -> Source:
     if ports and not source.environment:
         remarks.append(f"these ports of the server become public: {', '.join(ports)}")
     source = msgspec.structs.replace(source, text=parsed.merged, remarks=tuple(remarks), needs=converted.needs)
-    used = {name for service in source.parse().services.values() for name in service.secret_places}
-    return msgspec.structs.replace(
-        source, secrets={name: one for name, one in converted.secrets.items() if name in used}
-    )
+    services = source.parse().services.values()
+    used = {name for service in services for name in service.secret_places}
+    trimmed = _find_quoted_passwords(services) & converted.needs.secret_files.keys()
+    secrets = {name: one.rstrip("\n") if name in trimmed else one for name, one in converted.secrets.items()}
+    return msgspec.structs.replace(source, secrets={name: one for name, one in secrets.items() if name in used})
+
+
+def _refuse_database_urls(source: Source) -> None:
+    """Raise InvalidError for `${URL:db}` in a project without `like_docker`, where it would have no login."""
+    services = source.parse().services
+    for name, service in services.items():
+        reference, is_database = f"${{URL:{name}}}", find_database(service) or database_port(service.image.name)
+        if is_database and reference in source.own_text and f"tcp://{name}:" in str(services):
+            raise InvalidError(
+                f"{reference} would be no URL of a database",
+                why="a node has an earlier release",
+                fix=f"upgrade all nodes; or write the URL itself in the compose file, with `depends_on: [{name}]`",
+            )
+
+
+def _find_quoted_passwords(services: Collection[Service]) -> set[str]:
+    """Return the secrets that are passwords of databases, and in a text such as a URL. A server ignores the line break
+    at the end of a password's file, so the text must not have it."""
+    passwords = {secret_in(value) for one in map(find_database, services) if one for value in one.passwords.values()}
+    return passwords & {name for service in services for name in service.text_secrets}
 
 
 def _write_compose(compose: Compose) -> str:

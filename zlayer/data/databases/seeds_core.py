@@ -135,13 +135,23 @@ def find_recipes(base: str, deployments: Mapping[str, Deployment]) -> tuple[Reci
             raise ConflictError(
                 f"{source.name} has no job {policy.prepare} that depends on exactly one PostgreSQL server",
                 why="`prepare` names it, and no preview gets data that it has not prepared",
-                fix=f"add the job with `${{URL:SERVER}}` in its env, or with `depends`; deploy {source.name}",
+                fix=f"{_advise_on_job(job, databases)}; deploy {source.name}",
             )
     return tuple(
         Recipe(base=production.key, source=source.name, service=service, job=job)
         for service in services
         if service.rtype == "service" and volume_keys(service, source.key, 1)
     )
+
+
+def _advise_on_job(job: Service | None, servers: Sequence[Service]) -> str:
+    """Return what the masking job lacks. `servers`: those that previews can get data for."""
+    if not servers:
+        return "give the server POSTGRES_PASSWORD and a named volume below /var/lib/postgresql"
+    names = " or ".join(server.name for server in servers)
+    if job is None or job.rtype != "job":
+        return f"add the job, with the URL of {names} in its env"
+    return f"let {job.name} depend only on {names}, e.g. by `depends: [{{service: {servers[0].name}}}]`"
 
 
 def warn_of_earlier_data(asked: Deployment, deployments: Mapping[str, Deployment]) -> tuple[str, ...]:

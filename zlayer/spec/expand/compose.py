@@ -73,7 +73,8 @@ COMPOSE_FIELD = Field(
     _COMPOSE,
     "Compose files, which the command line converts at each deploy ([from-compose.md](from-compose.md)). `services` "
     "are merged over theirs, as in `environments`; but an entry of `volumes` or `files` replaces only the mount at its "
-    "target. The HTTP API and the Python API refuse this field.",
+    "target. `rtype: job` or `cron` converts a compose service as a job, whatever its `profiles` are. The HTTP API "
+    "and the Python API refuse this field.",
     default_text="none",
     is_short_form=True,
 )

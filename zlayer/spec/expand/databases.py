@@ -50,6 +50,27 @@ class Engine(msgspec.Struct, frozen=True, kw_only=True):
     more: abc.Mapping[str, object] = {}  # further fields of the service
 
 
+class Address(msgspec.Struct, frozen=True):
+    """How clients reach a database server. Values are as in `env`; empty: the server needs none."""
+
+    scheme: str
+    host: str
+    port: str
+    user: str
+    password: str | None  # None: the file does not show it
+    database: str
+
+    def part(self, name: str) -> str:
+        """Return one of URL_PARTS, with a reference in the place of a secret."""
+        return _in_braces(getattr(self, name) or "")
+
+    def url(self, scheme: str = "") -> str:
+        """Return the URL. `scheme`: in place of the engine's; JDBC takes the login apart."""
+        host, port, user, password, database = (_in_url(self.part(name)) for name in URL_PARTS)
+        login = "" if scheme.startswith("jdbc:") or not user else f"{user}:{password}@"
+        return f"{scheme or self.scheme}://{login}{host}:{port}/{database}"
+
+
 ENGINES = {
     "postgres": Engine(
         title="PostgreSQL",
@@ -165,22 +186,12 @@ def expand_database(name: str, service: Mapping, app: str, report: Report) -> Ma
     return service
 
 
-def database_parts(name: str, service: Mapping) -> dict[str, str]:
-    """Return each of URL_PARTS of an expanded database, with references in the place of secrets."""
+def database_address(name: str, service: Mapping) -> Address:
+    """Return the address of an expanded database."""
     engine = ENGINES[engine_of(service)]
-    user, password, database = (
-        _in_braces(text_of(service, "env", variable)) for variable in (engine.user, engine.password, engine.database)
-    )
+    user, password, database = (text_of(service, "env", one) for one in (engine.user, engine.password, engine.database))
     own = (text_of(one, "port") for one in items_of(service, "endpoints") if text_of(one, "name") == engine.endpoint)
-    values = (name, next(own, str(engine.port)), user or "default", password, database or "0")
-    return dict(zip(URL_PARTS, values, strict=True))
-
-
-def database_url(name: str, service: Mapping, scheme: str = "") -> str:
-    """Return the URL of an expanded database. `scheme`: in place of the engine's; JDBC takes the login apart."""
-    host, port, user, password, database = map(_in_url, database_parts(name, service).values())
-    login = "" if scheme.startswith("jdbc:") else f"{user}:{password}@"
-    return f"{scheme or ENGINES[engine_of(service)].scheme}://{login}{host}:{port}/{database}"
+    return Address(engine.scheme, name, next(own, str(engine.port)), user or "default", password, database or "0")
 
 
 def _in_braces(value: str) -> str:

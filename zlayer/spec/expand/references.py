@@ -12,7 +12,8 @@ from zlayer.model.edge.static import DEFAULT_PORT
 from zlayer.model.security.certificates import service_host
 from zlayer.model.security.secrets import generated_prefix
 from zlayer.spec.document import Mapping, Node, Scalar
-from zlayer.spec.expand.databases import URL_PARTS, database_parts, database_url, engine_of
+from zlayer.spec.expand.databases import URL_PARTS, Address, database_address, engine_of
+from zlayer.spec.expand.docker_databases import find_docker_address
 from zlayer.spec.expand.nodes import child, items_of, make_node, maps_of, text_of, with_dependencies, with_entries
 from zlayer.spec.mistakes import Path, Report, did_you_mean
 from zlayer.spec.shapes import MAX_HINTED_ERRORS
@@ -43,6 +44,7 @@ class References:
         self._services = maps_of(services)
         self._report = report
         self._values: dict[tuple[str, str], str] = {}  # by kind and name
+        self._addresses: dict[str, Address | None] = {}  # by service; None: it is no database
         self._added_chars = 0
 
     def expand(self, name: str, service: Mapping) -> Mapping:
@@ -53,8 +55,8 @@ class References:
             for match in REFERENCE.finditer(node.text):
                 named = _service_in(match["kind"], match["name"])
                 other = self._services.get(named) if match["kind"] == "URL" and not match["escape"] else None
-                if other is not None and engine_of(other) and named != name:
-                    databases.setdefault(named, ("ready", node.index))
+                if other is not None and named != name and self._address_of(named) is not None:
+                    databases.setdefault(named, ("ready" if items_of(other, "endpoints") else "healthy", node.index))
             try:
                 return self._expand_variable(node.text) if path[0] == "env" else self._expand_inside(node.text)
             except _ReferenceError as error:
@@ -84,14 +86,27 @@ class References:
         if (kind, name) not in self._values:
             named = _service_in(kind, name)
             service, form = self._find_service(kind, named), name.removeprefix(named)
-            if form:
-                self._values[kind, name] = self._expand_inside(_database_form(named, service, form))
+            if kind == "URL" and (form or self._address_of(named) is not None):
+                text = _database_form(named, self._address_of(named), form)
+                self._values[kind, name] = REFERENCE.sub(self._login_value, text)
             else:
                 self._values[kind, name] = _host_of(name, service) if kind == "HOST" else self._url_of(name, service)
         self._added_chars += len(self._values[kind, name])
         if self._added_chars > _MAX_ADDED_CHARS:
             raise _ReferenceError(f"URLs and hosts add more than {_MAX_ADDED_CHARS} characters", "write fewer of them")
         return self._values[kind, name]
+
+    def _login_value(self, match: re.Match[str]) -> str:
+        """Expand a reference in a database's login, where a URL could contain itself."""
+        if match["kind"] == "URL" and not match["escape"]:
+            raise _ReferenceError("the login of this database has ${URL:…} itself", "write a text or a secret there")
+        return self._expand_inside(match[0])
+
+    def _address_of(self, name: str) -> Address | None:
+        if name not in self._addresses:
+            service = self._services[name]
+            self._addresses[name] = (database_address if engine_of(service) else find_docker_address)(name, service)
+        return self._addresses[name]
 
     def _secret(self, name: str) -> str:
         if not _SECRET.fullmatch(name):
@@ -109,8 +124,6 @@ class References:
         raise _ReferenceError(text, f"did you mean ${{{kind}:{close}}}?" if close else fix)
 
     def _url_of(self, name: str, service: Mapping) -> str:
-        if engine_of(service):  # a login may have `${R:…}`; other references would be encoded as text
-            return self._expand_inside(database_url(name, service))
         for endpoint, host in _public_hosts(service):
             scheme, port = _scheme_of(endpoint), text_of(endpoint, "listen").rpartition(":")[2]
             return _join_url(scheme, text_of(endpoint, "canonical_host") or host, port, text_of(endpoint, "path"))
@@ -127,20 +140,25 @@ def _service_in(kind: str, name: str) -> str:
     return re.split(r"[.:]", name)[0] if kind == "URL" else name
 
 
-def _database_form(name: str, service: Mapping, form: str) -> str:
-    """Return a part of a database's URL for `.PART`, and the URL with another scheme for `:SCHEME`."""
-    if not engine_of(service):
+def _database_form(name: str, address: Address | None, form: str) -> str:
+    """Return a database's URL: a part of it for `.PART`, and with another scheme for `:SCHEME`."""
+    if address is None:
         text = f"{name} has no line such as `postgres: 17`, so its URL has no parts and no other scheme"
         raise _ReferenceError(text, f"write ${{URL:{name}}}")
+    if address.password is None and form not in (".host", ".port"):
+        text = f"the password of {name} is in none of the variables that the official image reads"
+        raise _ReferenceError(text, f"set it there, or write the URL itself and `depends: [{{service: {name}}}]`")
+    if not form:
+        return address.url()
     if form.startswith(":"):
         if not _SCHEME.fullmatch(form[1:]):
             text = f"found no valid scheme after ${{URL:{name}:"
             raise _ReferenceError(text, f"write e.g. ${{URL:{name}:postgresql+asyncpg}}, and options after the brace")
-        return database_url(name, service, form[1:])
+        return address.url(form[1:])
     if form[1:] not in URL_PARTS:
         text = f"found an unknown part after ${{URL:{name}."
         raise _ReferenceError(text, f"write one of {' '.join(URL_PARTS)}, e.g. ${{URL:{name}.port}}")
-    return database_parts(name, service)[form[1:]]
+    return address.part(form[1:])
 
 
 def warn_of_references(services: Mapping, report: Report) -> None:
