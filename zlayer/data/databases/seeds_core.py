@@ -147,7 +147,7 @@ def find_recipes(base: str, deployments: Mapping[str, Deployment]) -> tuple[Reci
 def _advise_on_job(job: Service | None, servers: Sequence[Service]) -> str:
     """Return what the masking job lacks. `servers`: those that previews can get data for."""
     if not servers:
-        return "give the server POSTGRES_PASSWORD and a named volume below /var/lib/postgresql"
+        return "add the job's server, with POSTGRES_PASSWORD and a named volume below /var/lib/postgresql"
     names = " or ".join(server.name for server in servers)
     if job is None or job.rtype != "job":
         return f"add the job, with the URL of {names} in its env"

@@ -111,7 +111,7 @@ def test_an_unknown_password_is_not_guessed(db: str) -> None:
 
 def test_a_login_that_contains_itself_is_refused() -> None:
     db = "{postgres: 17, env: {POSTGRES_PASSWORD: '${URL:db.password}'}}"
-    text = f"version: v1\ndeployment: a\nservices: {{db: {db}}}"
+    text = f"version: v1\ndeployment: shop\nservices: {{db: {db}}}"
     assert "the login of this database" in parse(text, source="a", limits=SpecLimits()).errors[0].text
 
 
