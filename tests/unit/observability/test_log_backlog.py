@@ -149,9 +149,11 @@ def test_records_give_the_same_lines_together_as_one_by_one() -> None:
     assert parse_lines(records, LineState(), AT_NS) == (expected, state)
 
 
-def test_lines_of_any_length_and_encoding_are_valid_otlp() -> None:
+@pytest.mark.parametrize("is_local", [False, True])
+def test_lines_of_any_length_and_encoding_are_valid_otlp(is_local: bool) -> None:
     texts = [*(b"x" * length for length in (*range(300), 16_350, 16_384, LINE_BYTES)), b"\xc3\xa9\xff\0"]
-    body = encode_lines([({"service.name": "web"}, [(AT_NS, "stderr", text) for text in texts])])
+    body = encode_lines([({"service.name": "web"}, [(AT_NS, "stderr", text) for text in texts])], is_local=is_local)
+    assert (len(body) > LINE_BYTES) == is_local
     records = ExportLogsServiceRequest.FromString(gzip.decompress(body)).resource_logs[0].scope_logs[0].log_records
     assert [one.body.string_value for one in records] == [text.decode(errors="replace") for text in texts]
     assert {(one.time_unix_nano, one.attributes[0].value.string_value) for one in records} == {(AT_NS, "stderr")}

@@ -78,7 +78,7 @@ class ContainerLogs:
     def _next_batch(self) -> tuple[list[Part], bytes]:
         parts = self._backlog.read(time.time_ns())
         groups = [(part.resource, part.lines) for part in parts if part.lines]
-        return parts, encode_lines(groups) if groups else b""
+        return parts, encode_lines(groups, is_local=self.receiver.is_local) if groups else b""
 
     def _sources(self, assignments: Sequence[Assignment]) -> Iterator[tuple[Path, Callable[[], dict[str, str]]]]:
         for assignment in assignments:

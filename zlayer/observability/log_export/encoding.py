@@ -2,9 +2,8 @@
 
 import gzip
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
-from operator import itemgetter
 
 from google.protobuf.message import DecodeError
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest, ExportLogsServiceResponse
@@ -17,12 +16,12 @@ from zlayer.base.redact import hide_passwords
 from zlayer.model.records import Decision
 from zlayer.observability.log_export.lines_core import Line
 
-_FIXED64 = struct.Struct("<Q")
 _SEVERITIES = {"warning": SeverityNumber.SEVERITY_NUMBER_WARN, "error": SeverityNumber.SEVERITY_NUMBER_ERROR}
 
 
-def encode_lines(groups: Iterable[tuple[Mapping[str, str], Iterable[Line]]]) -> bytes:
-    """Return an ExportLogsServiceRequest with the lines of each resource.
+def encode_lines(groups: Iterable[tuple[Mapping[str, str], Iterable[Line]]], *, is_local: bool = False) -> bytes:
+    """Return an ExportLogsServiceRequest with the lines of each resource. `is_local`: it stays on this machine, so
+    gzip only stores it; compression takes a quarter of the export's CPU time.
 
     Encoded messages merge when they are concatenated, so the lines never become objects of the protobuf library.
     """
@@ -30,24 +29,19 @@ def encode_lines(groups: Iterable[tuple[Mapping[str, str], Iterable[Line]]]) -> 
     for resource, lines in groups:
         scope = ScopeLogs(scope=InstrumentationScope(name="zlayer.containers", version=__version__))
         group = ResourceLogs(resource=Resource(attributes=_attributes(resource))).SerializeToString()
-        group += _nest(ResourceLogs.SCOPE_LOGS_FIELD_NUMBER, scope.SerializeToString() + _encode_records(list(lines)))
+        group += _nest(ResourceLogs.SCOPE_LOGS_FIELD_NUMBER, scope.SerializeToString() + _encode_records(lines))
         request.append(_nest(ExportLogsServiceRequest.RESOURCE_LOGS_FIELD_NUMBER, group))
-    return _compress(b"".join(request))
+    return _compress(b"".join(request), level=0 if is_local else 1)
 
 
-def _encode_records(lines: list[Line]) -> bytes:
-    """Return the field `log_records`. Works on whole columns, which takes a third of the time of a loop over lines."""
-    texts = list(map(itemgetter(2), lines))
-    if not b"".join(texts).isascii():
-        texts = [text.decode(errors="replace").encode() for text in texts]
-    frames = list(map(_frame, map(itemgetter(1), lines), map(len, texts)))
-    pieces = [b""] * (5 * len(lines))
-    pieces[0::5] = map(itemgetter(0), frames)
-    pieces[1::5] = map(_FIXED64.pack, map(itemgetter(0), lines))
-    pieces[2::5] = map(itemgetter(1), frames)
-    pieces[3::5] = texts
-    pieces[4::5] = map(itemgetter(2), frames)
-    return b"".join(pieces)
+def _encode_records(lines: Iterable[Line]) -> bytes:
+    """Return the field `log_records`."""
+    records = []
+    for at_ns, stream, raw in lines:
+        text = raw if raw.isascii() else raw.decode(errors="replace").encode()
+        pack, before_time, before_text, after_text = _frame(stream, len(text))
+        records.append(pack(before_time, at_ns, before_text, text, after_text))
+    return b"".join(records)
 
 
 def _nest(field: int, message: bytes) -> bytes:
@@ -60,14 +54,15 @@ def _nest(field: int, message: bytes) -> bytes:
 
 
 @lru_cache(maxsize=2048)
-def _frame(stream: str, text_bytes: int) -> tuple[bytes, bytes, bytes]:
-    """Return an encoded line of this length, without its time and its text. To fill these in takes half the
-    time of building a LogRecord. Fields are encoded in the order of their numbers: time, body, attributes."""
+def _frame(stream: str, text_bytes: int) -> tuple[Callable[..., bytes], bytes, bytes, bytes]:
+    """Return an encoded line of this length without its time and its text, after a function that fills these in. That
+    is much faster than a LogRecord. Fields are encoded in the order of their numbers: time, body, attributes."""
     text, attributes = "\0" * text_bytes, _attributes({"log.iostream": stream})
     record = LogRecord(time_unix_nano=2**64 - 1, body=AnyValue(string_value=text), attributes=attributes)
     encoded, after_text = ScopeLogs(log_records=[record]).SerializeToString(), LogRecord(attributes=attributes)
     time_end, text_end = encoded.index(b"\x09" + b"\xff" * 8) + 9, len(encoded) - after_text.ByteSize()
-    return encoded[: time_end - 8], encoded[time_end : text_end - text_bytes], encoded[text_end:]
+    head, middle, tail = encoded[: time_end - 8], encoded[time_end : text_end - text_bytes], encoded[text_end:]
+    return struct.Struct(f"<{len(head)}sQ{len(middle)}s{text_bytes}s{len(tail)}s").pack, head, middle, tail
 
 
 def encode_events(events: Iterable[tuple[Mapping[str, str], Decision]]) -> bytes:
@@ -113,5 +108,5 @@ def _attributes(values: Mapping[str, str]) -> list[KeyValue]:
     return [KeyValue(key=name, value=AnyValue(string_value=value)) for name, value in values.items() if value]
 
 
-def _compress(request: bytes) -> bytes:
-    return gzip.compress(request, compresslevel=1, mtime=0)
+def _compress(request: bytes, level: int = 1) -> bytes:
+    return gzip.compress(request, compresslevel=level, mtime=0)
