@@ -11,6 +11,7 @@ from zlayer.node.images.maintenance.garbage_collection import Collected
 from zlayer.node.images.maintenance.retention_core import ImageUse
 from zlayer.node.images.pull_secrets import PullSecrets, check_secret, open_credential
 from zlayer.node.images.registry.credentials import NO_LOGIN, Credential
+from zlayer.node.images.registry.hosts import is_loopback
 from zlayer.node.images.source_selection import ImageLookup
 from zlayer.node.images.storage.references import ReferenceRecord
 from zlayer.node.images.storage.tree import Entry as ImageEntry
@@ -30,6 +31,7 @@ __all__ = [
     "ReferenceRecord",
     "StoredImage",
     "check_secret",
+    "is_loopback",
     "look_up",
     "open_credential",
     "read_text",

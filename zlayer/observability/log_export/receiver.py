@@ -3,13 +3,14 @@
 import logging
 import random
 import time
-from urllib.parse import urlsplit
 
 import aiohttp
+from yarl import URL
 
 from zlayer.base.clock import Clock
 from zlayer.base.retry_after import retry_after_s
 from zlayer.config import TraceConfig
+from zlayer.node.images import is_loopback
 from zlayer.observability.exporter import LOG_LINES_EXPORTED, LOG_LINES_LOST, logs_url, open_session, read_answer
 from zlayer.observability.log_export.encoding import rejected_lines
 
@@ -18,7 +19,6 @@ log = logging.getLogger(__name__)
 # The batch itself is at fault. OTLP also gives up after 401, 404 and others, but an operator can fix their cause while
 # the lines wait on disk.
 _REFUSED = (400, 413, 422)
-_LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 RETRY_CAP_S = 10.0
 RETRY_AFTER_CAP_S = 300.0
 WARN_EVERY_S = 60.0
@@ -29,7 +29,7 @@ class LogReceiver:
 
     def __init__(self, config: TraceConfig, clock: Clock) -> None:
         self._url = logs_url(config.url)
-        self.is_local = urlsplit(self._url).hostname in _LOCAL_HOSTS
+        self.is_local = is_loopback(URL(self._url))
         self._session = open_session(config)
         self._first_pause_s = config.retry_first_s
         self._clock = clock
