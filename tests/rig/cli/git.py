@@ -11,7 +11,7 @@ def git(folder: Path, *words: str) -> None:
 
 
 def commit_all(folder: Path) -> None:
-    """Commit all files that are not ignored, in a new repository if there is none."""
+    """Commit the folder's files, except those in .gitignore. A folder without a repository gets one."""
     git(folder, "init")
     git(folder, "add", "--all")
     git(folder, "commit", "--message=change")

@@ -25,7 +25,7 @@ from zlayer.model.storage.moments_core import (
 )
 
 SHOWN_HISTORIES = 3
-AHEAD_S = 60.0  # by which this machine's clock may be behind the database's
+AHEAD_S = 60.0  # the database's clock may be this far ahead of this machine's clock
 
 
 def read_continuous(client: ApiClient, backups_path: str) -> ContinuousRecord:

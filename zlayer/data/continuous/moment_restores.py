@@ -133,7 +133,7 @@ class MomentRestores:
                 committed_at = await self._copies.fill(source, copy)
                 await self._copies.start(copy)
             except ZlayerError:
-                await parts.copies.remove(name)  # it would be in the way of the next attempt
+                await parts.copies.remove(name)  # the unfinished copy would block the next restore
                 raise
         restored = DataRestored(
             backup=source.backup,

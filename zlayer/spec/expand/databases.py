@@ -25,8 +25,8 @@ _MAX_LOGIN_CHARS = 32  # of a user in MySQL
 _WHOLE_REFERENCE = re.compile(r"\$([ESR]:.+)")
 # The image's entrypoint drops root only for redis-server, so the shell calls it again. `command.args` are appended.
 _START_REDIS = 'exec docker-entrypoint.sh redis-server --appendonly yes --requirepass "$REDIS_PASSWORD" "$@"'
-# Without it, MariaDB's image leaves the system tables of an earlier version. Any value but 0 counts; this one shows
-# that the file does not have the variable.
+# Without this variable, MariaDB's image leaves the system tables of an earlier version. Any value but 0 counts.
+# The value `default` shows that zlayer, and not the deployment file, has set the variable.
 AUTO_UPGRADE = ("MARIADB_AUTO_UPGRADE", "default")
 
 
@@ -57,7 +57,7 @@ class Address(msgspec.Struct, frozen=True):
     host: str
     port: str
     user: str
-    password: str | None  # None: the file does not show it
+    password: str | None  # None: the service's variables do not contain the password
     database: str
 
     def part(self, name: str) -> str:

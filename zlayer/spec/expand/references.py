@@ -44,7 +44,7 @@ class References:
         self._services = maps_of(services)
         self._report = report
         self._values: dict[tuple[str, str], str] = {}  # by kind and name
-        self._addresses: dict[str, Address | None] = {}  # by service; None: it is no database
+        self._addresses: dict[str, Address | None] = {}  # by service name; None for services other than databases
         self._added_chars = 0
 
     def expand(self, name: str, service: Mapping) -> Mapping:
