@@ -80,6 +80,8 @@ INTENDED = (
         "one address that leads to them",
         "clients may cache it",
     ),
+    # The probe does not read this limit, so the row accepts no fact.
+    Difference("", "", "processes have no limit", "4,096, or `pids_limit`", "a runaway service cannot stop the node"),
 )
 
 # Differences that are not intended. Remove each row with its fix.
