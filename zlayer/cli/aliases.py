@@ -99,7 +99,8 @@ HINTS: Mapping[str, str] = {  # the words after `zlayer` → what to type instea
     "volume create": "a volume is created when a service uses it; `zlayer volume restore` creates one from an archive",
     "save": "the node sends its images to a registry only: `zlayer push NAME REGISTRY/NAME`",
     "secret create": "`zlayer secret set NAME`",
-    "secret get": "secrets are not shown; `zlayer exec DEPLOYMENT/SERVICE -- env` prints those that a service uses",
+    "secret get": "secrets are not shown; `zlayer db url DEPLOYMENT/SERVICE` prints a database's login, and "
+    "`zlayer exec DEPLOYMENT/SERVICE -- env` the secrets with which a replica started",
     "volume prune": "`zlayer volume ls` shows which volumes are unused; `zlayer volume rm` deletes them",
 }
 

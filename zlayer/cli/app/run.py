@@ -54,7 +54,7 @@ def run_command(
     Examples:
       zlayer run my-app/web -- bin/rails db:migrate
       zlayer run -it my-app/web -- bin/rails console
-      zlayer run my-app/db -- pg_dump -h db -U postgres -Fc shop > shop.dump
+      zlayer run my-app/web -- bin/rails routes > routes.txt
       zlayer run -d my-app/web -- ./import /data/list.csv
       zlayer job logs my-app/web/3 -f
 

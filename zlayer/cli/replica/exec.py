@@ -37,7 +37,7 @@ def exec_command(
     Examples:
       zlayer exec my-app/web -- ls /www
       zlayer exec -it my-app/web -- sh
-      zlayer exec -u postgres -w /tmp my-app/db -- pg_dump shop
+      zlayer exec -u www-data -w /tmp my-app/web -- touch probe
       tar c . | zlayer exec -i my-app/web -- tar x -C /tmp
       zlayer exec --timeout 5s my-app/web/2 -- sh -c 'echo $HOSTNAME'
     """
