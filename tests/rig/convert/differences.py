@@ -50,7 +50,7 @@ INTENDED = (
         "mounts",
         "a writable folder has only its files",
         "also `.zlayer-sent`",
-        "it lists what was sent",
+        "it lists what was sent, encrypted",
     ),
     Difference(
         r"process command: .* -> .*\|sh\|-c\|.*\$\{?[A-Z_]+.*",

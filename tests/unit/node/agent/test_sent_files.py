@@ -1,7 +1,10 @@
 """How a deploy changes the files of a `source` in its volume."""
 
+import errno
+import hashlib
 import itertools
 import json
+import os
 import shutil
 from pathlib import Path
 
@@ -137,3 +140,33 @@ def test_a_folder_gets_its_mode_also_if_a_path_inside_it_was_sent_first(volume: 
     )
     update_files(volume, Volume(source="./d", target="/d", image="d"), ImageEntry("/", (folder,)), None)
     assert volume.stat().st_mode & 0o777 == 0o750
+
+
+def test_a_reader_of_the_list_learns_no_name_and_no_hash(volume: Path) -> None:
+    send(volume, {"passport.jpg": "1"})
+    served = (volume / LIST).read_bytes()
+    assert b"passport" not in served
+    assert hashlib.sha256(b"1").hexdigest()[:32].encode() not in served
+    assert (volume / LIST).stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("key", [None, b"short", bytes(32)], ids=["none", "short", "other"])
+def test_a_list_without_its_key_replaces_and_removes_nothing(volume: Path, key: bytes | None) -> None:
+    send(volume, {"a": "1", "b": "1"}, {"a": True, "b": True})
+    [attribute] = [name for name in os.listxattr(volume / LIST) if name.startswith("user.")]
+    os.removexattr(volume / LIST, attribute) if key is None else os.setxattr(volume / LIST, attribute, key)
+    (volume / "a").write_text("app")
+    assert send(volume, {"a": "2"}, {"a": True, "b": True}).conflicts == ["a"]
+    send(volume, {"a": "app"}, {"a": True, "b": True})
+    send(volume, {"a": "3"}, {"a": True, "b": True})
+    assert content(volume) == {"a": "3", "b": "1"}
+
+
+def test_deploys_work_without_extended_attributes(volume: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOTSUP, os.strerror(errno.ENOTSUP))
+
+    monkeypatch.setattr(os, "setxattr", refuse)
+    monkeypatch.setattr(os, "getxattr", refuse)
+    send(volume, {"a": "1"})
+    assert send(volume, {"a": "2"}).written == ["a"]

@@ -2,10 +2,14 @@
 
 The list of the last sent files is in the volume, so it stays right after a move or a restore. It is written last, and
 each step can be repeated after a kill. Containers may use the volume meanwhile, so no link is followed.
+
+An app may serve the list with its folder, so the list is encrypted. The key is an extended attribute of the file,
+which copies of a volume keep and web servers do not send. Without the list, no file is replaced or removed.
 All functions block, and raise OSError.
 """
 
 import contextlib
+import errno
 import hashlib
 import os
 import stat
@@ -35,6 +39,8 @@ from zlayer.node.images import ImageEntry, StoredImage, read_text
 
 LIST = ".zlayer-sent"
 _TEMPORARY = ".zlayer-sent.new"
+_KEY_ATTRIBUTE = "user.zlayer.key"
+_NONCE = bytes(12)  # each key encrypts one list
 _MAX_LIST_BYTES = 256 << 20  # a container may have replaced the list
 _lock = threading.Lock()  # services that share a volume start at the same time
 
@@ -239,17 +245,46 @@ def _read_list(root: int) -> _List:
         if stat.S_ISREG(os.lstat(LIST, dir_fd=root).st_mode):
             with open_entry(LIST, os.O_RDONLY, root) as descriptor, open(descriptor, "rb", closefd=False) as file:
                 size_bytes = min(os.fstat(descriptor).st_size, _MAX_LIST_BYTES)
-                return msgspec.json.decode(file.read(size_bytes), type=_List)
+                return msgspec.json.decode(_decrypt(file.read(size_bytes), descriptor), type=_List)
     return _List()
 
 
 def _write_list(root: int, sent: _List) -> None:
     remove_entry(_TEMPORARY, root)
     with open_entry(_TEMPORARY, NEW_FILE, root) as descriptor, open(descriptor, "wb", closefd=False) as file:
-        file.write(msgspec.json.encode(sent))
+        file.write(_encrypt(msgspec.json.encode(sent), descriptor))
         file.flush()
         os.fsync(descriptor)
     with contextlib.suppress(FileNotFoundError):
         if stat.S_ISDIR(os.lstat(LIST, dir_fd=root).st_mode):
             remove_entry(LIST, root)
     os.rename(_TEMPORARY, LIST, src_dir_fd=root, dst_dir_fd=root)
+
+
+def _encrypt(text: bytes, file: int) -> bytes:
+    """Give the file a new key, and return its content: `text` itself on a file system without extended attributes."""
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # slow to import
+
+    key = os.urandom(32)
+    try:
+        os.setxattr(file, _KEY_ATTRIBUTE, key)
+    except OSError as exc:
+        if exc.errno != errno.ENOTSUP:
+            raise
+        return text
+    return AESGCM(key).encrypt(_NONCE, text, None)
+
+
+def _decrypt(content: bytes, file: int) -> bytes:
+    """Return the text of a file's content; the content itself if the file has no key that fits."""
+    from cryptography.exceptions import InvalidTag
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # slow to import
+
+    try:
+        return AESGCM(os.getxattr(file, _KEY_ATTRIBUTE)).decrypt(_NONCE, content, None)
+    except (InvalidTag, ValueError):
+        return content
+    except OSError as exc:
+        if exc.errno not in (errno.ENODATA, errno.ENOTSUP):
+            raise
+        return content
