@@ -2,7 +2,8 @@
 
 The image's tag is a hash of names, content and modes, so equal files deploy nothing, from any machine. The user's cache
 lists what was sent last. With that list, an image is the last one plus a layer with the changed files. An
-environment gets its own version of a file where there is one: `settings.ini.staging` as `settings.ini`.
+environment gets its own version of a file where there is one: `settings.ini.staging` as `settings.ini`. A preview gets
+only those and the files of git.
 
 A node removes only files of git from a volume. So a last layer lists them, and the tag of a writable folder also
 depends on which of its files git tracks.
@@ -12,6 +13,7 @@ import contextlib
 import hashlib
 import os
 import re
+import shlex
 import stat
 import sys
 import tarfile
@@ -40,6 +42,8 @@ from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
 from zlayer.model.api import DeployRequest
 from zlayer.model.deployment import SENT_PATH, SENT_TRACKED, Deployment
+from zlayer.model.previews import PREVIEW
+from zlayer.model.storage.volumes import list_some
 from zlayer.spec.reference import BUILT_REGISTRY
 
 IGNORE_FILE = ".zlayerignore"
@@ -87,11 +91,14 @@ class SourceFiles:
         self.names: dict[str, str] = {}
         self._paths: dict[str, tuple[Path, dict[str, _File]]] = {}
         self._tracked: dict[str, TrackedFiles] = {}
-        self._key = deployment.base.lower() or deployment.key
+        # The images of previews must not build on layers with the files that previews do not get
+        self._key = deployment.grantee if deployment.branch else deployment.base.lower() or deployment.key
         for source in sources:
             try:
                 path = _find_path(folder, source)
                 files = {} if path is None else _list_files(path, source, ignored, _suffix_of(deployment))
+                if deployment.branch and path is not None and files:
+                    files = _select_for_preview(files, source, TrackedFiles(folder, path).list_checkout(), written)
                 _add_mount_points(
                     files, source, sources, is_read=all(v.read_only for v in mounts if v.source == source)
                 )
@@ -234,6 +241,33 @@ def _list_files(top: Path, source: str, ignored: IgnoreRules, suffix: str) -> di
                 file.mode, file.owner, status.st_size, status.st_mtime_ns, status.st_ctime_ns, suffix=own
             )
     return files
+
+
+def _select_for_preview(
+    files: Mapping[str, _File], source: str, of_git: Collection[str] | None, written: Collection[str]
+) -> dict[str, _File]:
+    """Return the entries that a preview gets, and warn of the others, which may be users' data or production's keys.
+
+    `of_git`: None without a repository; only paths that no service writes then count as the app. Raises InvalidError
+    if the source is one file: the app would find a folder in its place.
+    """
+
+    def is_given(name: str) -> bool:
+        if files[name].suffix or name.endswith(f".{PREVIEW}"):
+            return True
+        return not any(map(PurePosixPath(source, name).is_relative_to, written)) if of_git is None else name in of_git
+
+    given = set(filter(is_given, files))
+    others = (name for name in files.keys() - given if not stat.S_ISDIR(files[name].mode))
+    if left := sorted(name for name in others if not name.startswith(".git/")):
+        why = "previews get only files that git tracks" + ", and git finds no repository here" * (of_git is None)
+        if left == [""]:
+            fix = f"{shlex.join(('cp', source, f'{source}.{PREVIEW}'))}; then remove production's data and keys there"
+            raise InvalidError(f"{source} cannot be sent", why=why, fix=fix)
+        fix = f"If the app needs one, add it to git, or write NAME.{PREVIEW} beside it"
+        click.echo(printable(f"warning: {source} is sent without {list_some(left)}: {why}. {fix}"), err=True)
+    given |= {"", *(name[:end] for name in given for end, char in enumerate(name) if char == "/")}
+    return {name: file for name, file in files.items() if name in given}
 
 
 def _add_mount_points(files: dict[str, _File], source: str, sources: Sequence[str], *, is_read: bool) -> None:

@@ -21,6 +21,13 @@ class TrackedFiles:
         self.names = {line[2:].removeprefix(self._prefix) for line in index or ()}
         self._sparse = {line[2:].removeprefix(self._prefix) for line in index or () if line.startswith("S")}
 
+    def list_checkout(self) -> set[str] | None:
+        """Return the tracked files, with those of submodules; None: there is no repository. `top` may be a file, whose
+        name is then empty."""
+        path = self._prefix.rstrip("/")
+        index = self._ask("ls-files", "-z", "--recurse-submodules", "--", f":(literal)./{path}")
+        return None if index is None else {"" if name == path else name.removeprefix(self._prefix) for name in index}
+
     def describe(self, sent: Collection[str]) -> dict[str, bool] | None:
         """Return the content of `SENT_TRACKED` for an image with the files `sent`; None: there is no repository.
 

@@ -247,4 +247,9 @@ def _warn(
         if copy.recipe.job is not None
         for name in copy.left_out
     )
-    return (*left_out, *(f"volume {key[1]} starts empty: {why}" for key, why in sorted(empty.items())), *nothing)
+    sent = {volume.name for service in preview.services.values() for volume in service.volumes if volume.image}
+    without_data = (
+        f"volume {key[1]} starts {'with only the sent files' if key[1] in sent else 'empty'}: {why}"
+        for key, why in sorted(empty.items())
+    )
+    return (*left_out, *without_data, *nothing)
