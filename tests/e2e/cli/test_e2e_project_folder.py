@@ -240,6 +240,38 @@ def test_environments_previews_and_a_limited_key_work_with_a_compose_file(instan
 
 
 @pytest.mark.long
+def test_a_preview_gets_no_ignored_files_and_ship_says_so(instance: Instance, tmp_path: Path) -> None:
+    instance.start()
+    shop = ProjectFolder(instance, tmp_path, "album")
+    shop.compose(web="volumes: ['./www:/www', './uploads:/uploads']")
+    own = f"compose: [compose.yaml]\nservices: {{web: {{{QUICK}}}}}\n"
+    policy = "environments: {preview: {data: production, prepare: none, allow: 10.0.0.0/8}}\n"
+    shop.write({"zlayer.yaml": own + policy, ".gitignore": "*.jpg"})
+    shop.write({"www/page": "1", "www/passport.jpg": "1", "uploads/a.jpg": "1"})
+    commit_all(shop.path)
+    shop.type("ship")
+    assert shop.inside("web", "cat /www/.zlayer-sent | grep -c passport || true") == "0"
+    said = shop.type("ship", "--preview", "try").stderr
+    assert shop.inside("web", "find /www /uploads -type f ! -name .zlayer-sent", "album-preview-try") == "/www/page"
+    assert "volume www starts with only the sent files" in said
+    assert "volume uploads starts empty" in said
+    assert "./www is sent without passport.jpg" in said
+
+    # An edit arrives in a copy of the volume only if the copy has the list's key
+    instance.zlayer("backup", "target", "add", "nas", str(tmp_path / "nas"), "--all")
+    instance.zlayer("backup", "create", "album/web")
+    shop.write({"www/page": "2"})
+    shop.type("ship", "--preview", "copy")
+    assert shop.inside("web", "cat /www/page /www/passport.jpg", "album-preview-copy") == "21"
+    instance.zlayer("volume", "backup", "album/www", "-o", str(tmp_path / "www.tar.zst"))
+    instance.zlayer("stop", "album")
+    instance.zlayer("volume", "restore", "--replace", "album/www", str(tmp_path / "www.tar.zst"))
+    instance.zlayer("start", "album")
+    shop.type("ship")
+    assert shop.inside("web", "cat /www/page") == "2"
+
+
+@pytest.mark.long
 def test_a_project_of_an_earlier_release_keeps_all_its_data(instance: Instance, tmp_path: Path) -> None:
     shop = ProjectFolder(instance, instance.base)
     shop.program = instance.program = earlier_release(tmp_path / "release", "4e13353f")
