@@ -19,6 +19,7 @@ from zlayer.model.deployment import Service
 from zlayer.model.image import ImageConfig
 from zlayer.model.storage.continuous import ChangeReport, Span
 from zlayer.model.storage.data import BackupContent, DataPart
+from zlayer.model.storage.former_data import NodeSurvey
 from zlayer.model.storage.histories_core import Base, BaseContent
 from zlayer.model.storage.host_folders import data_volume_names, is_host_folder
 from zlayer.model.storage.major_upgrades import Transferred
@@ -173,6 +174,7 @@ class Node:
         self.name = name
         self.folders: dict[tuple[VolumeKey, str], Folder] = {}
         self.noted: set[VolumeKey] = set()  # volumes that had data here
+        self.doubted: set[VolumeKey] = set()  # volumes that had left when the state was restored
         self.replicas: dict[str, Replica] = {}
         self.held: set[str] = set()
         self.staged: set[VolumeKey] = set()  # host folders with files of a restore
@@ -380,6 +382,12 @@ class Node:
             case "MeasureVolumes":
                 folders = [self.folders.get((key, ""), Folder()) for key in work.volumes]
                 return [[VolumeUse(folder="", used_bytes=1, is_empty=not folder.system_id) for folder in folders]]
+            case "SurveyVolumes":
+                kept = [
+                    (key, name) for (key, name), one in self.folders.items() if one.system_id and key in work.volumes
+                ]
+                formers = [(key, name.removeprefix("former-")) for key, name in kept if name.startswith("former-")]
+                return [NodeSurvey(formers=tuple(formers), left=tuple(self.doubted & {*work.own}))]
             case "RemoveVolume":
                 self.folders.pop((work.volume, ""), None)
                 self.noted.discard(work.volume)

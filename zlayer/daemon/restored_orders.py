@@ -24,7 +24,7 @@ from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeStats
 from zlayer.model.orders import NodeOrders
 from zlayer.model.storage.backups import RestoredMark
-from zlayer.node.agent import StateFolder
+from zlayer.node.agent import StateFolder, doubt_departures
 from zlayer.node.network import ranges_in_config, subnets_of_node
 from zlayer.store import Record, Store, Tables, WatchCache
 
@@ -53,6 +53,7 @@ class RestoredOrders:
         """Called by the agent before its first orders. Raises RecordUnreadableError, FormatTooNewError."""
         if self._read() is None:
             return
+        doubt_departures(self._paths.disks)
         changed = self._changed = self._cache.changed(self._tables.allocations, self._tables.status)
         folder = StateFolder(self._paths.agent / "allocations", self._paths.logs)
         own = {key: state.assignment.allocation for key, state in folder.load().items() if state.phase != "stopped"}

@@ -30,6 +30,7 @@ from zlayer.link import FollowedState, LinkUpstream
 from zlayer.model.api import NodeView
 from zlayer.model.cluster import Enrolment
 from zlayer.model.node import NodeRecord
+from zlayer.node.agent import doubt_departures
 from zlayer.node.images import open_credential
 from zlayer.node.network import mesh_public_key
 from zlayer.security.keys import KeyringFile
@@ -64,7 +65,7 @@ async def build_worker(
         _followed(paths, enrolment),
         enrolment.servers,
         membership.credentials,
-        partial(_save_followed, paths),
+        partial(_save_followed, paths, enrolment),
         clock,
         config.link,
         random.Random(record.id),  # noqa: S311  # randomness only spreads the nodes' calls over time
@@ -109,10 +110,13 @@ def _followed(paths: Paths, enrolment: Enrolment) -> FollowedState:
     return known if known.cluster == enrolment.cluster else new
 
 
-def _save_followed(paths: Paths, followed: FollowedState) -> None:
+def _save_followed(paths: Paths, enrolment: Enrolment, followed: FollowedState) -> None:
     """Save which orders were applied. Not synced: after a power cut an older revision counts, which refuses no
     orders."""
     with contextlib.suppress(OSError):  # the node follows orders even if its disk is full
+        before = _followed(paths, enrolment)
+        if (followed.epoch, followed.ahead) != (before.epoch, before.ahead):  # an operator has confirmed another state
+            doubt_departures(paths.disks)
         make_folder(paths.followed.parent)
         write_atomically(paths.followed, msgspec.json.encode(followed), is_durable=False)
 

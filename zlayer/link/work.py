@@ -25,7 +25,7 @@ from zlayer.model.storage.data import (
     SaveRequest,
     SourceLogin,
 )
-from zlayer.model.storage.former_data import FormerStep
+from zlayer.model.storage.former_data import FormerStep, NodeSurvey
 from zlayer.model.storage.histories_core import BaseContent, TableFile
 from zlayer.model.storage.major_upgrades import DataFolders, Transferred
 from zlayer.model.storage.moments_core import Covering, FileChange, ReplayRequest
@@ -256,6 +256,14 @@ class ShiftFormer(Call[bool], frozen=True, kw_only=True):
     former: str  # ID
     step: FormerStep
     standby: VolumeKey | None = None  # for `keep volume`: the volume of a PostgreSQL standby, in place of `volume`
+
+
+class SurveyVolumes(Call[NodeSurvey], frozen=True, kw_only=True):
+    """Find what a restored state may not know of `volumes`. `own`: those that the state has on this node; the others
+    may start there without data from now on."""
+
+    volumes: tuple[VolumeKey, ...]
+    own: tuple[VolumeKey, ...]
 
 
 class HoldReplicas(Call[bytes], frozen=True, kw_only=True):

@@ -31,6 +31,7 @@ _NEEDS_ORDERS = (
     w.ReadChanges,
     w.RemoveVolume,
     w.ShiftFormer,
+    w.SurveyVolumes,
     w.WriteVolume,
 )
 _ANSWER_CHUNK_BYTES = 256 * 1024
@@ -137,6 +138,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._copies.finish(volume, step)
             case w.ShiftFormer(volume=volume, former=former, step=step, standby=standby):
                 yield msgspec.json.encode(await self._copies.shift_former(volume, former, step, standby))
+            case w.SurveyVolumes(volumes=volumes, own=own):
+                yield msgspec.json.encode(await self._copies.survey(volumes, own))
             case w.HoldReplicas(replicas=replicas, most_s=most_s):
                 async with self._volumes.held(replicas):
                     yield b"held"

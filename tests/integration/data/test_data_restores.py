@@ -15,7 +15,7 @@ from zlayer.data import DataBackups, DataRestores, DataTargets, Volumes
 from zlayer.errors import ConflictError, HostError, InvalidError, NotFoundError, UnreachableError
 from zlayer.link import work as w
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import DataBackup, DataPart, Repository, TargetRequest
+from zlayer.model.storage.data import WITHOUT_DATA, DataBackup, DataPart, Repository, TargetRequest
 from zlayer.model.storage.volumes import VolumeKey, VolumeUse
 
 DATA: VolumeKey = ("shop", "data")
@@ -122,6 +122,22 @@ async def test_undo_after_a_failed_exchange_brings_the_former_data(tmp_path: Pat
         await plane.until(lambda: plane.deployments.get("shop").status == "ready")
         await restores.undo("shop", "web")
         assert disk.volumes[DATA] == "former"
+
+
+@pytest.mark.parametrize("second", ["", "newer"])
+async def test_a_service_that_waits_for_its_data_keeps_the_volumes_of_intact_replicas(
+    tmp_path: Path, second: str
+) -> None:
+    async with serving(tmp_path) as plane:
+        own = [(*DATA, number) for number in "123"]
+        disk = Disk(*own)
+        parts = tuple(DataPart(name="data", file="data", snapshot="1", replica=number) for number in (1, 2, 3))
+        restores = await restores_of(plane, disk, OWN_VOLUMES, msgspec.structs.replace(BACKUP, parts=parts))
+        await plane.admission.scale("shop", "web", 0, WITHOUT_DATA)
+        disk.volumes[own[1]] = second
+        await restores.restore("shop", "web", is_beside=False)
+        assert [disk.volumes[key] for key in own] == ["former", second or "backup", "former"]
+        assert plane.cache.find(plane.tables.scale, "shop", "web").value.wanted == 3
 
 
 async def test_the_data_of_a_failed_restore_is_removed(tmp_path: Path) -> None:

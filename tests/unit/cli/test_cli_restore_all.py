@@ -1,4 +1,4 @@
-"""`zlayer restore --all` and previews."""
+"""`zlayer restore --all` with previews, standbys and data that the state did not know."""
 
 from types import SimpleNamespace
 
@@ -6,6 +6,11 @@ import pytest
 
 from zlayer.cli.storage.restore_all import restore_all
 from zlayer.model.storage.data import WITHOUT_DATA
+from zlayer.model.storage.former_data import STRAY
+from zlayer.model.storage.standbys import StandbyView
+from zlayer.model.storage.volumes import FormerView, VolumeView
+
+SPEC = b"version: v1\ndeployment: shop\nservices: {db: {postgres: 17, standby: {}}}"
 
 
 def test_a_preview_without_its_data_is_no_failure(capsys: pytest.CaptureFixture[str]) -> None:
@@ -13,6 +18,27 @@ def test_a_preview_without_its_data_is_no_failure(capsys: pytest.CaptureFixture[
     client = SimpleNamespace(
         deployments=lambda: [SimpleNamespace(name="shop-preview-a", environment="preview")],
         get=lambda path, _: progress if path.endswith("/status") else [],
+        nodes=list,
     )
     assert restore_all(client)
     assert "zlayer ship --preview" in capsys.readouterr().err
+
+
+def test_no_backup_replaces_what_a_silent_standby_has(capsys: pytest.CaptureFixture[str]) -> None:
+    found = FormerView(id="a", node="n3", at=1.0, why=STRAY, left_s=None, command="zlayer volume move shop/up n3")
+    waiting = SimpleNamespace(name="db", scale=SimpleNamespace(reason=WITHOUT_DATA))
+    answers = {
+        "status": SimpleNamespace(services=[waiting]),
+        "standbys": [StandbyView(service="shop/db", state="streaming", since=1.0, node="n2", is_heir=True)],
+        "volumes": [VolumeView(name="shop/up", node="n1", formers=(found,))],
+    }
+    client = SimpleNamespace(
+        deployments=lambda: [SimpleNamespace(name="shop", environment="")],
+        get=lambda path, _: answers[path.rpartition("/")[2]],
+        raw=lambda _, path, **__: {"refresh": b"{}", "spec": SPEC}[path.rpartition("/")[2]],
+        nodes=lambda: [SimpleNamespace(name="n2", state="unknown")],
+    )
+    assert not restore_all(client)
+    said = capsys.readouterr().err
+    assert "type on n2: zlayer node confirm, and the standby takes over" in said
+    assert f"may be newer. To use it: {found.command}" in said

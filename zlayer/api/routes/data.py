@@ -207,7 +207,8 @@ async def restore_data(
     keeps its own user, database name and password. 403 if the receiver is a preview.
 
     With `at`, a PostgreSQL with a continuous backup gets its commits up to that moment; if no target has it, 404 names
-    the nearest. Without `at` and `backup`, a service that waits for its data gets its newest moment or backup.
+    the nearest. Without `at` and `backup`, a service that waits for its data gets its newest moment or backup;
+    replicas whose own volumes have files keep them.
     """
     _check_moment(data.at, data.backup or data.source)
     if data.source:

@@ -11,19 +11,25 @@ import click
 
 from zlayer.cli.connection import read_response
 from zlayer.cli.output import format_local_time, printable
+from zlayer.cli.status.standbys import read_standbys
 from zlayer.cli.storage.data_backup import find_waiting, print_emptied, print_later_releases
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path, service_path
 from zlayer.client.watch import watch_deployment
 from zlayer.config import SpecLimits
-from zlayer.errors import TimedOutError
+from zlayer.errors import ConflictError, TimedOutError
 from zlayer.model.api import DeploymentProgress, ServiceDetails
 from zlayer.model.deployment import Service
 from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.data import DataRestored, DataRestoreRequest
+from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import saved_volume_names
+from zlayer.model.storage.standbys import TAKING_OVER
 from zlayer.model.storage.volumes import NODE_REMOVED, VolumeView
 from zlayer.model.verdict_core import judge_service
 from zlayer.spec import parse
+
+TAKEOVER_S = 120.0  # time for a standby to take over
+SILENT_STATES = ("unknown", "lost", "gone")
 
 
 def restore_all(client: ApiClient) -> bool:
@@ -63,7 +69,41 @@ def restore_all(client: ApiClient) -> bool:
             )
         else:
             click.echo(f"{name} runs with {data}")
+    _print_other_data(client)
     return not failed
+
+
+def _print_other_data(client: ApiClient) -> None:
+    """Name the copies that may be newer than the backups, and the nodes that could not be searched for such."""
+    for view in client.get("/api/v1/volumes", list[VolumeView]):
+        if strays := [one for one in view.formers if one.why in MAY_BE_NEWER]:
+            newest = min(strays, key=lambda one: rank_stray(one.why, one.at))
+            text = f"{newest.node} has other data of volume {view.name}, which may be newer"
+            click.echo(f"warning: {text}. To use it: {newest.command}", err=True)
+    for name in _list_silent(client):
+        fix = "Type there: zlayer node confirm; then repeat this"
+        click.echo(f"warning: {name} does not report, so its volumes were not checked. {fix}", err=True)
+
+
+def _list_silent(client: ApiClient) -> list[str]:
+    return [node.name for node in client.nodes() if node.state in SILENT_STATES]
+
+
+def _await_standby(client: ApiClient, deployment: str, service: str) -> bool:
+    """Wait while the service's standby may take over, and return whether it has. Raises ConflictError."""
+    name, deadline = f"{deployment}/{service}", time.monotonic() + TAKEOVER_S
+    while standby := next((one for one in read_standbys(client) if one.service == name), None):
+        if not standby.is_heir and standby.state not in TAKING_OVER:
+            return service not in find_waiting(client, deployment)
+        is_silent = standby.node in _list_silent(client)
+        if is_silent or time.monotonic() > deadline:
+            first = f"type on {standby.node}: zlayer node confirm, and the standby takes over"
+            raise ConflictError(
+                f"it is not restored: its standby on {standby.node} may have newer data than the backup",
+                fix=f"{first if is_silent else 'zlayer status'}; to use the backup instead: zlayer restore {name}",
+            )
+        time.sleep(1.0)
+    return False
 
 
 def _restore_deployment(client: ApiClient, deployment: str, names: list[str]) -> Iterator[tuple[str, str]]:
@@ -84,10 +124,13 @@ def _restore_deployment(client: ApiClient, deployment: str, names: list[str]) ->
             if name in readers and _read_volumes(services[name]) <= restored_volumes:
                 client.raw("POST", service_path(deployment, name, "/start"), body={})
                 yield name, "the restored volumes of other services"
+            elif name in services and services[name].standby and _await_standby(client, deployment, name):
+                yield name, "the data of its standby"
+                restored_volumes |= saved_volume_names(services[name])
             else:
                 yield name, _restore_service(client, deployment, name)
                 restored_volumes |= saved_volume_names(services[name]) if name in services else set()
-        except ApiError as exc:
+        except (ApiError, ConflictError) as exc:
             click.echo(f"{deployment}/{name}: {exc}", err=True)
 
 

@@ -7,9 +7,9 @@ from functools import partial
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
 from zlayer.model.storage.data import CLUSTER_REPOSITORY
-from zlayer.model.storage.former_data import STRAY
+from zlayer.model.storage.former_data import MAY_BE_NEWER, STRAY_STANDBY, rank_stray
 from zlayer.model.storage.own_files import describe_unmounted
-from zlayer.model.storage.volumes import volume_name
+from zlayer.model.storage.volumes import VolumeKey, volume_name
 
 STATE = "cluster state"  # subject of problems with backups of the cluster's own state
 GAP_LISTED_S = 86400.0
@@ -157,17 +157,23 @@ def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
 
 
 def find_stray_data(status: ClusterStatus, _now: float) -> Iterator[Finding]:
-    """Yield the data that was found on another node than its volume's, until an operator has chosen one of both."""
+    """Yield the newest data of each volume that a restored state did not know, until an operator has used or deleted
+    it."""
     names = {node.id: node.name for node in status.nodes}
-    for former in status.formers:
-        if former.why == STRAY and former.node in names and not (former.is_ordered or former.is_returning):
+    strays = [one for one in status.formers if one.why in MAY_BE_NEWER and one.node in names and not one.is_ordered]
+    newest: dict[VolumeKey, tuple[int, float]] = {}
+    for former in sorted(strays, key=lambda one: rank_stray(one.why, one.at)):
+        rank = rank_stray(former.why, former.at)
+        if newest.setdefault(former.volume, rank) == rank and not former.is_returning:
             volume, node = volume_name(former.volume), names[former.node]
             deleting = f"zlayer volume rm {volume} --former {former.id}"
             yield Problem(
                 kind="stray-data",
                 subject=f"{volume} on {node}",
                 summary=f"{node} has other data of volume {volume}, which may be newer",
-                cause="a restored state lacks the moves and takeovers since its backup",
+                cause="it is that of its standby"
+                if former.why == STRAY_STANDBY
+                else "a restored state lacks the moves and takeovers since its backup",
                 command=f"to use it: {former.command(node)}; to delete it: {deleting}",
                 deployment=former.volume[0],
                 since=former.at,

@@ -37,6 +37,7 @@ from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.databases.keys import check_keys
 from zlayer.data.databases.passwords import ReadValues
 from zlayer.data.node_calls import check_orders, with_columns
+from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import (
     BackupTargetError,
@@ -58,7 +59,6 @@ from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import (
     FILE_METHODS,
-    WITHOUT_DATA,
     DataBackup,
     DataPart,
     DataRestored,
@@ -162,6 +162,8 @@ class DataRestores:
             return await self.complete(self._restore_beside(deployment, service, backup_id))
         backup = self._find_backup(deployment, service, backup_id)
         restore = InPlaceRestore(self.parts, deployment, self.find_service(deployment, service), backup, replica)
+        if not backup_id and not replica and is_waiting(self._cache, self._tables, deployment, service):
+            await restore.spare_intact_replicas()
         return await self.complete(restore.run(overwrites_folders=overwrites_folders))
 
     async def restore_from(self, deployment: str, service: str, request: DataRestoreRequest) -> DataRestored:
@@ -400,8 +402,7 @@ class DataRestores:
     def _find_backup(self, deployment: str, service: str, backup_id: str) -> DataBackup:
         backups = self._backups.list(deployment, service)
         backup = next((backup for backup in backups if backup_id in ("", backup.id)), None)
-        scale = self._cache.find(self._tables.scale, *service_key(deployment, service)).value
-        if not backups and scale is not None and scale.reason == WITHOUT_DATA:  # it cannot be backed up either
+        if not backups and is_waiting(self._cache, self._tables, deployment, service):  # it cannot be backed up either
             raise NotFoundError(
                 f"{deployment}/{service} has no backup",
                 fix=f"add the target with its backups, or start it without data: zlayer start {deployment}/{service}",

@@ -27,15 +27,16 @@ from zlayer.data.backups.other_source_core import find_source_login, fit_backup,
 from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.databases.keys import check_keys
 from zlayer.data.node_calls import with_present_sizes, write_checkpoints
+from zlayer.data.volumes.lost_data import find_lost, is_waiting
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import ConflictError, DataBackupError, InvalidError, NotServedError
 from zlayer.link import Nodes
 from zlayer.link.work import FindDatabases, IdentifyVolume
 from zlayer.model.deployment import Deployment, Service
-from zlayer.model.storage.data import FILE_METHODS, WITHOUT_DATA, DataBackup, DataRestored, DumpLoaded, ExchangedVolume
+from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataRestored, DumpLoaded, ExchangedVolume
 from zlayer.model.storage.host_folders import FORMER_FILES, data_folders, folder_path, is_host_folder
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
-from zlayer.store import Tables, WatchCache, service_key
+from zlayer.store import Tables, WatchCache
 
 
 class RestoreParts(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,6 +86,13 @@ class InPlaceRestore:
             for key in self._folder_ends
         }
         self._folders = FolderRestore(parts.nodes, parts.volumes, homes)
+
+    async def spare_intact_replicas(self) -> None:
+        """Leave out the own volumes of each replica that has lost none of them. Raises UnreachableError."""
+        parts = self._parts
+        own = [] if self._is_dump else list(filter(has_replica, self._present))
+        lost = {key[2] for key in await find_lost(parts.cache, parts.tables, parts.nodes, own)}
+        self._present = tuple(key for key in self._present if key not in own or key[2] in lost)
 
     async def run(self, *, overwrites_folders: bool) -> DataRestored:
         """Restore the backup, and wait until the service runs. Raises as `DataRestores.restore`."""
@@ -154,8 +162,7 @@ class InPlaceRestore:
         """Start a service that waits for its data, and whose folders have got files meanwhile, as by the restore of
         another service that shares them. Raises ConflictError for any other service."""
         parts, service = self._parts, self._spec.name
-        scale = parts.cache.find(parts.tables.scale, *service_key(self._deployment, service)).value
-        if scale is None or scale.reason != WITHOUT_DATA:
+        if not is_waiting(parts.cache, parts.tables, self._deployment, service):
             raise self._unchanged_error()
         took_s = await self._switch((), "", 0.0)
         return DataRestored(
@@ -171,6 +178,8 @@ class InPlaceRestore:
         """Return the volumes and host folders, each with the volume of the copy that stands for it; none if the
         restore would change nothing. Raises InvalidError."""
         folders, node_of = self._folders, self._parts.volumes.node_of
+        if not self._present and not folders.fillable:
+            return []
         ends = restored_volumes(self._backup, self._present, self._folder_ends)
         if all(is_host_folder(key) and key not in folders.fillable for key in ends):
             return []

@@ -62,13 +62,15 @@ _COPY = """\
 folder=$1 address=$2 port=$3 build=$4
 [ "$(cat "$folder/zlayer-standby" 2>/dev/null)" = "$build" ] && exit 0  # an earlier attempt has copied everything
 set -e
+unset PGOPTIONS PGSERVICE PGSSLMODE PGHOSTADDR PGTARGETSESSIONATTRS
+primary="host=$address port=$port user=zlayer_standby application_name=zlayer_standby"
+# After a restore of the state, the folder may have a later copy, and the primary may be lost
+psql --no-psqlrc -qw "$primary replication=true connect_timeout=20" -c IDENTIFY_SYSTEM >/dev/null
 umask 022
 mkdir -p "${folder%/*}/"  # PostgreSQL 18 has its data two levels below the volume, and its user must pass the upper one
 umask 077
 mkdir -p "$folder"
 rm -rf "$folder"/* "$folder"/.[!.]*
-unset PGOPTIONS PGSERVICE PGSSLMODE PGHOSTADDR PGTARGETSESSIONATTRS
-primary="host=$address port=$port user=zlayer_standby application_name=zlayer_standby"
 psql --no-psqlrc -qw "$primary replication=true" -c 'DROP_REPLICATION_SLOT zlayer_standby' >/dev/null 2>&1 || true
 pg_basebackup -w -d "$primary" -D "$folder" -R -X stream -C -S zlayer_standby -c fast
 settings=$folder/postgresql.auto.conf

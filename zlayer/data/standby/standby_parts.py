@@ -11,7 +11,7 @@ from zlayer.errors import ConflictError, NotServedError, UnreachableError
 from zlayer.link import Nodes
 from zlayer.link.work import RemoveVolume, ShiftFormer
 from zlayer.model.storage.deletion_core import DataCopy, decide_deletion
-from zlayer.model.storage.former_data import FormerRecord, former_id
+from zlayer.model.storage.former_data import STRAY_STANDBY, FormerRecord, former_id
 from zlayer.model.storage.standbys import StandbyRecord
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, is_image_volume, volume_name
 from zlayer.store import Tables, WatchCache
@@ -85,8 +85,9 @@ async def _put_aside(
         node=copy.node,
         id=former_id(copy.at),
         at=parts.clock.now(),
-        why="the end of its standby",
-        contained_in=None if record.is_only_copy else record.replaced_at,
+        why=STRAY_STANDBY if record.survivor else "the end of its standby",
+        contained_in=None if record.is_only_copy or record.survivor else record.replaced_at,
+        is_only_copy=bool(record.survivor),
     )
     if is_image_volume(key):  # the database is in the named volume
         await parts.nodes.ask(copy.node, RemoveVolume(volume=key))

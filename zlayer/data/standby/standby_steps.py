@@ -23,10 +23,11 @@ import msgspec
 from zlayer.control.replicas.deploy_order_core import is_same_image
 from zlayer.data.backups.data_core import id_at
 from zlayer.data.databases.running import find_running
-from zlayer.data.node_calls import run_command
+from zlayer.data.node_calls import check_orders, run_command
 from zlayer.data.standby.standby_core import (
     Replication,
     hash_password,
+    last_shutdown_command,
     prepare_command,
     promote_command,
     read_replication,
@@ -38,11 +39,12 @@ from zlayer.data.standby.standby_core import (
 from zlayer.data.standby.standby_parts import remove_copy
 from zlayer.data.standby.standby_switchover import LOCKED_S, Switchover
 from zlayer.data.volumes.former_copies import read_original
+from zlayer.data.volumes.lost_data import end_waits
 from zlayer.errors import ConflictError, NotFoundError, ZlayerError
 from zlayer.link.work import (
     FinishCopy,
 )
-from zlayer.model.allocation import AllocationStatus, AllocationView
+from zlayer.model.allocation import BY_THE_MACHINE, AllocationStatus, AllocationView
 from zlayer.model.ids import NodeId
 from zlayer.model.node import OutageRecord
 from zlayer.model.security.secrets import SecretRequest
@@ -91,6 +93,8 @@ class StandbyStep(Switchover):
             await self._build_again("the database was restored")
         elif self._record.copy and self._record.node is not None and not self._is_known(self._record.node):
             await self._build_again("its node was removed")
+        elif self._record.is_heir and not self._find_ready(node) and await self._is_empty(self._volume):
+            await self._inherit(home, node)
         elif self._record.has_data and self._find_running_copy() is None and await self._is_empty(self._copy_volume):
             await self._build_again("its folder is missing")
         elif self._record.has_data and not self._find_ready(node) and await self._is_empty(self._volume):
@@ -149,6 +153,7 @@ class StandbyStep(Switchover):
             node=None,
             system_id="",
             is_only_copy=False,
+            survivor="",
             restored_at=restored_at,
             replaced_at=replaced_at,
             problem="",
@@ -206,6 +211,8 @@ class StandbyStep(Switchover):
             await self._change(node=copy.allocation.node, problem=problem, fix=fix)
             return
         replication = read_replication(await run_command(self._nodes, replica, watch_command(), {}, WATCH_S))
+        if self._record.system_id == replication.system_id and not await self._change(survivor=""):
+            return
         if self._record.system_id not in ("", replication.system_id):
             problem = "the service has another database now, so the standby keeps the earlier one"
             fix = (
@@ -226,6 +233,7 @@ class StandbyStep(Switchover):
                 replied_at=replication.replied_at,
                 system_id=replication.system_id,
                 is_only_copy=False,
+                survivor="",
                 problem="",
                 fix="",
             )
@@ -309,6 +317,24 @@ class StandbyStep(Switchover):
         text = f"the standby on {self._name_of(copy.allocation.node)} takes over: {self._name_of(node)} is lost"
         await self._begin_takeover(home, node, guards, self._event(text, "warning"), is_silent=outage.state != "gone")
         return True
+
+    async def _inherit(self, home: Record[VolumeRecord], node: NodeId) -> None:
+        """After a restore of the state: take over from a database whose volume is lost. Raises ConflictError."""
+        name, copy = self._name_of(self._record.node), self._find_copy()
+        status = copy.status if copy is not None else None
+        ended = status and (status.exit or status.last_exit)
+        if self._record.node is None or not self._reports(self._record.node):
+            raise ConflictError(f"it takes over when {name} reports", fix=f"type on {name}: zlayer node confirm")
+        if problem := self._find_operation():
+            raise ConflictError(f"the standby takes over later: {problem}", fix="zlayer volume ls")
+        await check_orders(self._nodes, [self._record.node])
+        if status is not None and self._find_running_copy():
+            # The status may be that of the restored state
+            await run_command(self._nodes, status, last_shutdown_command(), {}, WATCH_S)
+            text = f"the standby on {name} takes over: the database's volume is lost"
+            await self._begin_takeover(home, node, (), self._event(text, "warning"))
+        elif copy is None or (ended and ended.cause not in BY_THE_MACHINE) or await self._is_empty(self._copy_volume):
+            await self._build_again("it does not run, so any data of it is kept as a former copy")
 
     async def _promote(self, lost: NodeId) -> None:
         """Make the standby a primary, which no client knows yet."""
@@ -395,6 +421,7 @@ class StandbyStep(Switchover):
             tables.volumes.op_delete(self._copy_volume),
             tables.volume_moves.op_put(self._volume, moved),
             tables.standbys.op_put(self._key, fresh),
+            *await end_waits(self._cache, tables, self._nodes, (self._volume,), now),
             self._event(text, "info" if record.switchover else "warning"),
         )
         await self._cache.write(tables, guards, writes)

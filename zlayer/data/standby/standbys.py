@@ -155,6 +155,7 @@ class Standbys:
             runs_as=f"{record.copy}/{key[1]}" if record.copy else "",
             problem=record.problem,
             fix=record.fix,
+            is_heir=record.is_heir,
             can_switch_over=record.state == "streaming"
             and self._edition() >= INTRODUCED_IN["StandbyRecord.switchover"],
         )

@@ -12,13 +12,13 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.data.volumes.lost_data import waiting_scale
 from zlayer.model.allocation import Allocation, AllocationStatus, ExitRecord
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
-from zlayer.model.records import ScaleRecord
 from zlayer.model.storage.backups import BackupRecord
-from zlayer.model.storage.data import WITHOUT_DATA, is_temporary
+from zlayer.model.storage.data import is_temporary
 from zlayer.model.storage.host_folders import saved_folders
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.store import CLUSTER, LAST_BACKUP, Operation, SqliteStore, Store, Tables, service_key
@@ -66,6 +66,7 @@ async def adapt_state(
         ]
         await _write(store, status_changes, limits.batch_operations)
         await _write(store, await _delete_missing_copies(tables, node, volumes), limits.batch_operations)
+        await _write(store, await mark_survivors(tables), limits.batch_operations)
         nodes = [record.value for record in await tables.nodes.all()]
         await _write(store, await _delete_server_keys(tables, nodes), limits.batch_operations)
         await tables.backups.put(LAST_BACKUP, backup)
@@ -154,13 +155,23 @@ async def _write(store: Store, writes: Sequence[Operation], size: int) -> None:
 
 
 async def _scale_to_zero(tables: Tables, key: tuple[str, str], now: float) -> Operation:
-    """Scale the service to 0 like `zlayer stop`, so that `zlayer start` restores its number of replicas."""
     store_key = service_key(*key)
-    former = (await tables.scale.get(*store_key)).value
-    count = (former.wanted or former.stopped) if former is not None else 0
-    return tables.scale.op_put(
-        store_key, ScaleRecord(wanted=0, by="operator", reason=WITHOUT_DATA, at=now, stopped=count)
-    )
+    return tables.scale.op_put(store_key, waiting_scale((await tables.scale.get(*store_key)).value, now))
+
+
+async def mark_survivors(tables: Tables) -> list[Operation]:
+    """Mark the standbys and regular copies: their data may be newer than what the volumes get from backups."""
+    writes: list[Operation] = [
+        tables.volume_copies.op_put(record.key, msgspec.structs.replace(record.value, is_survivor=True))
+        for record in await tables.volume_copies.all()
+        if record.value.copied_at
+    ]
+    for record in await tables.standbys.all():
+        if record.value.has_data:
+            is_current = record.value.state == "streaming" or record.value.is_heir
+            marked = msgspec.structs.replace(record.value, survivor="current" if is_current else "behind")
+            writes.append(tables.standbys.op_put(record.key, marked))
+    return writes
 
 
 def _stopped_allocation(allocation: Allocation, now: float) -> Allocation:

@@ -12,6 +12,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.data.volumes.former_copies import FormerCopies
+from zlayer.data.volumes.lost_data import end_waits
 from zlayer.data.volumes.move_plans import MovePlan, MovePlans
 from zlayer.data.volumes.standby_takeovers import check_stopped, stop_lost_users
 from zlayer.data.volumes.volumes import Volumes
@@ -22,7 +23,7 @@ from zlayer.link.work import (
 )
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision
-from zlayer.model.storage.former_data import FormerRecord, former_id
+from zlayer.model.storage.former_data import MAY_BE_NEWER, STRAY_FORMER, FormerRecord, former_id, rank_stray
 from zlayer.model.storage.volume_moves import MoveRecord
 from zlayer.model.storage.volumes import RETURN, RETURNING, VolumeKey, VolumeRecord, volume_name
 from zlayer.store import Record, Tables, WatchCache
@@ -99,7 +100,9 @@ class FormerReturns:
         self, volume: VolumeKey, node: NodeId, plan: MovePlan, formers: Sequence[Record[FormerRecord]]
     ) -> None:
         tables, now, name = self._tables, self._clock.now(), formers[0].value.id
+        starts = await end_waits(self._cache, tables, self._nodes, plan.volumes, now)
         guards, writes = stop_lost_users(self._cache, tables, self._volumes, plan.volumes, now)
+        writes += starts
         found, emptied = {stored.value.volume: stored for stored in formers}, ""
         for key in plan.volumes:
             home, bound = self._cache.find(tables.volumes, *key), VolumeRecord(node=node, at=now, replaced_at=now)
@@ -109,6 +112,10 @@ class FormerReturns:
                 returning = msgspec.structs.replace(stored.value, is_returning=True)
                 guards.append(tables.volume_formers.compare(stored))
                 writes.append(tables.volume_formers.op_put(stored.key, returning))
+                for older in self._list_older_strays(stored.value):
+                    ordinary = msgspec.structs.replace(older.value, why="a recovery", is_only_copy=False)
+                    guards.append(tables.volume_formers.compare(older))
+                    writes.append(tables.volume_formers.op_put(older.key, ordinary))
             elif home.value is not None and home.value.node == node:
                 writes.append(tables.volumes.op_put(key, home.value.unlocked()))
                 continue
@@ -140,6 +147,15 @@ class FormerReturns:
         writes += [tables.volume_moves.op_put(volume, move), tables.op_put_decision(event)]
         if not await self._cache.write(tables, guards, writes):
             raise ConflictError(f"volume {volume_name(volume)} was changed by others at the same time", fix="try again")
+
+    def _list_older_strays(self, chosen: FormerRecord) -> list[Record[FormerRecord]]:
+        """Return the found former copies that need no decision once a newer find is used."""
+        return [
+            stored
+            for stored in self._cache.snapshot(self._tables.volume_formers).values()
+            if (stored.value.volume, stored.value.why) == (chosen.volume, STRAY_FORMER) and chosen.why in MAY_BE_NEWER
+            if rank_stray(stored.value.why, stored.value.at) > rank_stray(chosen.why, chosen.at)
+        ]
 
     def _home(self, volume: VolumeKey) -> VolumeRecord:
         return self._cache.find(self._tables.volumes, *volume).value or VolumeRecord(node=None)

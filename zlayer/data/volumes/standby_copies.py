@@ -26,7 +26,7 @@ from zlayer.link.work import (
 )
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.deletion_core import DataCopy, decide_deletion
-from zlayer.model.storage.former_data import FormerRecord, former_id
+from zlayer.model.storage.former_data import STRAY_STANDBY, FormerRecord, former_id
 from zlayer.model.storage.volume_copies import CopyRecord
 from zlayer.model.storage.volume_moves import CopyPass
 from zlayer.model.storage.volumes import CopyStep, VolumeKey, volume_name
@@ -74,7 +74,7 @@ class StandbyCopies:
                         continue
                     record = self._find_record(group.volumes)
                     left_s = 0.0
-                    if record is not None and (record.failures or not self._is_outdated(record)):
+                    if record is not None and not self._is_outdated(record):
                         left_s = next_copy_at(record, group.every_s) - self._clock.now()
                     if left_s > 0:
                         pause_s = min(pause_s, left_s)
@@ -104,10 +104,12 @@ class StandbyCopies:
         return next((record.value for record in records if {*volumes} & {*record.value.volumes}), None)
 
     def _is_outdated(self, record: CopyRecord) -> bool:
-        """Return whether the volume got other data since the copy, or is now on the copy's node."""
+        """Return whether the volume got other data since the last attempt, or is now on the copy's node."""
         home = self._cache.find(self._tables.volumes, *record.volumes[0]).value
         if home is None or home.is_busy(self._clock.now()):
             return False
+        if record.failures:
+            return record.tried_at < home.replaced_at <= self._clock.now()
         return home.node == record.target or home.replaced_at != record.replaced_at
 
     def _is_moving(self, volumes: Sequence[VolumeKey]) -> bool:
@@ -149,9 +151,10 @@ class StandbyCopies:
                 node=record.target,
                 id=former_id(record.copied_at),
                 at=record.copied_at,
-                why=why,
+                why=STRAY_STANDBY if record.is_survivor else why,
                 pending="keep copy",
-                contained_in=record.replaced_at,
+                contained_in=None if record.is_survivor else record.replaced_at,
+                is_only_copy=record.is_survivor,
                 is_ordered=is_ordered,
             )
             writes.append(self._tables.volume_formers.op_put(former.key, former))
@@ -226,6 +229,7 @@ class StandbyCopies:
             tried_at=self._clock.now(),
             replaced_at=replaced_at,
             had_data=not is_empty,
+            is_survivor=False,
         )
         if known is not None and known.volumes[0] != group.volumes[0]:
             await self._cache.write(self._tables, (), (self._tables.volume_copies.op_delete(known.volumes[0]),))

@@ -1,28 +1,33 @@
-"""Finds data of a volume on another node than its record names, and keeps it as a former copy.
+"""Compares the nodes' disks with the records of volumes.
 
-A restored state lacks the moves and takeovers since its backup, so that node may have the newest data.
+A restored state lacks the moves and takeovers since its backup. Data that it does not know may be the newest, and is
+kept as a former copy. The services of a volume that has left the node of its record wait for their data.
 """
 
 import logging
 from collections.abc import Collection, Set
 
+import msgspec
+
 from zlayer.base.clock import Clock
-from zlayer.errors import ZlayerError
+from zlayer.data.volumes.lost_data import find_users, waiting_scale
+from zlayer.errors import NotServedError, ZlayerError
 from zlayer.link import Nodes
-from zlayer.link.work import MeasureVolumes
+from zlayer.link.work import MeasureVolumes, ShiftFormer, SurveyVolumes
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import is_temporary
-from zlayer.model.storage.former_data import STRAY, FormerRecord, former_id
+from zlayer.model.storage.former_data import STRAY, STRAY_FORMER, STRAY_STANDBY, FormerRecord, former_id, former_time
+from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, is_image_volume
-from zlayer.store import Record, Tables, WatchCache
+from zlayer.store import Record, Tables, WatchCache, absent, service_key
 
 log = logging.getLogger(__name__)
 
-RETRY_S = 10.0
+RETRY_S = 10
 
 
 class StrayData:
-    """Asks each node about each volume of the other nodes: once, and again after the node was away."""
+    """Asks each node about each volume: once, and again after the node was away."""
 
     def __init__(self, tables: Tables, cache: WatchCache, clock: Clock, nodes: Nodes) -> None:
         self._tables = tables
@@ -31,69 +36,116 @@ class StrayData:
         self._nodes = nodes
         self._changed = cache.changed(tables.volumes, tables.nodes, tables.outages, tables.deployments)
         self._asked: dict[NodeId, Set[VolumeKey]] = {}
+        self._surveyed: set[NodeId] = set()
 
     async def run(self) -> None:
         """On the leader: search until cancelled. Raises StoreError."""
         while True:
             is_waiting = await self._search()
-            await self._clock.sleep(RETRY_S)
+            for _ in range(RETRY_S):  # `restore --all` may follow a node's confirmation at once
+                await self._clock.sleep(1.0)
+                if is_waiting and self._list_reporting() != [*self._asked]:
+                    break
             if not is_waiting:
                 await self._changed.wait()
 
     async def _search(self) -> bool:
         """Return whether a question is left for later."""
         cache, tables = self._cache, self._tables
-        known = [record.value.id for record in cache.snapshot(tables.nodes).values()]
-        self._asked = {node: self._asked.get(node, set()) for node in known if (node,) in cache.snapshot(tables.stats)}
-        is_waiting = len(self._asked) < len(known)
+        self._asked = {node: self._asked.get(node, set()) for node in self._list_reporting()}
+        self._surveyed &= self._asked.keys()
+        is_waiting = len(self._asked) < len(cache.snapshot(tables.nodes))
         for node, asked in self._asked.items():
             due = [stored for stored in self._list_others(node) if stored.key not in asked]
             # An operation may have the data on both nodes for a moment
             resting = [stored for stored in due if not stored.value.is_busy(self._clock.now())]
             try:
                 done = await self._ask(node, resting) if resting else set()
+                if node not in self._surveyed and await self._survey(node):
+                    self._surveyed.add(node)
             except ZlayerError as exc:
                 log.warning("node not asked for volumes", extra={"node": node, "why": str(exc)})
                 done = set()
             self._asked[node] = {key for key in asked | done if key in cache.snapshot(tables.volumes)}
-            is_waiting |= len(done) < len(due)
+            is_waiting |= len(done) < len(due) or node not in self._surveyed
         return is_waiting
+
+    def _list_reporting(self) -> list[NodeId]:
+        nodes, stats = self._cache.snapshot(self._tables.nodes), self._cache.snapshot(self._tables.stats)
+        return [stored.value.id for key, stored in nodes.items() if key in stats]
+
+    def _list_lasting(self) -> list[Record[VolumeRecord]]:
+        """Return the named volumes of deployments that are not temporary."""
+        deployments = self._cache.snapshot(self._tables.deployments)
+        lasting = {key for key, stored in deployments.items() if not is_temporary(stored.value.spec)}
+        volumes = self._cache.snapshot(self._tables.volumes).items()
+        return [one for key, one in volumes if key[:1] in lasting and not (is_image_volume(key) or is_host_folder(key))]
 
     def _list_others(self, node: NodeId) -> list[Record[VolumeRecord]]:
         """Return the volumes of deployments for which the node should have no folder."""
         cache, tables = self._cache, self._tables
-        volumes, deployments = cache.snapshot(tables.volumes).values(), cache.snapshot(tables.deployments)
+        volumes = cache.snapshot(tables.volumes).values()
         formers = (stored.value for stored in cache.snapshot(tables.volume_formers).values())
         # By name: the folder of a replica's volume is inside that of a shared one
         own = {stored.key[:2] for stored in volumes if stored.value.node in (node, None)}
         own |= {former.volume[:2] for former in formers if former.node == node and former.pending}
         moves = (stored.value for stored in cache.snapshot(tables.volume_moves).values())
         own |= {key[:2] for move in moves if move.target == node and not move.has_ended for key in move.volumes}
-        lasting = {key for key, stored in deployments.items() if not is_temporary(stored.value.spec)}
-        return [
-            stored
-            for stored in volumes
-            if stored.key[:1] in lasting and stored.key[:2] not in own and not is_image_volume(stored.key)
-        ]
+        return [stored for stored in self._list_lasting() if stored.key[:2] not in own]
 
     async def _ask(self, node: NodeId, volumes: Collection[Record[VolumeRecord]]) -> set[VolumeKey]:
         """Record the node's data of these volumes, and return those that did not change meanwhile."""
-        tables, now = self._tables, self._clock.now()
         uses = await self._nodes.ask(node, MeasureVolumes(volumes=tuple(stored.key for stored in volumes)))
-        done = set()
-        for stored, use in zip(volumes, uses, strict=True):
-            if not use.is_empty:
-                former = FormerRecord(
-                    volume=stored.key,
-                    node=node,
-                    id=former_id(now),
-                    at=now,
-                    why=STRAY,
-                    pending="keep volume",
-                    is_only_copy=True,
-                )
-                writes = (tables.volume_formers.op_put(former.key, former),)
-                if not await self._cache.write(tables, (tables.volumes.compare(stored),), writes):
-                    continue
-            done.add(stored.key)
-        return done
+        return {one.key for one, use in zip(volumes, uses, strict=True) if use.is_empty or await self._keep(node, one)}
+
+    async def _keep(self, node: NodeId, stored: Record[VolumeRecord]) -> bool:
+        """Make the node's folder of a volume a former copy; that of a standby becomes one of its database. Return
+        False if the volume has changed."""
+        tables, now = self._tables, self._clock.now()
+        standbys = self._cache.snapshot(tables.standbys).items()
+        source = next((key[0] for key, one in standbys if one.value.copy.lower() == stored.key[0]), None)
+        former = FormerRecord(
+            volume=(source or stored.key[0], *stored.key[1:]),
+            node=node,
+            id=former_id(now),
+            at=now,
+            why=STRAY_STANDBY if source else STRAY,
+            pending="" if source else "keep volume",
+            is_only_copy=True,
+        )
+        guards = [tables.volumes.compare(stored)]
+        if source:  # if the record is not written afterwards, the next leader's survey finds the folder
+            if self._cache.find(tables.volumes, *stored.key).value != stored.value:
+                return False
+            call = ShiftFormer(volume=former.volume, former=former.id, step="keep volume", standby=stored.key)
+            guards, former = [], msgspec.structs.replace(former, is_ordered=not await self._nodes.ask(node, call))
+        return bool(await self._cache.write(tables, guards, (tables.volume_formers.op_put(former.key, former),)))
+
+    async def _survey(self, node: NodeId) -> bool:
+        """Record the node's unknown former copies, and stop the services whose volumes have left it. Return whether
+        that is complete."""
+        cache, tables, formers = self._cache, self._tables, self._tables.volume_formers
+        volumes = {stored.key: stored for stored in self._list_lasting()}
+        own = tuple(key for key, stored in cache.snapshot(tables.volumes).items() if stored.value.node == node)
+        known = set(cache.snapshot(formers))  # before the question: a copy may be deleted meanwhile
+        try:
+            call = SurveyVolumes(volumes=tuple(volumes), own=tuple(key for key in own if not is_host_folder(key)))
+            survey = await self._nodes.ask(node, call)
+        except NotServedError:  # the node is older
+            return True
+        for key, name in survey.formers:
+            at = min(former_time(name), self._clock.now())
+            former = FormerRecord(volume=key, node=node, id=name, at=at, why=STRAY_FORMER, is_only_copy=True)
+            if former.key not in known:
+                unknown = absent(formers.store_key(former.key))
+                await cache.write(tables, (unknown,), (formers.op_put(former.key, former),))
+        return all([await self._stop_users(volumes[key]) for key in survey.left if key in volumes])
+
+    async def _stop_users(self, stored: Record[VolumeRecord]) -> bool:
+        """Let the services of a volume wait for their data. Return False if an operation works on the volume."""
+        tables, now = self._tables, self._clock.now()
+        users = find_users(self._cache, tables, stored.key)
+        scales = [self._cache.find(tables.scale, *service_key(stored.key[0], one.name)) for one in users]
+        guards = (tables.volumes.compare(stored), *map(tables.scale.compare, scales))
+        writes = [tables.scale.op_put(one.key, waiting_scale(one.value, now)) for one in scales]
+        return not writes or (not stored.value.is_busy(now) and bool(await self._cache.write(tables, guards, writes)))

@@ -10,7 +10,11 @@ from zlayer.model.storage.volumes import VolumeKey, volume_name
 # Steps of a node. keep volume, keep copy: the volume's folder, or its regular copy, becomes the former copy. use: the
 # former copy becomes the volume. check: nothing changes
 FormerStep = Literal["keep volume", "keep copy", "check", "use", "drop"]
-STRAY = "it was found on this node"  # `FormerRecord.why` of data that the store did not know
+# `FormerRecord.why` of data that a restored state did not know: a volume, a standby, a former copy
+STRAY = "it was found on this node"
+STRAY_STANDBY = "a recovery, as a standby"
+STRAY_FORMER = "a change that the restored state lacks"
+MAY_BE_NEWER = (STRAY, STRAY_STANDBY, STRAY_FORMER)  # of several copies, the one with the first reason is the newest
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 
@@ -44,6 +48,23 @@ class FormerRecord(msgspec.Struct, frozen=True, kw_only=True):
     def command(self, node: str) -> str:
         """Return the command that brings it back. `node`: the name of its node."""
         return f"zlayer volume move {volume_name(self.volume)} {node} --former {self.id}"
+
+
+class NodeSurvey(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node has of the cluster's volumes, besides their folders."""
+
+    formers: tuple[tuple[VolumeKey, str], ...] = ()  # volume and ID of each former copy with data
+    left: tuple[VolumeKey, ...] = ()  # volumes that the restored state has on the node, and that have left it since
+
+
+def rank_stray(why: str, at: float) -> tuple[int, float]:
+    """Return what sorts the copies of one volume with a reason of MAY_BE_NEWER: the newest first."""
+    return MAY_BE_NEWER.index(why), -at if why == STRAY_FORMER else 0.0  # the others have the time of their discovery
+
+
+def former_time(former: str) -> float:
+    """Return the time of a `former_id`. Raises ValueError."""
+    return int(former, len(_DIGITS)) / 36
 
 
 def former_id(at: float) -> str:

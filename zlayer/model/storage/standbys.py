@@ -38,6 +38,14 @@ class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
     is_only_copy: bool = False  # the service has another database now, and no restore explains that
     restored_at: float = 0.0  # of the service's last restore before the standby was built
     replaced_at: float = 0.0  # of the service's volume, when the standby was built
+    # Set by a restore of the state, until the database answers again: the standby may have the newest data. current: it
+    # was streaming, and takes over if the database's volume is lost
+    survivor: Literal["", "current", "behind"] = ""
+
+    @property
+    def is_heir(self) -> bool:
+        """Whether the standby takes over if the database's volume turns out to be lost."""
+        return self.survivor == "current" and self.has_data and bool(self.build)
 
     @property
     def has_data(self) -> bool:
@@ -58,3 +66,4 @@ class StandbyView(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
     fix: str = ""
     can_switch_over: bool = False  # it takes over without a loss when the database's node is drained
+    is_heir: bool = False  # after a restore of the state: it takes over if the database's volume is lost

@@ -36,6 +36,7 @@ class CopyRecord(msgspec.Struct, frozen=True, kw_only=True):
     leftovers: tuple[NodeId, ...] = ()  # nodes with earlier copies, which have to be removed
     replaced_at: float = 0.0  # of the first volume, when it was copied
     had_data: bool = True  # False: the volumes were empty then
+    is_survivor: bool = False  # the state was restored since the last copy, which may be newer than the volume
 
     @property
     def has_problem(self) -> bool:

@@ -13,6 +13,7 @@ from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.machine_meter import read_memory
 from zlayer.node.agent.node_room import NodeRoom
 from zlayer.node.agent.replica.state import KEPT_LOGS, StateFolder
+from zlayer.node.agent.volumes.disk_notes import doubt_departures
 from zlayer.node.agent.volumes.node_volumes import NodeVolumes
 from zlayer.node.agent.volumes.volume_copies import VolumeCopies
 from zlayer.node.agent.volumes.volume_mounts import find_unknown_volumes
@@ -34,6 +35,7 @@ __all__ = [
     "VolumeCopies",
     "count_keys",
     "describe_table",
+    "doubt_departures",
     "fetch_state",
     "find_method",
     "find_unknown_volumes",

@@ -15,8 +15,9 @@ from rig.data.small_disk import small_disk
 from zlayer.base.files import find_mounts_below
 from zlayer.base.paths import Paths
 from zlayer.errors import ConflictError, DiskMissingError, InvalidError, NotFoundError
+from zlayer.model.storage.former_data import NodeSurvey
 from zlayer.model.storage.volume_moves import PassStart
-from zlayer.node.agent import VolumeCopies
+from zlayer.node.agent import VolumeCopies, doubt_departures
 from zlayer.node.agent.volumes.volume_content import open_volume
 from zlayer.node.agent.volumes.volume_mounts import make_volumes
 from zlayer.node.runtime import ContainerSpec, Mount
@@ -112,6 +113,30 @@ async def test_a_moved_volume_that_is_lost_before_its_first_use_does_not_start_e
         lose_volumes(paths)
         with pytest.raises(DiskMissingError, match="its folder is missing"):
             make(paths, size_bytes)
+
+
+@pytest.mark.parametrize("size_bytes", [None, 16 * MIB])
+async def test_a_volume_that_has_left_does_not_start_empty_for_a_restored_state(
+    nodes: tuple[Paths, Paths], size_bytes: int | None
+) -> None:
+    paths, here = nodes[0], VolumeCopies(nodes[0])
+    (make(paths, size_bytes) / "note").write_text("first")
+    await here.shift_former(KEY, "a1", "keep volume", None)
+    assert await here.survey([KEY], [KEY]) == NodeSurvey(formers=((KEY, "a1"),))
+    await here.shift_former(KEY, "a1", "drop", None)
+    doubt_departures(paths.disks)
+    assert await here.survey([KEY], [KEY]) == NodeSurvey(left=(KEY,))
+    with pytest.raises(DiskMissingError, match="its folder is missing"):
+        make(paths, size_bytes)
+    assert await here.survey([KEY], []) == NodeSurvey()  # a state that knows the move
+    make(paths, size_bytes)
+
+
+async def test_a_standby_starts_again_after_its_incomplete_copy_was_given_up(nodes: tuple[Paths, Paths]) -> None:
+    (make(nodes[0], None) / "half").write_text("")
+    assert not await VolumeCopies(nodes[0]).shift_former(("other", "data"), "a1", "keep volume", KEY)
+    doubt_departures(nodes[0].disks)
+    make(nodes[0], None)
 
 
 async def test_a_copy_needs_free_space_and_a_free_place(nodes: tuple[Paths, Paths]) -> None:

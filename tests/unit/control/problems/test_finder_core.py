@@ -32,7 +32,7 @@ from zlayer.model.node import NodeCheck, NodeRecord, NodeStats, OutageRecord
 from zlayer.model.records import DeploymentRecord, RolloutRecord
 from zlayer.model.storage.data import WITHOUT_DATA, DataPlan, TargetRecord
 from zlayer.model.storage.data_summary import DataProblem
-from zlayer.model.storage.former_data import STRAY, FormerRecord
+from zlayer.model.storage.former_data import STRAY, STRAY_FORMER, FormerRecord
 from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volume_copies import CopyRecord
 
@@ -86,6 +86,10 @@ def test_data_that_was_found_on_another_node_is_a_problem_until_it_is_used_or_de
     assert "zlayer volume move shop/data db1 --former x1" in problem.command
     for fields in ({"why": "a move"}, {"is_ordered": True}, {"is_returning": True}):
         assert not find(formers=[changed(stray, **fields)], **reported()).problems
+    older, later = (changed(stray, id=f"x{at}", at=NOW + at, why=STRAY_FORMER) for at in (2, 3))
+    for formers, newest in (([older, later], later), ([later, stray, older], stray)):
+        (problem,) = find(formers=formers, **reported()).problems.values()
+        assert f"--former {newest.id}" in problem.command
 
 
 def test_a_service_without_a_ready_replica_is_a_problem() -> None:

@@ -2,9 +2,14 @@
 
 If a disk is not mounted, or mounted late, its mount point is an empty folder. A service that started there would write
 a second set of data, which the disk would hide later. So the service waits, and its status names the missing disk.
+
+The note of a volume that has left the node is only put aside. A restored state may still have the volume here, so that
+note counts again from then on, until the leader has said which volumes belong here.
 """
 
 import hashlib
+import os
+from collections.abc import Collection
 from pathlib import Path
 
 import msgspec
@@ -20,6 +25,8 @@ from zlayer.base.mounts import (
 )
 from zlayer.errors import RecordUnreadableError
 from zlayer.model.storage.disks import DiskRecord
+
+LEFT = ".left"  # suffix of a note that was put aside
 
 
 def check_disk(folder: Path, notes: Path, *, read_only: bool, is_volume: bool = False) -> DiskRecord:
@@ -56,6 +63,7 @@ def note_disk(note: DiskRecord, notes: Path) -> None:
     if _read(note_path) != note:
         make_folder(notes)
         write_atomically(note_path, msgspec.json.encode(note) + b"\n")
+    remove_quietly(note_path.with_suffix(LEFT))
 
 
 def note_volume(folder: Path, notes: Path, *, has_image: bool) -> None:
@@ -67,6 +75,32 @@ def note_volume(folder: Path, notes: Path, *, has_image: bool) -> None:
 def forget_disk(folder: Path, notes: Path) -> None:
     """Delete the note: the folder's data was removed."""
     remove_quietly(_path(folder, notes))
+    remove_quietly(_path(folder, notes).with_suffix(LEFT))
+
+
+def note_departure(folder: Path, notes: Path) -> None:
+    """Put the note aside: the folder's data has another name now. Raises OSError."""
+    if (note_path := _path(folder, notes)).exists():
+        remove_quietly(note_path.with_suffix(LEFT))
+        note_path.rename(note_path.with_suffix(LEFT))
+
+
+def doubt_departures(notes: Path) -> None:
+    """Let no replica start without a volume that has left. Call this before the orders of a restored state apply.
+    Raises OSError."""
+    for left in notes.glob(f"*{LEFT}"):
+        if not left.with_suffix(".json").exists():
+            os.link(left, left.with_suffix(".json"))  # needs no free space
+
+
+def settle_departures(own: Collection[Path], notes: Path) -> set[Path]:
+    """End the doubt for all folders but `own`, and return those of `own` whose volume has left. Raises OSError."""
+    folders = {_path(folder, notes): folder for folder in own}
+    doubted = [left.with_suffix(".json") for left in notes.glob(f"*{LEFT}")]
+    for note_path in doubted:
+        if note_path not in folders:
+            remove_quietly(note_path)
+    return {folders[note_path] for note_path in doubted if note_path in folders and note_path.exists()}
 
 
 def _path(folder: Path, notes: Path) -> Path:

@@ -7,7 +7,8 @@ stays as `.NAME.former-ID` until the servers order its removal. With `standby: {
 
 import contextlib
 import os
-from collections.abc import AsyncGenerator, AsyncIterator
+import re
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -18,10 +19,10 @@ from zlayer.base.files import make_folder, remove_quietly, remove_tree, sync_fol
 from zlayer.base.paths import Paths
 from zlayer.base.volume_paths import find_folders_with, list_volume, remove_entry, used_bytes
 from zlayer.errors import ConflictError, HostError, InvalidError, NotFoundError
-from zlayer.model.storage.former_data import FormerStep
+from zlayer.model.storage.former_data import FormerStep, NodeSurvey
 from zlayer.model.storage.volume_moves import FolderSummary
 from zlayer.model.storage.volumes import CopyStep, VolumeKey, volume_name
-from zlayer.node.agent.volumes.disk_notes import forget_disk
+from zlayer.node.agent.volumes.disk_notes import forget_disk, note_departure, settle_departures
 from zlayer.node.agent.volumes.initial_content import clear_fill_marker
 from zlayer.node.agent.volumes.node_volumes import FindFolder, disk_errors, find_folder, volume_folder
 from zlayer.node.agent.volumes.volume_content import (
@@ -160,7 +161,19 @@ class VolumeCopies:
         folder, new = volume_folder(self._paths, volume), volume_folder(self._paths, standby)
         with disk_errors(volume):
             await run_in_volume_thread(self._take_over, folder, new)
+            await run_in_volume_thread(forget_disk, new, self._paths.disks)
             await run_in_volume_thread(remember_volume, folder, self._paths)
+
+    async def survey(self, volumes: Sequence[VolumeKey], own: Sequence[VolumeKey]) -> NodeSurvey:
+        """Return the former copies of `volumes`, and those of `own` that have left this node. Raises OSError."""
+        return await run_in_volume_thread(self._survey, volumes, own)
+
+    def _survey(self, volumes: Sequence[VolumeKey], own: Sequence[VolumeKey]) -> NodeSurvey:
+        folders = {volume_folder(self._paths, key): key for key in own}
+        with volume_lock:
+            left = [one for one in settle_departures(folders, self._paths.disks) if not one.exists()]
+        formers = [(key, name) for key in volumes for name in _list_formers(volume_folder(self._paths, key))]
+        return NodeSurvey(formers=tuple(formers), left=tuple(sorted(folders[one] for one in left)))
 
     async def shift_former(self, volume: VolumeKey, former: str, step: FormerStep, standby: VolumeKey | None) -> bool:
         """Do a step with the former copy that has this ID, and return whether it has data. Each can be repeated.
@@ -195,6 +208,7 @@ class VolumeCopies:
         if not disk_image_path(former).exists():
             make_folder(former, mode=0o755)
         if is_standby:
+            forget_disk(source, self._paths.disks)  # the next standby starts without data
             remove_empty_parents(source, self._paths)
 
     def _use_former(self, former: Path, folder: Path) -> None:
@@ -305,7 +319,7 @@ class VolumeCopies:
                 place.rename(other.resolve())
             sync_folder(other.resolve().parent)
             clear_fill_marker(folder)
-            forget_disk(folder, self._paths.disks)
+            note_departure(folder, self._paths.disks)
 
 
 @contextlib.asynccontextmanager
@@ -345,6 +359,16 @@ def _end_standby(volume: Path) -> bool:
         remove_entry("standby.signal", folder)
         is_complete = True
     return is_complete
+
+
+def _list_formers(volume: Path) -> list[str]:
+    """Return the IDs of the volume's former copies that have data."""
+    start = sibling_folder(volume, "former-")
+    names = (one.name for one in start.parent.glob(".*.former-*"))
+    found = {name.removesuffix(".ext4").rpartition("-")[2] for name in names}
+    return sorted(
+        one for one in found if re.fullmatch("[0-9a-z]{1,16}", one) and _has_data(start.with_name(start.name + one))
+    )
 
 
 def _has_data(folder: Path) -> bool:
