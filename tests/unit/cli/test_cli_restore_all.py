@@ -8,7 +8,7 @@ from zlayer.cli.storage.restore_all import restore_all
 from zlayer.model.storage.data import WITHOUT_DATA
 from zlayer.model.storage.former_data import STRAY
 from zlayer.model.storage.standbys import StandbyView
-from zlayer.model.storage.volumes import FormerView, VolumeView
+from zlayer.model.storage.volumes import UNCONFIRMED, FormerView, VolumeView
 
 SPEC = b"version: v1\ndeployment: shop\nservices: {db: {postgres: 17, standby: {}}}"
 
@@ -24,21 +24,26 @@ def test_a_preview_without_its_data_is_no_failure(capsys: pytest.CaptureFixture[
     assert "zlayer ship --preview" in capsys.readouterr().err
 
 
-def test_no_backup_replaces_what_a_silent_standby_has(capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_backup_replaces_what_a_silent_standby_has(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("zlayer.cli.storage.restore_all.CONFIRMED_S", 0.0)
+    fix = "type on n2: zlayer node confirm"
     found = FormerView(id="a", node="n3", at=1.0, why=STRAY, left_s=None, command="zlayer volume move shop/up n3")
     waiting = SimpleNamespace(name="db", scale=SimpleNamespace(reason=WITHOUT_DATA))
     answers = {
         "status": SimpleNamespace(services=[waiting]),
-        "standbys": [StandbyView(service="shop/db", state="streaming", since=1.0, node="n2", is_heir=True)],
-        "volumes": [VolumeView(name="shop/up", node="n1", formers=(found,))],
+        "standbys": [StandbyView(service="shop/db", state="streaming", since=1.0, node="n2", is_heir=True, fix=fix)],
+        "volumes": [VolumeView(name="shop/up", node="n1", problem=UNCONFIRMED, formers=(found,))],
     }
     client = SimpleNamespace(
         deployments=lambda: [SimpleNamespace(name="shop", environment="")],
-        get=lambda path, _: answers[path.rpartition("/")[2]],
+        get=lambda path, _: answers[path.rpartition("/")[2].partition("?")[0]],
         raw=lambda _, path, **__: {"refresh": b"{}", "spec": SPEC}[path.rpartition("/")[2]],
         nodes=lambda: [SimpleNamespace(name="n2", state="unknown")],
     )
     assert not restore_all(client)
     said = capsys.readouterr().err
-    assert "type on n2: zlayer node confirm, and the standby takes over" in said
+    assert f"{fix}; to use the backup instead: zlayer restore shop/db" in said
+    assert all(f"the volumes on {node} were not checked" in said for node in ("n1", "n2"))
     assert f"may be newer. To use it: {found.command}" in said

@@ -16,10 +16,11 @@ from zlayer.api.deps import Deps, ServerDeps
 from zlayer.api.problems import problems
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, ZlayerError
-from zlayer.link.work import MeasureVolumes, ReadVolume, RemoveVolume, WriteVolume
+from zlayer.link.work import CheckOrders, MeasureVolumes, ReadVolume, RemoveVolume, WriteVolume
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.storage.volumes import (
     IMAGE_VOLUMES,
+    UNCONFIRMED,
     VolumeKey,
     VolumeRelease,
     VolumeUse,
@@ -220,15 +221,25 @@ async def _add_usage(volumes: Sequence[VolumeView], deps: ServerDeps) -> list[Vo
         if volume.node and not is_image_volume(key):
             by_node.setdefault(volume.node, []).append(key)
     uses: dict[VolumeKey, VolumeUse] = {}
+    problems_of: dict[str, str] = {}  # by node
 
     async def ask(name: str, keys: Sequence[VolumeKey]) -> None:
         with contextlib.suppress(ZlayerError, TimeoutError):
             async with asyncio.timeout(MEASURE_S):
                 measured = await deps.nodes.ask(find_node(name, deps), MeasureVolumes(volumes=tuple(keys)))
-            uses.update(zip(keys, measured, strict=True))
+                uses.update(zip(keys, measured, strict=True))
+                try:
+                    await deps.nodes.ask(find_node(name, deps), CheckOrders())
+                except ConflictError:
+                    problems_of[name] = UNCONFIRMED
 
     await asyncio.gather(*(ask(name, keys) for name, keys in by_node.items()))
-    return [msgspec.structs.replace(volume, use=uses.get(tuple(volume.name.split("/")))) for volume in volumes]
+    return [
+        msgspec.structs.replace(
+            one, use=uses.get(tuple(one.name.split("/"))), problem=one.problem or problems_of.get(one.node, "")
+        )
+        for one in volumes
+    ]
 
 
 VOLUME_ROUTES: tuple[Any, ...] = (

@@ -24,11 +24,13 @@ from zlayer.model.storage.data import DataRestored, DataRestoreRequest
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.standbys import TAKING_OVER
-from zlayer.model.storage.volumes import NODE_REMOVED, VolumeView
+from zlayer.model.storage.volumes import NODE_REMOVED, UNCONFIRMED, VolumeView
 from zlayer.model.verdict_core import judge_service
 from zlayer.spec import parse
 
 TAKEOVER_S = 120.0  # time for a standby to take over
+CONFIRMED_S = 15.0  # time for the leader to notice that a node was confirmed
+CONFIRM = "zlayer node confirm"
 SILENT_STATES = ("unknown", "lost", "gone")
 
 
@@ -75,32 +77,29 @@ def restore_all(client: ApiClient) -> bool:
 
 def _print_other_data(client: ApiClient) -> None:
     """Name the copies that may be newer than the backups, and the nodes that could not be searched for such."""
-    for view in client.get("/api/v1/volumes", list[VolumeView]):
+    views = client.get("/api/v1/volumes?usage=true", list[VolumeView])
+    for view in views:
         if strays := [one for one in view.formers if one.why in MAY_BE_NEWER]:
             newest = min(strays, key=lambda one: rank_stray(one.why, one.at))
             text = f"{newest.node} has other data of volume {view.name}, which may be newer"
             click.echo(f"warning: {text}. To use it: {newest.command}", err=True)
-    for name in _list_silent(client):
-        fix = "Type there: zlayer node confirm; then repeat this"
-        click.echo(f"warning: {name} does not report, so its volumes were not checked. {fix}", err=True)
-
-
-def _list_silent(client: ApiClient) -> list[str]:
-    return [node.name for node in client.nodes() if node.state in SILENT_STATES]
+    unchecked = {view.node for view in views if view.problem == UNCONFIRMED}
+    for name in sorted(unchecked | {node.name for node in client.nodes() if node.state in SILENT_STATES}):
+        click.echo(
+            f"warning: the volumes on {name} were not checked. Type there: {CONFIRM}; then repeat this", err=True
+        )
 
 
 def _await_standby(client: ApiClient, deployment: str, service: str) -> bool:
     """Wait while the service's standby may take over, and return whether it has. Raises ConflictError."""
-    name, deadline = f"{deployment}/{service}", time.monotonic() + TAKEOVER_S
+    name, started_at = f"{deployment}/{service}", time.monotonic()
     while standby := next((one for one in read_standbys(client) if one.service == name), None):
         if not standby.is_heir and standby.state not in TAKING_OVER:
             return service not in find_waiting(client, deployment)
-        is_silent = standby.node in _list_silent(client)
-        if is_silent or time.monotonic() > deadline:
-            first = f"type on {standby.node}: zlayer node confirm, and the standby takes over"
+        if time.monotonic() - started_at >= (CONFIRMED_S if CONFIRM in standby.fix else TAKEOVER_S):
             raise ConflictError(
                 f"it is not restored: its standby on {standby.node} may have newer data than the backup",
-                fix=f"{first if is_silent else 'zlayer status'}; to use the backup instead: zlayer restore {name}",
+                fix=f"{standby.fix or 'zlayer status'}; to use the backup instead: zlayer restore {name}",
             )
         time.sleep(1.0)
     return False

@@ -323,11 +323,15 @@ class StandbyStep(Switchover):
         name, copy = self._name_of(self._record.node), self._find_copy()
         status = copy.status if copy is not None else None
         ended = status and (status.exit or status.last_exit)
+        fix = f"to let it take over, type on {name}: zlayer node confirm"
         if self._record.node is None or not self._reports(self._record.node):
-            raise ConflictError(f"it takes over when {name} reports", fix=f"type on {name}: zlayer node confirm")
+            raise ConflictError(f"{name} does not report", fix=fix)
+        try:
+            await check_orders(self._nodes, [self._record.node])
+        except ConflictError as exc:
+            raise ConflictError(f"{name} does not follow the restored state yet", fix=fix) from exc
         if problem := self._find_operation():
             raise ConflictError(f"the standby takes over later: {problem}", fix="zlayer volume ls")
-        await check_orders(self._nodes, [self._record.node])
         if status is not None and self._find_running_copy():
             # The status may be that of the restored state
             await run_command(self._nodes, status, last_shutdown_command(), {}, WATCH_S)

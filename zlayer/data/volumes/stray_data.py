@@ -11,7 +11,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.data.volumes.lost_data import find_users, waiting_scale
-from zlayer.errors import NotServedError, ZlayerError
+from zlayer.errors import ConflictError, NotServedError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import MeasureVolumes, ShiftFormer, SurveyVolumes
 from zlayer.model.ids import NodeId
@@ -23,7 +23,8 @@ from zlayer.store import Record, Tables, WatchCache, absent, service_key
 
 log = logging.getLogger(__name__)
 
-RETRY_S = 10
+RETRY_S = 10.0
+UNCONFIRMED_S = 1.0  # the same for a node that waits for `zlayer node confirm`: `restore --all` may follow at once
 
 
 class StrayData:
@@ -41,38 +42,35 @@ class StrayData:
     async def run(self) -> None:
         """On the leader: search until cancelled. Raises StoreError."""
         while True:
-            is_waiting = await self._search()
-            for _ in range(RETRY_S):  # `restore --all` may follow a node's confirmation at once
-                await self._clock.sleep(1.0)
-                if is_waiting and self._list_reporting() != [*self._asked]:
-                    break
-            if not is_waiting:
+            retry_s = await self._search()
+            await self._clock.sleep(retry_s or RETRY_S)
+            if retry_s is None:
                 await self._changed.wait()
 
-    async def _search(self) -> bool:
-        """Return whether a question is left for later."""
+    async def _search(self) -> float | None:
+        """Return when to ask what is left for later; None: nothing is."""
         cache, tables = self._cache, self._tables
-        self._asked = {node: self._asked.get(node, set()) for node in self._list_reporting()}
+        known = [record.value.id for record in cache.snapshot(tables.nodes).values()]
+        self._asked = {node: self._asked.get(node, set()) for node in known if (node,) in cache.snapshot(tables.stats)}
         self._surveyed &= self._asked.keys()
-        is_waiting = len(self._asked) < len(cache.snapshot(tables.nodes))
+        is_waiting, pause_s = len(self._asked) < len(known), RETRY_S
         for node, asked in self._asked.items():
             due = [stored for stored in self._list_others(node) if stored.key not in asked]
             # An operation may have the data on both nodes for a moment
             resting = [stored for stored in due if not stored.value.is_busy(self._clock.now())]
+            done: set[VolumeKey] = set()
             try:
-                done = await self._ask(node, resting) if resting else set()
                 if node not in self._surveyed and await self._survey(node):
                     self._surveyed.add(node)
+                done = await self._ask(node, resting) if resting else done
             except ZlayerError as exc:
-                log.warning("node not asked for volumes", extra={"node": node, "why": str(exc)})
-                done = set()
+                if isinstance(exc, ConflictError) and node not in self._surveyed:
+                    pause_s = UNCONFIRMED_S
+                else:
+                    log.warning("node not asked for volumes", extra={"node": node, "why": str(exc)})
             self._asked[node] = {key for key in asked | done if key in cache.snapshot(tables.volumes)}
             is_waiting |= len(done) < len(due) or node not in self._surveyed
-        return is_waiting
-
-    def _list_reporting(self) -> list[NodeId]:
-        nodes, stats = self._cache.snapshot(self._tables.nodes), self._cache.snapshot(self._tables.stats)
-        return [stored.value.id for key, stored in nodes.items() if key in stats]
+        return pause_s if is_waiting else None
 
     def _list_lasting(self) -> list[Record[VolumeRecord]]:
         """Return the named volumes of deployments that are not temporary."""

@@ -36,6 +36,7 @@ _EARLIER_LOCKS = {TAKEN_OVER: TAKEOVER, RETURNING: RETURN}
 MOVE = "move"  # `VolumeRecord.claim` of a lock that the record of a move holds
 CLAIM_S = 60.0  # a claim that is not renewed for so long has ended: its holder was killed
 NODE_REMOVED = "its node was removed"  # a `VolumeView.problem`
+UNCONFIRMED = "its node waits for `zlayer node confirm`"  # the same, only together with the usage
 IMAGE_VOLUMES = "@"  # prefix in keys of `image_volume_key`; deployment files cannot use it in a volume's name
 
 
