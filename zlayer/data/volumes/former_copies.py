@@ -17,7 +17,7 @@ from zlayer.link.work import (
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision
 from zlayer.model.storage.deletion_core import Original
-from zlayer.model.storage.former_data import FormerRecord, FormerStep
+from zlayer.model.storage.former_data import MAY_BE_NEWER, FormerRecord, FormerStep, rank_stray
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 from zlayer.store import Operation, Record, Tables, WatchCache
 
@@ -47,7 +47,8 @@ def find_way_back(cache: WatchCache, tables: Tables, volume: VolumeKey) -> str:
         for former in (stored.value for stored in cache.snapshot(tables.volume_formers).values())
         if former.volume == volume and not former.is_ordered and (former.node,) in cache.snapshot(tables.stats)
     ]
-    newest = max(formers, key=lambda former: former.at, default=None)
+    strays = sorted((one for one in formers if one.why in MAY_BE_NEWER), key=lambda one: rank_stray(one.why, one.at))
+    newest = strays[0] if strays else max(formers, key=lambda former: former.at, default=None)
     node = cache.find(tables.nodes, newest.node).value if newest is not None else None
     return newest.command(node.name) if newest is not None and node is not None else ""
 
