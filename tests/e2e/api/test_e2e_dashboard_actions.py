@@ -113,7 +113,8 @@ async def test_each_action_changes_the_node(shared: Instance, tmp_path: Path) ->
             await browser.press("Enter")
             await result(browser, "tasks is being deleted")
             shared.wait(lambda: "tasks" not in shared.zlayer("get", "deployments").stdout, "tasks is deleted", 60)
-            assert browser.complaints == []
+            # The page asks for the status of `tasks` until it is gone
+            assert [line for line in browser.complaints if not ("404" in line and "/tasks/" in line)] == []
             assert await browser.faults() == []
 
 

@@ -160,7 +160,7 @@ def test_a_converted_project_runs(node: Instance, name: str) -> None:
         node.zlayer("push", str(layout), image, "--tag", tag)
     do_first(node, instructions)
     try:
-        node.zlayer("deploy", str(made), "--timeout", "4m", timeout_s=300)
+        node.zlayer("deploy", str(made), "--yes", "--timeout", "4m", timeout_s=300)  # some publish a database's port
         url, calls = CASES[name]
         assert curl(node, url) != ""
         assert {place: curl(node, f"{url}?call={place}") for place in calls} == calls

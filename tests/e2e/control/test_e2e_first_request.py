@@ -119,7 +119,8 @@ def test_a_new_server_error_fails_the_deploy_although_the_old_version_had_to_sto
     volumes = [{"name": "media", "target": "/media"}]
     shared.deploy(app(200, volumes=volumes))
     failed = shared.deploy(app(500, volumes=volumes), check=False)
-    assert (failed.returncode, "answered 500, unlike revision 1" in failed.stderr) == (1, True), failed
+    assert (failed.returncode, "answered 500" in failed.stderr) == (1, True), failed
+    assert "answered 500, unlike revision 1" in shared.zlayer("events", "shop/web").stdout
     shared.zlayer("rollout", "undo", "shop")
     shared.wait(lambda: shared.try_get("/") == 200, "the earlier version")
 
@@ -204,11 +205,12 @@ def test_a_server_error_fails_each_deploy_until_the_app_recovers(shared: Instanc
 def test_answers_are_remembered_across_a_restart_of_the_node(node: Instance) -> None:
     volumes = [{"name": "media", "target": "/media"}]
     node.deploy(app(200, volumes=volumes))
-    for words in ("answered 500, unlike revision 1", "answered 500"):
+    for _ in range(2):
         node.kill_server()
         node.start()
         failed = node.deploy(app(500, volumes=volumes), check=False)
-        assert (failed.returncode, words in failed.stderr) == (1, True), failed
+        assert (failed.returncode, "answered 500" in failed.stderr) == (1, True), failed
+    assert "answered 500, unlike revision 1" in node.zlayer("events", "shop/web").stdout
 
 
 @pytest.mark.long

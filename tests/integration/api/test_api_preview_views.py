@@ -70,8 +70,9 @@ async def test_the_page_groups_environments_and_previews_under_their_app(tmp_pat
         await browser.open(f"https://127.0.0.1:{remote.port}/ui/#token={await remote.token('operator')}")
         cards = await browser.until("[...document.querySelectorAll('.card h3')].map(one => one.textContent)")
         assert cards == ["shop", "shop-staging", "Previews of shop", "shop-blog"]
+        await browser.until("document.body.innerText.includes('no address for messages')")  # the only problem
         text = await browser.text()
-        for part in ("No problems", "staging of shop", "cart.preview.example.net", COMMIT, "in 6d", "1 preview asleep"):
+        for part in ("1 problem", "staging of shop", "cart.preview.example.net", COMMIT, "in 6d", "1 preview asleep"):
             assert part in text
         assert "old.preview" not in text
         await browser.run("document.querySelector('.card summary').click()")
