@@ -26,7 +26,7 @@ for target in / $TARGETS; do
     if [ -L "$path" ]; then echo "file $path=link to $(readlink "$path")"
     elif [ -d "$path" ]; then echo "file $path=folder"
     elif [ -x "$path" ]; then echo "file $path=prints $("$path" 2>&1)"
-    else echo "file $path=$(head -c 200 "$path" 2>&1 | tr '\n' '|')"
+    else echo "file $path=$(head -c 200 "$path" 2>&1 | tr -c ' -~' '|')"
     fi
   done
 done
