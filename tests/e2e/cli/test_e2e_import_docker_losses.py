@@ -204,8 +204,8 @@ def test_settings_are_converted_or_named(docker: DockerHost) -> None:
     docker.run("network", "create", "--internal", "--subnet", "172.30.0.0/24", "inner")
     converted = ["--init", "--cpu-quota", "50000", "--cpu-shares", "512", "--memory-reservation", "64m"]
     converted += ["--log-opt", "max-size=1m", "--hostname", "mail", "--domainname", "example.com"]
+    converted += ["--group-add", "20", "--tty"]
     named = {
-        "group_add": ["--group-add", "20"],
         "dns": ["--dns", "127.0.0.53"],
         "dns_search": ["--dns-search", "example.com"],
         "security_opt": ["--security-opt", "seccomp=unconfined"],
@@ -213,7 +213,6 @@ def test_settings_are_converted_or_named(docker: DockerHost) -> None:
         "ipc": ["--ipc", "host"],
         "oom_score_adj": ["--oom-score-adj", "500"],
         "publish_all_ports": ["--publish-all"],
-        "tty": ["--tty"],
     }
     options = [word for words in named.values() for word in words]
     docker.start_container("odd", *converted, *options, "--network", "inner", "--ip", "172.30.0.9")
@@ -226,7 +225,7 @@ def test_settings_are_converted_or_named(docker: DockerHost) -> None:
     assert "plain:" not in remarks
     assert "stay behind" not in remarks
     odd = docker.services("inner")["odd"]
-    assert (odd.init_process, odd.hostname) == (True, "mail.example.com")
+    assert (odd.init_process, odd.hostname, odd.groups, odd.stdin) == (True, "mail.example.com", ("20",), "tty")
     text = (docker.out / "inner.yaml").read_text()
     assert all(field in text for field in ("cpu: 0.5", "cpu_weight: 50", "memory: 64Mi", "max_size: 1Mi")), text
 
