@@ -20,7 +20,7 @@ from zlayer.errors import ConflictError, TimedOutError
 from zlayer.model.api import DeploymentProgress, ServiceDetails
 from zlayer.model.deployment import Service
 from zlayer.model.previews import PREVIEW
-from zlayer.model.storage.data import DataRestored, DataRestoreRequest
+from zlayer.model.storage.data import NOT_RUNNING_YET, DataRestored, DataRestoreRequest
 from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.standbys import TAKING_OVER
@@ -141,7 +141,12 @@ def _restore_service(client: ApiClient, deployment: str, name: str) -> str:
     """Restore the newest backup, and return a description of its data. Raises ApiError."""
     click.echo(f"restoring {deployment}/{name}", err=True)
     path, request = service_path(deployment, name, "/restore"), DataRestoreRequest(is_beside=False)
-    restored = read_response(client.raw("POST", path, body=request, timeout_s=None), DataRestored)
+    try:
+        restored = read_response(client.raw("POST", path, body=request, timeout_s=None), DataRestored)
+    except ApiError as exc:
+        if NOT_RUNNING_YET not in str(exc):
+            raise
+        return "the data of its backup"  # it may need a service that is restored later
     print_later_releases(restored)
     print_emptied(restored)
     if restored.unchanged_folders:

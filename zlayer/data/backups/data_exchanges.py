@@ -26,7 +26,7 @@ from zlayer.link.work import (
 )
 from zlayer.model.deployment import Service
 from zlayer.model.ids import NodeId
-from zlayer.model.storage.data import ExchangedVolume, RestoreRecord, restored_name
+from zlayer.model.storage.data import NOT_RUNNING_YET, ExchangedVolume, RestoreRecord, restored_name
 from zlayer.model.storage.deletion_core import KEPT_S, DataCopy, decide_deletion
 from zlayer.model.storage.host_folders import data_volume_names, is_host_folder
 from zlayer.model.storage.operations_core import RESTORING
@@ -161,7 +161,7 @@ class DataExchanges:
             )
         if switch.problem:
             raise DataBackupError(
-                f"{name} has the data of {record.backup}, but does not run yet",
+                f"{name} has the data of {record.backup}, {NOT_RUNNING_YET}",
                 why=switch.problem,
                 fix=f"zlayer why {name}",
             )
