@@ -1,6 +1,7 @@
 """A restored state and the data that the nodes have kept, with the real control process and simulated nodes."""
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable
 
 from histories.simulated import SimulatedWorld
@@ -11,6 +12,8 @@ from zlayer.data.volumes.lost_data import is_waiting, waiting_scale
 from zlayer.model.storage.former_data import MAY_BE_NEWER, former_id
 from zlayer.model.storage.volumes import FormerView
 
+DEADLINE_S, POLL_S = 900.0, 1.0  # virtual time
+
 
 class Recovery(SimulatedWorld):
     """A database with rows that its backup lacks."""
@@ -20,13 +23,33 @@ class Recovery(SimulatedWorld):
         await self.do(f"deploy {kind}")
         await self.do("backup")
         self.saved = await self.read_service()
-        await self.sleep(150.0)
+        await self.until(lambda: self.has_new_rows("home"), "rows that the backup lacks")
+        if kind != "plain":
+            await self.until(lambda: self.has_new_rows("standby"), "these rows on the standby's node")
+        if kind == "streaming":
+            await self.until(lambda: self._server.standbys.list()[0].state == "streaming", "a current standby")
         self.places = await self.find_nodes()
 
     async def do(self, line: str) -> None:
         answer = await self.type(line)
         assert answer[0], answer
-        await self.sleep(60.0)
+        await self.until(self.read_service, "a database with rows")
+
+    async def until(self, condition: Callable[[], object], what: str) -> None:
+        """Wait until `condition`, which may be asynchronous, returns a true value."""
+        deadline = self._clock.now() + DEADLINE_S
+        while not (await result if inspect.isawaitable(result := condition()) else result):
+            assert self._clock.now() < deadline, f"waited {DEADLINE_S:g} s for {what}"
+            await self.sleep(POLL_S)
+
+    async def has_new_rows(self, role: str) -> bool:
+        node = (await self.find_nodes()).get(role)
+        folders = self._nodes[node].folders if node else {}
+        complete = (folder for (_, purpose), folder in folders.items() if purpose != "moving")
+        return any(folder.rows - self.saved for folder in complete)
+
+    async def advises(self, command: str) -> bool:
+        return command in await self.read_advice()
 
     async def restore_state(self, *, is_stopped: bool = True) -> None:
         """Lose the database's folder, and start a leader on a state that was adapted as after a restore."""
@@ -43,9 +66,12 @@ class Recovery(SimulatedWorld):
     def waits(self) -> bool:
         return is_waiting(self._cache, self._tables, "shop", "db")
 
-    def find_stray(self) -> FormerView:
+    def list_strays(self) -> list[FormerView]:
         formers = [one for view in self._server.volumes.list() for one in view.formers]
-        (stray,) = [one for one in formers if one.why in MAY_BE_NEWER]
+        return [one for one in formers if one.why in MAY_BE_NEWER and not one.is_pending]
+
+    def find_stray(self) -> FormerView:
+        (stray,) = self.list_strays()
         assert stray.left_s is None
         return stray
 
@@ -69,8 +95,7 @@ def test_a_volume_that_has_left_its_node_waits_and_its_former_copy_starts_it() -
         home.doubted.add(DATA)
         await world.restore_state(is_stopped=False)
         home.folders[DATA, f"former-{former_id(world._clock.now())}"], rows = world.lost, set(world.lost.rows)
-        await world.sleep(30.0)
-        assert world.waits()
+        await world.until(world.waits, "the service to wait for its data")
         await world.do(world.find_stray().command.removeprefix("zlayer "))
         assert await world.read_service() >= rows > world.saved
 
@@ -80,14 +105,18 @@ def test_a_volume_that_has_left_its_node_waits_and_its_former_copy_starts_it() -
 def test_a_standby_takes_over_a_lost_volume_when_its_node_is_back() -> None:
     async def story(world: Recovery) -> None:
         rows = await world.read_service()
-        await world.sleep(10.0)
-        await world.cause("cut", world.places["standby"])
+        standby = world.places["standby"]
+
+        async def has_caught_up() -> bool:
+            return await world.read_disk(standby) >= rows
+
+        await world.until(has_caught_up, "all rows on the standby")
+        await world.cause("cut", standby)
         await world.restore_state()
-        await world.sleep(40.0)
+        await world.until(lambda: world.advises("zlayer node confirm"), "the advice to confirm the node")
         assert world.waits()
-        assert "zlayer node confirm" in await world.read_advice()
-        await world.cause("return", world.places["standby"])
-        await world.sleep(120.0)
+        await world.cause("return", standby)
+        await world.until(world.read_service, "the takeover")
         assert await world.read_service() >= rows > world.saved
 
     play("streaming", story)
@@ -98,7 +127,7 @@ async def restore_and_use_the_standby(world: Recovery) -> None:
     await world.restore_state()
     await world.do("restore shop/db")
     await world.cause("return", world.places["standby"])
-    await world.sleep(300.0)
+    await world.until(world.list_strays, "the standby's data as a former copy")
     restored = await world.read_service()
     await world.do(world.find_stray().command.removeprefix("zlayer "))
     assert (await world.read_service() - restored) & world.lost.rows
