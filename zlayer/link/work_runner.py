@@ -55,7 +55,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     builds: NodeBuilds | None = None  # None: not supported
     api: ASGIApp | None = None  # this node's API, for requests that a server forwards; None: not supported
     count_offline: Callable[[], Awaitable[int]] | None = None  # see `CountOffline`; None: not supported
-    find_uploads: Callable[[AllocationId], ReplicaUploads | None] = lambda _: None  # None: the replica is not here
+    # Returns the uploads of a replica's continuous backup; None if that replica does not run on this node
+    find_uploads: Callable[[AllocationId], ReplicaUploads | None] = lambda _: None
     # False while replicas may run that the servers' state does not contain; None: never
     is_following: Callable[[], Awaitable[bool]] | None = None
 

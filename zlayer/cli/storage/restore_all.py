@@ -76,7 +76,7 @@ def restore_all(client: ApiClient) -> bool:
 
 
 def _print_other_data(client: ApiClient) -> None:
-    """Name the copies that may be newer than the backups, and the nodes that could not be searched for such."""
+    """Warn of former copies that may be newer than the backups, and of nodes whose volumes were not checked."""
     views = client.get("/api/v1/volumes?usage=true", list[VolumeView])
     for view in views:
         if strays := [one for one in view.formers if one.why in MAY_BE_NEWER]:

@@ -149,7 +149,7 @@ class FormerReturns:
             raise ConflictError(f"volume {volume_name(volume)} was changed by others at the same time", fix="try again")
 
     def _list_older_strays(self, chosen: FormerRecord) -> list[Record[FormerRecord]]:
-        """Return the found former copies that need no decision once a newer find is used."""
+        """Return the former copies that a survey found, and that are older than the `chosen` stray copy."""
         return [
             stored
             for stored in self._cache.snapshot(self._tables.volume_formers).values()

@@ -58,8 +58,9 @@ class NodeSurvey(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def rank_stray(why: str, at: float) -> tuple[int, float]:
-    """Return what sorts the copies of one volume with a reason of MAY_BE_NEWER: the newest first."""
-    return MAY_BE_NEWER.index(why), -at if why == STRAY_FORMER else 0.0  # the others have the time of their discovery
+    """Return the sort key of a former copy whose reason is in MAY_BE_NEWER; a volume's newest copy comes first."""
+    # Only for STRAY_FORMER is `at` the age of the data. For a stray volume or standby, it is the time of the discovery
+    return MAY_BE_NEWER.index(why), -at if why == STRAY_FORMER else 0.0
 
 
 def former_time(former: str) -> float:
