@@ -23,6 +23,7 @@ from zlayer.data.backups.data_places import DataPlaces, Place
 from zlayer.data.backups.proof_core import describe_put_off
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.databases.passwords import ReadValues, restore_passwords
+from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ConflictError, DataBackupError, NotFoundError, StoreError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import (
@@ -38,7 +39,6 @@ from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.records import Decision
 from zlayer.model.storage.data import (
     CLUSTER_REPOSITORY,
-    WITHOUT_DATA,
     DataBackup,
     DataPlan,
     Proof,
@@ -237,8 +237,7 @@ class DataBackups:
         self._check_service(deployment, service)
         if activity := self.places.find_switch(deployment, service):
             raise ConflictError(f"{deployment}/{service} {activity}", fix="wait until this has finished")
-        scale = self._cache.find(self._tables.scale, *service_key(deployment, service)).value
-        if scale is not None and scale.reason == WITHOUT_DATA:
+        if is_waiting(self._cache, self._tables, deployment, service):
             raise ConflictError(f"{deployment}/{service} waits for its data", fix="zlayer restore --all")
         places = self.places.find(deployment, service)
         spec, is_running = places[0].spec, places[0].status is not None

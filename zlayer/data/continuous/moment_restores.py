@@ -11,13 +11,13 @@ from zlayer.data.continuous.moment_copies import MomentCopies, Source
 from zlayer.data.continuous.replays_core import find_data_folder, name_unlogged
 from zlayer.data.databases.major_upgrades_core import find_server
 from zlayer.data.node_calls import NodeImages, check_orders, with_columns
+from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ZlayerError
 from zlayer.link.work import ContainerRef, CopyTable, ListTables, TransferDatabases
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import (
-    WITHOUT_DATA,
     DataRestored,
     DataRestoreRequest,
     DumpLoaded,
@@ -27,7 +27,6 @@ from zlayer.model.storage.data import (
 )
 from zlayer.model.storage.moments_core import find_covering, format_utc, is_newer, refuse_moment
 from zlayer.model.storage.volumes import volume_name
-from zlayer.store import service_key
 
 
 class MomentRestores:
@@ -42,10 +41,9 @@ class MomentRestores:
 
     async def choose(self, deployment: str, service: str, request: DataRestoreRequest) -> Moment | None:
         """Return the moment to restore; None: a backup. A service without data gets whichever is newest."""
-        scale = self._parts.cache.find(self._parts.tables.scale, *service_key(deployment, service)).value
-        is_waiting = scale is not None and scale.reason == WITHOUT_DATA
+        lacks_data = is_waiting(self._parts.cache, self._parts.tables, deployment, service)
         is_emptied = self._copies.continuous.find(deployment, service).emptied_at > 0
-        if request.at is not None or request.backup or not (is_waiting or is_emptied):
+        if request.at is not None or request.backup or not (lacks_data or is_emptied):
             return request.at
         errors = await self._copies.continuous.refresh(deployment, service)
         record = self._copies.continuous.find(deployment, service)
