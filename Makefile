@@ -93,13 +93,16 @@ SOAK_TESTS = tests/integration/node/dataplane/test_dataplane_soak.py tests/integ
 FAULT_TESTS = tests/integration/node/dataplane/test_dataplane_faults.py tests/cluster/test_cluster_faults.py \
     tests/cluster/test_cluster_server_faults.py
 CLUSTER_TESTS = tests/linearizability tests/cluster/test_cluster_chaos.py tests/cluster/test_cluster_lost_servers.py
-OTHER_LONG_TESTS = $(addprefix --ignore=,$(SOAK_TESTS) $(FAULT_TESTS) $(CLUSTER_TESTS)) tests
+OTHER_LONG_TESTS = $(addprefix --ignore=,$(SOAK_TESTS) $(FAULT_TESTS) $(CLUSTER_TESTS)) $(or $(addprefix tests/,$(PARTS)),tests)
+# An exit code of pytest.
+NO_TEST_SELECTED = 5
 # `test` and `test-more` use fixed seeds; the long suites draw new ones, and print them.
 test-all test-long test-sanitized soak faults: export ZLAYER_TEST_SEED ?= new
 test-all: export ZL_SEED ?= $(shell echo $$RANDOM)
 
-test-long: need-privileges setup-long setup-debian13 ## the long tests that have no other target; those that measure run last, one at a time
-	$(PYTEST) $(XDIST) -m 'long and not quiet' $(OTHER_LONG_TESTS); status=$$?; $(PYTEST) -s -m quiet $(OTHER_LONG_TESTS) && exit $$status
+test-long: need-privileges setup-long setup-debian13 ## the long tests that have no other target; those that measure run last, one at a time; PARTS="cluster e2e/data": only these folders of tests/
+	$(PYTEST) $(XDIST) -m 'long and not quiet' $(OTHER_LONG_TESTS); status=$$?; \
+	    { $(PYTEST) -s -m quiet $(OTHER_LONG_TESTS) || [ $$? = $(NO_TEST_SELECTED) ]; } && exit $$status
 
 test-all: need-privileges setup-long setup-debian13 lint test-c test-c-variants test-sanitized ## both tiers, `test-sanitized` and all long tests, with new seeds; repeats no failed test
 	$(PYTEST) $(XDIST) -m 'not quiet' tests; status=$$?; $(PYTEST) -s -m quiet tests && exit $$status

@@ -7,6 +7,7 @@ inputs differ from that tree, so the same command continues after a failure, a f
 import argparse
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -28,6 +29,17 @@ C_PRODUCT = ("csrc", ":!*_test.c", ":!*_bench.c")
 DATA_PLANE = (*C_PRODUCT, "zlayer/node/dataplane", "tests/integration/node/dataplane")
 PRODUCT = (*C_PRODUCT, "zlayer", "client", "packaging", "examples", "setup.py", "pyproject.toml", "requirements.lock")
 ON_NODES = (*PRODUCT, "tests/rig", "tests/conftest.py")
+# All long tests take hours, so each group of these paths below tests/ is a suite. A test file imports only those of its
+# own group.
+LONG_GROUPS = (
+    ("unit", "native", "histories", "conformance"),
+    ("integration",),
+    ("e2e/api", "e2e/convert", "e2e/daemon", "e2e/observability", "e2e/test_*.py"),
+    ("e2e/control", "e2e/node"),
+    ("e2e/cli",),
+    ("e2e/data",),
+    ("cluster",),
+)
 
 
 class Suite(NamedTuple):
@@ -36,6 +48,21 @@ class Suite(NamedTuple):
     target: str
     inputs: tuple[str, ...]
     needs_archives: bool = False
+    parts: str = ""
+
+    @property
+    def name(self) -> str:
+        """The words after `make` that run the suite."""
+        return f"{self.target} PARTS='{self.parts}'" if self.parts else self.target
+
+
+def define_long_suite(group: tuple[str, ...]) -> Suite:
+    """Return the suite of a group of long tests. The test files of the other groups are not among its inputs."""
+    others = (path for other in LONG_GROUPS if other != group for path in other)
+    patterns = (path if path.endswith(".py") else f"{path}/**/test_*.py" for path in others)
+    unrelated = (f":(exclude,glob)tests/{pattern}" for pattern in patterns)
+    inputs = (*PRODUCT, "tests", "tools", "benchmarks/*.py", ":!tests/*.md", *unrelated)
+    return Suite("test-long", inputs, parts=" ".join(group))
 
 
 # Quick suites come first: a fix for one of their failures would repeat the slow ones.
@@ -43,7 +70,7 @@ SUITES = (
     Suite("test", (".",)),
     Suite("test-more", (".",)),
     Suite("test-sanitized", DATA_PLANE),
-    Suite("test-long", (*PRODUCT, "tests", "tools", "benchmarks/*.py", ":!tests/*.md")),
+    *map(define_long_suite, LONG_GROUPS),
     Suite("test-cluster", (*ON_NODES, "tests/cluster", "tests/linearizability")),
     Suite("faults", (*ON_NODES, *DATA_PLANE, "tests/cluster")),
     Suite("test-apps", (*ON_NODES, "tests/apps")),
@@ -63,7 +90,7 @@ def main() -> int:
     options = parser.parse_args()
     if options.since and run_git("rev-parse", "--verify", f"{options.since}^{{tree}}", check=False) is None:
         parser.error(f"this clone has no commit {options.since}")
-    passed = dict.fromkeys((suite.target for suite in SUITES), options.since) if options.since else read_record()
+    passed = dict.fromkeys((suite.name for suite in SUITES), options.since) if options.since else read_record()
     if options.dry_run or options.since:
         print("\n".join(list_due(passed)) or "all suites have passed with these files")
         return 0
@@ -74,12 +101,12 @@ def main() -> int:
                 return 1
             has_archives = True
         tree = write_working_tree()  # before the suite starts: an edit during its run does not count as tested
-        reason = explain_due(suite, passed.get(suite.target), tree)
-        print(f"==> {suite.target}: {reason or 'skipped, because it has passed with the same inputs'}", flush=True)
+        reason = explain_due(suite, passed.get(suite.name), tree)
+        print(f"==> {suite.name}: {reason or 'skipped, because it has passed with the same inputs'}", flush=True)
         if reason:
-            if not run_make(suite.target, *([f"DIST={os.environ.get('DIST', 'dist')}"] * suite.needs_archives)):
+            if not run_suite(suite):
                 return 1
-            passed[suite.target] = tree
+            passed[suite.name] = tree
             write_record(passed)
     if due := list_due(passed):
         print("Files have changed during the checks. Type `make release` again for:", *due, sep="\n", file=sys.stderr)
@@ -91,8 +118,8 @@ def main() -> int:
 def list_due(passed: dict[str, str]) -> list[str]:
     """Return a line for each suite that has not passed with the present files."""
     tree = write_working_tree()
-    reasons = ((suite, explain_due(suite, passed.get(suite.target), tree)) for suite in SUITES)
-    return [f"{suite.target}: {reason}" for suite, reason in reasons if reason]
+    reasons = ((suite, explain_due(suite, passed.get(suite.name), tree)) for suite in SUITES)
+    return [f"{suite.name}: {reason}" for suite, reason in reasons if reason]
 
 
 def explain_due(suite: Suite, passed_tree: str | None, tree: str) -> str:
@@ -125,6 +152,12 @@ def write_record(passed: dict[str, str]) -> None:
     draft = RECORD.with_suffix(".new")
     draft.write_text(json.dumps(passed, indent=2) + "\n")
     draft.replace(RECORD)
+
+
+def run_suite(suite: Suite) -> bool:
+    """Run a suite, and return whether it passed."""
+    archives = [f"DIST={os.environ.get('DIST', 'dist')}"] * suite.needs_archives
+    return run_make(*shlex.split(suite.name), *archives)
 
 
 def run_make(target: str, *variables: str) -> bool:

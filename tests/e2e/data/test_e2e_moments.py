@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 import yaml
-from e2e.cli.test_e2e_ship import write_project
 from e2e.data.test_e2e_continuous import END_SEGMENT, problems, use_newest_restic
+from rig.cli.busybox_project import write_project
 from rig.data.continuous import CONTINUOUS, PIECES, PORT, Shop
 from rig.data.s3_target import KEY, SECRET, S3Server
 from rig.instance import Instance

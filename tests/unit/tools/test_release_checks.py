@@ -1,5 +1,6 @@
 """`make release` runs each suite once for the same inputs, and continues where it has stopped."""
 
+import re
 import runpy
 import subprocess
 import sys
@@ -11,11 +12,12 @@ ROOT = Path(__file__).parents[3]
 TOOL = ROOT / "tools" / "release_checks.py"
 SUITES = runpy.run_path(str(TOOL))["SUITES"]
 TARGETS = [suite.target for suite in SUITES]
+NAMES = [suite.name for suite in SUITES]
 ONLY_FOR_C = {"fuzz", "soak", "test-sanitized"}
 FILES = ("csrc/a.c", "csrc/a_test.c", "csrc/a_fuzz.corpus", "zlayer/data/b.py", "docs/c.txt", "tests/FAULTS.md")
 # Each target logs its name, and runs the script build/NAME.sh if there is one.
 MAKEFILE = f"""\
-{" ".join(TARGETS)} release:
+{" ".join(set(TARGETS))} release:
 \t@echo $@$(APPS) >>build/log; [ ! -e build/$@.sh ] || sh build/$@.sh
 """
 
@@ -77,12 +79,32 @@ def test_a_run_continues_with_the_suite_that_failed(clone):
 def test_a_dry_run_lists_the_suites_that_a_change_concerns(clone, changed, due):
     release(clone)
     (clone / changed).write_text("2")
-    expected = [f"{target}: {changed} changed" for target in TARGETS if target in due]
+    expected = [f"{suite.name}: {changed} changed" for suite in SUITES if suite.target in due]
     for options in (["--dry-run"], ["--since", "HEAD"]):
         code, targets, output = release(clone, *options)
         assert (code, targets) == (0, [])
         assert output.splitlines() == (expected or ["all suites have passed with these files"])
     assert git(clone, "diff", "--cached") == ""
+
+
+def test_a_changed_long_test_repeats_only_its_group(clone):
+    release(clone)
+    (clone / "tests/e2e/data").mkdir(parents=True)
+    (clone / "tests/e2e/data/test_new.py").write_text("")
+    (clone / "build/test-long.sh").write_text('echo "$PARTS" >>build/log')
+    assert release(clone)[:2] == (0, ["test", "test-more", "test-long", "e2e/data", "release"])
+
+
+def test_each_test_file_is_in_one_group_and_imports_no_test_file_of_another():
+    tests, groups = ROOT / "tests", {}
+    for suite in SUITES:
+        for path in (found for part in suite.parts.split() for found in tests.glob(part)):
+            for file in path.rglob("test_*.py") if path.is_dir() else [path]:
+                assert groups.setdefault(file, suite.name) == suite.name
+    assert set(groups) == set(tests.rglob("test_*.py")) - set(tests.glob("linearizability/*"))  # of `test-cluster`
+    for file, group in groups.items():
+        for module in re.findall(r"^ *(?:from|import) ([\w.]+\.test_\w+)", file.read_text(), re.MULTILINE):
+            assert groups[tests / f"{module.replace('.', '/')}.py"] == group, (file, module)
 
 
 def test_an_edit_during_the_run_does_not_count_as_tested(clone):
@@ -109,7 +131,7 @@ def test_an_unknown_commit_is_refused(clone):
     assert (code, "no commit 1234567" in output) == (2, True)
 
 
-@pytest.mark.parametrize("suite", SUITES, ids=TARGETS)
+@pytest.mark.parametrize("suite", SUITES, ids=NAMES)
 def test_each_suite_names_a_target_and_existing_files(suite):
     assert f"\n{suite.target}:" in (ROOT / "Makefile").read_text()
     assert [path for path in suite.inputs if path[0] not in ":." and not any(ROOT.glob(path))] == []
