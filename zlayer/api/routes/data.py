@@ -54,7 +54,7 @@ async def list_targets(deps: Deps) -> list[BackupTarget]:
     f"{TARGETS}/{{name:str}}",
     status_code=200,
     tags=["Backups"],
-    responses=problems(400, 409, 413),
+    responses=problems(400, 404, 409, 413),
     opt={"role": "admin"},
 )
 async def put_target(name: FromPath[str], data: JSONBody[TargetRequest], deps: Deps, request: Caller) -> BackupTarget:
