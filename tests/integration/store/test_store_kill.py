@@ -22,6 +22,7 @@ from zlayer.base.clock import ManualClock, SteadyClock
 from zlayer.config import StoreLimits
 from zlayer.store import Put, SqliteStore
 
+TESTS = Path(__file__).parents[2]
 LIVES = 100
 WRITERS = 6
 LATEST_KILL_S = 0.08  # on an idle machine; increased on a busy one, where no writer would write otherwise
@@ -126,7 +127,7 @@ async def test_a_writer_killed_a_hundred_times_loses_no_acknowledged_write(tmp_p
         str(seed),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
-        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[3])},
+        env={**os.environ, "PYTHONPATH": f"{TESTS}:{TESTS.parent}"},
         start_new_session=True,
     )
     assert parent.stdin is not None
