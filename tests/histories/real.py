@@ -21,7 +21,7 @@ from rig.data.postgres import BINARIES, write_postgres_image
 from rig.waiting import DEADLINE_S
 
 from histories.edits import MAX_FORMAT, SECRET, Parts, apply_edits
-from histories.rules import KEEP_S, PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_other
+from histories.rules import KEEP_S, PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_lasting, is_other
 from histories.steps import Step, has_moments
 from zlayer.model.storage.moments_core import format_utc
 
@@ -198,7 +198,7 @@ class RealWorld:
         rows = set().union(*(self._backups.get(one["id"], ()) for one in await self._list("backup", "ls", "shop/db")))
         for _ in range(2):  # a folder that is renamed while it is read is found the second time
             places = []
-            for volume in (volume for volume in await self._volumes() if not is_other(volume["name"])):
+            for volume in (volume for volume in await self._volumes() if is_lasting(volume["name"])):
                 parent, name = volume["name"].split("/")
                 places.append((volume["node"], parent, name))
                 if volume["standby"] and volume["standby"]["copied_at"]:

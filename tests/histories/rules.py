@@ -443,6 +443,11 @@ class Run:
             raise ViolationError("4: the service does not run, and no advice helps")
 
 
+def is_lasting(name: str) -> bool:
+    """Return whether a volume keeps production's rows. A proof's copy is removed when the proof ends."""
+    return not is_other(name) and not name.startswith("shop-proof-")
+
+
 def is_other(name: str) -> bool:
     """Return whether a deployment or a volume is one of a preview or a seed."""
     return name.startswith(("shop-preview-", "shop-seed-"))

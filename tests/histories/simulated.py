@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from histories.memory_store import MemoryStore, Records
-from histories.rules import PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_other
+from histories.rules import PREVIEW_ROW, WORKERS, Answer, Run, ViolationError, is_lasting, is_other
 from histories.simulated_nodes import MISSING, Folder, Node, Replica, Target
 from histories.simulated_server import CONFIG, DATA, SERVER, Server, Style
 from histories.steps import Step, has_moments
@@ -172,7 +172,7 @@ class SimulatedWorld:
 
     async def read_shown(self, without: Sequence[str]) -> set[int]:
         places = []
-        for view in (view for view in self._server.volumes.list() if not is_other(view.name)):
+        for view in (view for view in self._server.volumes.list() if is_lasting(view.name)):
             key = tuple(view.name.split("/"))
             places += [(view.node, key, ""), *((name, key, "former") for name in WORKERS)]
             if view.standby is not None and view.standby.copied_at:

@@ -177,3 +177,8 @@ def test_the_leader_pauses_between_attempts_to_remove_a_copy_on_a_lost_node(capl
     steps = (PLAIN, BACKUP, Step("moment"), Step("restore --at", "", 6.0), Step("power off", "home", 40.0))
     assert simulate(steps, "files")[0] == ""
     assert 0 < caplog.messages.count("restored copy not removed") < 500
+
+
+def test_the_copy_of_a_running_proof_does_not_count_as_a_place_of_the_rows() -> None:
+    steps = (PLAIN, Step("moment", "", 45.0), Step("restore --at", "", 17.0), Step("node lost", "home", 45.0))
+    assert simulate(steps, "files")[0] == ""
