@@ -5,6 +5,7 @@ address, may or may not match. A port is closed only if no path accepts the pack
 addresses counts as open.
 """
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
@@ -106,12 +107,20 @@ class InputChains:
 
 
 def describe_closed_ports(closed: Sequence[ClosedPorts]) -> str:
-    """Return which ports are closed, and after "; try: " the commands that open them."""
+    """Return which ports are closed, and after "; try: " the commands that open them; empty if none is closed."""
+    if not closed:
+        return ""
     ports = sorted({port for chain in closed for port in chain.ports})
     names = ", ".join(f"{number}/{protocol}" for protocol, number in ports)
     chains = ", ".join(chain.chain for chain in closed)
     commands = dict.fromkeys(command for chain in closed for command in _commands(chain))
     return f"the machine's firewall ({chains}) drops visitors of port {names}; try: {'; '.join(commands)}"
+
+
+def parse_closed_ports(text: str) -> list[Port]:
+    """Return the ports that a text of `describe_closed_ports` names as closed."""
+    names = text.partition("; try: ")[0].rpartition(" of port ")[2]
+    return [(protocol, int(number)) for number, protocol in re.findall(r"(\d+)/(tcp|udp)", names)]
 
 
 def _commands(closed: ClosedPorts) -> list[str]:

@@ -101,6 +101,20 @@ def test_a_firewall_that_blocks_containers_is_opened_or_reported_with_a_fix(shop
     shop.wait(lambda: status()[0] == 0, "a good status")
 
 
+def test_doctor_sees_at_once_that_its_command_has_opened_a_port(instance: Instance) -> None:
+    def check_ports() -> dict[str, object]:
+        doctor = f"{Path(sys.executable).with_name('zlayer')} doctor -o json --data-dir {instance.data} || true"
+        return next(one for one in json.loads(instance.inside("sh", "-c", doctor)) if one["name"] == "public ports")
+
+    instance.inside("nft", "table inet wall { chain in { type filter hook input priority 0; tcp dport 8080 drop; }; }")
+    instance.start()
+    instance.deploy(deployment("shop", web=service("web:v1")))
+    closed = check_ports()
+    assert not closed["is_good"]
+    instance.inside("sh", "-c", closed["fix"])
+    assert check_ports()["is_good"]
+
+
 def test_a_container_without_its_namespace_is_replaced(shop: Instance) -> None:
     (before,) = shop.replicas("shop/web")
     shop.inside("umount", str(shop.run / "netns" / before["container"]))

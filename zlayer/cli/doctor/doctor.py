@@ -13,7 +13,7 @@ from zlayer.base.firewall_rules import RANGE4
 from zlayer.base.host_routes import SUGGESTED4, SUGGESTED6, choose_free_range
 from zlayer.base.paths import Paths
 from zlayer.cli.doctor.disks import find_disks
-from zlayer.cli.doctor.machine import PUBLIC_PORTS, Finding, machine_findings, ports_finding, read_other_routes
+from zlayer.cli.doctor.machine import PUBLIC_PORTS, Finding, machine_findings, read_other_routes, recheck_ports
 from zlayer.cli.doctor.member_checks import member_findings
 from zlayer.cli.doctor.mesh_checks import mesh_findings
 from zlayer.cli.doctor.security_updates import update_findings
@@ -55,7 +55,7 @@ def doctor(http_port: int | None, data_dir: str | None, output: str) -> int:
         *update_findings(),
     ]
     if checks is not None and PUBLIC_PORTS in checks:
-        findings = [ports_finding(checks[PUBLIC_PORTS]) if one.name == PUBLIC_PORTS else one for one in findings]
+        findings = [recheck_ports(checks[PUBLIC_PORTS]) if one.name == PUBLIC_PORTS else one for one in findings]
     if not print_for_programs(msgspec.json.encode(findings), output, lambda: names_of(findings)):
         click.echo(format_table(*_table(findings)), nl=False)
     return 0 if all(finding.is_good for finding in findings) else 1

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from zlayer.base.firewall_ports import InputChains, describe_closed_ports
+from zlayer.base.firewall_ports import InputChains, describe_closed_ports, parse_closed_ports
 from zlayer.base.firewall_rules import OWN_CHAIN, RANGE4, RANGE6, find_blocking_chains, suggest_commands
 from zlayer.base.host_routes import HostRoute, find_conflicts
 from zlayer.base.paths import PROGRAMS_FOLDER
@@ -212,12 +212,20 @@ def _public_ports(http_port: int) -> Finding:
     ruleset = _read_ruleset()
     if ruleset is None:
         return Finding(PUBLIC_PORTS, True, "not checked")
-    closed = InputChains(ruleset).find_closed([("tcp", http_port)])
-    finding = ports_finding(describe_closed_ports(closed) if closed else "")
+    finding = _ports_finding(describe_closed_ports(InputChains(ruleset).find_closed([("tcp", http_port)])))
     return Finding(PUBLIC_PORTS, True, finding.found, advice=finding.fix)
 
 
-def ports_finding(problem: str) -> Finding:
+def recheck_ports(problem: str) -> Finding:
+    """Return the finding for the ports that the node reports as closed. The present rules decide, if they can be read:
+    the node sees a changed rule only at its next repair of the network."""
+    ruleset = _read_ruleset()
+    if ruleset:
+        problem = describe_closed_ports(InputChains(ruleset).find_closed(parse_closed_ports(problem)))
+    return _ports_finding(problem)
+
+
+def _ports_finding(problem: str) -> Finding:
     """Return the finding for a text of `describe_closed_ports`; empty: no port is closed."""
     text, _, fix = problem.partition("; try: ")
     return Finding(PUBLIC_PORTS, not problem, text or "this machine does not drop their visitors", fix)

@@ -38,7 +38,7 @@ def closed(program: str, rules: str) -> str:
     argv = [need("unshare", "util-linux"), "--net", "sh", "-c", f"{program} && nft -j list ruleset"]
     listing = subprocess.run(argv, input=rules, capture_output=True, text=True, check=True, timeout=60).stdout
     found = InputChains(json.loads(listing)["nftables"]).find_closed(PORTS)
-    return describe_closed_ports(found).partition("of port ")[2] if found else ""
+    return describe_closed_ports(found).partition("of port ")[2]
 
 
 @pytest.mark.parametrize(
