@@ -179,6 +179,12 @@ def test_the_leader_pauses_between_attempts_to_remove_a_copy_on_a_lost_node(capl
     assert 0 < caplog.messages.count("restored copy not removed") < 500
 
 
+def test_other_restores_do_not_hasten_the_attempts_to_remove_a_copy_on_a_lost_node() -> None:
+    steps = (STREAMING, Step("moment", "", 17.0), Step("restore --at", "", 6.0), Step("node lost", "other", 6.0))
+    later = (Step("move", "standby", 45.0), Step("restore --at", "", 17.0), Step("restore --undo", "", 0.0))
+    assert simulate((*steps, *later), "files")[0] == ""
+
+
 def test_the_copy_of_a_running_proof_does_not_count_as_a_place_of_the_rows() -> None:
     steps = (PLAIN, Step("moment", "", 45.0), Step("restore --at", "", 17.0), Step("node lost", "home", 45.0))
     assert simulate(steps, "files")[0] == ""

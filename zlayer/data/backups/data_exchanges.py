@@ -56,6 +56,7 @@ class DataExchanges:
         self._running = RunningTime(parts.clock)
         self._active: set[tuple[str, ...]] = set()  # services whose data this process replaces
         self._resumed: dict[tuple[str, ...], RestoreSwitch] = {}  # by record: interrupted ones whose service starts
+        self._retry_at: dict[tuple[str, ...], float] = {}  # by record: the next attempt to remove a half-loaded copy
         self._changed = cache.changed(tables.data_restores, tables.deployments)
 
     @property
@@ -257,6 +258,7 @@ class DataExchanges:
         await self._claims.drop_abandoned()
         passed_s = self._running.take()
         self._resumed = {key: switch for key, switch in self._resumed.items() if switch.step and switch.is_current()}
+        self._retry_at = {key: at for key, at in self._retry_at.items() if at > self._clock.now()}
         for key in self._records():
             try:
                 if (record := self._records().get(key)) is not None and not self._is_held(record):
@@ -292,6 +294,10 @@ class DataExchanges:
 
     async def _resume(self, key: tuple[str, ...], record: RestoreRecord) -> None:
         """Continue an interrupted switch. It does not wait for the service, so that it holds up no other one."""
+        if record.is_loading:  # each attempt writes locks, and every change of a deployment starts a turn
+            if key in self._retry_at:
+                return
+            self._retry_at[key] = self._clock.now() + RETRY_S
         if key not in self._resumed:
             log.warning("interrupted restore", extra={"service": "/".join(key[:2])})
         switch = self._resumed.setdefault(key, RestoreSwitch(self._parts, key[0], key[1], record))
