@@ -94,7 +94,7 @@ FAULT_TESTS = tests/integration/node/dataplane/test_dataplane_faults.py tests/cl
     tests/cluster/test_cluster_server_faults.py
 CLUSTER_TESTS = tests/linearizability tests/cluster/test_cluster_chaos.py tests/cluster/test_cluster_lost_servers.py
 OTHER_LONG_TESTS = $(addprefix --ignore=,$(SOAK_TESTS) $(FAULT_TESTS) $(CLUSTER_TESTS)) $(or $(addprefix tests/,$(PARTS)),tests)
-# An exit code of pytest.
+# The exit code of pytest for a folder without `quiet` tests.
 NO_TEST_SELECTED = 5
 # `test` and `test-more` use fixed seeds; the long suites draw new ones, and print them.
 test-all test-long test-sanitized soak faults: export ZLAYER_TEST_SEED ?= new

@@ -29,8 +29,8 @@ C_PRODUCT = ("csrc", ":!*_test.c", ":!*_bench.c")
 DATA_PLANE = (*C_PRODUCT, "zlayer/node/dataplane", "tests/integration/node/dataplane")
 PRODUCT = (*C_PRODUCT, "zlayer", "client", "packaging", "examples", "setup.py", "pyproject.toml", "requirements.lock")
 ON_NODES = (*PRODUCT, "tests/rig", "tests/conftest.py")
-# All long tests take hours, so each group of these paths below tests/ is a suite. A test file imports only those of its
-# own group.
+# The long tests take hours, so each group of paths below tests/ is a suite. No test file may import a test file of
+# another group.
 LONG_GROUPS = (
     ("unit", "native", "histories", "conformance"),
     ("integration",),

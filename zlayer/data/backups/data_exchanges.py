@@ -294,7 +294,7 @@ class DataExchanges:
 
     async def _resume(self, key: tuple[str, ...], record: RestoreRecord) -> None:
         """Continue an interrupted switch. It does not wait for the service, so that it holds up no other one."""
-        if record.is_loading:  # each attempt writes locks, and every change of a deployment starts a turn
+        if record.is_loading:  # a pause: each attempt writes locks, and each change of a deployment starts a turn
             if key in self._retry_at:
                 return
             self._retry_at[key] = self._clock.now() + RETRY_S
