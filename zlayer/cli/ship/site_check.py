@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from http import HTTPStatus
 from urllib.parse import quote, urlsplit
 
+from zlayer.base.firewall_ports import parse_closed_ports
 from zlayer.cli.public_address import address_from_here, host_from_here, public_address
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.model.api import EndpointView, NodeView, ServiceDetails
@@ -47,7 +48,7 @@ def _advise_on_port(client: ApiClient, port: int) -> str:
     """Return how to open the port: in the machine's own firewall, if the node has found that it drops visitors."""
     with contextlib.suppress(ApiError):  # the caller's role does not include the node
         problem, _, fix = client.get("/api/v1/node", NodeView).checks.get("public ports", "").partition("; try: ")
-        if f" {port}/tcp" in problem:
+        if ("tcp", port) in parse_closed_ports(problem):
             return f"as root on the server, whose own firewall is closed: {fix}"
     return "open that port in the provider's firewall"
 
