@@ -122,7 +122,7 @@ class Client:
 
     def problems(self, *, since: float | None = None) -> "ProblemList":
         """Return what `zlayer status` lists. `since`, in Unix seconds: also the problems that were solved after that
-        time. Raises ApiError with a server up to 0.3.0."""
+        time. Raises ApiError with a server before 0.3.0."""
         from zlayer.model.problems import ProblemList
 
         return self._api.get("/api/v1/problems", ProblemList, **({} if since is None else {"since": since}))

@@ -12,7 +12,7 @@ TARGET_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
 MAX_ADDRESS_CHARS = 4096
 
 Channel: TypeAlias = Literal["apprise", "json", "heartbeat"]
-# The kinds that releases up to 0.3.0 can read in a record
+# The kinds that releases before 0.3.0 can read in a record
 ProblemKind: TypeAlias = Literal["deploy", "service", "job", "certificate", "node", "disk", "backup"]
 
 

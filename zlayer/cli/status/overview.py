@@ -1,7 +1,7 @@
 """Renders the overview of `zlayer top`: first problems, then services with their traffic, then nodes.
 
 Pure, except that ages depend on the clock. The server lists the problems (zlayer/control/problems); the rules in
-`find_problems` serve only for servers up to 0.3.0, which do not.
+`find_problems` serve only for servers before 0.3.0, which do not.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
