@@ -250,7 +250,7 @@ class RealWorld:
         mask = {"rtype": "job", "job": {"on_deploy": "register"}, "image": {"name": self._image}}
         mask["depends"] = [{"service": "db"}]
         mask["command"] = {"entrypoint": ["psql", "-h", "db", "-c", masking]}
-        mask["env"] = {"PGPASSWORD": _PASSWORD} if branch else {}
+        mask["env"] = {"PGPASSWORD": _PASSWORD}
         policy = {"data": "production", "prepare": "mask", "allow": ["10.0.0.0/8"], "keep": f"{KEEP_S:.0f}s"}
         changed = {"db": {"placement": None, "env": {"CHANGE": str(next(self._changes))}}}
         file = {"version": "v1", "deployment": "shop", "services": {"db": service | STANDBY[kind], "mask": mask}}
