@@ -40,6 +40,7 @@ LONG_GROUPS = (
     ("e2e/data",),
     ("cluster",),
 )
+ONLY_FOR_FIRST_GROUP = ("tests/histories", "tools/release_checks.py")
 
 
 class Suite(NamedTuple):
@@ -60,7 +61,9 @@ def define_long_suite(group: tuple[str, ...]) -> Suite:
     """Return the suite of a group of long tests. The test files of the other groups are not among its inputs."""
     others = (path for other in LONG_GROUPS if other != group for path in other)
     patterns = (path if path.endswith(".py") else f"{path}/**/test_*.py" for path in others)
-    unrelated = (f":(exclude,glob)tests/{pattern}" for pattern in patterns)
+    unrelated = [f":(exclude,glob)tests/{pattern}" for pattern in patterns]
+    if group != LONG_GROUPS[0]:
+        unrelated += [f":!{path}" for path in ONLY_FOR_FIRST_GROUP]
     inputs = (*PRODUCT, "tests", "tools", "benchmarks/*.py", ":!tests/*.md", *unrelated)
     return Suite("test-long", inputs, parts=" ".join(group))
 

@@ -95,6 +95,20 @@ def test_a_changed_long_test_repeats_only_its_group(clone):
     assert release(clone)[:2] == (0, ["test", "test-more", "test-long", "e2e/data", "release"])
 
 
+@pytest.mark.parametrize("changed", ["tests/histories/real.py", "tools/release_checks.py"])
+def test_a_file_that_only_the_first_group_uses_repeats_no_other_group(clone, changed):
+    (clone / changed).parent.mkdir(parents=True)
+    (clone / changed).write_text("")
+    output = release(clone, "--since", "HEAD")[2]
+    assert re.findall("PARTS='(.*)'", output) == ["unit native histories conformance"]
+
+
+def test_only_the_histories_import_their_modules():
+    imports = re.compile(r"^ *(?:from|import) histories\b", re.MULTILINE)
+    folders = {file.parent for file in (ROOT / "tests").rglob("*.py") if imports.search(file.read_text())}
+    assert folders == {ROOT / "tests/histories"}
+
+
 def test_each_test_file_is_in_one_group_and_imports_no_test_file_of_another():
     tests, groups = ROOT / "tests", {}
     for suite in SUITES:
