@@ -29,7 +29,8 @@ STRICTER = {"method", "method with body", "target", "host", "chunks", "chunks, t
 STRICTER |= {"field", "field with body", "field in HTTP/1.0", "combined", "mutated"}
 # Patterns that only nginx or only haproxy refuses (the second table there). A request may match both.
 NGINX_ALONE = re.compile(
-    rb"\A(?:\r\n)?(?:(?![A-Z_-]+ )|TRACE |OPTIONS (?:\*|http://))|\n(?:[^\n]*:[ ]*\t|[^\n]*\t\r\n|[^\n]{8000})"
+    rb"\A(?:\r\n)?(?:(?![A-Z_-]+ )|TRACE |OPTIONS (?:\*|http://)|\S+ (?i:https?)://[\w.-]*(?:_|\.\.))"
+    rb"|\n(?:[^\n]*:[ ]*\t|[^\n]*\t\r\n|[^\n]{8000})"
 )
 HAPROXY_ALONE = re.compile(
     rb"\A(?:\r\n)?(?:\S+ https?://|PRI |[A-Z]+ [^ \r\n]*[\x80-\xff])|\n(?:[^\n:]{250}|upgrade:)", re.IGNORECASE
@@ -191,6 +192,15 @@ def judge(results: list[tuple[Odd, Seen, Seen, Seen]]) -> list[str]:
 async def test_unusual_requests_are_never_parsed_more_leniently_than_by_others(tmp_path: Path) -> None:
     wrong = judge(await compare(odd_requests(SEED + choose_seed(), 760), tmp_path))
     assert not wrong, "\n".join(wrong)
+
+
+@pytest.mark.parametrize("host", [b"te_st", b"te..st"])
+async def test_a_host_of_the_target_that_only_nginx_refuses_replaces_the_host_field(tmp_path, host):
+    odds = [Odd("target", b"GET http://%s/a HTTP/1.1\r\nHost: %s\r\n\r\n" % (host, field)) for field in (host, b"test")]
+    results = await compare(odds, tmp_path)
+    assert [(nginx.is_taken, haproxy.is_taken) for _, _, nginx, haproxy in results] == [(False, True), (False, False)]
+    assert [re.findall(rb"\nHost: (.*)\r", zlayer.got[0]) for _, zlayer, _, _ in results] == [[host], [host]]
+    assert judge(results) == []
 
 
 @pytest.mark.long
