@@ -154,7 +154,7 @@ def core(seen: Seen) -> tuple[bytes, bytes] | None:
     """Return method, target and decoded body of the first request that the backend received."""
     for raw in seen.got:
         for line, body in requests_in(raw):
-            if b"chunked" in raw.split(b"\r\n\r\n")[0].lower():
+            if re.search(rb"\r\ntransfer-encoding:.*chunked", raw.split(b"\r\n\r\n")[0], re.IGNORECASE):
                 pieces = re.findall(rb"([0-9a-fA-F]+)[^\r\n]*\r\n(.*?)\r\n", body, re.DOTALL)
                 body = b"".join(data for size, data in pieces if int(size, 16) == len(data))  # noqa: PLW2901
             return resolved(origin_form(line.rsplit(b" ", 1)[0])), body
@@ -201,6 +201,12 @@ async def test_a_host_of_the_target_that_only_nginx_refuses_replaces_the_host_fi
     assert [(nginx.is_taken, haproxy.is_taken) for _, _, nginx, haproxy in results] == [(False, True), (False, False)]
     assert [re.findall(rb"\nHost: (.*)\r", zlayer.got[0]) for _, zlayer, _, _ in results] == [[host], [host]]
     assert judge(results) == []
+
+
+async def test_a_field_that_only_resembles_transfer_encoding_does_not_frame_the_body(tmp_path):
+    raw = b"POST /c HTTP/1.1\r\nHost: test\r\nContent-Length: 5\r\nTransfer_Encoding: chunked\r\n\r\nhello"
+    [(_, *seen)] = await compare([Odd("combined", raw)], tmp_path)
+    assert [core(one) for one in seen] == [(b"POST /c", b"hello")] * 3
 
 
 @pytest.mark.long
