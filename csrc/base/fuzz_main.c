@@ -77,20 +77,22 @@ static void read_file(const char *path) {
     close(fd);
 }
 
+/* Read the files in the order of their names, so that a seed gives the same mutations on every file system. */
 static void read_folder(const char *folder) {
-    DIR *dir = opendir(folder);
-    if (dir == NULL) {
+    struct dirent **entries;
+    int count = scandir(folder, &entries, NULL, alphasort);
+    if (count == -1) {
         fprintf(stderr, "%s: no corpus folder: every fuzz target has one with at least one file\n", folder);
         exit(1);
     }
-    for (struct dirent *e = readdir(dir); e != NULL; e = readdir(dir)) {
+    for (int i = 0; i < count; i++) {
         char path[4096];
-        if (e->d_name[0] == '.')
-            continue;
-        snprintf(path, sizeof path, "%s/%s", folder, e->d_name);
-        read_file(path);
+        snprintf(path, sizeof path, "%s/%s", folder, entries[i]->d_name);
+        if (entries[i]->d_name[0] != '.')
+            read_file(path);
+        free(entries[i]);
     }
-    closedir(dir);
+    free(entries);
 }
 
 static size_t mutate_input(uint64_t *state, uint8_t *out, size_t max_len) {
