@@ -3,6 +3,7 @@
 #include "base/clock.h"
 #include "base/test.h"
 #include "proxy/client/h2_session.h"
+#include "proxy/exchange/exchange.h"
 #include "proxy/worker/fuzz_plane.h"
 
 struct peer {
@@ -330,5 +331,35 @@ ZL_TEST(the_window_of_a_large_upload_grows_with_what_comes_in_a_round_trip) {
     ZL_EQ(left, 0);
     ZL_REQUIRE(trips < 20);
     ZL_REQUIRE(most > ZL_H2_WINDOW_GROWTH / 2 && most <= ZL_H2_WINDOW_GROWTH);
+    close_peer(p, &peer);
+}
+
+ZL_TEST(a_response_that_is_aborted_while_its_frame_waits_ends_only_its_stream) {
+    static const char LARGE[FUZZ_MANY_BYTES] = "HTTP/1.1 200 OK\r\nContent-Length: 9000000\r\n\r\n";
+    static const char SMALL[] = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello";
+    struct fuzz_plane *p = fuzz_plane_of(ZL_UPSTREAM_H1);
+    struct peer peer;
+    open_peer(p, &peer);
+    int32_t id = submit_get(&peer);
+    exchange_bytes(p, &peer);
+    grant_window(p, &peer, id, 9000000);
+    struct zl_client *c = first_client(p);
+    for (int i = 0; i < 20; i++) { /* the client reads nothing */
+        fuzz_send(fuzz_backend(p), (const uint8_t *)LARGE, sizeof LARGE);
+        fuzz_turn(p);
+    }
+    struct zl_h2_stream *s = nghttp2_session_get_stream_user_data(c->h2->wire.session, id);
+    ZL_REQUIRE(zl_conn_has_unsent(&c->conn) && s->out.len > 0);
+    zl_exchange_abort(&p->thread, s->exchange); /* as after a timeout */
+    for (int i = 0; i < 20; i++)
+        exchange_bytes(p, &peer);
+    ZL_EQ(c->h2->stream_count, 0);
+    ZL_REQUIRE(nghttp2_session_find_stream(peer.session, id) == NULL);
+    peer.body_bytes = 0;
+    submit_get(&peer);
+    exchange_bytes(p, &peer);
+    fuzz_send(fuzz_backend(p), (const uint8_t *)SMALL, sizeof SMALL - 1);
+    exchange_bytes(p, &peer);
+    ZL_EQ(peer.body_bytes, 5);
     close_peer(p, &peer);
 }

@@ -179,7 +179,7 @@ int zl_h2_stream_send_data(nghttp2_session *session, nghttp2_frame *frame, const
     struct zl_h2_stream *s = source->ptr;
     struct zl_blocks *blocks = &h2->wire.thread->blocks;
     int result;
-    uint8_t *to = zl_h2_wire_reserve_data(&h2->wire, head, length, &result);
+    uint8_t *to = zl_h2_wire_reserve_data(&h2->wire, head, length, s->out.len + s->lent.len, &result);
     if (to == NULL)
         return result;
     size_t kept = s->out.len < length ? s->out.len : length;

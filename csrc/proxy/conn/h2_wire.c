@@ -90,9 +90,14 @@ bool zl_h2_wire_can_encode_now(struct zl_h2_wire *wire) {
            !zl_conn_has_unsent(wire->conn);
 }
 
-uint8_t *zl_h2_wire_reserve_data(struct zl_h2_wire *wire, const uint8_t *head, size_t length, int *result) {
+uint8_t *zl_h2_wire_reserve_data(struct zl_h2_wire *wire, const uint8_t *head, size_t length, size_t available,
+                                 int *result) {
     enum { HEAD_BYTES = 9 };
     *result = 0;
+    if (length > available) { /* nghttp2 offers a frame that has waited again, even if a reset was submitted since */
+        *result = NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
+        return NULL;
+    }
     if (wire->stage.len > 0 && wire->stage.len + HEAD_BYTES + length > ZL_H2_STAGE_BYTES) {
         *result = NGHTTP2_ERR_WOULDBLOCK;
         return NULL;

@@ -72,8 +72,10 @@ void zl_h2_wire_stage(struct zl_h2_wire *wire);
 bool zl_h2_wire_can_encode_now(struct zl_h2_wire *wire);
 
 /* For nghttp2's send_data callback: write the frame's head to the stage, and return room for its `length` bytes. NULL:
- * return *result to nghttp2; it is NGHTTP2_ERR_WOULDBLOCK if the stage is full, or an error if memory has run out. */
-uint8_t *zl_h2_wire_reserve_data(struct zl_h2_wire *wire, const uint8_t *head, size_t length, int *result);
+ * return *result to nghttp2; it is NGHTTP2_ERR_WOULDBLOCK if the stage is full, or an error if memory has run out.
+ * `available`: the bytes that the stream has now. If an abort has dropped those of the frame, *result discards it. */
+uint8_t *zl_h2_wire_reserve_data(struct zl_h2_wire *wire, const uint8_t *head, size_t length, size_t available,
+                                 int *result);
 
 /* At the end of each turn: flush all dirty sessions of the thread. */
 void zl_h2_flush_all(struct zl_thread *t);

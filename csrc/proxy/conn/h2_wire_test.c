@@ -83,10 +83,10 @@ ZL_TEST(data_waits_when_the_stage_is_full_but_a_big_frame_goes_alone) {
     static const uint8_t HEAD[9] = {0};
     int result = 1;
     open_session(&e);
-    ZL_REQUIRE(zl_h2_wire_reserve_data(&e.wire, HEAD, 2 * ZL_H2_STAGE_BYTES, &result) != NULL);
+    ZL_REQUIRE(zl_h2_wire_reserve_data(&e.wire, HEAD, 2 * ZL_H2_STAGE_BYTES, SIZE_MAX, &result) != NULL);
     ZL_EQ(result, 0);
     ZL_EQ(e.wire.stage.len, 9 + 2 * ZL_H2_STAGE_BYTES);
-    ZL_REQUIRE(zl_h2_wire_reserve_data(&e.wire, HEAD, 1, &result) == NULL);
+    ZL_REQUIRE(zl_h2_wire_reserve_data(&e.wire, HEAD, 1, 1, &result) == NULL);
     ZL_EQ(result, NGHTTP2_ERR_WOULDBLOCK);
     close_session(&e);
 }

@@ -54,7 +54,7 @@ static int send_request_data(nghttp2_session *session, nghttp2_frame *frame, con
     struct zl_pending *out = &s->backend_conn.conn.out;
     struct zl_exchange *x = s->backend_conn.exchange;
     int result;
-    uint8_t *to = zl_h2_wire_reserve_data(&h2->wire, head, length, &result);
+    uint8_t *to = zl_h2_wire_reserve_data(&h2->wire, head, length, out->len, &result);
     if (to == NULL)
         return result;
     if (length == 0)

@@ -3,6 +3,7 @@
 #include <stdio.h>
 
 #include "base/test.h"
+#include "proxy/exchange/exchange.h"
 #include "proxy/worker/fuzz_plane.h"
 
 struct backend {
@@ -94,4 +95,43 @@ ZL_TEST(the_window_of_a_large_response_grows_with_what_comes_in_a_round_trip) {
     nghttp2_session_del(b.sessions[0]);
     nghttp2_session_callbacks_del(b.callbacks);
     fuzz_end(p, &client, 1);
+}
+
+ZL_TEST(an_upload_that_is_aborted_while_its_frame_waits_ends_only_its_stream) {
+    static const char UPLOAD[] = "POST / HTTP/1.1\r\nHost: t\r\nContent-Length: 90000000\r\n\r\n";
+    static const char NEXT[] = "GET / HTTP/1.1\r\nHost: t\r\nX-Mark: x\r\n\r\n";
+    static const uint8_t BODY[FUZZ_MANY_BYTES];
+    struct backend b = {.plane = fuzz_plane_of(ZL_UPSTREAM_H2C)};
+    struct fuzz_plane *p = b.plane;
+    int clients[2] = {fuzz_client(p)};
+    p->client_fd = -1;
+    ZL_EQ(nghttp2_session_callbacks_new(&b.callbacks), 0);
+    nghttp2_session_callbacks_set_on_header_callback(b.callbacks, on_header);
+    fuzz_send(clients[0], (const uint8_t *)UPLOAD, sizeof UPLOAD - 1);
+    run_backend(&b);
+    ZL_EQ(b.count, 1);
+    for (int32_t id = 0; id <= 1; id++)
+        ZL_EQ(nghttp2_submit_window_update(b.sessions[0], NGHTTP2_FLAG_NONE, id, 90000000), 0);
+    run_backend(&b);
+    struct zl_exchange *x =
+        ZL_CONTAINER_OF(zl_list_first(&p->thread.clients->all), struct zl_client, conn.retired.node)->exchange;
+    struct zl_backend_h2 *h2 = ZL_CONTAINER_OF(x->backend.conn, struct zl_backend_stream, backend_conn)->h2;
+    for (int i = 0; i < 400 && !zl_conn_has_unsent(&h2->conn); i++) { /* the backend reads nothing */
+        fuzz_send(clients[0], BODY, sizeof BODY);
+        fuzz_turn(p);
+    }
+    ZL_REQUIRE(zl_conn_has_unsent(&h2->conn) && x->backend.conn->conn.out.len > 0);
+    zl_exchange_abort(&p->thread, x); /* as when the client leaves */
+    for (int i = 0; i < 1000 && h2->stream_count > 0; i++)
+        run_backend(&b);
+    ZL_EQ(h2->stream_count, 0);
+    clients[1] = fuzz_client(p);
+    fuzz_send(clients[1], (const uint8_t *)NEXT, sizeof NEXT - 1);
+    for (int i = 0; i < 1000 && b.marks == 0; i++)
+        run_backend(&b);
+    ZL_EQ(b.marks, 1);
+    ZL_EQ(b.count, 1);
+    nghttp2_session_del(b.sessions[0]);
+    nghttp2_session_callbacks_del(b.callbacks);
+    fuzz_end(p, clients, 2);
 }
