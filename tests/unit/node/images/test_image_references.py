@@ -1,11 +1,13 @@
 """The normalized key of a reference, and the stored records."""
 
+import threading
 from pathlib import Path
 
 import msgspec
 import pytest
 
 from zlayer.errors import FormatTooNewError, InvalidError
+from zlayer.node.images.storage import references
 from zlayer.node.images.storage.references import REFERENCE, ReferenceIndex, ReferenceRecord, parse_key
 
 PIN = "sha256:" + "a" * 64
@@ -116,3 +118,19 @@ def test_a_temporary_file_of_a_dead_writer_is_deleted(index: ReferenceIndex, tmp
     draft.write_bytes(b"{")
     index.prepare()
     assert not draft.exists()
+
+
+def test_a_reference_that_is_removed_while_it_is_amended_stays_removed(index, monkeypatch):
+    key, write = "zlayer.local/shop/web:1", references.write_atomically
+    index.put(record(key, awaits_deploy=True))
+    removal = threading.Thread(target=index.remove, args=(key,))
+
+    def write_slowly(path, content):
+        removal.start()
+        removal.join(0.2)
+        write(path, content)
+
+    monkeypatch.setattr(references, "write_atomically", write_slowly)
+    index.amend(record(key))
+    removal.join(30)
+    assert index.list() == []

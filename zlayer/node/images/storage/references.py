@@ -162,9 +162,10 @@ class ReferenceIndex:
     def remove(self, key: str) -> bool:
         """Remove the reference. Return False if it was not stored."""
         path = self._path(key)
-        if not path.exists():
-            return False
-        remove_quietly(path)
+        with self._writing:  # else a concurrent `amend` writes the record again
+            if not path.exists():
+                return False
+            remove_quietly(path)
         sync_folder(self._folder)
         return True
 
