@@ -1,4 +1,4 @@
-"""After an upgrade from a real earlier release, the way back of docs/install.md loses nothing."""
+"""An upgrade from a real earlier release, and the way back of docs/install.md, lose nothing."""
 
 import os
 import subprocess
@@ -9,7 +9,9 @@ import pytest
 from rig.connections import ask_line, ports, seen_from_container, server
 from rig.earlier_release import earlier_release
 from rig.instance import ROOT, Instance
+from rig.load import Load
 from rig.specs import deployment, endpoint, service
+from rig.steady_load import steady_load
 
 from zlayer import __version__
 from zlayer.model.editions import KNOWN
@@ -116,3 +118,31 @@ def test_a_long_connection_blocks_no_port_after_the_way_back(tmp_path: Path) -> 
             for kind in ("tcp", "udp"):
                 assert seen_from_container(node, "shop/web", "echo", 7000, kind)[0].isdigit()
             assert "listener not bound" not in node.log_end(100_000)
+
+
+def test_an_upgrade_under_load_loses_no_request(tmp_path: Path) -> None:
+    with Instance() as node:
+        node.program = earlier_release(tmp_path, "4e13353f")
+        node.start(ready=False)
+        node.wait(node._is_ready, "the earlier release to be ready", 60)
+        node.deploy(deployment("shop", web=service("web:v1", replicas=2)))
+        replicas = {replica["pid"] for replica in node.replicas("shop/web")}
+        former_worker = node.json("proxy", "status")["worker"]["pid"]
+
+        def has_only_new_worker() -> bool:
+            proxy = node.json("proxy", "status")
+            return proxy["worker"]["pid"] != former_worker and proxy["draining"] == 0
+
+        load = Load(node, seconds=600)
+        try:
+            with steady_load(node, 100) as on_new_connections:
+                node.wait(lambda: on_new_connections.sent >= 100, "requests to the earlier release")
+                switch(node, ROOT)
+                node.wait(lambda: node.json("cluster", "status")["edition"] == KNOWN.newest, "the newest edition")
+                node.wait(has_only_new_worker, "the new proxy worker")
+        finally:
+            kept_alive = load.end(after_s=20)
+        print(f"{kept_alive.requests} requests on open connections, {on_new_connections.sent} on new ones")
+        assert (kept_alive.failed, on_new_connections.failed) == (0, 0), kept_alive.text
+        assert kept_alive.requests > 1000
+        assert {replica["pid"] for replica in node.replicas("shop/web")} == replicas
