@@ -15,12 +15,14 @@ Start = Callable[..., None]
 
 
 @pytest.fixture(scope="module")
-def server(module_node: Instance) -> Instance:
+def server(module_node: Instance) -> Iterator[Instance]:
     """A node with a target, and the secrets `password` and `user`."""
     module_node.zlayer("backup", "target", "add", "nas", str(module_node.base / "nas"))
     for name, value in (("password", PASSWORD), ("user", "owner")):
         module_node.zlayer("secret", "set", name, "--grant", "*", piped=value)
-    return module_node
+    yield module_node
+    # On a busy disk that discards each deleted file, removing all these images takes longer than `uninstall` may.
+    slow(module_node, "images", "prune", "--yes")
 
 
 @pytest.fixture
