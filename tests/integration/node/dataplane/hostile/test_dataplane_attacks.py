@@ -112,5 +112,7 @@ def test_an_attack_hardly_affects_other_clients(kind: str) -> None:
             assert total / seconds >= HANDSHAKES_S, f"only {total / seconds:.0f} a second were tried"
             assert statistics.median(busy) <= HANDSHAKES_P99_US, found
             if times > TIMES:
+                # Known fault: one thread runs both handshakes and requests. A request takes several turns of the loop,
+                # and each turn includes a handshake, which takes about as long as a whole request without the flood.
                 pytest.xfail(f"{times:.1f} times the latency: requests wait for the handshakes of their thread")
         assert times <= TIMES, found
