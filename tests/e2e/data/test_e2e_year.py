@@ -19,6 +19,12 @@ pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(3600)]
 DISK_MIB, IMAGE_MIB, STEPS = 700, 55, 128
 STEP_S = 366 * 86400 // STEPS
 GROWTH = 1.05
+# pathlib interns the parts of paths. After some 40,000 new names, CPython doubles its table of interned strings, and
+# then keeps that size. This moves the one step of several MB before the first sample.
+GROW_INTERNED_TABLE = """\
+import sys
+kept = [sys.intern(f"kept-{number}") for number in range(90_000)]
+del kept"""
 ORDERS = """\
 until psql -qc 'create table if not exists orders as select 0 n'; do sleep 1; done
 while sleep 0.2; do psql -qc 'update orders set n = n + 1' || echo a write failed; done"""
@@ -73,6 +79,7 @@ def test_a_year_of_deploys_harms_no_service_and_nothing_grows(instance: Instance
     assert STEPS * IMAGE_MIB >= 10 * DISK_MIB
     clock, image = JumpingClock(instance.base), {"name": write_postgres_image(instance.base / "postgres")}
     use_small_disk(instance, DISK_MIB)
+    instance.preparation = GROW_INTERNED_TABLE
     clock.start(instance)
     sql = [{"name": "sql", "protocol": "tcp", "port": 5432}]
     database = {"image": image, "endpoints": sql, "volumes": [{"name": "data", "target": "/data"}]}
