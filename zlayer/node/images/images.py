@@ -42,7 +42,6 @@ from zlayer.node.images.source_selection import (
     is_on_other_machine,
 )
 from zlayer.node.images.sources import Source
-from zlayer.node.images.storage import temporary
 from zlayer.node.images.storage.content import ContentStore
 from zlayer.node.images.storage.layers import LayerStore
 from zlayer.node.images.storage.leases import ImageLeases, UploadLeases
@@ -466,9 +465,9 @@ class Images:
                 return NOTHING
             # read before the references, so that a pull that ends now is in at least one of the two
             held = self._puller.holds.snapshot()
-            collected, trash = await in_thread(partial(self._garbage_collector.collect, frozenset(in_use), held))
-        for tree in trash:
-            await in_thread(partial(temporary.discard, tree))
+            collected = await in_thread(partial(self._garbage_collector.collect, frozenset(in_use), held))
+        while await in_thread(self._layers.delete_next_removed):
+            pass  # one layer at a time, so that a cancellation is quick; the next collection then deletes the rest
         return collected
 
     async def close(self) -> None:

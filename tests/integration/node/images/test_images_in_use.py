@@ -19,6 +19,7 @@ from zlayer.model.ids import NodeId
 from zlayer.node.agent.events import NodeEvents
 from zlayer.node.agent.image_collector import ImageCollector
 from zlayer.node.images import Images, ImageUse, StoredImage
+from zlayer.node.images.storage import temporary
 from zlayer.node.network.linux import namespace
 from zlayer.node.runtime.bundle.overlay import MountThread, map_layer_owners, mount_root, prepare_layers, unmount_root
 from zlayer.node.runtime.bundle.user_namespace import UserNamespace
@@ -221,3 +222,22 @@ async def test_a_full_disk_evicts_no_needed_image_and_none_before_the_first_orde
             await collect(dict.fromkeys((replaced, pinned.digest, registry.reference("named")), "shop/bills")) == kept
         )
         assert await collect({}) == {"bills:latest"}  # it waits for its deploy
+
+
+async def test_the_next_collection_deletes_the_layers_of_a_cancelled_one(paths: Paths, monkeypatch) -> None:
+    """The disk guard cancels its collection as soon as the guarded pull has ended."""
+    loop, rename_away = asyncio.get_running_loop(), temporary.rename_away
+
+    def cancel_and_rename(path: Path) -> Path:
+        loop.call_soon_threadsafe(collection.cancel)
+        return rename_away(path)
+
+    async with fake_registry(ONE) as registry, image_store(paths) as images:
+        await images.ensure(registry.reference("v1"))
+        assert await images.remove(registry.reference("v1"))
+        monkeypatch.setattr(temporary, "rename_away", cancel_and_rename)
+        collection = asyncio.create_task(images.collect_garbage([]))
+        with pytest.raises(asyncio.CancelledError):
+            await collection
+        await images.collect_garbage([])
+        assert [entry.name for entry in paths.layers.iterdir()] == [".lock"]

@@ -7,7 +7,6 @@ All methods block on the disk: call them in a thread, with `Holds.lock` held.
 
 from collections.abc import Collection, Iterable
 from functools import partial
-from pathlib import Path
 
 import msgspec
 
@@ -72,18 +71,17 @@ class GarbageCollector:
         size_bytes = sum(self._content.size_bytes(digest) for digest in blobs)
         return blobs, layers, size_bytes + sum(record.file_bytes for record in records if record is not None)
 
-    def collect(self, in_use: Collection[str], held: Collection[str]) -> tuple[Collected, list[Path]]:
+    def collect(self, in_use: Collection[str], held: Collection[str]) -> Collected:
         """Remove everything that is not needed.
 
-        Returns what was removed, and the temporary folders that the layers became. Delete those with
-        `temporary.discard`, without holding the lock. Raises ImageError as `plan` does; nothing is removed then.
+        Returns what was removed. Delete the layers' files afterwards with `LayerStore.delete_next_removed`, without
+        holding the lock. Raises ImageError as `plan` does; nothing is removed then.
         """
         blobs, layers, freed_bytes = self.plan(in_use, held)
         for digest in blobs:
             self._content.delete(digest)
-        trees = [self._layers.remove(name) for name in layers]
-        trash = [tree for tree in trees if tree is not None]
-        return Collected(blobs=len(blobs), layers=len(trash), freed_bytes=freed_bytes), trash
+        removed_layers = sum(self._layers.remove(name) for name in layers)
+        return Collected(blobs=len(blobs), layers=removed_layers, freed_bytes=freed_bytes)
 
     def parts_of(self, record: ReferenceRecord) -> set[str]:
         """Return the digests and layer IDs of everything that a stored image keeps, whether or not it is stored."""

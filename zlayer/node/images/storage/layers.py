@@ -20,6 +20,7 @@ import hashlib
 import os
 import secrets
 import stat
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -199,6 +200,7 @@ class LayerStore:
         self._folder = folder
         self._containers = containers
         self._limits = limits
+        self._trash: deque[Path] = deque()  # temporary folders of removed layers
 
     def prepare(self) -> None:
         """Create the folder, and delete temporary files of dead processes. Other users cannot enter it, because
@@ -275,16 +277,26 @@ class LayerStore:
             for layer in missing:
                 records[layer.name].rename(self._record_path(layer.name))
 
-    def remove(self, name: str) -> Path | None:
-        """Remove a layer that `unused` returned. Its name is free at once. Return its temporary folder for
-        `temporary.discard`."""
+    def remove(self, name: str) -> bool:
+        """Remove a layer that `unused` returned; return False if it is gone already. Its name is free at once, and its
+        files stay until `delete_next_removed`."""
         with self._lock():
             remove_quietly(self._folder / f"{name}.json")
             sync_folder(self._folder)
             try:
-                return temporary.rename_away(self._folder / name)
+                self._trash.append(temporary.rename_away(self._folder / name))
             except FileNotFoundError:
-                return None
+                return False
+        return True
+
+    def delete_next_removed(self) -> bool:
+        """Delete the files of one removed layer. Return False if there was none. Raises OSError."""
+        try:
+            folder = self._trash.popleft()  # atomic: two collections may delete at the same time
+        except IndexError:
+            return False
+        temporary.discard(folder)
+        return True
 
     def replace(self, layer: PartialLayer, name: str) -> None:
         """Replace a layer that has changed on the disk, or is missing. `name`: the digest after which its folder is
