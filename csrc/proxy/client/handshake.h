@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* The queue of TLS handshakes of one thread. A handshake costs some hundred times as much CPU time as a request. So
- * handshakes wait in a queue, and per turn of the loop get at most as much time as everything else took. During a flood, a
- * request still waits for at least one handshake in each turn. */
+ * handshakes wait in a queue, and per turn of the loop get at most as much time as everything else took. During a
+ * flood, a request still waits for at least one handshake in each turn. */
 #ifndef ZL_PROXY_HANDSHAKE_H
 #define ZL_PROXY_HANDSHAKE_H
 
