@@ -1,6 +1,7 @@
 """On a small ext4 disk and with little memory, zlayer's own work yields, and a full disk can be repaired."""
 
 import os
+import subprocess
 import time
 from pathlib import Path
 
@@ -157,6 +158,23 @@ def test_a_build_and_a_push_stop_at_the_reserve_and_leave_nothing(instance: Inst
     failed = instance.zlayer("push", str(tmp_path / "image"), "zlayer.local/shop/big:1", "--tag", "v1", check=False)
     assert "storing the image was not done: it needs more than" in failed.stderr
     instance.wait(lambda: free_mib(instance) > before_mib - 15, "the files of both to be removed")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("layer_count", "work"), [(2, "storing the image"), (9, "the push")])
+def test_a_refused_push_leaves_room_for_a_smaller_one(
+    instance: Instance, tmp_path: Path, layer_count: int, work: str
+) -> None:
+    def push(name: str, count: int) -> subprocess.CompletedProcess[str]:
+        layers = tuple(build.make_layer([build.Entry("file", os.urandom(16 << 20))], 1) for _ in range(count))
+        build.write_layout(tmp_path / name, [build.Image("v1", layers, {"Cmd": ["a"]})])
+        return instance.zlayer("push", str(tmp_path / name), f"{name}:1", "--tag", "v1", check=False)
+
+    start_on_small_disk(instance)
+    instance.inside("fallocate", "-l", f"{free_mib(instance) - 66}M", f"{instance.data}/other")
+    assert f"{work} was not done" in push("large", layer_count).stderr
+    smaller = push("small", 1)
+    assert smaller.returncode == 0, smaller.stderr
 
 
 @pytest.mark.long

@@ -370,7 +370,7 @@ class Images:
         `deployments`: the names that the client is limited to, in lower case; it only finds content of their images.
         """
         await self.open()
-        await self.uploads.keep(digest)
+        await self.uploads.keep(digest, deployments)
         is_visible = not deployments or await in_thread(partial(self._limited_uploads.may_use, deployments, digest))
         return is_visible and await in_thread(partial(self._content.has, digest))
 
@@ -380,9 +380,10 @@ class Images:
         """Store a blob that a client uploads. `deployments`: see `has_blob`. Raises DigestMismatchError,
         ManifestInvalidError, OSError."""
         await self.open()
-        await self.uploads.keep(digest)
-        async with self._puller.guarding("the push", size_bytes):
-            await self._puller.receive(digest, size_bytes, pieces, reads_all=bool(deployments))
+        await self.uploads.keep(digest, deployments)
+        with self.uploads.ending_on_refusal(deployments):
+            async with self._puller.guarding("the push", size_bytes):
+                await self._puller.receive(digest, size_bytes, pieces, reads_all=bool(deployments))
         if deployments:
             self._limited_uploads.note_sent(deployments, digest)
 
@@ -415,7 +416,8 @@ class Images:
             sent_at=self._clock.now(),
             awaits_deploy=True,
         )
-        stored, _ = await self._pulls.run(("sent", key, digest, deployments), pull)
+        with self.uploads.ending_on_refusal(deployments):
+            stored, _ = await self._pulls.run(("sent", key, digest, deployments), pull)
         documents = await in_thread(partial(self._reader.documents, stored))
         image = await in_thread(partial(self._reader.load, stored))
         if documents is None or image is None:

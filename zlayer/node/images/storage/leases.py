@@ -11,9 +11,11 @@ import os
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from zlayer.base.clock import Clock
 from zlayer.config import ImageLimits
+from zlayer.errors import ImageError
 from zlayer.node.images.storage.content import hex_of
 
 
@@ -42,38 +44,57 @@ class Holds:
         return frozenset(self._counts)
 
 
+class _Upload(NamedTuple):
+    digest: str
+    deployments: tuple[str, ...]
+
+
 class UploadLeases:
     """Holds the blobs of uploads. If an upload is abandoned, its lease expires. If that is too early, the client has
-    to upload again."""
+    to upload again. Clients are told apart only by `deployments`, the names that they are limited to."""
 
     def __init__(self, holds: Holds, clock: Clock, limits: ImageLimits) -> None:
         self._holds = holds
         self._clock = clock
         self._limits = limits
-        self._until: dict[str, float] = {}
+        self._until: dict[_Upload, float] = {}
 
-    async def keep(self, digest: str) -> None:
+    async def keep(self, digest: str, deployments: tuple[str, ...] = ()) -> None:
         """Hold a blob for the next `upload_lease_s`, whether or not it is stored. Raises ManifestInvalidError for an
         invalid digest."""
         hex_of(digest)
         self.expire()
-        if digest not in self._until:
+        lease = _Upload(digest, deployments)
+        if lease not in self._until:
             await self._holds.take([digest])
-            if digest in self._until:  # another client started to upload the same blob during the wait
+            if lease in self._until:  # another client started to upload the same blob during the wait
                 self._holds.release([digest])
-        self._until[digest] = self._clock.now() + self._limits.upload_lease_s
+        self._until[lease] = self._clock.now() + self._limits.upload_lease_s
 
     def end(self, *digests: str) -> None:
         """Release these blobs, because they belong to an image now."""
-        self._holds.release([digest for digest in digests if self._until.pop(digest, None) is not None])
+        self._release([lease for lease in self._until if lease.digest in digests])
+
+    @contextlib.contextmanager
+    def ending_on_refusal(self, deployments: tuple[str, ...]) -> Iterator[None]:
+        """Release the client's blobs if the node cannot store its upload: on a full disk, they would block the next
+        one. All of them, because a blob does not name its image."""
+        try:
+            yield
+        except ImageError as exc:
+            if exc.code == ImageError.code:  # after other errors, such as a missing blob, the client can continue
+                self._release([lease for lease in self._until if lease.deployments == deployments])
+            raise
 
     def expire(self) -> None:
         """Release the blobs whose lease has expired."""
         now = self._clock.now()
-        over = [digest for digest, until in self._until.items() if until <= now]
-        for digest in over:
-            del self._until[digest]
-        self._holds.release(over)
+        self._release([lease for lease, until in self._until.items() if until <= now])
+
+    def _release(self, leases: list[_Upload]) -> None:
+        for lease in leases:
+            del self._until[lease]
+        self._holds.release(lease.digest for lease in leases)
 
 
 class ImageLeases:
