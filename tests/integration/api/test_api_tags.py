@@ -214,7 +214,7 @@ async def test_pruning_keeps_the_images_that_revisions_need(tmp_path: Path) -> N
         left = [image.reference for image in await api.images.list()]
         assert left == [registry.reference(), f"docker.io/library/my-app@{first}"]
         refused = await api.zlayer("images", "rm", left[1])
-        assert "shop/web could not start again without it" in refused.err
+        assert "shop/web could not start again without it, now or after a roll-back" in refused.err
         assert "shop/web could not start again without it" in (await api.zlayer("images", "rm", left[0])).err
         assert (await api.zlayer("down", "shop")).code == 0
         assert (await api.zlayer("images", "prune", "--yes")).code == 0

@@ -110,7 +110,8 @@ class ImageRoutes(Controller):
             rest = f" and {len(users) - MAX_LISTED_USERS} more" if len(users) > MAX_LISTED_USERS else ""
             raise ConflictError(
                 f"{reference} is in use",
-                why=f"{', '.join(users[:MAX_LISTED_USERS])}{rest} could not start again without it",
+                why=f"{', '.join(users[:MAX_LISTED_USERS])}{rest} could not start again without it, "
+                "now or after a roll-back",
                 fix="stop them first, or use --force (API: force=true) if a registry has the image",
             )
         if not await own_node.images.remove(reference):
