@@ -166,7 +166,7 @@ async def test_a_full_disk_evicts_pulled_images_but_no_fresh_upload(paths: Paths
             use = ImageUse({}, is_known=True)
             await ImageCollector(images, lambda: use, events, clock, limits).turn()
             left = [record.reference.rpartition("/")[2] for record in await images.list()]
-            assert left == ["mine:v1"]  # one image is more than a tenth of this disk
+            assert left == ["mine:v1"]  # each pulled image exceeds the cache's limit, a tenth of the disk
 
 
 async def test_uploads_of_older_revisions_make_room_the_oldest_first(paths: Paths) -> None:

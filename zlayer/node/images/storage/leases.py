@@ -77,8 +77,10 @@ class UploadLeases:
 
     @contextlib.contextmanager
     def ending_on_refusal(self, deployments: tuple[str, ...]) -> Iterator[None]:
-        """Release the client's blobs if the node cannot store its upload: on a full disk, they would block the next
-        one. All of them, because a blob does not name its image."""
+        """Release the blobs of an upload that the node cannot store: on a full disk, they would block the next upload.
+
+        A blob does not name its image, so all leases with these `deployments` end.
+        """
         try:
             yield
         except ImageError as exc:
