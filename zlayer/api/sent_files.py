@@ -2,14 +2,14 @@
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
 from zlayer.api.deps import ServerDeps
 from zlayer.errors import NotFoundError, ZlayerError
 from zlayer.link.work import FindConflicts
-from zlayer.model.deployment import Deployment
+from zlayer.model.deployment import Deployment, Volume
 from zlayer.model.plan import Loss
 from zlayer.model.storage.volumes import describe_conflicts
 
@@ -24,16 +24,8 @@ async def resolve_sent_files(spec: Deployment, deps: ServerDeps) -> tuple[Deploy
         digests[name] = sent.digest if sent is not None else ""
     if not digests:
         return spec, ()
-    services = {
-        name: msgspec.structs.replace(
-            service,
-            volumes=tuple(
-                msgspec.structs.replace(one, digest=digests.get(one.image or "", "")) for one in service.volumes
-            ),
-        )
-        for name, service in spec.services.items()
-    }
-    return msgspec.structs.replace(spec, services=services), tuple(sorted(one for one in digests if not digests[one]))
+    spec = _map_volumes(spec, lambda one: msgspec.structs.replace(one, digest=digests.get(one.image or "", "")))
+    return spec, tuple(sorted(one for one in digests if not digests[one]))
 
 
 def require_sent(unsent: Sequence[str]) -> None:
@@ -43,17 +35,20 @@ def require_sent(unsent: Sequence[str]) -> None:
         raise NotFoundError("no server has the files of a `source`", where=unsent[0], fix=fix)
 
 
-async def find_file_conflicts(deps: ServerDeps, before: Deployment, after: Deployment) -> Sequence[Loss]:
-    """Return the paths of the project whose changes would not arrive, because containers changed the same files."""
-    running = [volume for service in before.services.values() for volume in service.volumes if volume.source]
-    known, unchanged = {volume.source for volume in running}, {(volume.source, volume.image) for volume in running}
+async def keep_conflicting_files(after: Deployment, deps: ServerDeps) -> tuple[Deployment, tuple[Loss, ...]]:
+    """Return the deployment with the running image for each path of which containers have changed the same files, and
+    a loss for each. With the new image, the node would compare again after the containers have stopped."""
+    record = deps.admission.find_record(after.key)
+    services = record.spec.services.values() if record is not None else ()
+    running = [volume for service in services for volume in service.volumes if volume.source]
+    known, unchanged = {volume.source: volume for volume in running}, {(one.source, one.image) for one in running}
     changed = {
         volume.source: volume
         for service in after.services.values()
         for volume in service.volumes
         if volume.digest and volume.source in known and (volume.source, volume.image) not in unchanged
     }
-    losses = []
+    losses = {}
     for volume in changed.values():
         if volume.name is None or volume.per_replica:
             continue
@@ -63,5 +58,19 @@ async def find_file_conflicts(deps: ServerDeps, before: Deployment, after: Deplo
                 paths = await deps.nodes.ask(deps.data.volumes.node_of(key), FindConflicts(volume=key, mount=volume))
             if paths:
                 what, fix = describe_conflicts(volume, paths)
-                losses.append(Loss(kind="volume", name=volume.name, what=what, fix=fix, confirmed_by="accepts_losses"))
-    return losses
+                loss = Loss(kind="volume", name=volume.name, what=what, fix=fix, confirmed_by="accepts_losses")
+                losses[volume.source] = loss
+
+    def keep(volume: Volume) -> Volume:
+        former = known[volume.source] if volume.source in losses else volume
+        return msgspec.structs.replace(volume, image=former.image, digest=former.digest)
+
+    return _map_volumes(after, keep) if losses else after, tuple(losses.values())
+
+
+def _map_volumes(spec: Deployment, change: Callable[[Volume], Volume]) -> Deployment:
+    services = {
+        name: msgspec.structs.replace(service, volumes=tuple(map(change, service.volumes)))
+        for name, service in spec.services.items()
+    }
+    return msgspec.structs.replace(spec, services=services)

@@ -80,10 +80,12 @@ def convert(
     they are returned apart. Raises SpecError, InvalidError.
     """
     jobs = direct.jobs if direct is not None else ()
-    project = read_project(files, disk.read, environment, profiles, folder, lambda name: service_name(name) in jobs)
+    project = read_project(
+        files, disk.read, environment, profiles, folder, lambda name: service_name(name) in jobs, direct
+    )
     is_renamed = direct is not None and direct.deployment not in ("", deployment_name(project.name))
     name = direct.deployment if direct is not None and is_renamed else project.name
-    project = msgspec.structs.replace(project, name=name, direct=direct)
+    project = msgspec.structs.replace(project, name=name)
     drafts = [ServiceDraft(name, service, project) for name, service in project.services.items()]
     make_names_unique(drafts)
     awaited = {name for draft in drafts for name, condition in _conditions(draft) if condition == "completed"}

@@ -7,7 +7,7 @@ from zlayer.base.redact import is_secret_name
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.dotenv import Substitution, read_env_file, read_raw_env_file
 from zlayer.convert.mounts import Disk
-from zlayer.convert.project import unset_remarks
+from zlayer.convert.project import read_values, unset_remarks
 from zlayer.convert.service_draft import ServiceDraft
 from zlayer.model.text_references import escape_references
 
@@ -24,7 +24,7 @@ def add_environment(draft: ServiceDraft, disk: Disk) -> None:
     files = draft.get("env_file")
     for item in files.items if files else ():
         name = item.map["path"].text if "path" in item.map else item.text
-        raw = disk.read(draft.project.path(name, item))
+        raw = read_values(draft.project.path(name, item), disk.read, draft.project.direct)
         is_required = item.map.get("required", Item(True)).text != "false"
         if raw is None:
             if is_required:
@@ -70,6 +70,8 @@ def _value(draft: ServiceDraft, key: str, item: Item) -> str:
         return f"$E:{item.unset[0]}"
     if item.unset:
         what = "the variable is empty" if item.is_variable else "it is missing in the text"
+        if item.is_variable and not draft.project.has_dotenv:
+            what += f"; for the node's variable, write `{key}: $E:{item.unset[0]}` in `env` of zlayer.yaml"
         draft.add_remark(item, f"environment.{key}", f"{' '.join(item.unset)} has no value: {what}")
     return item.text
 

@@ -5,7 +5,8 @@ import posixpath
 import re
 import shlex
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from pathlib import PurePosixPath
 from typing import Any
 
 import msgspec
@@ -29,6 +30,7 @@ _USUAL_DEVICES = ("/dev/urandom", "/dev/random", "/dev/null", "/dev/zero")  # in
 _ZONE = re.compile(r"[A-Za-z]+(?:/[A-Za-z0-9_+-]+)*")
 _OWN_FOLDERS = (Config().data_dir, Config().run_dir, Config().config_dir)
 _LIVE = re.compile(r"/(?:var/log|var/run|run|proc|sys|dev)/")  # programs of the machine change the files there
+_PRIVATE_KEY = "PRIVATE KEY-----"
 _SQLITE = b"SQLite format 3\0"
 _DATA_FILE = re.compile(r"\.(?:db|csv|log)$|(?:data|state|users|db|store)\.\w+$")  # decides only about copies
 _CONFIGURATION = ("/docker-entrypoint", "/etc/nginx", "/etc/prometheus", "/etc/grafana", "/etc/loki")  # only read
@@ -202,6 +204,8 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk) -> None
         _add_source(draft, item, mount, source, disk)
     elif raw is not None and raw.startswith(_SQLITE) and not mount.read_only:
         _report_database(draft, item, mount)
+    elif raw is not None and _text_of(raw) and not _may_copy(draft, path, mount.target):
+        _keep_files(draft, item, mount.target)
     elif raw is not None:
         _add_file(draft, item, mount.target, raw, path)
         if is_data and _text_of(raw) is not None:
@@ -272,7 +276,7 @@ def _mount_from_node(draft: ServiceDraft, item: Item, mount: Mount, path: str) -
 def _add_file(draft: ServiceDraft, item: Item, target: str, raw: bytes, path: str = "") -> None:
     """Add a file with its content, or a secret for a private key. `path`: where the key is on this machine."""
     text = _text_of(raw)
-    if text is not None and "PRIVATE KEY-----" in text and path:
+    if text is not None and _PRIVATE_KEY in text and path:
         _add_secret(draft, item, target, posixpath.basename(path), path)
         return
     if text is None:
@@ -290,9 +294,45 @@ def _add_files(draft: ServiceDraft, item: Item, target: str, path: str, disk: Di
         texts = _read_texts(path, disk)
     except OSError:  # the user must not read a part of it
         return False
+    if texts and not _may_copy(draft, path, target):
+        _keep_files(draft, item, target)
+        return True
     for name, text in texts.items():
+        if not _may_copy(draft, posixpath.join(path, name), posixpath.join(target, name)):  # such as a link
+            _keep_files(draft, item, posixpath.join(target, name))
+            continue
         _add_file(draft, item, posixpath.join(target, name), text.encode(), posixpath.join(path, name))
     return bool(texts)
+
+
+def _may_copy(draft: ServiceDraft, path: str, target: str) -> bool:
+    direct = draft.project.direct
+    return direct is None or direct.may_copy(path, bool(_find_deployed(draft, target)))
+
+
+def _find_deployed(draft: ServiceDraft, target: str) -> list[Mapping[str, str]]:
+    """Return the deployed `files` that a mount at `target` has given, without those of the mounts inside it."""
+    files = draft.project.direct.running_files.get(draft.name, ()) if draft.project.direct else ()
+    lists = {key: draft.compose.map.get(key, Item([])).items for key in ("volumes", "configs", "secrets")}
+    targets = [_mount(one).target if key == "volumes" else _target_of(one, key) for key in lists for one in lists[key]]
+    inner = [one for one in targets if PurePosixPath(target) in PurePosixPath(one).parents]
+    paths = ((file, PurePosixPath(file["target"])) for file in files)
+    return [file for file, path in paths if path.is_relative_to(target) and not any(map(path.is_relative_to, inner))]
+
+
+def _keep_files(draft: ServiceDraft, item: Item, target: str) -> bool:
+    """Give the service the deployed files of a mount. Return whether there are any."""
+    files = _find_deployed(draft, target)
+    for file in files:
+        draft.add_item("files", dict(file), item)
+        draft.texts.append(file.get("content", ""))
+    return bool(files)
+
+
+def _target_of(item: Item, key: str) -> str:
+    """Return the path in the container for an entry of `configs` or `secrets`."""
+    target = (item.map.get("target") or item.map.get("source") or item).text
+    return target if target.startswith("/") else f"{'/run/secrets' * (key == 'secrets')}/{target}"
 
 
 def _read_texts(path: str, disk: Disk) -> dict[str, str]:
@@ -319,9 +359,7 @@ def _add_texts(draft: ServiceDraft, disk: Disk, key: str) -> None:
     used = draft.get(key)
     for item in used.items if used else ():
         source = item.map["source"].text if "source" in item.map else item.text
-        target = item.map["target"].text if "target" in item.map else source
-        folder = "/run/secrets" if key == "secrets" else ""
-        target = target if target.startswith("/") else f"{folder}/{target}"
+        target = _target_of(item, key)
         declared = getattr(draft.project, key).get(source, Item({}))
         if key == "secrets":
             path = draft.project.path(declared.map["file"].text, declared) if "file" in declared.map else ""
@@ -340,6 +378,12 @@ def _add_texts(draft: ServiceDraft, disk: Disk, key: str) -> None:
             raw, relative = disk.read(path), _find_source(draft, path, is_relative=True)
             if raw is not None and relative.startswith("./") and (raw.startswith(b"#!") or _text_of(raw) is None):
                 _add_source(draft, item, Mount(target, read_only=True), relative, disk)
+                continue
+            if raw and not _may_copy(draft, path, target):
+                _keep_files(draft, item, target)
+                continue
+            if draft.project.direct is not None and _PRIVATE_KEY in (_text_of(raw or b"") or ""):
+                _add_secret(draft, item, target, f"config-{source}", path)  # every reader sees `content`
                 continue
         if raw is None:
             draft.add_remark(item, key, f"{source} was left out: its content was not found")

@@ -10,6 +10,7 @@ from zlayer.convert.remarks import Remark
 from zlayer.convert.service_draft import ServiceDraft, deployment_name, service_name
 from zlayer.errors import SpecError
 
+_ADDRESSES = ("ipv4_address", "ipv6_address")
 _HOST = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 _CALLED = re.compile(rf"(?:^|//|@|,)({_HOST.pattern})(?=:\d{{2,5}}(?:\D|$)|/)")  # also in postgres://user:pw@HOST/name
 
@@ -21,7 +22,7 @@ def enforce_networks(project: Project, drafts: Sequence[ServiceDraft]) -> None:
     own = [draft for draft in drafts if not {"host", "share"} & draft.fields.get("network", {}).keys()]
     joined = {draft.name: {*_names(draft)} for draft in own if _names(draft)}
     for draft in own:
-        _check_addresses(draft)
+        _check_addresses(draft, drafts)
         item, names = draft.get("networks") or draft.get("network_mode") or draft.compose, {*_names(draft)}
         if not names:
             draft.set_field("network.overlays", {name: {"enabled": False} for name in ("service", "global")}, item)
@@ -35,19 +36,26 @@ def enforce_networks(project: Project, drafts: Sequence[ServiceDraft]) -> None:
                     draft.add_remark(item, "ports", f"{listen} is not published: Docker needs an outer network for it")
 
 
-def _check_addresses(draft: ServiceDraft) -> None:
-    """Raise SpecError for a fixed address or a name server in a project that is about to be deployed: its services
-    would not find each other. `zlayer convert` writes a file to edit, so it only gives a remark."""
-    fixed = (one.map[key] for one in _networks(draft) for key in ("ipv4_address", "ipv6_address") if key in one.map)
-    found = [(item, "networks", "containers have no fixed address; reach the service by its name") for item in fixed]
+def _check_addresses(draft: ServiceDraft, drafts: Sequence[ServiceDraft]) -> None:
+    """Remark on fixed addresses and name servers. Raise SpecError if a project that is about to be deployed calls a
+    fixed address: its services would not find each other. `zlayer convert` writes a file to edit, and refuses none."""
+    why = "containers have no fixed address; reach the service by its name"
+    for item in (one.map[key] for one in _networks(draft) for key in _ADDRESSES if key in one.map):
+        if draft.project.direct is not None and item.text and (caller := _find_caller(item.text, drafts)):
+            what, where = f"networks of {draft.old_name} cannot be deployed", f"{item.source}:{item.line}"
+            fix = f"write {draft.name} in the place of {item.text} in the service {caller}"
+            raise SpecError(what, where=where, why=why, fix=fix)
+        draft.add_remark(item, "networks", f"left out: {why}")
     if (servers := draft.get("dns")) is not None and servers.items:
-        found.append((servers, "dns", "the node's DNS service forwards queries to the machine's name servers"))
-    for item, key, why in found:
-        if draft.project.direct is not None:
-            fix = "if the project works without it, remove it, or write `!reset null` for it in an override file"
-            where = f"{item.source}:{item.line}"
-            raise SpecError(f"{key} of {draft.old_name} cannot be deployed", where=where, why=why, fix=fix)
-        draft.add_remark(item, key, f"left out: {why}")
+        text = "left out: the node's DNS service forwards queries to the machine's name servers"
+        draft.add_remark(servers, "dns", text)
+
+
+def _find_caller(address: str, drafts: Sequence[ServiceDraft]) -> str:
+    """Return a service that names the address in a field, a mounted text or `dns`; empty: none does."""
+    pattern = re.compile(rf"(?<![0-9.]){re.escape(address)}(?![0-9a-f]|\.[0-9])", re.IGNORECASE)
+    texts = ((one.old_name, f"{one.fields} {one.texts} {(one.get('dns') or Item(None)).plain}") for one in drafts)
+    return next((name for name, text in texts if pattern.search(text)), "")
 
 
 def open_external_networks(project: Project, drafts: Sequence[ServiceDraft]) -> None:

@@ -34,6 +34,10 @@ class Direct(msgspec.Struct, frozen=True, kw_only=True):
     running_env: Mapping[str, Mapping[str, str]] = {}  # `env` of the deployed services
     running_volumes: Collection[tuple[str, str]] = ()  # service and target of their named volumes
     exposed_ports: Callable[[str], Sequence[int]] = lambda _: ()  # returns those of an image
+    running_files: Mapping[str, Sequence[Mapping[str, str]]] = {}  # `files` of the deployed services
+    # Returns whether the content of a path may be copied into the file. It is told whether an earlier copy is deployed
+    may_copy: Callable[[str, bool], bool] = lambda _path, _is_deployed: True
+    check_values: Callable[[str], None] = lambda _: None  # raises if a file's variables or secret must not be sent
 
 
 class Project(msgspec.Struct, frozen=True):
@@ -62,6 +66,14 @@ class Project(msgspec.Struct, frozen=True):
         return home + text[1:] if home and (text == "~" or text.startswith("~/")) else text
 
 
+def read_values(path: str, read: Reader, direct: Direct | None) -> bytes | None:
+    """Return a file with variables or a secret. Raises what `Direct.check_values` does."""
+    raw = read(path)
+    if raw and direct is not None:
+        direct.check_values(path)
+    return raw
+
+
 def usual_files(names: Collection[str]) -> tuple[str, ...]:
     """Return the files that docker compose reads by default (compose-go, DefaultFileNames). `names`: the files of the
     folder."""
@@ -86,18 +98,19 @@ def read_project(
     profiles: frozenset[str],
     target: str = "",
     is_named: Callable[[str], bool] = lambda _: False,
+    direct: Direct | None = None,
 ) -> Project:
     """Read compose files, given by absolute paths. `target`: the folder of the deployment file. `is_named`: whether a
     service counts whatever its profiles are, as with `docker compose run`. Raises SpecInvalidError and SpecError."""
     folder = posixpath.dirname(files[0])
-    raw = read(posixpath.join(folder, ".env"))
+    raw = read_values(posixpath.join(folder, ".env"), read, direct)
     of_caller = Variables(environment)
     replaced: list[Substitution] = []
     dotenv = read_env_file(_text(raw or b"", ".env"), of_caller, ".env", replaced.append)
     defined = {name: value for name, value in dotenv.items() if value is not None}
     variables = of_caller.overriding(defined)
     variables.used.update(defined)
-    loader = _Loader(read)
+    loader = _Loader(read, direct)
     whole = Item({}, files[0])
     for file in files:
         whole = merge(whole, loader.load(file, folder, variables))
@@ -125,7 +138,7 @@ def read_project(
         remarks=(*remarks, *_find_override(files, read), *unset_remarks(posixpath.join(folder, ".env"), replaced)),
         folder=target or folder,
         has_dotenv=raw is not None,
-        direct=None,
+        direct=direct,
     )
 
 
@@ -137,7 +150,8 @@ def unset_remarks(file: str, replaced: list[Substitution]) -> list[Remark]:
 class _Loader:
     """Reads compose files with the files that they include and extend."""
 
-    def __init__(self, read: Reader) -> None:
+    def __init__(self, read: Reader, direct: Direct | None) -> None:
+        self._direct = direct
         self._read = read
         self.folders: dict[str, str] = {}
 
@@ -163,7 +177,7 @@ class _Loader:
             below = posixpath.normpath(posixpath.join(folder, included.map["project_directory"].text))
         named = included.map["env_file"].items if "env_file" in included.map else []
         for name in [posixpath.join(folder, one.text) for one in named] or [posixpath.join(below, ".env")]:
-            found = read_env_file(_text(self._read(name) or b"", name), variables, name)
+            found = read_env_file(_text(read_values(name, self._read, self._direct) or b"", name), variables, name)
             variables = variables.overriding({key: value for key, value in found.items() if value is not None})
         whole = Item({}, files[0])
         for file in files:

@@ -47,6 +47,8 @@ def use_sent_files(deployment: Deployment, sent: Mapping[str, str]) -> tuple[Dep
     """
     services, warnings = dict(deployment.services), dict[str, None]()
     for name, service in deployment.services.items():
+        if deployment.branch:
+            _refuse_other_files(service, deployment)
         volumes = list(service.volumes)
         for index, volume in enumerate(volumes):
             image = sent.get(volume.source or "", volume.image) or None
@@ -62,6 +64,14 @@ def use_sent_files(deployment: Deployment, sent: Mapping[str, str]) -> tuple[Dep
                 warnings[f"{text}; {fix}"] = None
         services[name] = msgspec.structs.replace(service, volumes=tuple(volumes))
     return msgspec.structs.replace(deployment, services=services), tuple(warnings)
+
+
+def _refuse_other_files(service: Service, preview: Deployment) -> None:
+    """A preview may run production's images, but not those with its mounted files, which may contain private keys."""
+    owner = parse_reference(service.image.name).deployment if service.image.name else ""
+    if owner and owner != preview.key and f"/{owner}/files/" in service.image.name:
+        what = f"{service.image.name} has mounted files of {owner}, which a preview does not get"
+        raise InvalidError(what, where=f"services.{service.name}.image", fix="name another image")
 
 
 def _has_folder(service: Service) -> bool:

@@ -36,6 +36,7 @@ def test_edits_of_the_project_are_deployed_and_the_apps_files_stay(shared: Insta
     assert seen.split() == ["2", "2", "2", "2", "app", "app", "app"]
     shop.write({"conf/b": "2\n"})
     assert "no change of ./conf reaches the node, because b has changed there" in shop.type("ship", code=2).stderr
+    assert "unchanged shop revision 2" in shop.type("ship", "--yes").stderr
 
 
 @pytest.mark.long

@@ -96,11 +96,22 @@ def test_networks_keep_services_apart_and_from_the_internet() -> None:
 
 
 @pytest.mark.parametrize("keys", ["dns: 10.0.0.2", "networks: {default: {ipv4_address: 10.0.0.2}}"])
-def test_a_fixed_address_or_name_server_is_refused_before_a_deploy(keys: str) -> None:
+def test_a_fixed_address_or_name_server_is_a_remark(keys: str) -> None:
     text = f"services: {{web: {{image: web, {keys}}}}}"
     assert ["left out" in remark.text for remark in converted(text).remarks] == [True]
-    with pytest.raises(SpecError, match=r"(?s)cannot be deployed.*compose.yaml:1"):
-        converted(text, Direct())
+    assert converted(text, Direct()).remarks == converted(text).remarks
+
+
+@pytest.mark.parametrize(
+    "keys", ["dns: ADDRESS", "environment: {URL: 'http://ADDRESS:80'}", "extra_hosts: ['a:ADDRESS']"]
+)
+def test_a_fixed_address_that_the_project_calls_is_refused_before_a_deploy(keys: str) -> None:
+    text = (
+        f"services: {{db: {{image: a, networks: {{default: {{ipv4_address: 10.0.0.2}}}}}}, web: {{image: b, {keys}}}}}"
+    )
+    assert converted(text.replace("ADDRESS", "10.0.0.20"), Direct()).text
+    with pytest.raises(SpecError, match=r"(?s)cannot be deployed.*compose.yaml:1.*in the service web"):
+        converted(text.replace("ADDRESS", "10.0.0.2"), Direct())
 
 
 def test_nodes_of_earlier_releases_get_no_new_field() -> None:

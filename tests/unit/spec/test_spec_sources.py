@@ -42,3 +42,11 @@ def test_a_path_that_was_not_sent_is_reported() -> None:
     assert "were not sent" in use_sent_files(read("source: ./a, target: /a").require(), {})[1][0]
     with pytest.raises(InvalidError, match="were not sent"):
         use_sent_files(read("source: ./a, target: /a, read_only: true").require(), {})
+
+
+def test_a_preview_cannot_run_productions_files_as_its_image() -> None:
+    text = "version: v1\ndeployment: shop\nenvironments: {preview: {}}\n"
+    text += "services: {web: {image: {name: 'zlayer.local/shop/files/keys:1'}}}\n"
+    preview = parse(text, source="file", limits=SpecLimits(), environment="preview", branch="try").require()
+    with pytest.raises(InvalidError, match="which a preview does not get"):
+        use_sent_files(preview, {})

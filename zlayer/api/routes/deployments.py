@@ -34,7 +34,7 @@ from zlayer.api.routes.losses import describe_as_warnings, find_losses, needs_up
 from zlayer.api.routes.major_upgrades import check_restart, upgrade_data
 from zlayer.api.routes.preconditions import etag, if_match
 from zlayer.api.routes.promotions import find_promotion, name_images
-from zlayer.api.sent_files import require_sent, resolve_sent_files
+from zlayer.api.sent_files import keep_conflicting_files, require_sent, resolve_sent_files
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.config import ApiLimits
@@ -121,11 +121,12 @@ class DeploymentRoutes(Controller):
         )
         deployment, unsent = await resolve_sent_files(deployment, deps)
         require_sent(unsent)
+        deployment, conflicts = await keep_conflicting_files(deployment, deps)
         await deps.secrets.check_logins(deployment)
         await deps.certificates.zones.check_auto_hosts(deployment)
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
         revision, upgrading = if_match(request), Author(note=data.note, restores=None, **author)
-        losses = await find_losses(deps, deployment)
+        losses = await find_losses(deps, deployment) + conflicts
         if any(loss.confirmed_by for loss in losses):
             await deps.admission.preview(deployment, if_revision=revision)  # a file that is refused changes nothing
         require_confirmation(

@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 import msgspec
 
 from zlayer.api.deps import ServerDeps
-from zlayer.api.sent_files import find_file_conflicts
 from zlayer.data import describe_upgrade, find_undo_losses
 from zlayer.errors import LossNotConfirmedError, UpgradeNotConfirmedError
 from zlayer.model.deployment import Deployment
@@ -94,12 +93,6 @@ async def _find_undo_risks(deps: ServerDeps, transition: Transition) -> Sequence
     return [*losses, *(risk for risk in deps.admission.find_undo_risks(transition.after) if risk.name not in undone)]
 
 
-async def _find_file_conflicts(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
-    if transition.before is None or transition.is_undo:
-        return ()
-    return await find_file_conflicts(deps, transition.before.spec, transition.after)
-
-
 # Each runs for every plan, deploy and undo, so it must ask no node unless the transition concerns it
 _FINDERS: Sequence[Callable[[ServerDeps, Transition], Awaitable[Sequence[Loss]]]] = (
     _check_logins,
@@ -107,5 +100,4 @@ _FINDERS: Sequence[Callable[[ServerDeps, Transition], Awaitable[Sequence[Loss]]]
     _find_sqlite_losses,
     _find_upgrades,
     _find_undo_risks,
-    _find_file_conflicts,
 )

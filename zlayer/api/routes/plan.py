@@ -14,7 +14,7 @@ from zlayer.api.routes.image_digests import resolve_images
 from zlayer.api.routes.losses import find_losses
 from zlayer.api.routes.preconditions import if_match
 from zlayer.api.routes.promotions import find_promotion
-from zlayer.api.sent_files import resolve_sent_files
+from zlayer.api.sent_files import keep_conflicting_files, resolve_sent_files
 from zlayer.model.api import DeployRequest
 from zlayer.model.plan import PlanView
 
@@ -43,6 +43,7 @@ async def make_plan(
     # `zlayer ship` asks for the plan before it builds, so the images of these services do not exist yet
     image_warnings = tuple(warning for warning in image_warnings if warning.partition(":")[0] not in data.built)
     deployment, unsent = await resolve_sent_files(deployment, deps)
+    deployment, conflicts = await keep_conflicting_files(deployment, deps)
     await deps.secrets.check_logins(deployment)
     await deps.certificates.zones.check_auto_hosts(deployment)
     plan = await deps.admission.preview(deployment, if_revision=if_match(request))
@@ -52,7 +53,7 @@ async def make_plan(
     copied = await deps.data.seeds.describe(deployment, unbuilt=data.built)
     return msgspec.structs.replace(
         plan,
-        losses=losses,
+        losses=losses + conflicts,
         notes=(*taken, *upgrades, *(f"copies {report}" for report in copied.reports), *plan.notes),
         warnings=warnings + image_warnings + copied.warnings,
         waits_for=copied.waits_for,

@@ -91,7 +91,7 @@ def deploy(
     if dry_run:
         return print_file_plan(client, file, environment, output)
     consent, content = Consent(client, yes=yes, allows_machine=allow_machine), read_bytes(file)
-    if (project := read_project(file, content, client, environment)) is not None:
+    if (project := read_project(file, content, client, environment, yes=yes)) is not None:
         accepted = _deploy_project(client, project, consent, may_ask=not yes)
     else:
         request = read_request(file, client, environment, content=content, may_ask=not yes)

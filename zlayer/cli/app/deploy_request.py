@@ -10,6 +10,7 @@ import click
 import msgspec
 
 from zlayer.base.files import decode_text
+from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.spec.files import display_name, folder_of, is_stdin, read_bytes
 from zlayer.cli.spec.source_lines import echo_mistakes
 from zlayer.client.api_client import ApiClient, ApiError
@@ -26,7 +27,9 @@ _OWN_KEY = re.compile(rb"^deployment:", re.MULTILINE)
 _SOURCE = re.compile(r"\bsource\b")
 
 
-def read_project(file: Path, content: bytes, client: ApiClient | None, environment: str = "") -> "Source | None":
+def read_project(
+    file: Path, content: bytes, client: ApiClient | None, environment: str = "", *, yes: bool = False
+) -> "Source | None":
     """Return the project of a compose file, or of a deployment file with `compose`, and print its remarks; None for
     other files. Raises InvalidError, NotFoundError, SpecError."""
     if _OWN_KEY.search(content) and b"compose" not in content and file.name != "zlayer.yaml":
@@ -38,7 +41,7 @@ def read_project(file: Path, content: bytes, client: ApiClient | None, environme
     if is_stdin(file) and is_compose(text):
         return None  # the parser explains it
     branch = ANY_BRANCH if environment == PREVIEW and client is None else ""
-    project = read_compose_source(file, text, client, (environment, branch))
+    project = read_compose_source(file, text, client, (environment, branch), dialog=Dialog(yes))
     if project is None:
         warn_if_stale(file)
     for remark in project.remarks if project is not None else ():

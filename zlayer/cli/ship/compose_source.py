@@ -4,7 +4,7 @@ import contextlib
 import os
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
@@ -14,19 +14,21 @@ import msgspec
 import yaml
 
 from zlayer.cli.images.images import TRANSFER_TIMEOUT_S
+from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.environment_files import (
     find_own_file,
     refuse_production_passwords,
     require_own_files,
     without_exported,
 )
+from zlayer.cli.ship.outside_files import OutsideFiles
 from zlayer.cli.ship.source import FILE, Source, check_is_new, is_compose, read_text
 from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
 from zlayer.convert import Converted, Direct, Disk, convert, named_files, usual_files
-from zlayer.convert.project import Reader
+from zlayer.convert.project import Reader, read_values
 from zlayer.errors import InvalidError, NotFoundError
 from zlayer.model.deployment import Service, environment_deployment
 from zlayer.model.image_api import ImageDetails, PullRequest
@@ -47,6 +49,7 @@ def read_compose_source(
     find_hosts: Callable[[bool], Sequence[str]] = lambda _: (),
     *,
     copies_files: bool = False,
+    dialog: Dialog = ASKING,
 ) -> Source | None:
     """Return the project of a compose file, or of a deployment file with `compose`; None for any other file.
 
@@ -87,7 +90,12 @@ def read_compose_source(
     name = _name_in(text) or run(direct=Direct(jobs=jobs, exposed_ports=lambda _: (1,))).deployment
     owner = environment_deployment(name, target[0]).lower()
     running = _read_running(client, owner) if client is not None and target[0] != PREVIEW else {}
+    server = client.transport.where if client is not None and client.is_remote else ""
+    outside = OutsideFiles(folder, server, target[0], dialog)
     direct = Direct(
+        running_files={name: service.get("files") or () for name, service in running.items()},
+        may_copy=cache(outside.may_copy),
+        check_values=outside.check_values,
         deployment=name,
         secret_owner=owner,
         is_remote=client is not None and client.is_remote,
@@ -102,7 +110,9 @@ def read_compose_source(
         },
         exposed_ports=partial(_read_exposed_ports, client),
     )
-    converted = _with_secret_files(run(moves_passwords=True, direct=direct), read)
+    converted = _with_secret_files(
+        run(moves_passwords=True, direct=direct), partial(read_values, read=read, direct=direct)
+    )
     own = text
     if made_from is not None:
         requires = tuple(os.path.relpath(one, folder) for one in converted.needs.env_files)

@@ -110,4 +110,4 @@ def _sent_text(images: Iterable[SentImage]) -> str:
     new_layers = sum(image.new_layers for image in images)
     existing = sum(image.layers for image in images) - new_layers
     sent = f"{new_layers} new layer{'s' * (new_layers != 1)}, {size_mib:.1f} MiB" if new_layers else "no new layers"
-    return f"{sent}; {existing} were there" if existing else sent
+    return f"{sent}; {existing} {'was' if existing == 1 else 'were'} there" if existing else sent

@@ -24,6 +24,7 @@ from zlayer.cli.ship.address_site import with_address_site
 from zlayer.cli.ship.compose_secrets import ComposeSecrets, print_project_plan, with_stored_secrets
 from zlayer.cli.ship.compose_source import read_compose_source, warn_if_stale
 from zlayer.cli.ship.context_secrets import list_secret_files
+from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.follow import follow
 from zlayer.cli.ship.git_note import git_branch, git_note
 from zlayer.cli.ship.image_builds import ImageBuilds
@@ -130,7 +131,7 @@ def ship(
     builds = ImageBuilds(client, builder)
     path = find_file(file)
     branch = git_branch(path.parent) if preview == CURRENT_BRANCH else preview or ""
-    source = _read(path, hosts, port, builds, (environment, branch), client)
+    source = _read(path, hosts, port, builds, (environment, branch), client, Dialog(yes))
     if source.made_from is not None and (environment or images_from):
         fix = f"ship it once without --env, --from and --preview; then add `environments` to {source.path.name}"
         raise InvalidError(f"{source.made_from} has no environments", fix=fix)
@@ -219,6 +220,7 @@ def _read(
     builds: ImageBuilds,
     target: tuple[str, str],
     client: ApiClient,
+    dialog: Dialog,
 ) -> Source:
     """Return the deployment file. Asks for the host of a new one at a terminal. `target`: environment and branch.
 
@@ -249,7 +251,7 @@ def _read(
         return next((one for one in ports if one in WEB_PORTS), ports[0])
 
     source = with_address_site(client, read_source(file, find_host, find_port))
-    read = partial(read_compose_source, file, source.text, client, target, find_hosts)
+    read = partial(read_compose_source, file, source.text, client, target, find_hosts, dialog=dialog)
     if source.made_from is None and (project := read()) is not None:
         source = (read(copies_files=True) or project) if _is_cluster_older(client, project) else project
     elif source.made_from is None:

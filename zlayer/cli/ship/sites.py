@@ -12,6 +12,7 @@ from zlayer.cli.images.push import send_image
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.output import printable
 from zlayer.cli.ship.orders import image_name
+from zlayer.cli.ship.repository import find_root
 from zlayer.cli.ship.site_core import describe_left_out, find_mistakes, find_unhashed
 from zlayer.cli.ship.site_rules_core import HEADERS, REDIRECTS, RULES_FILE, translate_rules
 from zlayer.client.api_client import ApiClient
@@ -61,8 +62,7 @@ class Sites:
 
 def _check_inside(site: Path, folder: Path, where: str) -> None:
     """Nobody has reviewed the file of a branch or of a coding agent, so it publishes nothing else of this machine."""
-    own = folder.resolve()
-    project = next((one for one in (own, *own.parents) if (one / ".git").exists() and one != Path.home()), own)
+    project = find_root(folder)
     if not site.resolve().is_relative_to(project):
         raise InvalidError(
             f"{site.resolve()} is outside of the project {project}",

@@ -1,11 +1,10 @@
 """Asks git which files of a mounted folder are the project's source. A deploy removes no others from a volume."""
 
 import os
-import subprocess
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
-from zlayer.cli.ship.programs import ANSWER_TIMEOUT_S
+from zlayer.cli.ship.repository import ask_git
 
 
 class TrackedFiles:
@@ -48,16 +47,4 @@ class TrackedFiles:
         return {name: tracked[name] for name in sorted(tracked) if name.isprintable()}
 
     def _ask(self, *words: str, names: Iterable[str] = ()) -> list[str] | None:
-        """Return the entries that git prints; None: it is not installed, or has failed."""
-        try:
-            done = subprocess.run(
-                ["git", "--no-optional-locks", "-C", str(self._folder), *words],
-                input=b"".join(os.fsencode(f"./{self._prefix}{name}\0") for name in names),
-                capture_output=True,
-                timeout=ANSWER_TIMEOUT_S,
-                check=False,
-            )
-        except (OSError, subprocess.TimeoutExpired):
-            return None
-        has_failed = done.returncode not in (0, 1)  # 1: `check-ignore` has found nothing
-        return None if has_failed else [os.fsdecode(entry) for entry in done.stdout.split(b"\0") if entry]
+        return ask_git(self._folder, *words, paths=(f"./{self._prefix}{name}" for name in names))

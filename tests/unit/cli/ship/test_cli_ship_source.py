@@ -3,6 +3,7 @@
 import os
 import subprocess
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +11,7 @@ from zlayer.cli.ship.compose_source import read_compose_source
 from zlayer.cli.ship.context_secrets import list_secret_files, secrets_warning
 from zlayer.cli.ship.context_size import LARGE_BYTES, context_warning
 from zlayer.cli.ship.git_note import git_note
+from zlayer.cli.ship.image_builds import _sent_text
 from zlayer.cli.ship.orders import make_order
 from zlayer.cli.ship.source import Source, find_file, read_source
 from zlayer.errors import InvalidError, NotFoundError
@@ -166,3 +168,7 @@ def test_an_override_file_and_public_ports_are_named(tmp_path: Path) -> None:
     assert "compose.override.yaml is merged" in remarks
     assert "COMPOSE_PROFILES=assets" in remarks
     assert remarks.endswith("become public: 5678 (web)")
+
+
+def test_one_existing_layer_is_named_in_the_singular() -> None:
+    assert _sent_text([Mock(sent_bytes=0, new_layers=0, layers=1)]) == "no new layers; 1 was there"

@@ -219,3 +219,16 @@ def test_the_advice_to_ship_is_a_command() -> None:
     request = read("compose.yaml").request(is_remote=True)
     with pytest.raises(SpecInvalidError, match=r"type: zlayer ship zlayer\.yaml$"):
         use_built_images(parse(request.spec, source=request.source, limits=SpecLimits()), {})
+
+
+def test_the_remark_on_an_unset_variable_names_that_of_the_node() -> None:
+    Path(".env").unlink()
+    assert "write `API_TOKEN: $E:TOKEN`" in str(read("compose.yaml").remarks)
+
+
+def test_a_private_key_in_configs_is_a_secret() -> None:
+    Path("compose.yaml").write_text("services: {web: {image: a, configs: [tls]}}\nconfigs: {tls: {file: key.pem}}\n")
+    Path("key.pem").write_text("-----BEGIN PRIVATE KEY-----\nmade-up\n")
+    source = read("compose.yaml")
+    assert "made-up" not in source.text
+    assert "made-up" in source.secrets["shop-config-tls"]

@@ -170,3 +170,32 @@ def test_deploys_work_without_extended_attributes(volume: Path, monkeypatch: pyt
     monkeypatch.setattr(os, "getxattr", refuse)
     send(volume, {"a": "1"})
     assert send(volume, {"a": "2"}).written == ["a"]
+
+
+SQLITE = "SQLite format 3\0"
+
+
+@pytest.mark.parametrize(
+    ("first", "of_app", "of_laptop"),
+    [
+        ({"a": SQLITE}, {"a": SQLITE + "rows"}, {"a-wal": "test"}),
+        ({"a": SQLITE}, {"a-wal": "rows"}, {"a": SQLITE + "test"}),
+        ({"page": ""}, {"a": SQLITE + "rows"}, {"a-journal": "test"}),
+        ({"pg/PG_VERSION": "17", "pg/1": "", "pg/2": ""}, {"pg/1": "rows"}, {"pg/2": "test"}),
+    ],
+)
+def test_no_file_of_a_database_that_the_app_has_changed_is_replaced(volume: Path, first, of_app, of_laptop) -> None:
+    send(volume, first)
+    for name, text in of_app.items():
+        (volume / name).write_text(text)
+    assert send(volume, first | of_laptop).conflicts == [*of_app]
+    assert content(volume) == first | of_app
+    send(volume, first | {"page": "new"})
+    assert content(volume) == first | of_app | {"page": "new"}
+
+
+def test_a_database_that_the_app_only_reads_is_replaced_without_its_old_journal(volume: Path) -> None:
+    send(volume, {"a": SQLITE, "a-wal": "old"})
+    (volume / "a-shm").write_text("of a reader")
+    send(volume, {"a": SQLITE + "new"})
+    assert content(volume) == {"a": SQLITE + "new"}

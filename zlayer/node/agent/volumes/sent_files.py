@@ -33,8 +33,17 @@ from zlayer.base.volume_paths import (
 )
 from zlayer.model.deployment import SENT_PATH, SENT_TRACKED, Volume
 from zlayer.native import sync_file_system
+from zlayer.node.agent.data.dumps_core import MARKERS
 from zlayer.node.agent.volumes.initial_content import Owner, copy_content
-from zlayer.node.agent.volumes.sent_files_core import BLOCKED, FOLDER, Changes, Sent, plan_changes
+from zlayer.node.agent.volumes.sent_files_core import (
+    BLOCKED,
+    FOLDER,
+    JOURNALS,
+    Changes,
+    Sent,
+    guard_database,
+    plan_changes,
+)
 from zlayer.node.images import ImageEntry, StoredImage, read_text
 
 LIST = ".zlayer-sent"
@@ -42,6 +51,8 @@ _TEMPORARY = ".zlayer-sent.new"
 _KEY_ATTRIBUTE = "user.zlayer.key"
 _NONCE = bytes(12)  # each key encrypts one list
 _MAX_LIST_BYTES = 256 << 20  # a container may have replaced the list
+_SQLITE_HEADER = b"SQLite format 3\0"
+_SETTINGS = (".conf", ".cnf")  # files in a database's folder that are no part of its data
 _lock = threading.Lock()  # services that share a volume start at the same time
 
 
@@ -186,7 +197,35 @@ def _plan(root: int, last: _List, subpath: str, now: Mapping[str, Sent], tracked
             return any(path not in before and path not in now and not path.startswith(LIST) for path in paths)
 
     in_volume = None if tracked is None else {_join(subpath, path): tracked[path] for path in tracked}
-    return plan_changes(before, now, in_volume, partial(_read_content, root), has_other_files)
+    read_content = cache(partial(_read_content, root))
+    changes = plan_changes(before, now, in_volume, read_content, has_other_files)
+    for parts in _find_databases(root, now, changes):
+        guard_database(changes, {path for path in parts if _is_in(path, subpath)}, before, now, read_content)
+    return changes
+
+
+def _find_databases(root: int, now: Mapping[str, Sent], changes: Changes) -> Iterator[set[str]]:
+    """Yield the paths that belong to each database in the volume that the changes may concern."""
+    touched = (*changes.written, *changes.removed)
+    for path in sorted({path.rpartition("-")[0] if path.endswith(JOURNALS) else path for path in touched}):
+        if _is_sqlite(root, path):
+            yield {path, *(path + end for end in JOURNALS)}
+    for marker in now if touched else ():
+        folder, _, name = marker.rpartition("/")
+        if name in MARKERS and _read_content(root, marker) not in (None, BLOCKED):
+            with open_path(root, PurePosixPath(folder).parts) as top:
+                paths = {_join(folder, path) for path in walk_folder(top)} | {one for one in now if _is_in(one, folder)}
+            source = {path for path, sent in changes.known.items() if sent.is_tracked}
+            paths -= set() if marker in source else source
+            yield {path for path in paths if not path.endswith(_SETTINGS) and not path.startswith(LIST)}
+
+
+def _is_sqlite(root: int, path: str) -> bool:
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError, ValueError), _open_parent(root, path) as (at, name):
+        if stat.S_ISREG(os.lstat(name, dir_fd=at).st_mode):
+            with open_entry(name, os.O_RDONLY, at) as descriptor:
+                return os.read(descriptor, len(_SQLITE_HEADER)) == _SQLITE_HEADER
+    return False
 
 
 def _read_content(root: int, path: str) -> str | None:

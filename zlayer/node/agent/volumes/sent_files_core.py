@@ -5,11 +5,13 @@ has changed on the sender's machine is replaced, and all of it or nothing: files
 database do, are never mixed. Only files of git are removed: any other file may be data, which this sender lacks.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import NamedTuple
 
 FOLDER = "folder"
 BLOCKED = "blocked"  # a device or pipe, or a path below something that is no folder
+JOURNALS = ("-wal", "-shm", "-journal")  # SQLite appends them to the name of the database
+_EMPTY = "e3b0c44298fc1c149afbf4c8996fb924"  # the hash of an empty file
 
 
 class Sent(NamedTuple):
@@ -79,6 +81,34 @@ def plan_changes(
         else:
             changes.conflicts.append(path)
     return changes
+
+
+def guard_database(
+    changes: Changes,
+    parts: Collection[str],
+    before: Mapping[str, Sent],
+    now: Mapping[str, Sent],
+    read_content: Callable[[str], str | None],
+) -> None:
+    """Adapt `changes` so that a database is replaced as a whole, and only if no container has changed any of its files.
+
+    `parts`: the paths of its files and journals, on either side.
+    """
+    touched = {*changes.written, *changes.removed}.intersection(parts)
+    if not touched or changes.conflicts:
+        return
+    present = {path: content for path in sorted(parts) if (content := read_content(path)) not in (None, FOLDER)}
+    for path, content in present.items():
+        is_of_reader = path.endswith("-shm") or (path.endswith(JOURNALS) and content == _EMPTY)
+        # A killed update has written some files already. A file that the sender has copied from the node is equal, too
+        if not is_of_reader and content not in (before.get(path, Sent("")).content, now.get(path, Sent("")).content):
+            changes.conflicts.append(path)
+            return
+    stale = present.keys() - now.keys()  # an old journal would be applied to the new database
+    changes.removed[:] = sorted({*changes.removed, *stale})
+    changes.kept[:] = [path for path in changes.kept if path not in stale]
+    for path in stale:
+        changes.known.pop(path, None)
 
 
 def _plan_removals(

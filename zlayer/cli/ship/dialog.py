@@ -1,0 +1,28 @@
+"""How the steps of a deploy talk to their caller: a user at a terminal, a script, or a Python program."""
+
+import sys
+from typing import NamedTuple
+
+import click
+
+from zlayer.cli.output import printable
+
+
+class Dialog(NamedTuple):
+    """`yes`: the caller has agreed to every question. `is_quiet`: nothing is printed or asked."""
+
+    yes: bool = False
+    is_quiet: bool = False
+
+    @property
+    def can_ask(self) -> bool:
+        """Whether there is a user to ask."""
+        return not (self.yes or self.is_quiet) and sys.stdin.isatty()
+
+    def say(self, line: str) -> None:
+        """Print a line to standard error."""
+        if not self.is_quiet:
+            click.echo(printable(line), err=True)
+
+
+ASKING = Dialog()

@@ -1,0 +1,36 @@
+"""Asks git about the files of a project."""
+
+import os
+import subprocess
+from collections.abc import Iterable
+from pathlib import Path
+
+from zlayer.cli.ship.programs import ANSWER_TIMEOUT_S
+
+
+def find_root(folder: Path) -> Path:
+    """Return the top of the repository, without links; else the folder. A repository of the whole home folder, as for
+    dotfiles, is no project."""
+    own, home = folder.resolve(), Path(os.path.realpath(os.path.expanduser("~")))  # noqa: PTH111 - it raises nothing
+    return next((one for one in (own, *own.parents) if os.path.lexists(one / ".git") and one != home), own)
+
+
+def is_untracked(folder: Path, path: str) -> bool:
+    """Return whether there is a repository, and it tracks nothing at the path."""
+    return ask_git(folder, "ls-files", "-z", "--recurse-submodules", "--", f":(literal){path}") == []
+
+
+def ask_git(folder: Path, *words: str, paths: Iterable[str] = ()) -> list[str] | None:
+    """Return the entries that git prints; None: it is not installed, or has failed. `paths`: for its input."""
+    try:
+        done = subprocess.run(
+            ["git", "--no-optional-locks", "-C", str(folder), *words],
+            input=b"".join(os.fsencode(f"{path}\0") for path in paths),
+            capture_output=True,
+            timeout=ANSWER_TIMEOUT_S,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return None
+    has_failed = done.returncode not in (0, 1)  # 1: `check-ignore` has found nothing
+    return None if has_failed else [os.fsdecode(entry) for entry in done.stdout.split(b"\0") if entry]
