@@ -121,7 +121,6 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
             "backups of data": self.schedule.turn,
             **({"continuous backups": self.continuous.watch} if self.continuous else {}),
             **({"proofs of moments": self.moments.proofs.turn} if self.moments else {}),
-            "backups of removed services": self.schedule.leftovers.turn,
             "restores of data": self.restores.watch,
             "upgrades of data": self.upgrades.watch,
             "copies of backups": self.state_uploads.turn,

@@ -702,7 +702,12 @@ BACKUP = Table(
             ),
             "How many backups are kept.",
         ),
-        Field("to", ListOf(ENTRY_NAME), "The names of the targets.", default_text="the first target"),
+        Field(
+            "to",
+            ListOf(ENTRY_NAME),
+            "The names of the targets.",
+            default_text="the first target, and those added with `--all`",
+        ),
         Field(
             "method",
             Choice("auto", "postgres", "mysql", "mongodb", "redis", "files"),

@@ -57,9 +57,8 @@ def test_a_database_in_a_host_folder_comes_back_also_on_a_new_machine(instance: 
 
     sql("update orders set n = 8")
     (folder / "server.crt").unlink()
-    assert "--overwrite-folders" in node.zlayer("restore", "shop/db", "--yes", check=False).stderr
     inode = folder.stat().st_ino
-    assert f"{folder}/.zlayer-former-" in run("restore", "shop/db", "--yes", "--overwrite-folders")
+    assert f"{folder}/.zlayer-former-" in run("restore", "shop/db", "--yes")
     assert (sql("select n from orders"), (folder / "server.crt").read_text()) == ("7", "mine")
     assert sql("select count(*) from pg_stats where tablename = 'orders'") == "1"
     assert (folder.stat().st_ino, node.json("volume", "ls")) == (inode, [])
@@ -104,6 +103,20 @@ def test_a_folder_that_the_node_does_not_allow_is_not_backed_up(node: Instance) 
     node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
     node.deploy(deployment("lab", echo=service(volumes=[{"host": str(folder), "target": "/data"}])), check=False)
     assert "does not allow the folder" in node.zlayer("backup", "create", "lab/echo", check=False).stderr
+
+
+def test_a_restore_overwrites_the_only_folder_unless_another_deployment_mounts_it(instance: Instance) -> None:
+    node, folder = instance, start(instance)
+    app = service(endpoints=[], volumes=[{"host": str(folder), "target": "/data"}])
+    node.deploy(deployment("notes", app=app))
+    (folder / "note").write_text("old")
+    node.zlayer("backup", "target", "add", "nas", str(node.base / "nas"))
+    node.zlayer("backup", "create", "notes/app")
+    (folder / "note").write_text("new")
+    node.zlayer("restore", "notes/app", "--yes")
+    assert [file.read_text() for file in (folder / "note", *folder.glob(".zlayer-former-*/note"))] == ["old", "new"]
+    node.deploy(deployment("reader", app=app))
+    assert "--overwrite-folders" in node.zlayer("restore", "notes/app", "--yes", check=False).stderr
 
 
 def test_a_restore_takes_no_folder_away_from_another_deployment(instance: Instance) -> None:

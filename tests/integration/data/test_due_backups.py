@@ -44,6 +44,18 @@ async def test_a_backup_waits_for_a_new_replica_until_its_start_grace_ends(tmp_p
         assert [schedule._can_begin(KEY, now + after_s) for after_s in (1, 121)] == [False, True]
 
 
+async def test_a_service_with_backup_but_without_to_uses_the_first_target_and_those_for_all(tmp_path: Path) -> None:
+    async with serving(tmp_path) as plane:
+        await plane.deployed(SPEC)
+        plane.deployments.record("shop").spec.services["web"] = msgspec.structs.replace(
+            plane.deployments.record("shop").spec.services["web"], backup=BackupPolicy()
+        )  # the rig's node has the first edition, which lacks the field
+        for at, (name, has_all) in enumerate({"local": False, "spare": False, "offsite": True}.items()):
+            record = TargetRecord(address=f"/{name}", added_at=at, has_all=has_all)
+            await plane.cache.write(plane.tables, (), (plane.tables.data_targets.op_put((name,), record),))
+        assert plane.deps().data.backups.targets_of(*KEY) == ["local", "offsite"]
+
+
 def test_only_a_release_that_ran_after_the_backup_is_named() -> None:
     text = "{version: v1, deployment: shop, services: {db: {postgres: 17}, web: {image: {name: a}, release: [m]}}}"
     spec = parse(text, source="shop.yaml", limits=SpecLimits()).require()

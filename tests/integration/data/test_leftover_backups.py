@@ -17,7 +17,7 @@ async def answer(*_):
     return 0.1
 
 
-async def test_old_backups_of_a_removed_service_expire_but_not_the_newest(tmp_path):
+async def test_the_backups_of_a_removed_service_stay_until_they_are_removed(tmp_path):
     async with serving(tmp_path) as plane:
         await plane.deployed(shop(replicas=1))
         state, clock = (plane.tables, plane.cache), WallClock()
@@ -31,9 +31,10 @@ async def test_old_backups_of_a_removed_service_expire_but_not_the_newest(tmp_pa
                 backup = DataBackup(method="files", made_at=time.time() - days * 86400, **names)
                 put = plane.tables.data_backups.op_put((deployment, service, backup.id), backup)
                 await plane.cache.write(plane.tables, (), (put,))
-        leftovers = LeftoverBackups(*state, backups, clock)
-        await leftovers.remove_old()
-        left = {key: [999 - int(backup.id) for backup in backups.list(*key)] for key in ages}
-        assert left == {("shop", "web"): [400, 500], ("shop", "db"): [100, 300], ("blog", "db"): [400]}
+        leftovers = LeftoverBackups(*state, backups)
+        assert not [name for name in plane.deps().data.loops(plane.tables.store) if "removed services" in name]
+        assert await leftovers.remove_all("blog", "db") == 2
+        left = {key: [999 - int(backup.id) for backup in backups.list(*key)] for key in list(ages)[:2]}
+        assert left == {("shop", "web"): [400, 500], ("shop", "db"): [100, 300, 400]}
         with pytest.raises(ConflictError, match="is deployed"):
             await leftovers.remove_all("shop", "web")

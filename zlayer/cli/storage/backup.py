@@ -149,7 +149,7 @@ def list_backups(service: str | None, changes: str | None, output: str) -> None:
 def remove_backups(service: str, yes: bool) -> None:
     """Remove all backups of a service that is no longer deployed.
 
-    Without this command, they stay for a year, and the newest one for ever.
+    Without this command, they stay for ever.
 
     \b
     Example:

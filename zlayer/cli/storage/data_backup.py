@@ -162,7 +162,7 @@ def restore(
     The data is restored while the service runs, which is then stopped for seconds. The former data is kept for 7 days.
     With --beside, a database becomes the new deployment NAME-restored, and files become volumes of that name. With the
     number of a replica that has its own volumes, only these are replaced. Host folders get files only if they are
-    missing or empty.
+    missing or empty, or if they hold all data of the backup and no other deployment mounts them.
 
     \b
     Examples:

@@ -177,7 +177,7 @@ class DataBackups:
                 other = f"to use another target: zlayer backup create {deployment}/{service} --to {others[0]}"
                 exc.fix = f"{exc.fix}; {other}" if exc.fix else other
             raise
-        if not self._find_due(deployment, service):
+        if not self.find_due(deployment, service):
             await self._note_result(deployment, service, started_at, "")
         return backup
 
@@ -186,7 +186,7 @@ class DataBackups:
         fails stops no other; the plan then has its error."""
         started_at, has_several = self._clock.now(), len(self.targets_of(deployment, service)) > 1
         made, problems = [], []
-        for target in self._find_due(deployment, service):
+        for target in self.find_due(deployment, service):
             try:
                 made.append(await self._make_in_turn(deployment, service, target))
             except ZlayerError as exc:
@@ -200,10 +200,13 @@ class DataBackups:
         """Return the names of the service's targets; the only name is empty if there is no target."""
         record = self._cache.snapshot(self._tables.deployments).get((deployment.lower(),))
         spec = record.value.spec.services.get(service) if record is not None else None
-        policy = (spec.backup if spec is not None else None) or self.targets.default_policy
-        return (policy.to if policy is not None else ()) or [view.name for view in self.targets.list()[:1]] or [""]
+        policy, default = spec.backup if spec is not None else None, self.targets.default_policy
+        first, with_all = [view.name for view in self.targets.list()[:1]], default.to if default is not None else ()
+        if policy is None:
+            return with_all or first or [""]
+        return policy.to or list(dict.fromkeys((*first, *with_all))) or [""]
 
-    def _find_due(self, deployment: str, service: str) -> Sequence[str]:
+    def find_due(self, deployment: str, service: str) -> Sequence[str]:
         """Return the targets that lack the service's last scheduled backup."""
         plan = self._cache.find(self._tables.data_plans, *service_key(deployment, service)).value
         if plan is None:

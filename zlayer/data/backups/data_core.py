@@ -5,6 +5,7 @@ import itertools
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from pathlib import PurePosixPath
 from types import MappingProxyType
 from typing import Literal
 
@@ -38,6 +39,7 @@ from zlayer.model.storage.host_folders import (
     folder_key,
     folder_name,
     folder_path,
+    is_system_folder,
     saved_folders,
     saved_volume_names,
 )
@@ -102,6 +104,18 @@ def folder_parts(backup: DataBackup, spec: Service) -> Sequence[DataPart]:
     """Return the parts that have the files of the service's host folders."""
     names = set(map(folder_name, data_folders(spec)))
     return [part for part in (backup.parts if backup.method in FILE_METHODS else backup.files) if part.name in names]
+
+
+def has_only_own_folders(deployment: str, spec: Service, backup: DataBackup, deployed: Iterable[Deployment]) -> bool:
+    """Return whether all data of a backup is in host folders of which no other deployment mounts a part."""
+    parts = backup.parts if backup.method in FILE_METHODS else backup.files
+    names = {part.name for part in parts} or saved_volume_names(spec)  # a dump of zlayer 0.1.0 names no volume
+    own = [PurePosixPath(volume.host or "") for volume in saved_folders(spec)]
+    services = (one for other in deployed if other.key != deployment.lower() for one in other.services.values())
+    mounts = (volume for one in services if not one.copy_of for volume in one.volumes)
+    others = [PurePosixPath(volume.host) for volume in mounts if volume.host and not is_system_folder(volume)]
+    is_shared = any(one.is_relative_to(other) or other.is_relative_to(one) for one in own for other in others)
+    return names <= set(map(folder_name, saved_folders(spec))) and not is_shared
 
 
 def without_parts(backup: DataBackup, parts: Collection[DataPart]) -> DataBackup:

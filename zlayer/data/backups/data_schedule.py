@@ -51,7 +51,7 @@ class DataSchedule:
         self._backups = backups
         self._restores = restores
         self._clock = clock
-        self.leftovers = LeftoverBackups(tables, cache, backups, clock)
+        self.leftovers = LeftoverBackups(tables, cache, backups)
         self._changed = cache.changed(tables.deployments, tables.scale, tables.data_targets, tables.data_plans)
         self._next_test: dict[ServiceKey, float] = {}  # monotonic; after a test that ended without a result
 
@@ -62,6 +62,7 @@ class DataSchedule:
         plans = await self._update_plans(policies, now)
         changed_at = self._backups.targets.changed_at
         due_at = {key: next_attempt(plans[key], target_changed_at=changed_at, now=now) for key in policies}
+        due_at |= {key: now for key in policies if not plans[key].failures and self._backups.find_due(*key)}
         due = {key for key, at in due_at.items() if at <= now and self._can_begin(key, now)}
         changed = [key for key in policies if self._is_untested(key, plans[key], policies[key])]
         untested = {key for key in changed if self._backups.places.is_settled(*key, must_be_ready=True)}
@@ -183,7 +184,7 @@ class DataSchedule:
             is_bad_dump = backup.method not in FILE_METHODS and self._backups.find_failed_dump(backup) is not None
             if not (is_outdated or (is_bad_dump and policy.method == "auto")):
                 return
-            for target in policy.to or ("",):
+            for target in self._backups.targets_of(deployment, service):
                 await self._backups.make(deployment, service, target)
 
     async def _remove_expired(self, key: ServiceKey, target: str, policy: BackupPolicy) -> None:

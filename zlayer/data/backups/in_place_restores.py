@@ -15,6 +15,7 @@ from zlayer.data.backups.backup_loads import BackupLoads
 from zlayer.data.backups.data_core import (
     find_later_releases,
     folder_parts,
+    has_only_own_folders,
     present_folders,
     present_volumes,
     restore_record,
@@ -99,11 +100,19 @@ class InPlaceRestore:
         async with self._parts.exchanges.reserved(
             self._deployment, self._spec.name, [*self._present, *self._folder_ends]
         ):
-            await self._folders.find_fillable(overwrites=overwrites_folders)
+            await self._folders.find_fillable(overwrites=overwrites_folders or self._owns_folders())
             try:
                 return await self._replace()
             finally:
                 await asyncio.shield(self._folders.drop_staged())
+
+    def _owns_folders(self) -> bool:
+        """Return whether the restore can only mean the host folders. A service that waits for its data keeps the files
+        that it finds: they may be newer than the backup."""
+        cache, tables = self._parts.cache, self._parts.tables
+        deployed = (stored.value.spec for stored in cache.snapshot(tables.deployments).values())
+        is_own = has_only_own_folders(self._deployment, self._spec, self._backup, deployed)
+        return is_own and not is_waiting(cache, tables, self._deployment, self._spec.name)
 
     async def _replace(self) -> DataRestored:
         parts, backup, folders = self._parts, self._backup, self._folders
