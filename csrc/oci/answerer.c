@@ -4,7 +4,9 @@
  *
  * It is the replica of `zlayer drill`, which must run without access to a registry: a static executable, the only file
  * of its image, and process 1 of its container. Only the proxy connects to it, so it looks for nothing but the empty
- * line that ends a head. It closes a connection that sends more than the largest possible head. */
+ * line that ends a head. It closes a connection that sends more than the largest possible head.
+ *
+ * The runtime's self-test runs it, too. So it listens only after it has sent a signal to a second process. */
 #include <errno.h>
 #include <netinet/in.h>
 #include <poll.h>
@@ -15,6 +17,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #define MAX_CONNS      512         /* further connections wait in the kernel's queue */
@@ -34,6 +37,17 @@ static struct conn conns[MAX_CONNS];
 static void exit_on_signal(int number) {
     (void)number;
     _exit(0);
+}
+
+/* Start a child and kill it. Returns false with errno if the confinement forbids that. The child then ends with the
+ * container. */
+static bool can_signal_child(void) {
+    pid_t child = fork();
+    if (child == 0) {
+        pause();
+        _exit(0);
+    }
+    return child != -1 && kill(child, SIGKILL) == 0 && waitpid(child, NULL, 0) == child;
 }
 
 /* Listen on every address, also on a host without IPv6. Returns the descriptor, or -1 with errno. */
@@ -84,6 +98,10 @@ int main(int argc, char **argv) {
     }
     signal(SIGTERM, exit_on_signal); /* the kernel ignores signals to process 1 that have no handler */
     signal(SIGINT, exit_on_signal);
+    if (!can_signal_child()) {
+        fprintf(stderr, "zlayer-answerer: signal to a child: %s\n", strerror(errno));
+        return 1;
+    }
     polled[0] = (struct pollfd){.fd = listen_at((uint16_t)port), .events = POLLIN};
     if (polled[0].fd == -1) {
         fprintf(stderr, "zlayer-answerer: port %ld: %s\n", port, strerror(errno));

@@ -32,8 +32,8 @@ def crun_profile(tmp_path, monkeypatch):
     monkeypatch.setattr(apparmor, "ENABLED", tmp_path / "missing")
 
 
-def crun_without_sockets(folder):
-    """Return a real crun whose containers may not call socket(2). It saves the config.json that it gets as `seen`."""
+def crun_without(call, folder):
+    """Return a real crun whose containers lack a system call. It saves the config.json that it gets as `seen`."""
     program = folder / "crun"
     program.write_text(f"""#!{sys.executable}
 import json, os, pathlib, sys
@@ -41,7 +41,7 @@ if "--bundle" in sys.argv:
     path = pathlib.Path(sys.argv[sys.argv.index("--bundle") + 1], "config.json")
     config = json.loads(path.read_text())
     pathlib.Path("{folder}/seen").write_text(json.dumps(config))
-    denial = dict(names=["socket"], action="SCMP_ACT_ERRNO", errnoRet=13)
+    denial = dict(names=["{call}"], action="SCMP_ACT_ERRNO", errnoRet=13)
     config["linux"]["seccomp"] = dict(defaultAction="SCMP_ACT_ALLOW", syscalls=[denial])
     config["annotations"] = dict()
     config["process"].pop("apparmorProfile", None)
@@ -54,12 +54,18 @@ os.execv("{shutil.which("crun")}", sys.argv)
 
 async def test_the_self_test_opens_a_socket_in_a_confined_container(machine, monkeypatch):
     monkeypatch.setattr(apparmor.AppArmor, "profile", lambda _: "zt-default")
-    problem = await find_oci_problem(str(crun_without_sockets(machine.base)), machine.tag, machine.paths)
+    problem = await find_oci_problem(str(crun_without("socket", machine.base)), machine.tag, machine.paths)
     assert problem.startswith("a container cannot open a socket")
     assert problem.endswith("Permission denied")
     seen = json.loads((machine.base / "seen").read_text())
     assert (seen["process"]["noNewPrivileges"], seen["process"]["apparmorProfile"]) == (True, "zt-default")
     assert seen["linux"]["seccomp"]["defaultAction"] == "SCMP_ACT_ERRNO"
+    await machine.runtime().uninstall()
+
+
+async def test_the_self_test_sends_a_signal_inside_its_container(machine):
+    problem = await find_oci_problem(str(crun_without("kill", machine.base)), machine.tag, machine.paths)
+    assert problem.endswith("signal to a child: Permission denied")
     await machine.runtime().uninstall()
 
 
@@ -78,7 +84,7 @@ async def test_a_node_keeps_crun_beside_its_profile_and_logs_if_it_fails(
 ):
     if not has_sockets:
         monkeypatch.setattr("zlayer.node.runtime.oci.command_line.SEARCH_PATH", f"{machine.base}:{SEARCH_PATH}")
-        crun_without_sockets(machine.base)
+        crun_without("socket", machine.base)
     machine.paths.runtime_choice.parent.mkdir(parents=True)
     machine.paths.runtime_choice.write_text('{"runtime": "oci", "oci_binary": "crun"}')
     assert (await with_chosen_runtime(config, machine.paths)).oci_binary == "crun"

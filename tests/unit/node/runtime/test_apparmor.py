@@ -26,6 +26,11 @@ def test_apparmor_parser_accepts_the_profile() -> None:
     assert (done.returncode, done.stdout.strip()) == (0, "zt-default"), done.stderr
 
 
+def test_the_profile_denies_cipher_sockets_and_allows_signals_within_its_stack() -> None:
+    rules = {line.strip() for line in profile_of("zt").splitlines()}
+    assert {"deny network alg,", "signal (send) peer=zt//&*,", "ptrace (read, trace) peer=zt//&*,"} <= rules
+
+
 @pytest.mark.parametrize(
     ("fields", "expected"),
     [({}, "zlayer-default"), ({"privileged": True}, None), ({"add_capabilities": ("CAP_SYS_ADMIN",)}, None)],

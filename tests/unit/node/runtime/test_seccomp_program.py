@@ -63,6 +63,13 @@ def test_the_program_answers_as_the_profile_says():
     assert answer(program, read, architecture=0x40000028) & 0xFFFF0000 in (0, 0x80000000)
 
 
+def test_only_sockets_for_ciphers_and_to_the_hypervisor_are_denied():
+    program, socket = base64.b64decode(program_of(default_profile("x86_64"))), 41
+    assert [family for family in range(46) if answer(program, socket, family) != ALLOW] == [38, 40]
+    # The kernel ignores the high half of the argument
+    assert {answer(program, socket, 1 << 32 | family) for family in (38, 40)} == {EPERM_ERROR}
+
+
 def test_calls_that_are_newer_than_the_profile_look_like_an_older_kernel():
     """After ENOSYS, programs use older system calls; after EPERM they would fail."""
     program = base64.b64decode(program_of(default_profile("x86_64")))

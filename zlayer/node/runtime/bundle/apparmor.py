@@ -38,7 +38,12 @@ profile {name} flags=(attach_disconnected,mediate_deleted) {{
   ptrace (read, trace) peer=crun,
   signal (send) peer=crun,
 
+  # Ubuntu's kernel stacks this profile with `unconfined` if the runtime has no profile (containerd, issue 12886).
+  ptrace (read, trace) peer={name}//&*,
+  signal (send) peer={name}//&*,
+
   deny mount,
+  deny network alg,
 
   # In /proc, processes may write only to their own folders and to the limits of shared memory.
   deny /proc/* w,

@@ -18,7 +18,9 @@ from zlayer.errors import RuntimeFailedError
 EPERM = 1
 ENOSYS = 38
 CLONE_NEW_ANY = 0x7E020000  # CLONE_NEWNS|NEWCGROUP|NEWUTS|NEWIPC|NEWUSER|NEWPID|NEWNET
+AF_ALG = 38  # the kernel's ciphers, through which a process could change files of shared layers (CVE-2026-31431)
 AF_VSOCK = 40  # sockets to the hypervisor, which ignore network namespaces
+AF_MAX = 46  # linux/socket.h: one more than the last address family
 
 # x32 is excluded: with it libseccomp takes 20 ms longer per container (75 instead of 54 ms for a create with runc
 # 1.1.5), and distributions' kernels do not support it. A call of an architecture that is not listed kills the process.
@@ -118,7 +120,11 @@ def default_profile(machine: str = "", capabilities: Collection[str] = ()) -> di
     rules: list[dict[str, object]] = [{"names": names, "action": "SCMP_ACT_ALLOW"}]
     for value in _PERSONALITIES:
         rules.append(_allow_if("personality", index=0, value=value, op="SCMP_CMP_EQ"))
-    rules.append(_allow_if("socket", index=0, value=AF_VSOCK, op="SCMP_CMP_NE"))
+    # No rule is open at the top: the filter compares 64 bits, of which the kernel uses only the low 32.
+    # 32-bit programs need socketcall, whose arguments a filter cannot read; AppArmor denies AF_ALG there.
+    rules.append(_allow_if("socket", index=0, value=AF_ALG, op="SCMP_CMP_LT"))
+    later_families = (family for family in range(AF_ALG + 1, AF_MAX) if family != AF_VSOCK)
+    rules += [_allow_if("socket", index=0, value=family, op="SCMP_CMP_EQ") for family in later_families]
     if not makes_namespaces:
         # clone may create threads and processes, but no namespaces; its first argument has the flags
         rules.append(_allow_if("clone", index=0, value=CLONE_NEW_ANY, value_two=0, op="SCMP_CMP_MASKED_EQ"))

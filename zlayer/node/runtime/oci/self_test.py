@@ -1,5 +1,6 @@
-"""Tests whether an OCI runtime works on this machine: a container with the confinement of a service has to listen on a
-port. A simpler container would miss failures that only the combination of all settings causes."""
+"""Tests whether an OCI runtime works on this machine: a container with the confinement of a service has to signal one
+of its processes, and to listen on a port. A simpler container would miss failures that only the combination of all
+settings causes."""
 
 import asyncio
 import contextlib
@@ -87,7 +88,7 @@ async def _run_container(command: OciCommand, bundle: Bundle, container_id: str)
         if PORT in (await asyncio.to_thread(read_listening_ports, process.pid)).ports:
             return ""
         await asyncio.sleep(POLL_S)
-    return f"a container cannot open a socket: {_read_output(bundle) or 'its program has exited'}"
+    return f"a container cannot open a socket or send a signal: {_read_output(bundle) or 'its program has exited'}"
 
 
 def _output_file(bundle: Bundle) -> Path:
