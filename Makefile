@@ -73,6 +73,7 @@ test-c: setup-test ## C unit tests, and the corpora of the fuzz targets
 	$(MAKE) -s -C csrc $(JOBS) -k test
 
 test-c-variants: setup-debian13 # with ASan and UBSan, threaded ones with TSan, those of TLS with OpenSSL 3.5
+	$(MAKE) -s -C csrc $(JOBS) -k check-warnings
 	$(MAKE) -s -C csrc $(JOBS) -k check-asan
 	$(MAKE) -s -C csrc $(JOBS) -k check-tsan
 	$(MAKE) -s -C csrc $(JOBS) $(TLS_TESTS)
@@ -219,7 +220,7 @@ ARCH ?= amd64 arm64
 RELEASE_URL ?=
 export RELEASE_URL
 .PHONY: release
-release: ## all suites whose inputs have changed since they passed, and the archives, into dist/; DRY_RUN=1: only list the suites; SINCE=COMMIT: list those that later changes concern; UNTESTED=1: only the archives; ARCH=amd64: only one
+release: ## all suites whose inputs have changed since they passed, and the archives, into dist/; FAILED=1: only the suites that failed; DRY_RUN=1: only list the suites; SINCE=COMMIT: list those that later changes concern; UNTESTED=1: only the archives; ARCH=amd64: only one
 ifneq ($(DRY_RUN)$(SINCE),)
 	@$(PYTHON3) tools/release_checks.py --dry-run --since '$(SINCE)'
 else ifdef UNTESTED
@@ -228,7 +229,7 @@ else ifdef UNTESTED
 	@packaging/release/build.sh $(ARCH)
 else
 	@$(CHECK_PRIVILEGES)
-	@$(PYTHON3) tools/release_checks.py
+	@$(PYTHON3) tools/release_checks.py $(if $(FAILED),--failed)
 endif
 
 dist-client: ## a wheel with only the command line, for laptops (macOS, Linux), into dist/; PYTHON3=python3.12: another Python

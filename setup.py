@@ -164,8 +164,7 @@ class BuildNative(build_ext):
 
     def build_programs(self) -> None:
         targets = [f"build/release/{name}" for name in PROGRAMS]
-        strictness = [] if self.inplace else ["CFLAGS=-Wno-error"]  # what a newer compiler warns of stops no user
-        done = subprocess.run(["make", "-s", "-j2", "-C", str(CSRC), *strictness, *targets], check=False)
+        done = subprocess.run(["make", "-s", "-j2", "-C", str(CSRC), *targets], check=False)
         if done.returncode != 0:
             raise SystemExit(
                 f"{' and '.join(PROGRAMS)} could not be built: `make -C csrc {' '.join(targets)}` ended with "

@@ -7,6 +7,7 @@
 #   make tests              build every test program
 #   make test               build and run every test program, and run every fuzz target with its corpus
 #   make check-asan         the same under AddressSanitizer and UndefinedBehaviorSanitizer
+#   make check-warnings     build the libraries and programs with warnings as errors
 #   make check-tsan         the threaded test programs under ThreadSanitizer
 #   make fuzz [FUZZ_SECONDS=N]   run libFuzzer on two targets at a time; without clang, the driver base/fuzz_main.c
 #                                with [FUZZ_RUNS=N] runs for each target
@@ -35,9 +36,10 @@ endif
 HARNESS = $(if $(FUZZ),,$(filter %_test.c %_fuzz.c,$<))
 OPTIMISATION = $(if $(HARNESS),-O0 -g1,$(if $(SAN),-O1 -g1,-O2 -g $(if $(FUZZ),,-D_FORTIFY_SOURCE=2)))
 CPPFLAGS_ALL := -Iinclude -I. -D_GNU_SOURCE $(if $(SAN)$(FUZZ),-DZL_SANITIZED=1) $(CPPFLAGS)
-CFLAGS_ALL = -std=gnu11 $(OPTIMISATION) -Wall -Wextra -Wconversion -Wshadow -Wswitch-enum -Wvla -Werror \
+# A newer compiler's warning must not stop users. Warnings are errors in sanitizer builds and in `check-warnings`.
+CFLAGS_ALL = -std=gnu11 $(OPTIMISATION) -Wall -Wextra -Wconversion -Wshadow -Wswitch-enum -Wvla $(if $(SAN),-Werror) \
     -fno-omit-frame-pointer -fstack-protector-strong -fPIE -fvisibility=hidden \
-    $(if $(FUZZ),-fsanitize=address$(COMMA)undefined -fno-sanitize-recover=all $(if $(LIBFUZZER),-fsanitize=fuzzer-no-link -Wno-error)) \
+    $(if $(FUZZ),-fsanitize=address$(COMMA)undefined -fno-sanitize-recover=all $(if $(LIBFUZZER),-fsanitize=fuzzer-no-link)) \
     $(if $(SAN),-fsanitize=$(SAN) -fno-sanitize-recover=all) $(CFLAGS)
 LDFLAGS_ALL := -pie -Wl,-z,relro,-z,now $(if $(FUZZ),-fsanitize=address$(COMMA)undefined) $(if $(SAN),-fsanitize=$(SAN)) $(LDFLAGS)
 # Redirects the allocations of our object files to the test runner, so that a test can make the nth one fail.
@@ -131,6 +133,11 @@ NO_ASLR = $(if $(filter thread,$(SAN)),$(shell setarch -R true 2>/dev/null && ec
 	@$< -runs=$(REPLAY_RUNS) -seed=$(ZL_SEED) -artifact_prefix=$<. $<.inputs
 $(BUILD)/%.inputs: %.corpus corpus.py
 	@python3 corpus.py unpack $< $@
+
+# Some warnings need -O2, and some programs have no sanitizer build.
+.PHONY: check-warnings
+check-warnings:
+	$(MAKE) VARIANT=strict CFLAGS='-Werror -g0' all
 
 check-asan:
 	$(MAKE) SAN=address,undefined run-tests

@@ -1,7 +1,8 @@
 """Runs all suites of a release and builds its archives: `make release`.
 
 build/release-checks.json has, for each suite, the git tree with which it last passed. A suite runs again only if its
-inputs differ from that tree, so the same command continues after a failure, a fix or an interruption.
+inputs differ from that tree, so the same command continues after a fix or an interruption. A failed suite does
+not stop the others; build/release-failures.json lists those that failed in their last run.
 """
 
 import argparse
@@ -16,11 +17,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 RECORD = Path("build/release-checks.json")
+FAILURES = Path("build/release-failures.json")
 GIT_TIMEOUT_S = 120
 # These variables shorten a suite or select a part of it; such a run must not count as a pass.
 NARROWING = (
     *("MAKEFLAGS", "PYTEST_ADDOPTS", "AREA", "APPS", "PARTS", "RELEASE", "LIBRARY", "FUZZ_SECONDS", "ZLAYER_SOAK_S"),
-    *("SECONDS", "FAILOVERS", "SIMULATED", "REAL", "DATA_MB"),
+    *("SECONDS", "FAILOVERS", "SIMULATED", "REAL", "DATA_MB", "FAILED"),
 )
 
 # Inputs are pathspecs (gitglossary(7)).
@@ -90,32 +92,49 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--dry-run", action="store_true", help="only list the suites that would run, with the reason")
     parser.add_argument("--since", metavar="COMMIT", help="a dry run as if all suites had passed at this commit")
+    parser.add_argument("--failed", action="store_true", help="run only the suites that failed in their last run")
     options = parser.parse_args()
     if options.since and run_git("rev-parse", "--verify", f"{options.since}^{{tree}}", check=False) is None:
         parser.error(f"this clone has no commit {options.since}")
-    passed = dict.fromkeys((suite.name for suite in SUITES), options.since) if options.since else read_record()
+    passed = dict.fromkeys((suite.name for suite in SUITES), options.since) if options.since else read_record(RECORD)
     if options.dry_run or options.since:
         print("\n".join(list_due(passed)) or "all suites have passed with these files")
         return 0
-    has_archives = False
-    for suite in SUITES:
-        if suite.needs_archives and not has_archives:
-            if not run_make("release", "UNTESTED=1"):
-                return 1
-            has_archives = True
-        tree = write_working_tree()  # before the suite starts: an edit during its run does not count as tested
-        reason = explain_due(suite, passed.get(suite.name), tree)
-        print(f"==> {suite.name}: {reason or 'skipped, because it has passed with the same inputs'}", flush=True)
-        if reason:
-            if not run_suite(suite):
-                return 1
-            passed[suite.name] = tree
-            write_record(passed)
-    if due := list_due(passed):
-        print("Files have changed during the checks. Type `make release` again for:", *due, sep="\n", file=sys.stderr)
+    if failures := run_due(passed, only_failed=options.failed):
+        advice = "After the fix, `make release FAILED=1` repeats only these."
+        print("These checks have failed:", *(f"  make {name}" for name in failures), advice, sep="\n", file=sys.stderr)
+        return 1
+    due = list_due(passed)
+    if due and options.failed and all(suite.name in passed for suite in SUITES):
+        print("All suites have passed, and the archives are built. These passed with earlier files:", *due, sep="\n")
+        return 0
+    if due:
+        print(
+            "These suites have not passed with the present files; type `make release`:", *due, sep="\n", file=sys.stderr
+        )
         return 1
     print("All suites have passed, and the archives are built.")
     return 0
+
+
+def run_due(passed: dict[str, str], *, only_failed: bool) -> list[str]:
+    """Run the suites that are due, build the archives, and update both records. Return what has failed."""
+    failed, has_archives = read_record(FAILURES), None
+    for suite in SUITES:
+        if suite.needs_archives and has_archives is None:
+            has_archives = run_make("release", "UNTESTED=1")
+        if only_failed and suite.name not in failed:
+            continue
+        tree = write_working_tree()  # before the suite starts: an edit during its run does not count as tested
+        reason = explain_due(suite, passed.get(suite.name), tree)
+        print(f"==> {suite.name}: {reason or 'skipped, because it has passed with the same inputs'}", flush=True)
+        failed.pop(suite.name, None)
+        if reason:
+            has_passed = (has_archives or not suite.needs_archives) and run_suite(suite)
+            (passed if has_passed else failed)[suite.name] = tree
+        write_record(RECORD, passed)
+        write_record(FAILURES, failed)
+    return ["release UNTESTED=1"] * (not has_archives) + [suite.name for suite in SUITES if suite.name in failed]
 
 
 def list_due(passed: dict[str, str]) -> list[str]:
@@ -144,17 +163,17 @@ def write_working_tree() -> str:
         return str(run_git("write-tree", index=index))
 
 
-def read_record() -> dict[str, str]:
-    """Return the tree with which each suite last passed."""
-    return json.loads(RECORD.read_text()) if RECORD.exists() else {}
+def read_record(path: Path) -> dict[str, str]:
+    """Return the tree with which each suite last passed, or last failed."""
+    return json.loads(path.read_text()) if path.exists() else {}
 
 
-def write_record(passed: dict[str, str]) -> None:
+def write_record(path: Path, trees: dict[str, str]) -> None:
     """Replace the record in one step, so that an interruption cannot damage it."""
-    RECORD.parent.mkdir(exist_ok=True)
-    draft = RECORD.with_suffix(".new")
-    draft.write_text(json.dumps(passed, indent=2) + "\n")
-    draft.replace(RECORD)
+    path.parent.mkdir(exist_ok=True)
+    draft = path.with_suffix(".new")
+    draft.write_text(json.dumps(trees, indent=2) + "\n")
+    draft.replace(path)
 
 
 def run_suite(suite: Suite) -> bool:
@@ -166,10 +185,7 @@ def run_suite(suite: Suite) -> bool:
 def run_make(target: str, *variables: str) -> bool:
     """Run a target, and return whether it succeeded. Each suite has its own deadlines."""
     environment = {name: value for name, value in os.environ.items() if name not in NARROWING}
-    is_good = subprocess.run(["make", target, *variables], env=environment, check=False).returncode == 0
-    if not is_good:
-        print(f"`make {target}` has failed. After the fix, `make release` continues.", file=sys.stderr)
-    return is_good
+    return subprocess.run(["make", target, *variables], env=environment, check=False).returncode == 0
 
 
 def run_git(*words: str, check: bool = True, index: str = "") -> str | None:

@@ -11,7 +11,7 @@
 #include "base/assert.h"
 #include "zl/err.h"
 
-static const uint8_t SIGNATURE[12] = "\r\n\r\n\0\r\nQUIT\n";
+static const uint8_t SIGNATURE[12] = {'\r', '\n', '\r', '\n', 0, '\r', '\n', 'Q', 'U', 'I', 'T', '\n'};
 static const char WORD[] = "PROXY ";
 
 enum { HEAD_BYTES = 16, ADDRESSES_4 = 12, ADDRESSES_6 = 36, TLV_HEAD_BYTES = 3 };

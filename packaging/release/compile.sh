@@ -80,7 +80,7 @@ echo 1000 >/proc/self/oom_score_adj
 export TMPDIR="$PWD/tmp" # Debian 13 has /tmp in memory
 mkdir "$TMPDIR"
 
-make -s -C csrc CFLAGS=-Wno-error >/dev/null 2>&1 & # beside pip, which uses one CPU; install_zlayer reports errors
+make -s -C csrc >/dev/null 2>&1 & # beside pip, which uses one CPU; install_zlayer reports errors
 programs=$!
 trap 'kill $programs 2>/dev/null && wait $programs 2>/dev/null' EXIT
 # By Python's versioned name, because the libraries do not work with the Python of the distribution's next release.

@@ -55,12 +55,28 @@ def test_a_second_run_repeats_no_suite(clone):
     assert release(clone)[:2] == (0, ["release"])
 
 
-def test_a_run_continues_with_the_suite_that_failed(clone):
-    (clone / "build/soak.sh").write_text("exit 1")
+def test_a_run_continues_after_failures_lists_them_and_repeats_only_those(clone):
+    for name in ("faults", "soak"):
+        (clone / f"build/{name}.sh").write_text("test -e build/fixed")
     code, targets, output = release(clone)
-    assert (code, targets[-1], "`make soak` has failed" in output) == (1, "soak", True)
-    (clone / "build/soak.sh").unlink()
-    assert release(clone)[:2] == (0, ["soak", "fuzz", "release", "test-server", "test-arm64"])
+    assert (code, len(targets)) == (1, len(TARGETS) + 1)
+    assert output.splitlines()[-4:-1] == ["These checks have failed:", "  make faults", "  make soak"]
+    (clone / "build/fixed").touch()
+    (clone / "csrc/a.c").write_text("2")
+    code, targets, output = release(clone, "--failed")
+    assert (code, targets, "fuzz: csrc/a.c changed" in output) == (0, ["faults", "soak", "release"], True)
+
+
+def test_suites_that_never_ran_are_not_passed_by_repeating_failures(clone):
+    assert release(clone, "--failed")[:2] == (1, ["release"])
+
+
+def test_suites_without_their_archives_count_as_failed(clone):
+    (clone / "build/release.sh").write_text("exit 1")
+    code, targets, output = release(clone)
+    assert (code, targets[-1], "make release UNTESTED=1\n  make test-server" in output) == (1, "release", True)
+    (clone / "build/release.sh").unlink()
+    assert release(clone, "--failed")[:2] == (0, ["release", "test-server", "test-arm64"])
 
 
 @pytest.mark.parametrize(
