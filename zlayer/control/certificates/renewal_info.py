@@ -16,6 +16,7 @@ import msgspec
 from zlayer import __version__
 from zlayer.base.ca_bundles import create_tls_context
 from zlayer.base.clock import Clock
+from zlayer.base.http_bodies import read_whole
 from zlayer.base.retry_after import retry_after_s
 from zlayer.config import AcmeConfig, CertificateLimits
 from zlayer.control.certificates.inspection import renewal_id
@@ -139,7 +140,7 @@ async def _get_json(session: aiohttp.ClientSession, url: str, kind: type[T]) -> 
         async with session.get(url) as response:
             if response.status != 200:
                 raise AcmeError(f"{url} answered {response.status}")
-            body = await response.content.read(MAX_ANSWER_BYTES)
+            body = await read_whole(response, MAX_ANSWER_BYTES)
             retry_after = response.headers.get("Retry-After", "")
         after_s = retry_after_s(retry_after, time.time())
         return msgspec.json.decode(body, type=kind), min(

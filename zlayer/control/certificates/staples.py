@@ -20,6 +20,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from zlayer.base.ca_bundles import shared_tls_context
 from zlayer.base.clock import Clock
+from zlayer.base.http_bodies import read_whole
 from zlayer.config import CertificateLimits
 from zlayer.control.certificates.secret_sealer import ACME
 from zlayer.errors import AcmeError
@@ -142,7 +143,7 @@ async def fetch_response(record: CertificateRecord, now: float, timeout_s: float
         ):
             if http_response.status != 200:
                 raise AcmeError(f"{record.ocsp_url} answered {http_response.status}")
-            der = await http_response.content.read(MAX_RESPONSE_BYTES)
+            der = await read_whole(http_response, MAX_RESPONSE_BYTES)
     except (aiohttp.ClientError, TimeoutError, ValueError) as exc:
         raise AcmeError(f"{record.ocsp_url} does not answer: {str(exc) or type(exc).__name__}") from exc
     return await asyncio.to_thread(check_response, der, leaf, issuer, now)

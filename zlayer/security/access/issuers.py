@@ -13,6 +13,7 @@ import msgspec
 from zlayer import __version__
 from zlayer.base.ca_bundles import create_tls_context
 from zlayer.base.clock import Clock
+from zlayer.base.http_bodies import read_whole
 from zlayer.errors import UnreachableError
 from zlayer.model.security.access import IssuerKey, IssuerKeysRecord
 from zlayer.security.access.oidc_core import MAX_KEYS, has_fresh_keys, has_same_origin, is_fetch_due, may_fetch
@@ -173,9 +174,4 @@ async def get_json(session: aiohttp.ClientSession, url: str, kind: type[T], bear
 
 async def read_body(response: aiohttp.ClientResponse) -> bytes:
     """Return the body of a document. Raises ValueError if it is too large."""
-    body = await response.content.read(_MAX_DOCUMENT_BYTES + 1)
-    while len(body) <= _MAX_DOCUMENT_BYTES and (piece := await response.content.read(_MAX_DOCUMENT_BYTES)):
-        body += piece
-    if len(body) > _MAX_DOCUMENT_BYTES:
-        raise ValueError(f"{response.url} has more than {_MAX_DOCUMENT_BYTES} bytes")
-    return body
+    return await read_whole(response, _MAX_DOCUMENT_BYTES)

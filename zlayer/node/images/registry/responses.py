@@ -9,6 +9,7 @@ import aiohttp
 import msgspec
 from yarl import URL
 
+from zlayer.base.http_bodies import read_start, read_whole
 from zlayer.base.retry_after import retry_after_s
 from zlayer.errors import (
     ImageError,
@@ -70,14 +71,11 @@ async def read_error_message(response: aiohttp.ClientResponse) -> str:
     """Return the message of an error response in one line; empty: there is none."""
     if response.status < 400:
         return ""
-    body = bytearray()
+    body = b""
     with contextlib.suppress(aiohttp.ClientError, TimeoutError):
         async with asyncio.timeout(MESSAGE_TIMEOUT_S):
-            async for piece in response.content.iter_any():
-                body += piece
-                if len(body) >= MAX_ERROR_BYTES:
-                    break
-    return parse_error_message(bytes(body[:MAX_ERROR_BYTES]))
+            body = await read_start(response, MAX_ERROR_BYTES)
+    return parse_error_message(body)
 
 
 def parse_error_message(body: bytes) -> str:
@@ -140,9 +138,7 @@ def unreachable_error(what: str, where: str, exc: BaseException) -> RegistryUnav
 
 async def read_body(response: aiohttp.ClientResponse, max_bytes: int, what: str) -> bytes:
     """Return the whole body. Raises ManifestInvalidError if it is larger than `max_bytes`."""
-    body = bytearray()
-    async for piece in response.content.iter_any():
-        body += piece
-        if len(body) > max_bytes:
-            raise ManifestInvalidError(f"{what} is too large", why=f"it has more than {max_bytes} bytes")
-    return bytes(body)
+    try:
+        return await read_whole(response, max_bytes)
+    except ValueError as exc:
+        raise ManifestInvalidError(f"{what} is too large", why=f"it has more than {max_bytes} bytes") from exc

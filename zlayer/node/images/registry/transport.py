@@ -22,6 +22,7 @@ from zlayer import __version__
 from zlayer.base import metrics
 from zlayer.base.ca_bundles import create_tls_context
 from zlayer.base.clock import Clock
+from zlayer.base.http_bodies import read_whole
 from zlayer.config import ImageLimits
 from zlayer.errors import InvalidError, PullDeniedError, RegistryUnavailableError
 from zlayer.node.images.registry.authorization import Access, Authorization, login_name
@@ -132,12 +133,12 @@ class Transport:
         try:
             async with self._get_session().get(url, timeout=aiohttp.ClientTimeout(total=NODE_TIMEOUT_S)) as response:
                 self._timed_out.pop(address, None)
-                return await response.content.read(MAX_NODE_RESPONSE_BYTES) if response.ok else b""
+                return await read_whole(response, MAX_NODE_RESPONSE_BYTES) if response.ok else b""
         except TimeoutError:
             self._timed_out[address] = self.clock.now() + UNREACHABLE_S
             return b""
         # these errors are immediate: ask the node again next time, because it may just be starting
-        except (aiohttp.ClientError, OSError):
+        except (aiohttp.ClientError, OSError, ValueError):
             return b""
 
     def has_timed_out(self, address: str) -> bool:
