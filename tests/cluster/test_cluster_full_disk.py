@@ -46,3 +46,23 @@ def test_replicas_placed_before_a_full_disk_is_reported_start_on_other_nodes() -
                 assert {replica["node"] for replica in first.replicas("shop/web")} == {"node-1", "node-3"}
         finally:
             disk._image.unlink(missing_ok=True)
+
+
+def test_a_new_replica_that_has_its_image_and_fails_on_a_full_disk_starts_on_another_node() -> None:
+    """The app waits until the disk is full, and then needs space."""
+    script = "sleep 15; head -c 100000000 /dev/zero >/cache && rm /cache && exec httpd -f -p 8080"
+    app = service("web:v1", 2, user="0", command={"entrypoint": ["sh", "-c", script]}, health={"start_grace": "1m"})
+    with cluster_of(2) as cluster:
+        server, (worker,) = cluster.server, cluster.workers
+        worker.uninstall_words = ["--keep-data"]
+        disk = Disk(worker.space, worker.data)
+        try:
+            cluster.start()
+            file = str(server.spec_file(deployment("shop", web=app)))
+            server.zlayer("deploy", "--detach", file)
+            server.wait(lambda: len({one["node"] for one in server.replicas("shop/web") if one["pid"]}) == 2, "starts")
+            with disk.full():
+                server.zlayer("deploy", "--timeout", "100s", file)
+                assert {one["node"] for one in server.replicas("shop/web") if one["is_ready"]} == {"node-1"}
+        finally:
+            disk._image.unlink(missing_ok=True)

@@ -466,6 +466,24 @@ def test_other_replicas_stay_on_a_full_disk(given: ServiceState) -> None:
     assert actions(given) == ()
 
 
+def failed_after_its_pull(created_at: float, phase: str = "stopped") -> ServiceState:
+    """Return a rollout whose only replica has failed on a full disk, while another node has space."""
+    failed = view(1, health="unknown", phase=phase, attempt=2, created_at=created_at)
+    failed = msgspec.structs.replace(failed, status=msgspec.structs.replace(failed.status, image_digest="sha256:1"))
+    return state(failed, wanted=1, rollout=ROLLING, stats=(*FULL, msgspec.structs.replace(STATS[0], node=OTHER)))
+
+
+@pytest.mark.parametrize("phase", ["pulling", "creating", "stopped"])
+def test_a_new_replica_that_fails_after_its_pull_leaves_a_full_disk(phase: str) -> None:
+    assert Create(1) in actions(failed_after_its_pull(ROLLING.started_at, phase))
+    assert actions(failed_after_its_pull(ROLLING.started_at - 1, phase)) == ()
+
+
+def test_a_rollout_whose_replicas_return_to_a_full_disk_fails_and_names_it() -> None:
+    step = next_rollout_step(failed_after_its_pull(ROLLING.progress_at + 300), NOW + 1000, LIMITS)
+    assert (step.rollout.state, step.rollout.message.endswith("the disk of /x is full")) == ("failed", True)
+
+
 DRAINED = frozenset({NODE})
 AWAY = "its node is drained"
 

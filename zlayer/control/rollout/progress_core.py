@@ -52,6 +52,7 @@ def update_progress(state: ServiceState, groups: Groups, goal: int, now: float) 
     why = _why_failed(state, groups, goal, record, now)
     if not why:
         return record, ""
+    why += _describe_full_disks(state, groups)
     if not state.spec.update.auto_rollback or not state.can_roll_back or state.rolled_back_from is not None:
         return msgspec.structs.replace(record, state="failed", message=why), ""
     # A replica that migrates its data must not be stopped halfway, however long that takes.
@@ -97,6 +98,14 @@ def _why_failed(state: ServiceState, groups: Groups, goal: int, record: RolloutR
     name = replica_name(state.deployment, state.service, late.allocation.replica)
     deadline_s = state.spec.update.healthy_deadline_s
     return f"{name} was not ready within {deadline_s:g} s: {why_not_ready(late, state.stats)}"
+
+
+def _describe_full_disks(state: ServiceState, groups: Groups) -> str:
+    """Return a clause for each full disk below an unhealthy new replica, whose own error may not mention the disk."""
+    nodes = {view.allocation.node for view in groups.current if not is_healthy(view)}
+    return "".join(
+        f"; on {node.shown}, {node.full_disk}" for node in state.stats if node.full_disk and node.node in nodes
+    )
 
 
 def _is_crashing(view: AllocationView, record: RolloutRecord, state: ServiceState) -> bool:

@@ -109,18 +109,33 @@ def is_stuck_on_full_disk(view: AllocationView, state: ServiceState) -> bool:
     """Return whether a new replica was placed before its node reported a full disk, and could start elsewhere.
 
     A pull that fills the disk does not count: its end frees the space, and the replica would be placed there again.
-    With the node's spare space, the replica can write its state, and its pulls fail instead.
+    With the node's spare space, the replica can write its state, and its pull or its start fails instead.
     """
     allocation, status = view.allocation, view.status
     if status is None:
         return False
     never_had_image = status.attempt > 1 and status.last_exit is not None and not status.image_digest
-    has_failed_pulls = never_had_image and any(not one.full_disk for one in state.stats)
+    has_failed = never_had_image or _has_failed_in_rollout(view, state)
+    could_start_elsewhere = has_failed and any(not one.full_disk for one in state.stats)
     cannot_write = status.phase == "pulling" and status.message.startswith(STATE_UNWRITTEN) and allocation.attempt == 1
-    if not (has_failed_pulls or cannot_write):
+    if not (could_start_elsewhere or cannot_write):
         return False
     may_have_data = allocation.inherits_data or state.has_own_data
     return not may_have_data and any(node.full_disk for node in state.stats if node.node == allocation.node)
+
+
+def _has_failed_in_rollout(view: AllocationView, state: ServiceState) -> bool:
+    """Return whether a replica that the running rollout created is down after a failed start.
+
+    Each replacement has a new deadline, and may fit only on the same node. So replicas that were created after a whole
+    deadline without progress do not count: they stay, and fail the rollout.
+    """
+    allocation, status, rollout = view.allocation, view.status, state.rollout
+    if status is None or state.spec is None or rollout is None or rollout.state != "rolling" or view.is_completed:
+        return False
+    is_new = rollout.started_at <= allocation.created_at < rollout.progress_at + state.spec.update.healthy_deadline_s
+    has_failed = allocation.attempt > 1 or status.message.startswith(STATE_UNWRITTEN)
+    return is_new and has_failed and status.phase != "running"
 
 
 def _is_unplaceable(view: AllocationView, state: ServiceState) -> bool:
