@@ -1,8 +1,8 @@
 """Finds input chains of other firewalls that drop every visitor of a port. Pure: takes the listing of `nft -j`.
 
-Follows the first packet of a connection from outside, over IPv4. A condition that cannot be judged, such as a source
-address, may or may not match. A port is closed only if no path accepts the packet, so a port that is open to some
-addresses counts as open.
+Follows the first packet of a connection from outside, over IPv4 or IPv6. A condition that cannot be judged, such as a
+source address, may or may not match. A port is closed only if no path accepts the packet, so a port that is open to
+some addresses counts as open.
 """
 
 import re
@@ -31,14 +31,16 @@ class ClosedPorts(msgspec.Struct, frozen=True):
 class InputChains:
     """The rules that other programs apply to incoming packets."""
 
-    def __init__(self, ruleset: Iterable[Mapping[str, Any]]) -> None:
+    def __init__(self, ruleset: Iterable[Mapping[str, Any]], family: str = "ip") -> None:
+        """`family`: that of the packets, `ip` or `ip6`."""
+        self._family = family
         objects = list(ruleset)
         self._chains = [entry["chain"] for entry in objects if "chain" in entry]
         own = {_table(chain) for chain in self._chains if chain["name"] == OWN_CHAIN}
         self._inputs = [
             chain
             for chain in self._chains
-            if chain.get("hook") == "input" and chain["family"] in ("ip", "inet") and _table(chain) not in own
+            if chain.get("hook") == "input" and chain["family"] in (family, "inet") and _table(chain) not in own
         ]
         tables = set(map(_table, self._inputs))
         self._rules: dict[tuple[_Table, str], list[Sequence[Any]]] = {}
@@ -63,7 +65,7 @@ class InputChains:
         verdicts: set[str] = set()
         for rule in self._rules.get((table, chain), ()):
             parts = [part for part in rule if isinstance(part, dict)]
-            results = {_matches(part, parts, port) for part in parts}
+            results = {_matches(part, parts, port, self._family) for part in parts}
             if False in results:
                 continue
             of_rule = self._apply(table, parts, port, depth)
@@ -91,7 +93,7 @@ class InputChains:
                 entries = value["data"].get("set") if isinstance(value["data"], dict) else None
                 if entries is None:  # a named map
                     return {"accept"}
-                results = [(_compare(value["key"], key, port), verdict) for key, verdict in entries]
+                results = [(_compare(value["key"], key, port, self._family), verdict) for key, verdict in entries]
                 chosen = (
                     self._apply(table, [verdict], port, depth) for is_equal, verdict in results if is_equal is not False
                 )
@@ -138,16 +140,17 @@ def _commands(closed: ClosedPorts) -> list[str]:
                 commands.append(f"firewall-cmd --permanent {options} && firewall-cmd --reload")
             case "iptables":
                 name = closed.chain.rpartition(" ")[2]
-                commands.append(f"iptables -I {name} -p {protocol} -m multiport --dports {listed} -j ACCEPT")
+                program = "ip6tables" if closed.chain.startswith("ip6 ") else "iptables"
+                commands.append(f"{program} -I {name} -p {protocol} -m multiport --dports {listed} -j ACCEPT")
             case _:
                 commands.append(f"nft insert rule {closed.chain} {protocol} dport '{{{listed}}}' accept")
     return commands
 
 
-def _matches(part: Mapping[str, Any], rule: Sequence[Mapping[str, Any]], port: Port) -> bool | None:
+def _matches(part: Mapping[str, Any], rule: Sequence[Mapping[str, Any]], port: Port, family: str) -> bool | None:
     """Return whether one part of a rule lets the packet go on to the next part; None: that is not known."""
     if "match" in part:
-        is_equal = _compare(part["match"]["left"], part["match"]["right"], port)
+        is_equal = _compare(part["match"]["left"], part["match"]["right"], port, family)
         if is_equal is None or part["match"]["op"] not in ("==", "in", "!="):
             return None
         return not is_equal if part["match"]["op"] == "!=" else is_equal
@@ -161,7 +164,7 @@ def _matches(part: Mapping[str, Any], rule: Sequence[Mapping[str, Any]], port: P
     return None if "limit" in part or "quota" in part or "meter" in part else True
 
 
-def _compare(left: Any, right: Any, port: Port) -> bool | None:
+def _compare(left: Any, right: Any, port: Port, family: str) -> bool | None:
     """Return whether the packet's field `left` has one of the values `right`; None: that is not known."""
     values = (
         right["set"] if isinstance(right, dict) and "set" in right else right if isinstance(right, list) else [right]
@@ -169,17 +172,17 @@ def _compare(left: Any, right: Any, port: Port) -> bool | None:
     if not isinstance(left, dict) or any(isinstance(value, str) and value.startswith("@") for value in values):
         return None
     payload, meta = left.get("payload", {}), left.get("meta", {}).get("key")
-    if meta == "l4proto" or (payload.get("protocol"), payload.get("field")) == ("ip", "protocol"):
+    if meta == "l4proto" or (payload.get("protocol") == family and payload.get("field") in ("protocol", "nexthdr")):
         return any((_PROTOCOLS.get(value) if isinstance(value, int) else value) == port[0] for value in values)
     if meta in ("iif", "iifname"):
         return False if all(str(value).startswith(_INNER_LINKS) for value in values) else None
     if meta == "nfproto":
-        return "ipv4" in values
+        return ("ipv6" if family == "ip6" else "ipv4") in values
     if left.get("ct", {}).get("key") == "state":
         return "new" in values
     if left.get("ct", {}).get("key") == "status" and values == ["dnat"]:
         return False
-    if payload.get("protocol") not in (None, "ip", "th", port[0]):
+    if payload.get("protocol") not in (None, family, "th", port[0]):
         return False
     if payload.get("field") == "dport":
         ranges = [value.get("range", ()) if isinstance(value, dict) else [value, value] for value in values]

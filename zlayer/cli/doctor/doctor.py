@@ -13,7 +13,15 @@ from zlayer.base.firewall_rules import RANGE4
 from zlayer.base.host_routes import SUGGESTED4, SUGGESTED6, choose_free_range
 from zlayer.base.paths import Paths
 from zlayer.cli.doctor.disks import find_disks
-from zlayer.cli.doctor.machine import PUBLIC_PORTS, Finding, machine_findings, read_other_routes, recheck_ports
+from zlayer.cli.doctor.listeners import find_listener
+from zlayer.cli.doctor.machine import (
+    PUBLIC_PORTS,
+    Finding,
+    check_open_port,
+    machine_findings,
+    read_other_routes,
+    recheck_ports,
+)
 from zlayer.cli.doctor.member_checks import member_findings
 from zlayer.cli.doctor.mesh_checks import mesh_findings
 from zlayer.cli.doctor.security_updates import update_findings
@@ -23,6 +31,7 @@ from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.config import Config
 from zlayer.errors import ConfigError, UnreachableError
 from zlayer.model.api import NodeView
+from zlayer.model.cluster import JOIN_PORT
 
 
 @click.command()
@@ -48,6 +57,7 @@ def doctor(http_port: int | None, data_dir: str | None, output: str) -> int:
     findings = [
         *machine_findings(http_port or config.http_port, _address_ranges(paths, config), _oci_binary(paths)),
         settings,
+        *_api_port_findings(config),
         find_disks(paths),
         *mesh_findings(paths),
         *member_findings(paths),
@@ -59,6 +69,15 @@ def doctor(http_port: int | None, data_dir: str | None, output: str) -> int:
     if not print_for_programs(msgspec.json.encode(findings), output, lambda: names_of(findings)):
         click.echo(format_table(*_table(findings)), nl=False)
     return 0 if all(finding.is_good for finding in findings) else 1
+
+
+def _api_port_findings(config: Config) -> list[Finding]:
+    """Check the firewall for the port of `api_listen`, and for the port at which the node lets machines join."""
+    host, _, port = config.api_listen.rpartition(":")
+    ports = {int(port)} if port and not host.startswith(("127.", "[::1]", "localhost")) else set()
+    if find_listener(JOIN_PORT, on_all_addresses=True) is not None:
+        ports.add(JOIN_PORT)
+    return [check_open_port(f"clients of port {number}", number) for number in sorted(ports)]
 
 
 def _read_checks(paths: Paths) -> Mapping[str, str] | None:

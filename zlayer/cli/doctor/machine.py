@@ -20,6 +20,7 @@ from zlayer.base.firewall_rules import OWN_CHAIN, RANGE4, RANGE6, find_blocking_
 from zlayer.base.host_routes import HostRoute, find_conflicts
 from zlayer.base.paths import PROGRAMS_FOLDER
 from zlayer.base.privileges import CGROUP_ROOT, find_missing_privileges
+from zlayer.base.routed_families import read_routed_families
 from zlayer.cli.doctor.listeners import find_listener
 from zlayer.cli.node.packages import MORE_PATH, OCI_BINARIES, REQUIREMENTS, Requirement, find, install_commands
 
@@ -65,7 +66,7 @@ def machine_findings(http_port: int, ranges: Sequence[str] = (RANGE4, RANGE6), o
         _network_namespaces,
         _nftables,
         lambda: _firewalls(ranges),
-        lambda: _public_ports(http_port),
+        lambda: check_open_port(PUBLIC_PORTS, http_port),
         lambda: _addresses(ranges),
         _forwarding,
         _connection_table,
@@ -206,14 +207,16 @@ def _firewalls(ranges: Sequence[str]) -> Finding:
     return _finding(name, not closed, text + _flush_note(), suggest_commands(closed, ranges))
 
 
-def _public_ports(http_port: int) -> Finding:
-    """Find input chains that would drop the visitors of sites. That is a warning: a node can run, and a private one
+def check_open_port(name: str, port: int) -> Finding:
+    """Find input chains that would drop the clients of a TCP port. That is a warning: a node can run, and a private one
     needs no open port. A node that runs checks the ports of its sites itself."""
     ruleset = _read_ruleset()
     if ruleset is None:
-        return Finding(PUBLIC_PORTS, True, "not checked")
-    finding = _ports_finding(describe_closed_ports(InputChains(ruleset).find_closed([("tcp", http_port)])))
-    return Finding(PUBLIC_PORTS, True, finding.found, advice=finding.fix)
+        return Finding(name, True, "not checked")
+    inputs = (InputChains(ruleset, family) for family in read_routed_families())
+    closed = dict.fromkeys(chain for chains in inputs for chain in chains.find_closed([("tcp", port)]))
+    finding = _ports_finding(describe_closed_ports(list(closed)))
+    return Finding(name, True, finding.found, advice=finding.fix)
 
 
 def recheck_ports(problem: str) -> Finding:
@@ -221,7 +224,8 @@ def recheck_ports(problem: str) -> Finding:
     the node sees a changed rule only at its next repair of the network."""
     ruleset = _read_ruleset()
     if ruleset:
-        problem = describe_closed_ports(InputChains(ruleset).find_closed(parse_closed_ports(problem)))
+        inputs = InputChains(ruleset, read_routed_families()[0])
+        problem = describe_closed_ports(inputs.find_closed(parse_closed_ports(problem)))
     return _ports_finding(problem)
 
 

@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+import sys
 
 import pytest
 from rig.namespaces import need
@@ -34,10 +35,10 @@ COMMIT
 """
 
 
-def closed(program: str, rules: str) -> str:
+def closed(program: str, rules: str, family: str = "ip") -> str:
     argv = [need("unshare", "util-linux"), "--net", "sh", "-c", f"{program} && nft -j list ruleset"]
     listing = subprocess.run(argv, input=rules, capture_output=True, text=True, check=True, timeout=60).stdout
-    found = InputChains(json.loads(listing)["nftables"]).find_closed(PORTS)
+    found = InputChains(json.loads(listing)["nftables"], family).find_closed(PORTS)
     return describe_closed_ports(found).partition("of port ")[2]
 
 
@@ -75,3 +76,23 @@ def test_rules_in_the_form_of_ufw(rule: str, text: str) -> None:
 def test_rules_of_nft(rules: str, ports: str) -> None:
     table = f"table inet mine {{ chain input {{ type filter hook input priority 0; {rules} }}; }}"
     assert closed("nft -f -", table).partition(";")[0] == ports
+
+
+def test_rules_for_one_ip_version_do_not_open_the_other() -> None:
+    rules = "policy drop; meta nfproto ipv4 tcp dport 80 accept; ip6 nexthdr udp accept; tcp dport 443 accept;"
+    table = f"table inet mine {{ chain input {{ type filter hook input priority 0; {rules} }}; }}"
+    assert [closed("nft -f -", table, family).partition(";")[0] for family in ("ip", "ip6")] == ["53/udp", "80/tcp"]
+
+
+@pytest.mark.parametrize("has_ipv6", [True, False])
+def test_doctor_warns_of_ports_that_ip6tables_closes_on_a_machine_with_ipv6(tmp_path, has_ipv6: bool) -> None:
+    doctor = (
+        "import runpy, socket; join = socket.create_server(('', 3669)); runpy.run_module('zlayer', None, '__main__')"
+    )
+    script = f"""ip link add zt0 up type veth peer name zt1; ip link set zt1 up; ip route add default dev zt0
+        {"ip -6 route add default dev zt0" if has_ipv6 else ""}
+        ip6tables-nft -P INPUT DROP; {sys.executable} -c "{doctor}" doctor --data-dir {tmp_path} -o json"""
+    done = subprocess.run(["unshare", "--net", "sh", "-ec", script], capture_output=True, text=True, timeout=120)
+    advice = {finding["name"]: finding["advice"] for finding in json.loads(done.stdout)}
+    for name, ports in (("public ports", "80,443"), ("clients of port 3669", "3669")):
+        assert advice[name] == f"ip6tables -I INPUT -p tcp -m multiport --dports {ports} -j ACCEPT" * has_ipv6

@@ -9,6 +9,7 @@ import msgspec
 
 from zlayer.base import firewall_rules, process
 from zlayer.base.firewall_ports import ClosedPorts, InputChains, Port
+from zlayer.base.routed_families import read_routed_families
 from zlayer.errors import ProcessFailedError
 from zlayer.node.network.firewall import nft
 from zlayer.node.network.layout import Layout
@@ -46,7 +47,8 @@ class OtherFirewalls:
         if now is not None and now == self._open_at:
             return []
         ruleset = await self._ruleset()
-        self._inputs, self._closed = InputChains(ruleset), None
+        # Where IPv4 works, a firewall that closes only IPv6 may be intended; `doctor` warns of it
+        self._inputs, self._closed = InputChains(ruleset, read_routed_families()[0]), None
         self.docker_bridges = firewall_rules.find_docker_bridges(ruleset)
         text, changed = await asyncio.to_thread(
             firewall_rules.build_accept_rules, ruleset, self._layout.link_prefix, self._ranges
