@@ -107,7 +107,7 @@ class Client:
             content, source=source, folder=str(folder), is_remote=self._api.is_remote, environment=environment
         )
         try:
-            accepted = submit(self._api, replace(request, upgrades_data=upgrades_data))
+            accepted = submit(self._api, replace(request, upgrades_data=upgrades_data), strict_upgrades=accepts_losses)
         except ApiError as refusal:
             if not (accepts_losses and (field := find_missing_confirmation(refusal))):
                 raise

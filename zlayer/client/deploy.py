@@ -29,6 +29,8 @@ from zlayer.model.verdict_core import judge_revision, judge_service
 ROLL_BACK_S = 30.0  # how long a failed deploy waits until the earlier revision serves
 FREE_PORT_S = 15.0  # how long a deploy with a timeout waits for a port that is in use
 
+SUBMIT_S = 3600.0  # the node may copy a database's files for an upgrade before it answers
+
 
 def deploy_request(
     content: bytes, *, source: str, folder: str, is_remote: bool, environment: str = ""
@@ -49,17 +51,22 @@ def deploy_request(
     )
 
 
-def submit(client: ApiClient, request: DeployRequest, *, if_revision: int | None = None) -> DeploymentDetails:
+def submit(
+    client: ApiClient, request: DeployRequest, *, if_revision: int | None = None, strict_upgrades: bool = False
+) -> DeploymentDetails:
     """Send the file. Returns when the node has accepted it; raises ApiError with all mistakes in `details`.
 
-    `if_revision`: refuse the file unless the deployment is at this revision.
+    `if_revision`: refuse the file unless the deployment is at this revision. `strict_upgrades`: the node refuses
+    each upgrade of data that the request does not confirm, instead of deciding it.
     """
     # The answer comes after an upgrade of the data, and after the seed of a first preview
     if request.branch or request.upgrades_data or request.accepts_losses:
         return client.send(
             "POST", "/api/v1/deployments", request, DeploymentDetails, if_match=if_revision, timeout_s=None
         )
-    return client.send("POST", "/api/v1/deployments", request, DeploymentDetails, if_match=if_revision)
+    # A query parameter, because earlier servers refuse unknown fields of the body
+    path = "/api/v1/deployments" + ("?strict_upgrades=true" if strict_upgrades else "")
+    return client.send("POST", path, request, DeploymentDetails, if_match=if_revision, timeout_s=SUBMIT_S)
 
 
 def find_missing_confirmation(refusal: ApiError) -> str:

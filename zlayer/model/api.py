@@ -352,6 +352,7 @@ class ServiceDetails(msgspec.Struct, frozen=True, kw_only=True):
         return "maintenance" if self.in_maintenance else "asleep" if self.is_asleep else self.status
 
     depends: tuple[str, ...] = ()  # the services that it waits for
+    warnings: tuple[str, ...] = ()  # only in the answer to a restart
 
 
 class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):

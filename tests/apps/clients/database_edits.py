@@ -203,11 +203,9 @@ class MySqlEdits(App):
         self.check_records()
 
     def new_version(self) -> None:
-        """Version 9 needs a confirmation, and 8.4 is refused after it."""
+        """Version 9 converts a copy of the files, and 8.4 is refused after it."""
         self.backed_up = set(self.records)
-        with pytest.raises(AssertionError, match=r"MySQL 8\.4 → 9 converts its files"):
-            self._deploy("database", "9")
-        self._deploy("database", "9", "--yes")
+        self._deploy("database", "9")
         assert self.sql("select version()").startswith("9.")
         with pytest.raises(AssertionError, match=r"(?s)which MySQL 8\.4 cannot read.*restore \S+ --undo"):
             self._deploy("database", "8.4", "--yes")

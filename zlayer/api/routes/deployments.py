@@ -30,8 +30,14 @@ from zlayer.api.problems import problems
 from zlayer.api.response_cache import ResponseCache
 from zlayer.api.routes.caller_limits import check_caller
 from zlayer.api.routes.image_digests import resolve_current_images, resolve_images
-from zlayer.api.routes.losses import describe_as_warnings, find_losses, needs_upgrade, require_confirmation
-from zlayer.api.routes.major_upgrades import check_restart, upgrade_data
+from zlayer.api.routes.losses import (
+    describe_as_warnings,
+    find_losses,
+    needs_upgrade,
+    require_confirmation,
+    with_strict_upgrades,
+)
+from zlayer.api.routes.major_upgrades import choose_restart_images, upgrade_data
 from zlayer.api.routes.preconditions import etag, if_match
 from zlayer.api.routes.promotions import find_promotion, name_images
 from zlayer.api.sent_files import keep_conflicting_files, require_sent, resolve_sent_files
@@ -94,7 +100,12 @@ class DeploymentRoutes(Controller):
         opt={"role": "deployer", "scope": "own", "previews": True},
     )
     async def create_deployment(
-        self, data: JSONBody[DeployRequest], deps: Deps, limits: Limits, request: Caller
+        self,
+        data: JSONBody[DeployRequest],
+        deps: Deps,
+        limits: Limits,
+        request: Caller,
+        strict_upgrades: FromQuery[bool] = False,
     ) -> Response[DeploymentDetails]:
         """Deploy a file: 201 for a new revision, 200 if nothing changed.
 
@@ -109,6 +120,10 @@ class DeploymentRoutes(Controller):
         If the deploy would destroy data, or start a service without its data, the code is `loss-not-confirmed`;
         `accepts_losses` confirms both. The plan lists these cases in `losses`.
 
+        Other databases are upgraded on a copy of their files when the file names a newer version. If only the image's
+        tag has moved, they keep their image unless the request confirms upgrades. `strict_upgrades` answers both cases
+        with `upgrade-not-confirmed` instead.
+
         `environment` deploys an entry of the file's `environments`; `preview` needs `branch`. `images_from` takes the
         digests that another environment runs; 409 if that is not ready, or has another commit or another `build`.
         """
@@ -119,6 +134,10 @@ class DeploymentRoutes(Controller):
         deployment, image_warnings = await resolve_images(
             deployment, deps, limits.registry_timeout_s, is_limited=bool(caller.deployments), pinned=promotion.digests
         )
+        decides_upgrades = strict_upgrades or data.upgrades_data or data.accepts_losses
+        if not decides_upgrades:
+            deployment, kept = await deps.data.upgrades.keep_versions(deployment)
+            image_warnings += kept
         deployment, unsent = await resolve_sent_files(deployment, deps)
         require_sent(unsent)
         deployment, conflicts = await keep_conflicting_files(deployment, deps)
@@ -127,7 +146,8 @@ class DeploymentRoutes(Controller):
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
         revision, upgrading = if_match(request), Author(note=data.note, restores=None, **author)
         losses = await find_losses(deps, deployment) + conflicts
-        if any(loss.confirmed_by for loss in losses):
+        losses = with_strict_upgrades(losses) if decides_upgrades else losses
+        if needs_upgrade(losses) or any(loss.confirmed_by for loss in losses):
             await deps.admission.preview(deployment, if_revision=revision)  # a file that is refused changes nothing
         require_confirmation(
             losses, accepts_losses=data.accepts_losses, upgrades_data=data.upgrades_data, is_undo=False
@@ -256,10 +276,10 @@ class DeploymentRoutes(Controller):
             await resolve_current_images(spec, deps, limits.registry_timeout_s) if not same_image else ({}, ())
         )
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
-        await check_restart(deps, spec, digests)
+        digests, kept = await choose_restart_images(deps, spec, digests)
         record = await deps.admission.restart_all(name, digests=digests, if_revision=revision, **author)
         log_write(request, "restart", record.spec.name, revision=record.revision)
-        return msgspec.structs.replace(deps.deployments.get(name), warnings=warnings)
+        return msgspec.structs.replace(deps.deployments.get(name), warnings=warnings + kept)
 
     @delete(
         "/{name:str}",
@@ -295,7 +315,8 @@ async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) 
         warnings += policy_warnings(deployment, policy)
         deployment = deps.admission.as_preview(deps.admission.with_project_volumes(deployment))
     else:
-        deployment = deps.admission.with_project_volumes(deployment)
+        deployment, shared = deps.admission.share_http_port(deps.admission.with_project_volumes(deployment))
+        warnings += shared
     if data.allows_machine:
         check_may_consent(request)
         deployment = with_consent(deployment)

@@ -24,6 +24,10 @@ class Transition(msgspec.Struct, frozen=True, kw_only=True):
     is_undo: bool = False
 
 
+class Conversion(Loss, frozen=True, kw_only=True):
+    """An upgrade in which a database converts a copy of its files. Nothing is lost, so it needs no confirmation."""
+
+
 async def find_losses(
     deps: ServerDeps, after: Deployment, *, unbuilt: Collection[str] = (), is_undo: bool = False
 ) -> tuple[Loss, ...]:
@@ -39,18 +43,30 @@ def require_confirmation(losses: Sequence[Loss], *, accepts_losses: bool, upgrad
     missing = [loss for loss in losses if loss.confirmed_by not in confirmed and not accepts_losses]
     if not missing:
         return
-    is_upgrade = all(loss.confirmed_by == "upgrades_data" for loss in missing)
-    field = "accepts_losses" if not is_upgrade else "restores_data" if is_undo else "upgrades_data"
+    are_upgrades = all(is_upgrade(loss) for loss in missing)
+    field = "accepts_losses" if not are_upgrades else "restores_data" if is_undo else "upgrades_data"
     command, in_api = ("rollout undo", f"?{field}=true") if is_undo else ("deploy", f'"{field}": true')
     confirmation = f"to confirm it: zlayer {command} --yes, with a client of this release; in the API: {in_api}"
-    error = UpgradeNotConfirmedError if is_upgrade else LossNotConfirmedError
+    error = UpgradeNotConfirmedError if are_upgrades else LossNotConfirmedError
     fixes = [loss.fix for loss in missing if loss.fix]
     raise error(". ".join(loss.what for loss in missing), fix="; ".join((*fixes, confirmation)))
 
 
 def needs_upgrade(losses: Sequence[Loss]) -> bool:
     """Return whether the data of a service has to change its version before the revision is stored."""
-    return any(loss.confirmed_by == "upgrades_data" for loss in losses)
+    return any(is_upgrade(loss) for loss in losses)
+
+
+def is_upgrade(loss: Loss) -> bool:
+    """Return whether the entry describes a change of the data's version."""
+    return loss.confirmed_by == "upgrades_data" or isinstance(loss, Conversion)
+
+
+def with_strict_upgrades(losses: Sequence[Loss]) -> tuple[Loss, ...]:
+    """Return the losses for a caller that confirms each upgrade itself."""
+    return tuple(
+        msgspec.structs.replace(loss, confirmed_by="upgrades_data") if is_upgrade(loss) else loss for loss in losses
+    )
 
 
 def describe_as_warnings(losses: Sequence[Loss]) -> tuple[str, ...]:
@@ -80,6 +96,8 @@ async def _find_upgrades(deps: ServerDeps, transition: Transition) -> Sequence[L
         return ()
     return [
         Loss(kind="volume", name=change.data.volume[1], what=describe_upgrade(change), confirmed_by="upgrades_data")
+        if change.needs_dump
+        else Conversion(kind="volume", name=change.data.volume[1], what=describe_upgrade(change))
         for change in await deps.data.upgrades.plan(transition.after, transition.unbuilt)
     ]
 

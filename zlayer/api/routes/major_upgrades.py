@@ -74,16 +74,21 @@ async def undo_last_upgrade(
     return msgspec.structs.replace(kept, version=kept.version and msgspec.structs.replace(kept.version, services=""))
 
 
-async def check_restart(deps: ServerDeps, spec: Deployment, digests: Mapping[str, str]) -> None:
-    """Raise ConflictError if a tag such as `latest` has moved to another major version. `digests`: by service."""
+async def choose_restart_images(
+    deps: ServerDeps, spec: Deployment, digests: Mapping[str, str]
+) -> tuple[Mapping[str, str], tuple[str, ...]]:
+    """Return the digests for a restart by service, and warnings. `digests`: those that the tags have now. A restart
+    upgrades no data: raises ConflictError if a tag such as `latest` has another major version of PostgreSQL."""
     services = {
         name: msgspec.structs.replace(service, image=msgspec.structs.replace(service.image, digest=digests[name]))
         for name, service in spec.services.items()
         if digests.get(name)
     }
-    for change in await deps.data.upgrades.plan(msgspec.structs.replace(spec, services=services)):
+    spec, warnings = await deps.data.upgrades.keep_versions(msgspec.structs.replace(spec, services=services))
+    for change in await deps.data.upgrades.plan(spec):
         raise ConflictError(
             f"{change.after.spec.image.name} has {change.product} {change.after.major} now, and {change.name} has data "
             f"of version {change.data.major}",
             fix="restart with --same-image; or upgrade the data: write the version into the image's tag, and deploy",
         )
+    return {name: service.image.digest for name, service in spec.services.items()}, warnings

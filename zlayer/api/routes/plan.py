@@ -11,7 +11,7 @@ from zlayer.api.problems import problems
 from zlayer.api.routes.caller_limits import check_caller
 from zlayer.api.routes.deployments import parse_request
 from zlayer.api.routes.image_digests import resolve_images
-from zlayer.api.routes.losses import find_losses
+from zlayer.api.routes.losses import find_losses, is_upgrade
 from zlayer.api.routes.preconditions import if_match
 from zlayer.api.routes.promotions import find_promotion
 from zlayer.api.sent_files import keep_conflicting_files, resolve_sent_files
@@ -42,13 +42,16 @@ async def make_plan(
     )
     # `zlayer ship` asks for the plan before it builds, so the images of these services do not exist yet
     image_warnings = tuple(warning for warning in image_warnings if warning.partition(":")[0] not in data.built)
+    if not (data.upgrades_data or data.accepts_losses):
+        deployment, kept = await deps.data.upgrades.keep_versions(deployment)
+        image_warnings += kept
     deployment, unsent = await resolve_sent_files(deployment, deps)
     deployment, conflicts = await keep_conflicting_files(deployment, deps)
     await deps.secrets.check_logins(deployment)
     await deps.certificates.zones.check_auto_hosts(deployment)
     plan = await deps.admission.preview(deployment, if_revision=if_match(request))
     losses = await find_losses(deps, deployment, unbuilt=data.built)
-    upgrades = (loss.what for loss in losses if loss.confirmed_by == "upgrades_data")
+    upgrades = (loss.what for loss in losses if is_upgrade(loss))
     taken = (f"takes {promotion.summary}",) if promotion.summary else ()
     copied = await deps.data.seeds.describe(deployment, unbuilt=data.built)
     return msgspec.structs.replace(

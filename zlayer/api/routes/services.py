@@ -14,7 +14,7 @@ from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, Limits, ServerDeps, container_ref
 from zlayer.api.problems import problems
 from zlayer.api.routes.image_digests import resolve_current_images
-from zlayer.api.routes.major_upgrades import check_restart
+from zlayer.api.routes.major_upgrades import choose_restart_images
 from zlayer.api.routes.preconditions import if_match
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, while_connected
@@ -110,16 +110,17 @@ class ServiceRoutes(Controller):
         """
         revision, spec = if_match(request), deps.deployments.record(deployment).spec
         digests: Mapping[str, str] = {}
+        warnings: tuple[str, ...] = ()
         if service in spec.services and not same_image:
             alone = msgspec.structs.replace(spec, services={service: spec.services[service]})
             digests, _ = await resolve_current_images(alone, deps, limits.registry_timeout_s)
-            await check_restart(deps, alone, digests)
+            digests, warnings = await choose_restart_images(deps, alone, digests)
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
         digest = digests.get(service, "")
         await deps.admission.restart(deployment, service, digest=digest, if_revision=revision, **author)
         details = deps.deployments.service(deployment, service)
         log_write(request, "restart", details.deployment, service=service, revision=details.revision)
-        return details
+        return msgspec.structs.replace(details, warnings=warnings)
 
     @post("/{service:str}/pause", status_code=200, responses=problems(400, 404, 409, 413, 415))
     async def pause_service(

@@ -6,6 +6,7 @@ the others.
 
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from urllib.parse import urlencode
 
 import click
@@ -62,7 +63,7 @@ class Consent:
         def send() -> DeploymentDetails:
             confirmed = msgspec.structs.replace(request, **dict.fromkeys(self._fields, True))
             confirmed = msgspec.structs.replace(confirmed, allows_machine=self._allows_machine)
-            return submit(self._client, confirmed, if_revision=self.revision)
+            return submit(self._client, confirmed, if_revision=self.revision, strict_upgrades=self._yes)
 
         return self._send(send)
 
@@ -86,9 +87,7 @@ class Consent:
         """Call `send` until the server misses no confirmation. `implied`: the field that needs no question."""
         while True:
             try:
-                if not self._fields:
-                    return send()
-                with continues_after_interrupt("the change", "zlayer events"):
+                with continues_after_interrupt("the change", "zlayer events") if self._fields else nullcontext():
                     accepted = send()
             except ApiError as refusal:
                 field = find_missing_confirmation(refusal)

@@ -58,14 +58,14 @@ def restart(service: Target, same_image: bool, if_revision: int | None, wait: bo
     if service.service:
         path = service_path(service.deployment, service.service, restart_action(same_image=same_image))
         restarted = client.send("POST", path, {}, ServiceDetails, if_match=if_revision)
-        deployment, revision = restarted.deployment, restarted.revision
+        deployment, revision, warnings = restarted.deployment, restarted.revision, restarted.warnings
         name = f"{restarted.deployment}/{restarted.name}"
     else:
         path = deployment_path(service.deployment, restart_action(same_image=same_image))
         accepted = client.send("POST", path, {}, DeploymentDetails, if_match=if_revision)
-        for warning in accepted.warnings:
-            click.echo(f"warning: {warning}", err=True)
-        deployment, revision, name = accepted.name, accepted.revision, accepted.name
+        deployment, revision, name, warnings = accepted.name, accepted.revision, accepted.name, accepted.warnings
+    for warning in warnings:
+        click.echo(f"warning: {warning}", err=True)
     print_changed_images(client, deployment, revision)
     if wait:
         started_at = time.monotonic()

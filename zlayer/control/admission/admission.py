@@ -29,12 +29,13 @@ from zlayer.control.admission.caller_limits_core import (
     shared_host_warnings,
 )
 from zlayer.control.admission.generated_secrets import Generate
+from zlayer.control.admission.http_port_core import share_http_port
 from zlayer.control.admission.losses_core import find_spec_losses
 from zlayer.control.admission.outside_names_core import repository_of
 from zlayer.control.admission.own_files import unmounted_database_warnings
 from zlayer.control.admission.preview import preview_deploy
 from zlayer.control.admission.previews_core import as_preview, policy_of
-from zlayer.control.admission.project_volumes_core import only_sources, place_project_paths
+from zlayer.control.admission.project_volumes_core import keep_host_folders, only_sources, place_project_paths
 from zlayer.control.admission.revisions import AdmissionResult
 from zlayer.control.changes import ANY_REVISION, ChangeWriter
 from zlayer.control.rollout.images_core import ReferencedImages, referenced_images
@@ -117,8 +118,17 @@ class Admission:
         names = {key[1] for key in stored.cache.snapshot(stored.tables.volumes) if key[0] == asked.key}
         if before is not None:
             return place_project_paths(asked, [before.spec, *earlier], names)
+        if (deleted := stored.find(stored.tables.deleted, asked.key).value) is not None:
+            asked = keep_host_folders(asked, deleted.spec)
         production = self.find_record(asked.base.lower()) if asked.base else None
         return place_project_paths(asked, [only_sources(production.spec)] if production else [], names)
+
+    def share_http_port(self, asked: Deployment) -> tuple[Deployment, tuple[str, ...]]:
+        """Return the spec of a Compose project as it can run beside the deployed sites, and warnings."""
+        stored = self._changes.read()
+        records = stored.cache.snapshot(stored.tables.deployments).items()
+        others = [record.value.spec for key, record in records if key[0] != asked.key]
+        return share_http_port(asked, others, stored.config)
 
     def find_losses(self, asked: Deployment) -> tuple[Loss, ...]:
         """Return what the records show that `asked` would lose or expose."""

@@ -41,20 +41,24 @@ def place_project_paths(spec: Deployment, earlier: Sequence[Deployment], stored:
     if not any(volume.source or _is_anonymous(volume) for _, volume in _mounts(spec)):
         return spec
     running = {(service.name, one.target): one for service, one in _mounts(earlier[0])} if earlier else {}
-    services = {
-        name: _with_volumes(service, [_keep_unnamed(one, running.get((name, one.target))) for one in service.volumes])
-        for name, service in spec.services.items()
-    }
-    spec = msgspec.structs.replace(spec, services=services)
+    spec = _keep_unnamed_mounts(spec, running)
     known = _find_known(spec, earlier) if earlier else _find_left(spec, stored)
     known |= {_path_of(service, one): _place_of(one) for service, one in _mounts(spec) if one.source and one.name}
     taken = {one.name for revision in (spec, *earlier) for _, one in _mounts(revision)} | {*(() if earlier else stored)}
     places, images = _find_places(spec, known, taken), {one.source: one.image for _, one in _mounts(spec)}
     services = {
         name: _with_volumes(service, [*_place_mounts(service, places, known, images, running)])
-        for name, service in services.items()
+        for name, service in spec.services.items()
     }
     return msgspec.structs.replace(spec, services=services)
+
+
+def keep_host_folders(spec: Deployment, deleted: Deployment) -> Deployment:
+    """Return the deployment with the host folders that its paths had before `zlayer down`."""
+    if spec.branch or (spec.base.lower(), spec.environment) != (deleted.base.lower(), deleted.environment):
+        return spec
+    folders = {(service.name, volume.target): volume for service, volume in _mounts(deleted) if volume.host}
+    return _keep_unnamed_mounts(spec, folders)
 
 
 def only_sources(spec: Deployment) -> Deployment:
@@ -110,6 +114,15 @@ def _path_of(service: Service, volume: Volume) -> _Path:
 
 def _place_of(volume: Volume) -> _Place:
     return _Place(volume.name, volume.subpath, volume.size_bytes)
+
+
+def _keep_unnamed_mounts(spec: Deployment, former: Mapping[tuple[str, str], Volume]) -> Deployment:
+    """`former`: mounts by service and target."""
+    services = {
+        name: _with_volumes(service, [_keep_unnamed(one, former.get((name, one.target))) for one in service.volumes])
+        for name, service in spec.services.items()
+    }
+    return msgspec.structs.replace(spec, services=services)
 
 
 def _keep_unnamed(volume: Volume, running: Volume | None) -> Volume:

@@ -84,6 +84,22 @@ class MajorUpgrades:
             check_upgrade(change, has_former=self._find_kept(change) is not None)
         return changes
 
+    async def keep_versions(self, asked: Deployment) -> tuple[Deployment, tuple[str, ...]]:
+        """Return the spec with the running image of each database whose tag has moved to a version that would convert
+        its files, and a warning for each."""
+        services, warnings = dict(asked.services), []
+        for change in await self._versions.find_moved_tags(asked):
+            assert change.before is not None  # noqa: S101 - only deployed services have moved tags
+            service, running = change.after.spec, change.before.spec.image
+            image = msgspec.structs.replace(service.image, digest=running.digest, architectures=running.architectures)
+            services[service.name] = msgspec.structs.replace(service, image=image)
+            warnings.append(
+                f"{change.name} keeps {change.product} {change.data.major}, although {image.name} is version "
+                f"{change.after.major} now. To upgrade its data, write that version into the tag"
+                + (", or deploy with --yes" if image.pull_policy == "always" else "")
+            )
+        return msgspec.structs.replace(asked, services=services), tuple(warnings)
+
     async def plan_undo(self, earlier: Deployment) -> Sequence[tuple[VersionChange, RestoreRecord]]:
         """Return the services that need their former data to run an earlier revision. Raises ConflictError if that is
         no longer kept, or the revision has a newer version."""

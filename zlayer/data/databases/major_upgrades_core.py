@@ -84,6 +84,11 @@ class VersionChange(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.deployment}/{self.after.spec.name}"
 
     @property
+    def needs_dump(self) -> bool:
+        """Whether the data is dumped and restored. Otherwise the new server converts a copy of the files."""
+        return self.product == POSTGRES
+
+    @property
     def is_downgrade(self) -> bool:
         """Whether the image is older than the data."""
         return compare_versions(self.after.major, self.data.major) < 0

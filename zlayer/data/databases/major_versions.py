@@ -16,7 +16,13 @@ from zlayer.data.databases.major_upgrades_core import (
     may_change_version,
     refuse_unnamed,
 )
-from zlayer.data.databases.other_versions_core import Series, find_image_series, find_series, find_series_change
+from zlayer.data.databases.other_versions_core import (
+    Series,
+    find_image_series,
+    find_series,
+    find_series_change,
+    has_moved_tag,
+)
 from zlayer.data.databases.running import find_running
 from zlayer.data.databases.written import read_server
 from zlayer.data.node_calls import NodeImages, measure_volume
@@ -75,6 +81,18 @@ class MajorVersions:
         )
         return [change for change in changes if change is not None]
 
+    async def find_moved_tags(self, asked: Deployment) -> Sequence[VersionChange]:
+        """Return the databases, except PostgreSQL, whose image has its deployed name, but now a newer series."""
+        record = self._cache.find(self._tables.deployments, asked.key).value
+        current = record.spec.services if record is not None and not record.deleting else {}
+        changes = [
+            await self._find_other_change(asked.name, before, database, checks_room=False)
+            for database in find_databases(asked).values()
+            if database.engine != "postgres" and (before := current.get(database.service.name)) is not None
+            if has_moved_tag(before, database.service)
+        ]
+        return [change for change in changes if change and change.before and not change.is_downgrade]
+
     async def _find_change(self, deployment: str, before: Service | None, after: Service) -> VersionChange | None:
         node, found = await self._search_volumes(deployment, after)
         if node is None:
@@ -92,7 +110,7 @@ class MajorVersions:
         return msgspec.structs.replace(change, used_bytes=use.used_bytes or 0, free_bytes=found.free_bytes)
 
     async def _find_other_change(
-        self, deployment: str, before: Service | None, after: Database
+        self, deployment: str, before: Service | None, after: Database, *, checks_room: bool = True
     ) -> VersionChange | None:
         key = (deployment.lower(), after.volume)
         volume = self._cache.find(self._tables.volumes, *key).value
@@ -106,7 +124,7 @@ class MajorVersions:
         if change is None:
             return None
         use = await measure_volume(self._nodes, volume.node, key)
-        if not change.is_downgrade:
+        if checks_room and not change.is_downgrade:
             room = CheckRoom(work=f"the upgrade of {change.name}", disk_bytes=use.used_bytes or 0)
             with contextlib.suppress(NotServedError):  # the node is older; a full disk then ends the copy
                 await self._nodes.ask(volume.node, room)

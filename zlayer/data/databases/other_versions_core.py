@@ -48,6 +48,12 @@ def find_image_series(service: Service, image: ImageConfig) -> Series | None:
     return find_series(_IMAGES[name][0], tag) if name in _IMAGES else None
 
 
+def has_moved_tag(before: Service, after: Service) -> bool:
+    """Return whether the same name stands for another image now."""
+    old, new = before.image, after.image
+    return old.name == new.name and bool(old.digest) and new.digest not in ("", old.digest)
+
+
 def find_series_change(
     deployment: str, before: Database | None, after: Database, data: Series, image: Series
 ) -> VersionChange | None:
