@@ -1,9 +1,10 @@
 """A program written for a recorded release works with this one: nothing that it may use is gone.
 
 `first-release.json` is the surface of commit 09f4b4b, `second-release.json` that of 6c3f2ec7 without its Python names,
-`third-release.json` that of d4f9d75b, and `fourth-release.json` that of 4e13353f (0.2.0), the first with the keys of
-JSON outputs. `tests/rig/surface.py` wrote them; the `metrics` are the families of `/metrics`, which test_e2e_metrics.py
-compares. A record never changes. Renamed Python names are found through zlayer/renamed.py.
+`third-release.json` that of d4f9d75b, `fourth-release.json` that of 4e13353f (0.2.0), the first with the keys of JSON
+outputs, and `fifth-release.json` that of 53ff6525 (0.3.0). `tests/rig/surface.py` wrote them; the `metrics` are the
+families of `/metrics`, which test_e2e_metrics.py compares. A record never changes. Renamed Python names are found
+through zlayer/renamed.py.
 """
 
 import importlib
@@ -63,7 +64,7 @@ def test_the_full_file_has_every_field(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_idle_limit_is_printed_also_if_it_was_not_written(current: dict[str, dict[str, str]]) -> None:
-    """The first three releases printed this key, and the only record of outputs lacks it."""
+    """The first three releases printed this key, and the first record of outputs lacks it."""
     timeouts = {place: keys for place, keys in current["outputs"].items() if place.endswith("].timeouts")}
     assert {place.split()[1] for place in timeouts} == {"describe", "spec", "inspect", "dump-spec"}
     assert set(timeouts.values()) == {"connect idle request"}
