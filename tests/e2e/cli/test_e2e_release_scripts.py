@@ -1,0 +1,70 @@
+"""Scripts that succeed with the last release succeed with this checkout, and have the same effects.
+
+Each file in `scripts` runs without a terminal, on a new node of each build and with that build's command line. A script
+passes its observations to `see`. There are no expected values: the release is the oracle. Never edit a script to make
+the checkout pass.
+"""
+
+import os
+import shlex
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from rig.cli.busybox_project import DOCKERFILE
+from rig.data.postgres import write_postgres_image
+from rig.earlier_release import ROOT, earlier_release
+from rig.instance import Instance
+
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1500)]
+
+LAST_RELEASE = "53ff6525"
+SCRIPTS = Path(__file__).parent / "scripts"
+SCRIPT_S = 600
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return earlier_release(tmp_path_factory.mktemp("release"), LAST_RELEASE)
+
+
+@pytest.fixture(scope="module")
+def postgres(tmp_path_factory: pytest.TempPathFactory) -> str:
+    return write_postgres_image(tmp_path_factory.mktemp("postgres"))
+
+
+def run_script(name: str, program: Path, postgres: str) -> list[str]:
+    """Return the observations of a script that has succeeded."""
+    with Instance() as node:
+        home = node.base / "home"
+        (home / "shop").mkdir(parents=True)
+        (home / "storage.conf").write_text(f'[storage]\ndriver="vfs"\ngraphroot="{home}/graph"\nrunroot="{home}/run"\n')
+        node.program = program
+        node.start()
+        env = {
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "PYTHONPATH": str(program),
+            "HOME": str(home),
+            "ZLAYER_SOCKET": str(node.socket),
+            "DOCKER_HOST": f"unix://{home}/no-docker.sock",
+            "CONTAINERS_STORAGE_CONF": str(home / "storage.conf"),
+            "BUILDAH_ISOLATION": "chroot",
+            "DOCKERFILE": DOCKERFILE,
+            "POSTGRES": postgres,
+        }
+        files = (shlex.quote(str(SCRIPTS / file)) for file in ("functions.bash", f"{name}.sh"))
+        argv = node.space.enter(["bash", "-euxo", "pipefail", "-c", "cd ~/shop; . " + "; . ".join(files)])
+        done = subprocess.run(argv, env=env, input="", capture_output=True, text=True, timeout=SCRIPT_S)
+        assert done.returncode == 0, f"with {program}:\n{done.stdout[-1500:]}\n{done.stderr[-2500:]}"
+        return (home / "seen").read_text().splitlines()
+
+
+@pytest.mark.parametrize("name", sorted(path.stem for path in SCRIPTS.glob("*.sh")))
+def test_a_script_has_the_same_effects_as_with_the_last_release(name: str, release: Path, postgres: str) -> None:
+    with ThreadPoolExecutor() as pool:
+        before, now = pool.map(lambda program: run_script(name, program, postgres), (release, ROOT))
+    print(*before, sep="\n")
+    assert any(before)
+    assert now == before
