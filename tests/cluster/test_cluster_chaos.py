@@ -26,7 +26,7 @@ from rig.seeds import choose_seed
 from rig.specs import deployment, service
 from rig.steady_load import steady_load
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(1500)]
 
 SECONDS = float(os.environ.get("CLUSTER_SECONDS") or 420)
 FAILOVERS = int(os.environ.get("CLUSTER_FAILOVERS") or 20)
@@ -86,6 +86,7 @@ def fault_kinds(cluster: Cluster) -> Mapping[str, Callable[[Server], AbstractCon
     return {**ALL_FAULTS, "loses its control process": control_process_killed}
 
 
+@pytest.mark.long
 def test_no_write_is_lost_and_every_service_reaches_its_size(
     cluster: Cluster, servers: list[Server], tmp_path: Path
 ) -> None:
@@ -139,8 +140,9 @@ def count_ready(machine: Machine) -> int:
 # -- failover ----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("failovers", [1, pytest.param(FAILOVERS, marks=pytest.mark.long)], ids=["once", "often"])
 def test_a_new_leader_decides_and_no_request_fails(
-    cluster: Cluster, record_property: Callable[[str, object], None]
+    cluster: Cluster, failovers: int, record_property: Callable[[str, object], None]
 ) -> None:
     first = cluster.server
     first.zlayer("scale", NAME, "3")
@@ -150,7 +152,7 @@ def test_a_new_leader_decides_and_no_request_fails(
     took = []
     with contextlib.ExitStack() as stack:
         loads = [stack.enter_context(steady_load(one, 10, seed=at)) for at, one in enumerate(cluster.machines)]
-        for _ in range(FAILOVERS):
+        for _ in range(failovers):
             took.append(measure_failover_s(cluster, NAME))
     failed, sent = sum(load.failed for load in loads), sum(load.sent for load in loads)
     row = f"| {len(took)} | {statistics.median(took):.1f} | {max(took):.1f} | {sent:,} | {failed} |"

@@ -16,7 +16,6 @@ def replica_nodes(server: Machine, name: str) -> list[str]:
     return sorted(address.split(".")[2] for address in server.addresses(name))
 
 
-@pytest.mark.long
 def test_replicas_of_a_lost_node_are_replaced_and_a_singleton_only_after_it_stopped_there() -> None:
     with cluster_of(2) as cluster:
         cluster.start()

@@ -58,7 +58,6 @@ def run(server: Systemd, script: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.long
 def test_two_empty_servers_become_a_cluster(tmp_path: Path, laptop: Laptop) -> None:
     with Systemd(tmp_path, is_installed=False) as first, Systemd(tmp_path, is_installed=False) as second:
         laptop.connect(first, 1, "web-1")

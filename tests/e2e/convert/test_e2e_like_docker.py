@@ -19,9 +19,10 @@ from rig.convert.project_folder import ProjectFolder
 from rig.convert.side_by_side import Comparison, Service, UnderDocker, UnderZlayer
 from rig.instance import Instance
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 PROJECTS = Path(__file__).parent / "projects"
+OTHER_PROJECTS = sorted({path.name for path in PROJECTS.iterdir()} - {"mounts"})
 
 
 @pytest.fixture(scope="module")
@@ -43,7 +44,7 @@ def requests_to(services: dict[str, Service]) -> str:
     )
 
 
-@pytest.mark.parametrize("name", sorted(path.name for path in PROJECTS.iterdir()))
+@pytest.mark.parametrize("name", ["mounts", *(pytest.param(name, marks=pytest.mark.long) for name in OTHER_PROJECTS)])
 def test_a_project_behaves_as_under_docker(name: str, docker: DockerEngine, shared: Instance, tmp_path: Path) -> None:
     theirs = UnderDocker(docker, tmp_path / "docker" / name)
     both = Comparison(theirs, UnderZlayer(ProjectFolder(shared, tmp_path / "zlayer", name)))

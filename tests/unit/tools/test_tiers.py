@@ -14,6 +14,13 @@ FILES = {
     "e2e/data/test_b.py": {"smoke": "smoke", "data": "", "data_long": "long"},
     "e2e/api/test_c.py": {"api": ""},
 }
+PROMISES = (  # a real test of each main promise of the README
+    "e2e/cli/test_e2e_machine_add.py::test_two_empty_servers_become_a_cluster",
+    "e2e/data/test_e2e_lost_minute.py::test_a_new_machine_recovers",
+    "cluster/test_cluster_chaos.py::test_a_new_leader_decides",
+    "cluster/test_cluster_lost_node.py::test_replicas_of_a_lost_node_are_replaced",
+    "e2e/convert/test_e2e_like_docker.py::test_a_project_behaves_as_under_docker",
+)
 LACKING = "from rig import tiers\ntiers.find_missing_privileges = lambda: {!r}\npytest_plugins = ['rig.tiers']\n"
 
 
@@ -54,3 +61,10 @@ def test_an_unknown_area_is_refused_with_the_known_ones(tmp_path):
 def test_tests_that_need_privileges_are_left_out_and_listed(tmp_path):
     assert run_pytest(tmp_path, "--tier=first", missing="uid 0 lacks CAP_NET_ADMIN")[:2] == (0, ["smoke", "unit"])
     assert (tmp_path / "left-out").read_text() == "unit/test_a.py::test_unit_root\tuid 0 lacks CAP_NET_ADMIN\n"
+
+
+def test_ci_selects_a_real_test_of_each_promise():
+    files = [f"tests/{name.partition('::')[0]}" for name in PROMISES]
+    argv = [sys.executable, "-m", "pytest", "-q", "--collect-only", "--tier=more", *files]
+    selected = subprocess.run(argv, cwd=RIG.parents[1], capture_output=True, text=True, check=True).stdout
+    assert [name for name in PROMISES if name not in selected] == []
