@@ -234,6 +234,7 @@ PROXY_SOURCES = \
     proxy/routing/route.c \
     proxy/routing/routing.c \
     proxy/routing/rush.c \
+    proxy/routing/rush_order.c \
     proxy/routing/sign_in.c \
     proxy/routing/trusted_proxy.c \
     proxy/routing/versions.c \
@@ -296,6 +297,7 @@ PROXY_TESTS = \
     proxy/routing/rate_limiter_test.c \
     proxy/routing/retry_budget_test.c \
     proxy/routing/route_test.c \
+    proxy/routing/rush_search_test.c \
     proxy/routing/rush_test.c \
     proxy/routing/sign_in_test.c \
     proxy/routing/trusted_proxy_test.c \

@@ -361,12 +361,10 @@ ENDPOINT = _EndpointTable(
         Field(
             "load_shedding",
             Flag(),
-            "Keep the app at its capacity in a rush. A rush starts when even the fastest answers have become slower "
-            "for 3 seconds, more and more requests are open, and a tenth of the clients leave or time out; not in "
-            "the first 10 seconds after a start or wake-up. The proxy then sends only as many requests at once as "
-            "the app answers in about 0.5 seconds, or more if fewer lower its throughput. The others wait, newest "
-            "first, and get status 503 or a stale response from the cache after 3 seconds. WebSockets and bodies above "
-            "64 KiB never wait. The rush ends when no request has had to wait for 10 seconds.",
+            "Keep the app at its capacity in a traffic spike. Load shedding starts when even the fastest answers "
+            "become slower and slower, and more clients leave or time out than the app answers. The proxy then limits "
+            "the app's open requests, and the others wait in the proxy. They get status 503 only if waiting is of no "
+            "use. WebSockets and bodies above 64 KiB never wait.",
         ),
         Field(
             "retries",

@@ -342,11 +342,12 @@ struct zl_counters_upstream {
     zl_counter monitored; /* those of `requests` that came from monitors (zl_snapshot_endpoint) */
     zl_counter pages;     /* those of `requests` for pages, while its set has two versions */
     zl_counter refused;   /* this backend's part of the requests that were refused in a rush */
-    /* Of a set's first member: the limit of its endpoint's rush, and when a request last had to wait. */
+    /* Of a set's first member: the terms of its endpoint's rush, and when they last applied. */
     zl_counter rush_limit;
     zl_counter rush_target_ms;
     zl_counter rush_at_ns;
-    zl_counter other[2];                       /* unused */
+    zl_counter rush_patient_ms; /* 0: written by a worker before 0.4.0 */
+    zl_counter rush_refusing_ns;
     zl_counter failures[ZL_REASONS];           /* failed attempts, by enum zl_reason */
     zl_counter first_byte[ZL_LATENCY_BUCKETS]; /* time from sending the request to the response's first byte */
 };

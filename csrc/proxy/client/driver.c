@@ -59,13 +59,13 @@ void zl_thread_clients_fini(struct zl_thread *t) {
 }
 
 /* Will nobody read the response? A reset means that. So does the end of a connection that the client had promised to
- * keep, when no further request is before it: clients that half-close on purpose ask for Connection: close, or for a
- * tunnel. */
-static bool has_client_left(struct zl_thread *t, struct zl_client *c, uint32_t events) {
+ * keep, when no further request is before it: clients that half-close on purpose ask for a tunnel, or ask for
+ * Connection: close and end their half together with the request. */
+static bool has_client_left(struct zl_thread *t, struct zl_client *c, uint32_t events, bool has_waited) {
     const struct zl_exchange *x = c->exchange;
     if ((events & EPOLLERR) != 0 || ((events & EPOLLHUP) != 0 && !c->conn.is_shut))
         return true;
-    if ((events & EPOLLRDHUP) == 0 || !x->request.is_keep_alive || !x->request.body.is_done ||
+    if ((events & EPOLLRDHUP) == 0 || !(x->request.is_keep_alive || has_waited) || !x->request.body.is_done ||
         zl_exchange_is_tunnel(x) || c->conn.in.len > 0)
         return false;
     return zl_conn_has_ended(&c->conn, &t->blocks, t->receive);
@@ -89,13 +89,12 @@ static void on_client_event(struct zl_loop *loop, struct zl_watch *watch, uint32
     struct zl_thread *t = zl_thread_of(loop);
     close_lost_logins(t); /* must precede the next request of a client that has lost its login */
     struct zl_client *c = ZL_CONTAINER_OF(watch, struct zl_client, conn.watch);
-    /* A client that asked for Connection: close may only have ended its half, but hardly after it has waited. */
-    if ((events & EPOLLRDHUP) != 0 && c->state == ZL_CLIENT_EXCHANGE && !c->conn.is_half_closed)
-        zl_rush_queue_note_left(t, c->exchange);
+    bool has_waited = (events & EPOLLRDHUP) != 0 && c->state == ZL_CLIENT_EXCHANGE && !c->conn.is_half_closed &&
+                      zl_exchange_has_waited(t, c->exchange, ZL_RUSH_LEFT_NS);
     zl_conn_note_events(&c->conn, events);
     if (c->state == ZL_CLIENT_HANDSHAKE)
         zl_handshake_wake(t, c);
-    else if (c->state == ZL_CLIENT_EXCHANGE && has_client_left(t, c, events))
+    else if (c->state == ZL_CLIENT_EXCHANGE && has_client_left(t, c, events, has_waited))
         zl_exchange_abort(t, c->exchange);
     else
         zl_client_run(t, c);

@@ -14,9 +14,11 @@
 #define ZL_H2_BUDGET_REFILL 200u  /* per second */
 #define ZL_H2_BUDGET_FLOOD  400u  /* tokens of a new connection whose address has flooded recently */
 #define ZL_H2_FLOOD_MILLI   100u  /* remembers a flood for 10 s: a rate in requests per 1000 s */
+#define ZL_H2_CANCEL_NS     UINT64_C(100000000)
 
 /* Costs in tokens. */
 #define ZL_H2_COST_RESET         20u /* 200 at once, then 10 per second: each has started an exchange (rapid reset) */
+#define ZL_H2_COST_CANCEL        1u  /* the reset of a stream that was open for ZL_H2_CANCEL_NS */
 #define ZL_H2_COST_SETTINGS      20u /* each SETTINGS frame needs a response */
 #define ZL_H2_COST_PING          10u /* each PING needs a response */
 #define ZL_H2_COST_PRIORITY      5u

@@ -37,13 +37,22 @@ static uint32_t cost_of_ping(struct zl_h2 *h2) {
     return cost;
 }
 
+/* A client that has waited for its answer is no flood: the limit of open streams bounds such resets. */
+static uint32_t cost_of_reset(struct zl_h2 *h2, int32_t id) {
+    const struct zl_h2_stream *s = stream_of(h2->wire.session, id);
+    if (s == NULL || s->exchange == NULL)
+        return ZL_H2_COST_RESET;
+    return h2->wire.thread->loop.now_ns >= s->exchange->start_ns + ZL_H2_CANCEL_NS ? ZL_H2_COST_CANCEL
+                                                                                   : ZL_H2_COST_RESET;
+}
+
 static uint32_t cost_of_frame(struct zl_h2 *h2, const nghttp2_frame_hd *hd) {
     switch (hd->type) {
     case NGHTTP2_DATA: return hd->length == 0 && (hd->flags & NGHTTP2_FLAG_END_STREAM) == 0 ? ZL_H2_COST_EMPTY_DATA : 0;
     case NGHTTP2_HEADERS: return is_for_closed_stream(h2->wire.session, hd) ? ZL_H2_COST_OTHER : 0;
     case NGHTTP2_CONTINUATION:
         return 0; /* requests are useful work; their number, size and time are limited separately */
-    case NGHTTP2_RST_STREAM:    return ZL_H2_COST_RESET;
+    case NGHTTP2_RST_STREAM:    return cost_of_reset(h2, hd->stream_id);
     case NGHTTP2_PING:          return (hd->flags & NGHTTP2_FLAG_ACK) != 0 ? 0 : cost_of_ping(h2);
     case NGHTTP2_SETTINGS:      return (hd->flags & NGHTTP2_FLAG_ACK) != 0 ? 0 : ZL_H2_COST_SETTINGS;
     case NGHTTP2_PRIORITY:      return ZL_H2_COST_PRIORITY;

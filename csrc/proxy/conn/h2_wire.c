@@ -18,6 +18,7 @@ int zl_h2_wires_init(struct zl_thread *t) {
     nghttp2_option_set_no_auto_window_update(option, 1);
     nghttp2_option_set_no_closed_streams(option, 1);
     nghttp2_option_set_max_outbound_ack(option, ZL_H2_ACKS_MAX);
+    nghttp2_option_set_stream_reset_rate_limit(option, UINT32_MAX, UINT32_MAX); /* client/h2_budget.h limits resets */
     nghttp2_option_set_max_settings(option, ZL_H2_SETTINGS_ENTRIES);
     nghttp2_option_set_max_continuations(option, ZL_H2_CONTINUATIONS);
     nghttp2_option_set_max_send_header_block_length(option, ZL_SCRATCH_BYTES);

@@ -41,6 +41,9 @@ bool zl_cache_append(struct zl_cache_use *use, struct zl_str bytes);
 /* The body is complete: store the entry. Returns false if the body is shorter than announced. */
 bool zl_cache_finish_fill(struct zl_thread *t, struct zl_exchange *x);
 
+/* Would zl_cache_cover_outage succeed? */
+bool zl_cache_can_cover_outage(struct zl_thread *t, struct zl_exchange *x);
+
 /* No backend answers. Returns true if an expired entry does. */
 bool zl_cache_cover_outage(struct zl_thread *t, struct zl_exchange *x);
 

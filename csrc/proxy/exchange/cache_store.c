@@ -223,22 +223,30 @@ static void fetch_whole(struct zl_thread *t, struct zl_exchange *x, const struct
         zl_background_refresh(t, x, head, &request, NULL);
 }
 
-/* Answer with the expired entry if it is still valid, and not older than its lifetime and `grace_s`. */
-static bool try_expired(struct zl_thread *t, struct zl_exchange *x, uint32_t grace_s) {
-    struct zl_cache_use *use = x->cache;
+/* Is the expired entry still valid, and not older than its lifetime and `grace_s`? */
+static bool can_use_expired(struct zl_thread *t, struct zl_exchange *x, uint32_t grace_s) {
+    const struct zl_cache_use *use = x->cache;
     struct zl_cache_rule rule;
-    if (!zl_cache_is_within(&use->entry->terms, zl_cache_entry_age_ms(use->entry, t->loop.now_ns), grace_s) ||
-        !zl_cache_find_rule(t, x, &rule) || !zl_cache_is_usable(t, use->entry, &rule))
+    return zl_cache_is_within(&use->entry->terms, zl_cache_entry_age_ms(use->entry, t->loop.now_ns), grace_s) &&
+           zl_cache_find_rule(t, x, &rule) && zl_cache_is_usable(t, use->entry, &rule);
+}
+
+static bool try_expired(struct zl_thread *t, struct zl_exchange *x, uint32_t grace_s) {
+    if (!can_use_expired(t, x, grace_s))
         return false;
-    zl_cache_use_end_fetch(t, use, ZL_FETCH_FAILED);
+    zl_cache_use_end_fetch(t, x->cache, ZL_FETCH_FAILED);
     zl_cache_use_answer(x, ZL_CACHE_OUTAGE, NULL);
     return true;
 }
 
-bool zl_cache_cover_outage(struct zl_thread *t, struct zl_exchange *x) {
+bool zl_cache_can_cover_outage(struct zl_thread *t, struct zl_exchange *x) {
     const struct zl_cache_use *use = x->cache;
     return use->step == ZL_CACHE_STEP_FORWARDED && use->entry != NULL && !x->is_background &&
-           try_expired(t, x, use->entry->terms.outage_s);
+           can_use_expired(t, x, use->entry->terms.outage_s);
+}
+
+bool zl_cache_cover_outage(struct zl_thread *t, struct zl_exchange *x) {
+    return zl_cache_can_cover_outage(t, x) && try_expired(t, x, x->cache->entry->terms.outage_s);
 }
 
 static enum zl_cache_decision decide(struct zl_thread *t, struct zl_exchange *x, const struct zl_response *r,

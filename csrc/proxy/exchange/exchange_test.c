@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Whole requests through one data thread, whose turns the test runs. Allocations are counted. */
+#include "base/clock.h"
 #include "base/test.h"
 #include "proxy/exchange/exchange.h"
 #include "proxy/exchange/resume.h"
@@ -236,7 +237,7 @@ ZL_TEST(in_a_rush_a_client_that_leaves_keeps_its_slot_until_the_app_answers) {
     close(clients[0]);
     fuzz_turn(p);
     char byte;
-    ZL_REQUIRE(p->backend_count == 2 && read(p->backend_fds[0], &byte, 1) == -1); /* the app sees no end */
+    ZL_REQUIRE(p->backend_count == 2 && read(p->backend_fds[0], &byte, 1) == 0); /* the app may cancel its work */
     answer_on(p, 0);
     ZL_EQ(p->backend_count, 3);
     answer_on(p, 2);
@@ -247,12 +248,28 @@ ZL_TEST(in_a_rush_a_client_that_leaves_keeps_its_slot_until_the_app_answers) {
 ZL_TEST(in_a_rush_a_request_that_has_waited_too_long_is_refused_and_counted) {
     int clients[3];
     struct fuzz_plane *p = start_rush(clients, 3);
-    struct zl_list *waiting = zl_list_first(&p->thread.exchanges->wait_queue.rushed);
-    ZL_CONTAINER_OF(waiting, struct zl_exchange, backend.wait_node)->backend.wait_until_ns = p->thread.loop.now_ns;
+    struct zl_rush_endpoint *e = &p->shared.rushes->endpoints[p->thread.routing->snapshot.endpoints[0].slot];
+    ZL_CONTAINER_OF(e->queue.all.next, struct zl_rush_place, in_all)->came_ns -= ZL_RUSH_WAIT_MS * ZL_NS_PER_MS;
+    zl_resume_on_timeout(&p->thread);
+    ZL_EQ(read_status(clients[2]), 0); /* the client may be patient */
+    e->rush.demand = 100;
+    e->rush.terms.refusing_ns = UINT64_MAX;
     zl_resume_on_timeout(&p->thread);
     char in[1024] = "";
     ZL_REQUIRE(read(clients[2], in, sizeof in - 1) > 0 && atoi(in + 9) == 503 && strstr(in, "Retry-After: 5\r\n"));
     ZL_EQ(atomic_load(&zl_counters_upstream_at(p->shared.counters, 0, 0)->refused), 1);
+    fuzz_end(p, clients, 3);
+}
+
+ZL_TEST(in_a_rush_the_request_of_a_patient_client_needs_no_free_slot) {
+    int clients[3];
+    struct fuzz_plane *p = start_rush(clients, 3);
+    struct zl_rush_endpoint *e = &p->shared.rushes->endpoints[p->thread.routing->snapshot.endpoints[0].slot];
+    ZL_CONTAINER_OF(e->queue.all.next, struct zl_rush_place, in_all)->came_ns -= 6 * ZL_NS_PER_S;
+    zl_resume_on_timeout(&p->thread);
+    fuzz_turn(p);
+    answer_on(p, 2);
+    ZL_EQ(read_status(clients[2]), 200);
     fuzz_end(p, clients, 3);
 }
 

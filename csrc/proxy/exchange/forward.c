@@ -241,8 +241,6 @@ static enum attempt try_backend(struct zl_thread *t, struct zl_exchange *x, cons
     record_backend(t, x, backend);
     atomic_fetch_add_explicit(&state->requests, 1, memory_order_relaxed);
     zl_thread_wake_backend(t, x->record.endpoint_key, backend, before);
-    if ((backend->flags & ZL_BACKEND_ASLEEP) != 0)
-        zl_rush_queue_note_cold(t, x);
     if (bc != NULL) {
         bc->was_pooled = true;
         bc->exchange = x;

@@ -46,6 +46,7 @@ struct zl_verdict zl_relay_request(struct zl_thread *t, struct zl_exchange *x) {
                 break;
             out_bytes = 0; /* forward only the end of the body */
         }
+        x->request.body_ms = (uint32_t)((t->loop.now_ns - x->start_ns) / ZL_NS_PER_MS);
         int error = send_part(t, x, out, out_bytes);
         if (error == ZL_ENOMEM) {
             x->request.body.is_done = false; /* what follows must not be parsed as a request */

@@ -3,6 +3,7 @@
  * again with its old deadline, ahead of later requests. */
 #include "proxy/exchange/resume.h"
 
+#include "proxy/exchange/cache_steps.h"
 #include "proxy/exchange/exchange.h"
 #include "proxy/exchange/forward.h"
 #include "proxy/exchange/thread_exchanges.h"
@@ -35,7 +36,6 @@ void zl_resume_on_snapshot(struct zl_thread *t) {
             zl_list_remove(node);
             zl_list_push_back(&t->exchanges->wait_queue.held, node);
         } else {
-            zl_rush_queue_note_cold(t, x);
             relaunch_exchange(t, x);
         }
     }
@@ -64,7 +64,6 @@ void zl_resume_on_free_connection(struct zl_thread *t) {
 
 static void refuse_in_rush(struct zl_thread *t, struct zl_exchange *x) {
     zl_wait_queue_remove(t, x);
-    zl_rush_queue_count_refusal(t, x);
     x->response.retry_after_s = RUSH_RETRY_AFTER_S;
     zl_exchange_reply(t, x, ZL_REPLY_CIRCUIT);
 }
@@ -90,7 +89,16 @@ static void expire_rushed(struct zl_thread *t) {
     }
     if (!zl_list_is_empty(rushed))
         zl_resume_on_free_slot(t);
-    while ((node = zl_list_first(rushed)) != NULL && t->loop.now_ns >= exchange_of(node)->backend.wait_until_ns)
+    struct zl_list stale; /* these requests get an expired response from the cache */
+    zl_list_init(&stale);
+    zl_list_each (each, rushed) {
+        struct zl_exchange *x = exchange_of(each);
+        if (x->cache != NULL && t->loop.now_ns >= x->backend.wait_until_ns && zl_cache_can_cover_outage(t, x)) {
+            zl_list_remove(each);
+            zl_list_push_back(&stale, each);
+        }
+    }
+    while ((node = zl_list_first(&stale)) != NULL)
         refuse_in_rush(t, exchange_of(node));
 }
 

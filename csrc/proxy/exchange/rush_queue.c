@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "proxy/exchange/spooling.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/records/events.h"
 #include "proxy/routing/ejection.h"
@@ -18,7 +19,8 @@
 enum ticket_state { NEW, QUEUED, HAS_SLOT, REFUSED };
 
 struct zl_rush_ticket {
-    struct zl_list node; /* in the endpoint's queue, or in the thread's `decided` */
+    struct zl_rush_place place; /* in the endpoint's queue */
+    struct zl_list node;        /* in the thread's `decided` */
     struct zl_thread *thread;
     struct zl_exchange *exchange; /* NULL: the ticket belongs to an abandoned connection */
     uint64_t slot_ns;             /* when it got its slot */
@@ -78,10 +80,7 @@ static uint64_t load_counter(zl_counter *c) { return atomic_load_explicit(c, mem
 static struct zl_rush_backends inspect_backends(struct zl_thread *t, const struct zl_rush_endpoint *e,
                                                 const struct zl_snapshot_set *set) {
     struct zl_rush_backends backends = {.open = e->abandoned, .count = set->member_count};
-    uint64_t warm_ns = t->balance.balance_tables[set - t->routing->snapshot.sets].oldest_since_ns;
-    warm_ns = (e->cold_ns > warm_ns ? e->cold_ns : warm_ns) + set->slow_start_ms * ZL_NS_PER_MS;
     backends.minute = (uint32_t)(zl_clock_read_ns(CLOCK_REALTIME) / (60 * ZL_NS_PER_S));
-    backends.are_cold = t->loop.now_ns < warm_ns;
     for (uint32_t i = 0; i < set->member_count; i++)
         backends.open += load_counter(&zl_counters_backend_at(t->shared->counters, member_at(t, set, i)->slot)->open);
     return backends;
@@ -90,9 +89,11 @@ static struct zl_rush_backends inspect_backends(struct zl_thread *t, const struc
 /* Write the limit to the counters of the set's first member, where the next worker finds it. */
 static void publish_limit(struct zl_thread *t, const struct zl_rush *r, const struct zl_snapshot_backend *first) {
     struct zl_counters_upstream *u = zl_thread_backend_counters(t, first->slot, first->key);
-    atomic_store_explicit(&u->rush_limit, (uint64_t)r->limit, memory_order_relaxed);
-    atomic_store_explicit(&u->rush_target_ms, (uint64_t)(r->target_s * 1000), memory_order_relaxed);
-    atomic_store_explicit(&u->rush_at_ns, r->queued_ns, memory_order_relaxed);
+    atomic_store_explicit(&u->rush_limit, (uint64_t)r->terms.limit, memory_order_relaxed);
+    atomic_store_explicit(&u->rush_target_ms, (uint64_t)(r->terms.target_s * 1000), memory_order_relaxed);
+    atomic_store_explicit(&u->rush_at_ns, r->needed_ns, memory_order_relaxed);
+    atomic_store_explicit(&u->rush_patient_ms, (uint64_t)(r->terms.patient_s * 1000), memory_order_relaxed);
+    atomic_store_explicit(&u->rush_refusing_ns, r->terms.refusing_ns, memory_order_relaxed);
 }
 
 static void resume_limit(struct zl_thread *t, struct zl_rush *r, const struct zl_snapshot_backend *first) {
@@ -100,31 +101,33 @@ static void resume_limit(struct zl_thread *t, struct zl_rush *r, const struct zl
     for (uint32_t block = 0; block < load_counter(&counters->blocks_used); block++) {
         struct zl_counters_upstream *u = zl_counters_upstream_at(counters, block, first->slot);
         uint64_t limit = load_counter(&u->rush_limit), target_ms = load_counter(&u->rush_target_ms);
+        uint64_t patient_ms = load_counter(&u->rush_patient_ms);
+        const struct zl_rush_terms terms = {(double)limit, (double)target_ms / 1000,
+                                            (double)(patient_ms > 0 ? patient_ms : 2 * ZL_RUSH_WAIT_MS) / 1000,
+                                            load_counter(&u->rush_refusing_ns)};
         if (block - t->shared->first_block >= t->shared->threads && load_counter(&u->key) == first->key && limit > 0 &&
             target_ms > 0 && load_counter(&u->rush_at_ns) + PUBLISHED_NS > t->loop.now_ns)
-            zl_rush_resume(r, (double)limit, (double)target_ms / 1000, t->loop.now_ns);
+            zl_rush_resume(r, terms, t->loop.now_ns);
     }
 }
 
-static void decide_ticket(struct zl_rush_endpoint *e, struct zl_list *node, enum ticket_state state) {
-    struct zl_rush_ticket *ticket = ZL_CONTAINER_OF(node, struct zl_rush_ticket, node);
+static void decide_ticket(struct zl_rush_ticket *ticket, bool has_slot, uint64_t now_ns) {
     struct zl_list *decided = &ticket->thread->exchanges->rush.decided;
-    ticket->state = (uint8_t)state;
-    zl_list_remove(node);
-    e->queued--;
+    ticket->state = has_slot ? HAS_SLOT : REFUSED;
+    ticket->slot_ns = now_ns;
     if (zl_list_is_empty(decided)) {
         ssize_t done = write(ticket->thread->wake.fd, &(uint64_t){1}, sizeof(uint64_t)); /* EAGAIN: it is readable */
         (void)done;
     }
-    zl_list_push_back(decided, node);
+    zl_list_push_back(decided, &ticket->node);
 }
 
 static struct zl_rush_endpoint *lock_endpoint(struct zl_thread *t, uint32_t slot) {
     const struct zl_snapshot_endpoint *endpoint = zl_routing_find_endpoint(t->routing, slot);
     struct zl_rush_endpoint *e = &t->shared->rushes->endpoints[slot];
     pthread_mutex_lock(&t->shared->rushes->lock);
-    if (e->queue.next == NULL)
-        zl_list_init(&e->queue);
+    if (e->queue.all.next == NULL)
+        zl_rush_order_init(&e->queue);
     if (endpoint != NULL && e->key != endpoint->key) {
         e->key = endpoint->key;
         e->rush.stage = ZL_RUSH_CALM;
@@ -158,12 +161,9 @@ static void unlock_endpoint(struct zl_thread *t, struct zl_rush_endpoint *e) {
     struct zl_rush_table *table = t->shared->rushes;
     uint32_t slot = (uint32_t)(e - table->endpoints);
     decide_stage(t, e, slot);
-    for (struct zl_list *node;
-         (node = zl_list_last(&e->queue)) != NULL && zl_rush_has_slot(&e->rush, t->loop.now_ns);) {
-        ZL_CONTAINER_OF(node, struct zl_rush_ticket, node)->slot_ns = t->loop.now_ns;
-        zl_rush_take_slot(&e->rush, t->loop.now_ns);
-        decide_ticket(e, node, HAS_SLOT);
-    }
+    bool has_slot;
+    for (struct zl_rush_place *place; (place = zl_rush_order_take(&e->queue, &e->rush, t->loop.now_ns, &has_slot));)
+        decide_ticket(ZL_CONTAINER_OF(place, struct zl_rush_ticket, place), has_slot, t->loop.now_ns);
     bool is_watched = e->rush.stage != ZL_RUSH_CALM;
     if (atomic_load_explicit(&table->is_watched[slot], memory_order_relaxed) != is_watched)
         atomic_store_explicit(&table->is_watched[slot], is_watched, memory_order_relaxed);
@@ -173,7 +173,10 @@ static void unlock_endpoint(struct zl_thread *t, struct zl_rush_endpoint *e) {
 static void free_ticket(struct zl_thread *t, struct zl_rush_endpoint *e, struct zl_rush_ticket *ticket) {
     if (ticket->state == HAS_SLOT)
         zl_rush_free_slot(&e->rush, ticket->slot_ns);
-    e->queued -= ticket->state == QUEUED;
+    if (ticket->state == QUEUED) {
+        zl_rush_order_remove(&e->queue, &ticket->place);
+        zl_rush_note_shed(&e->rush, t->loop.now_ns);
+    }
     e->abandoned -= ticket->exchange == NULL;
     zl_list_remove(&ticket->node);
     zl_slab_free(&t->exchanges->rush.tickets, ticket);
@@ -194,6 +197,7 @@ static struct zl_rush_ticket *new_ticket(struct zl_thread *t, struct zl_exchange
     if (ticket == NULL)
         return NULL;
     *ticket = (struct zl_rush_ticket){.thread = t, .exchange = x, .endpoint_slot = x->route.endpoint_slot};
+    ticket->place.came_ns = t->loop.now_ns;
     zl_list_init(&ticket->node);
     return ticket;
 }
@@ -201,18 +205,13 @@ static struct zl_rush_ticket *new_ticket(struct zl_thread *t, struct zl_exchange
 bool zl_rush_queue_admit(struct zl_thread *t, struct zl_exchange *x) {
     if (x->ticket != NULL || !is_measured(t, x) || (x->ticket = new_ticket(t, x)) == NULL)
         return true;
-    uint32_t most = zl_exchange_find_endpoint(t, x)->hold_max;
     struct zl_rush_endpoint *e = lock_endpoint(t, x->route.endpoint_slot);
-    bool has_slot = zl_rush_has_slot(&e->rush, t->loop.now_ns);
+    bool has_slot = zl_rush_admit(&e->rush, t->loop.now_ns);
     x->ticket->state = has_slot ? HAS_SLOT : QUEUED;
-    if (has_slot) {
-        x->ticket->slot_ns = t->loop.now_ns;
-        zl_rush_take_slot(&e->rush, t->loop.now_ns);
-    } else {
-        zl_rush_note_queued(&e->rush, t->loop.now_ns);
-        zl_list_push_back(&e->queue, &x->ticket->node);
-        if (++e->queued > most && most != 0)
-            decide_ticket(e, zl_list_first(&e->queue), REFUSED);
+    x->ticket->slot_ns = t->loop.now_ns;
+    if (!has_slot) {
+        x->ticket->place.sender = (uint8_t)zl_spooling_hash_sender(&x->record);
+        zl_rush_order_add(&e->queue, &x->ticket->place);
     }
     unlock_endpoint(t, e);
     return has_slot;
@@ -233,7 +232,7 @@ void zl_rush_queue_tick(struct zl_thread *t, struct zl_exchange *x) {
     unlock_endpoint(t, lock_endpoint(t, x->route.endpoint_slot));
 }
 
-void zl_rush_queue_count_refusal(struct zl_thread *t, const struct zl_exchange *x) {
+static void count_refusal(struct zl_thread *t, const struct zl_exchange *x) {
     const struct zl_snapshot_set *set = find_members(t, x->route.endpoint_slot);
     if (set == NULL)
         return;
@@ -242,11 +241,16 @@ void zl_rush_queue_count_refusal(struct zl_thread *t, const struct zl_exchange *
     zl_count(&zl_thread_backend_counters(t, backend->slot, backend->key)->refused, 1);
 }
 
+static struct zl_rush_request describe_request(const struct zl_exchange *x) {
+    uint64_t sent_ns = x->backend.sent_ns;
+    return (struct zl_rush_request){x->ticket != NULL ? x->ticket->place.came_ns : sent_ns, sent_ns, false};
+}
+
 void zl_rush_queue_note_head(struct zl_thread *t, struct zl_exchange *x) {
     if (x->ticket == NULL && !is_measured(t, x))
         return;
     struct zl_rush_endpoint *e = lock_endpoint(t, x->route.endpoint_slot);
-    zl_rush_note_head(&e->rush, x->backend.sent_ns, t->loop.now_ns);
+    zl_rush_note_head(&e->rush, describe_request(x), t->loop.now_ns);
     if (x->ticket != NULL)
         free_ticket(t, e, x->ticket);
     x->ticket = NULL;
@@ -255,22 +259,18 @@ void zl_rush_queue_note_head(struct zl_thread *t, struct zl_exchange *x) {
 
 void zl_rush_queue_note_left(struct zl_thread *t, struct zl_exchange *x) {
     if (x->has_left || x->backend.conn == NULL || zl_phase_is_answered(x->phase) ||
-        t->loop.now_ns < x->backend.sent_ns + ZL_RUSH_LEFT_NS || !is_measured(t, x))
+        t->loop.now_ns < describe_request(x).came_ns + ZL_RUSH_LEFT_NS || !is_measured(t, x))
         return;
     x->has_left = true;
     struct zl_rush_endpoint *e = lock_endpoint(t, x->route.endpoint_slot);
-    zl_rush_note_left(&e->rush, x->backend.sent_ns, t->loop.now_ns);
-    unlock_endpoint(t, e);
-}
-
-void zl_rush_queue_note_cold(struct zl_thread *t, const struct zl_exchange *x) {
-    struct zl_rush_endpoint *e = lock_endpoint(t, x->route.endpoint_slot);
-    e->cold_ns = t->loop.now_ns;
+    zl_rush_note_left(&e->rush, describe_request(x), t->loop.now_ns);
     unlock_endpoint(t, e);
 }
 
 void zl_rush_queue_release(struct zl_thread *t, struct zl_exchange *x) {
     struct zl_rush_endpoint *e = lock_endpoint(t, x->ticket->endpoint_slot);
+    if (x->ticket->state == QUEUED || x->ticket->state == REFUSED)
+        count_refusal(t, x);
     free_ticket(t, e, x->ticket);
     x->ticket = NULL;
     unlock_endpoint(t, e);
@@ -289,12 +289,10 @@ bool zl_rush_queue_abandon(struct zl_thread *t, struct zl_exchange *x, struct zl
     if (!can_abandon(t, x, bc) || (x->ticket == NULL && (x->ticket = new_ticket(t, x)) == NULL))
         return false;
     struct zl_rush_endpoint *e = lock_endpoint(t, x->route.endpoint_slot);
-    bool is_limiting = e->rush.stage == ZL_RUSH_LIMITING;
+    bool is_probe = x->has_left && zl_rush_take_probe(&e->rush, t->loop.now_ns);
     e->abandoned++;
     unlock_endpoint(t, e);
-    /* Outside a rush, an app may cancel its work as it would after close(2). In a rush it learns nothing: many apps
-     * close their side at once, and work on. */
-    if (!is_limiting)
+    if (!is_probe) /* the app may cancel its work, as it would after close(2) */
         zl_conn_shut_down(&bc->conn);
     bc->ticket = x->ticket;
     bc->ticket->exchange = bc->exchange = NULL;
@@ -310,7 +308,8 @@ bool zl_rush_queue_abandon(struct zl_thread *t, struct zl_exchange *x, struct zl
 static void end_abandoned(struct zl_thread *t, struct zl_backend_conn *bc, bool has_head) {
     struct zl_rush_endpoint *e = lock_endpoint(t, bc->ticket->endpoint_slot);
     if (has_head)
-        zl_rush_note_head(&e->rush, bc->ticket->sent_ns, t->loop.now_ns);
+        zl_rush_note_head(&e->rush, (struct zl_rush_request){bc->ticket->place.came_ns, bc->ticket->sent_ns, true},
+                          t->loop.now_ns);
     free_ticket(t, e, bc->ticket);
     unlock_endpoint(t, e);
     zl_list_remove(&bc->idle);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Applies the decisions of routing/rush.h to the requests of all threads. In a rush, a request without a slot waits in
- * its endpoint's queue. The newest one gets the next slot, because its client is most likely to be still there.
+ * its endpoint's queue (routing/rush_order.h).
  *
  * While an endpoint is calm, its requests cost one load and one comparison here. Otherwise each has a ticket. */
 #ifndef ZL_PROXY_RUSH_QUEUE_H
@@ -10,16 +10,13 @@
 
 #include "proxy/exchange/state.h"
 #include "proxy/exchange/verdict.h"
-#include "proxy/routing/rush.h"
-
-#define ZL_RUSH_WAIT_MS 3000u /* in the queue; then the client gets a 503 */
+#include "proxy/routing/rush_order.h"
 
 struct zl_rush_endpoint {
     uint64_t key; /* 0: unused */
     struct zl_rush rush;
-    struct zl_list queue; /* tickets, oldest first */
-    uint32_t queued, abandoned;
-    uint64_t cold_ns; /* when a request last waited for a backend to wake or start */
+    struct zl_rush_order queue;
+    uint32_t abandoned;
 };
 
 /* Shared by the threads of a worker. */
@@ -27,7 +24,7 @@ struct zl_rush_table {
     /* By endpoint slot: the endpoint is not calm. Written with the lock; relaxed, because readers then take the lock.
      */
     _Atomic bool is_watched[ZL_COUNTERS_ENDPOINT_SLOTS];
-    pthread_mutex_t lock; /* guards the endpoints, the tickets' `node` and `state`, and each thread's `decided` */
+    pthread_mutex_t lock; /* guards the endpoints, the tickets' places and states, and each thread's `decided` */
     struct zl_rush_endpoint *endpoints; /* by slot; owned */
     uint64_t created_ns;
 };
@@ -59,23 +56,17 @@ struct zl_exchange *zl_rush_queue_take_decided(struct zl_thread *t, bool *has_sl
 /* The exchange still waits: give away the slots of its endpoint that time has freed. */
 void zl_rush_queue_tick(struct zl_thread *t, struct zl_exchange *x);
 
-/* Count a waiting request as refused. */
-void zl_rush_queue_count_refusal(struct zl_thread *t, const struct zl_exchange *x);
-
 /* The final head has arrived. Call it if the exchange has a ticket, or has waited for ZL_RUSH_SLOW_NS. */
 void zl_rush_queue_note_head(struct zl_thread *t, struct zl_exchange *x);
 
 /* The client has stopped waiting for the backend's head, or the backend's time is over. Counts once. */
 void zl_rush_queue_note_left(struct zl_thread *t, struct zl_exchange *x);
 
-/* The request goes to a backend that must wake or start first. */
-void zl_rush_queue_note_cold(struct zl_thread *t, const struct zl_exchange *x);
-
-/* Free x->ticket, with its slot or its place in the queue. */
+/* Free x->ticket, with its slot or its place in the queue. A request that got no slot counts as refused. */
 void zl_rush_queue_release(struct zl_thread *t, struct zl_exchange *x);
 
-/* The client has left. Most apps work on the request all the same, so keep its connection and its slot until the head
- * arrives. Returns false if the caller must close the connection. */
+/* The client has left. Most apps work on the request all the same, so only half close its connection, and keep its
+ * slot until the head arrives. Returns false if the caller must close the connection. */
 bool zl_rush_queue_abandon(struct zl_thread *t, struct zl_exchange *x, struct zl_backend_conn *bc);
 
 /* Handle an event of an abandoned connection. */

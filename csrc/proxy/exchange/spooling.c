@@ -6,9 +6,7 @@ static void schedule_owner(struct zl_thread *t, void *owner) {
     x->frontend->schedule(t, x);
 }
 
-/* Hash the sender's address in the record, which a trusted proxy may have named. Of an IPv6 address only the first 64
- * bits count, since a client may choose the others. */
-static uint64_t hash_sender(const struct zl_record *record) {
+uint64_t zl_spooling_hash_sender(const struct zl_record *record) {
     uint64_t hash = UINT64_C(0xcbf29ce484222325); /* FNV-1a */
     for (uint32_t i = 0, colons = 0; i < record->client_bytes && colons < 4; i++) {
         if (record->text[i] == ':')
@@ -19,5 +17,5 @@ static uint64_t hash_sender(const struct zl_record *record) {
 }
 
 struct zl_spool *zl_spooling_new(struct zl_thread *t, struct zl_exchange *x) {
-    return zl_spool_new(t, hash_sender(&x->record), schedule_owner, x);
+    return zl_spool_new(t, zl_spooling_hash_sender(&x->record), schedule_owner, x);
 }

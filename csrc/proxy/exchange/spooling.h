@@ -14,6 +14,10 @@ static inline bool zl_spooling_is_allowed(const struct zl_snapshot_endpoint *end
     return endpoint != NULL && (endpoint->flags & ZL_ENDPOINT_NO_BUFFERING) == 0;
 }
 
+/* Hash the sender's address in the record, which a trusted proxy may have named. Of an IPv6 address only the first 64
+ * bits count, since a client may choose the others. */
+uint64_t zl_spooling_hash_sender(const struct zl_record *record);
+
 /* Return a spool that runs the exchange when it can continue, or NULL. The caller owns it. */
 struct zl_spool *zl_spooling_new(struct zl_thread *t, struct zl_exchange *x);
 

@@ -62,6 +62,7 @@ struct zl_exchange_request {
     struct zl_body body;
     struct zl_pending buffer; /* the rewritten head and the first bytes of the body, while they may be sent (again) */
     uint32_t start_bytes;     /* length of the head's start, if another version of it lies before (forward.c); else 0 */
+    uint32_t body_ms;         /* from the head to the latest bytes of the body */
     uint8_t method;           /* enum zl_method */
     uint8_t minor;            /* HTTP/1.minor */
     bool is_idempotent : 1;   /* the method is idempotent */
@@ -183,6 +184,11 @@ static inline size_t zl_exchange_response_room(const struct zl_exchange *x) {
 static inline uint32_t zl_exchange_elapsed_us(const struct zl_thread *t, const struct zl_exchange *x) {
     uint64_t us = (t->loop.now_ns - x->start_ns) / 1000;
     return us < ZL_RECORD_NEVER ? (uint32_t)us : ZL_RECORD_NEVER;
+}
+
+/* Has the client waited so long for its response, since the last byte of its request? */
+static inline bool zl_exchange_has_waited(const struct zl_thread *t, const struct zl_exchange *x, uint64_t ns) {
+    return t->loop.now_ns >= x->start_ns + x->request.body_ms * UINT64_C(1000000) + ns;
 }
 
 /* Record why the exchange did not succeed. The first reason is kept. */

@@ -15,21 +15,34 @@
 #define WINDOW_MAX_S   4.0 /* for an app with few answers */
 #define WINDOW_HEADS   4u
 #define WINDOW_SAMPLES 8u
+#define AVERAGE_S      4.0  /* of moving averages */
 #define RISES_MIN      3u   /* windows whose fastest answer is the slowest so far */
 #define RISE_S         0.05 /* by this much, */
 #define RISE_PART      0.1  /* and by this part: less may be the noise of a busy machine */
 #define RISE_PAUSE_S   30.0 /* after so long without a rise, the present wait is the usual one */
 #define BEHIND_S       0.5  /* above the start of the rise */
 #define OPEN_GROWTH    8u   /* beside a quarter more */
-#define LEFT_MIN       3u   /* in two windows, beside a tenth of the answers */
+#define LOST_MIN       15.0 /* clients that have left, beyond the answers since */
+#define UNSERVED_MIN   20u  /* clients in a row */
+#define MISSED_MIN     6.0  /* answers that the app could have given meanwhile */
 #define TARGET_S       0.5  /* long enough to keep an app busy, and short enough for a visitor */
+#define TARGET_MAX_S   3.0  /* for clients that wait long */
 #define HEADROOM       1.5  /* of a target, above the time that the app needs without a queue */
 #define OUTLIER        6.0  /* a wait counts as at most so many targets */
 #define STEP_DOWN      0.7
-#define STEP_UP        1.5
-#define DEEP_CUT       2.5  /* a limit that is lower by this factor shows whether cuts help */
-#define CUTS_STUCK     8u   /* in a row, the last ones at the least limit */
-#define CALM_AFTER_S   10.0 /* without a request that had to wait */
+#define STEP_UP        1.25
+#define LEAP           2.0 /* the largest step */
+#define DEEP_CUT       2.5 /* a limit that is lower by this factor shows whether cuts help */
+#define BUSY_PART      0.8 /* of its capacity: below that, an app has idle workers */
+#define LIMIT_MIN      2.0
+#define SHED_PART      0.05               /* a limit is needed while it sheds this part of what it sends, */
+#define SHED_MIN       3.0                /* and so many more */
+#define CALM_AFTER_S   5.0                /* without that need, beside the time in which clients leave */
+#define HASTY_MIN      200u               /* clients in a row that were not patient, */
+#define HASTY_S        10.0               /* within at least this time, */
+#define REFUSING_NS    (45 * ZL_NS_PER_S) /* justify refusals for so long */
+#define HASTY_MAX_S    10.0               /* if clients wait longer, a refusal would use up their retries far sooner */
+#define PATIENT_MAX_S  60.0               /* the timeout of nginx: no request waits longer for a slot */
 #define LIMIT_MAX      1e6
 
 static double seconds_between(uint64_t from_ns, uint64_t to_ns) {
@@ -44,47 +57,127 @@ static void start_window(struct zl_rush *r, uint64_t now_ns) {
 static void start_watching(struct zl_rush *r, uint64_t now_ns) {
     r->stage = ZL_RUSH_WATCHING;
     r->window = r->last = (struct zl_rush_window){.start_ns = now_ns};
-    r->base_s = r->peak_s = r->capacity = 0;
-    r->rises = 0;
-    r->is_behind = false;
+    r->base_s = r->peak_s = r->capacity = r->lost = r->left_after_s = 0;
+    r->rises = r->unserved = r->probes = 0;
+    r->is_behind = r->is_wasting = false;
 }
 
-static void start_limiting(struct zl_rush *r, double limit, double target_s, uint64_t now_ns) {
+static void start_limiting(struct zl_rush *r, struct zl_rush_terms terms, uint64_t now_ns) {
     r->stage = ZL_RUSH_LIMITING;
-    r->limit = limit;
-    r->target_s = target_s;
-    r->cuts = 0;
-    r->settled_ns = r->queued_ns = now_ns;
+    r->terms = terms;
+    r->rate = r->capacity;
+    r->cuts = r->hasty = 0;
+    r->lost = r->shed = 0;
+    r->settled_ns = r->needed_ns = r->hasty_ns = now_ns;
     r->is_settled = false;
     start_window(r, now_ns);
 }
 
-void zl_rush_resume(struct zl_rush *r, double limit, double target_s, uint64_t now_ns) {
-    start_limiting(r, limit, target_s, now_ns);
+void zl_rush_resume(struct zl_rush *r, struct zl_rush_terms terms, uint64_t now_ns) {
+    r->capacity = BUSY_PART * terms.limit / terms.target_s;
+    start_limiting(r, terms, now_ns);
+    r->left_after_s = terms.patient_s / 1.15;
+    r->is_settled = true;
 }
 
-/* --- observations --- */
+/* --- clients --- */
 
-static void note_limited_head(struct zl_rush *r, uint64_t sent_ns, uint64_t now_ns) {
-    if (!r->is_settled && sent_ns >= r->settled_ns) {
+static void count_lost(struct zl_rush *r, double waited_s) {
+    r->lost = fmin(2 * LOST_MIN, r->lost + 1);
+    r->left_after_s += (waited_s - r->left_after_s) / fmin(r->lost, 8);
+}
+
+static double demand_at(const struct zl_rush *r, uint64_t now_ns) {
+    return r->demand * exp(-seconds_between(r->demand_ns, now_ns) / AVERAGE_S);
+}
+
+static bool are_clients_leaving(const struct zl_rush *r) { return r->lost >= LOST_MIN; }
+
+static bool is_nobody_served(const struct zl_rush *r) { return r->unserved >= UNSERVED_MIN; }
+
+/* Clients that wait long allow a longer queue in the app, which keeps its workers busy more surely. */
+static double least_target_s(const struct zl_rush *r) {
+    return fmax(TARGET_S, fmin(TARGET_MAX_S, (r->left_after_s - 3) / 4));
+}
+
+/* The margin keeps clients with equal timeouts from counting as patient just before they leave. */
+static double choose_patient_s(const struct zl_rush *r) { return fmin(PATIENT_MAX_S, 1.1 * r->left_after_s + 0.25); }
+
+bool zl_rush_is_patient(const struct zl_rush *r, uint64_t came_ns, uint64_t now_ns) {
+    return seconds_between(came_ns, now_ns) >= r->terms.patient_s && r->terms.patient_s < PATIENT_MAX_S;
+}
+
+bool zl_rush_is_hopeless(const struct zl_rush *r, uint64_t came_ns, uint64_t now_ns) {
+    if (r->terms.patient_s > HASTY_MAX_S)
+        return seconds_between(came_ns, now_ns) >= PATIENT_MAX_S;
+    return now_ns < r->terms.refusing_ns && now_ns >= came_ns + ZL_RUSH_WAIT_MS * ZL_NS_PER_MS &&
+           demand_at(r, now_ns) > r->capacity;
+}
+
+bool zl_rush_admit(struct zl_rush *r, uint64_t now_ns) {
+    r->demand = demand_at(r, now_ns) + 1 / AVERAGE_S;
+    r->demand_ns = now_ns;
+    bool has_slot = zl_rush_has_slot(r, now_ns);
+    if (has_slot)
+        zl_rush_take_slot(r, now_ns);
+    r->window.has_queued |= !has_slot;
+    return has_slot;
+}
+
+void zl_rush_note_shed(struct zl_rush *r, uint64_t now_ns) {
+    r->shed = fmin(SHED_MIN, r->shed + 1);
+    if (r->shed >= SHED_MIN && (!r->is_settled || demand_at(r, now_ns) > BUSY_PART * r->capacity))
+        r->needed_ns = now_ns;
+    if (now_ns < r->terms.refusing_ns) { /* a refused client cannot show how long it would have waited */
+        r->hasty = 0;
+        r->hasty_ns = now_ns;
+    } else if (++r->hasty >= HASTY_MIN && seconds_between(r->hasty_ns, now_ns) >= HASTY_S + r->terms.patient_s) {
+        r->terms.refusing_ns = now_ns + REFUSING_NS;
+    }
+}
+
+void zl_rush_note_patient(struct zl_rush *r, uint64_t now_ns) {
+    r->terms.refusing_ns = r->hasty = 0;
+    r->hasty_ns = now_ns;
+}
+
+/* --- the app --- */
+
+static void add_sample(struct zl_rush *r, double wait_s) {
+    struct zl_rush_window *w = &r->window;
+    w->fastest_s = w->samples++ == 0 ? wait_s : fmin(w->fastest_s, wait_s);
+    w->prompt += wait_s <= r->terms.target_s;
+    w->wait_sum_s += fmin(wait_s, OUTLIER * r->terms.target_s);
+}
+
+static void note_limited_head(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns) {
+    if (!r->is_settled && request.sent_ns >= r->settled_ns) {
         r->is_settled = true;
         r->settled_ns = now_ns;
         start_window(r, now_ns);
     }
+    if (zl_rush_is_patient(r, request.came_ns, request.sent_ns))
+        r->lost = fmax(0, r->lost - 0.25); /* so `lost` rises if more than a fifth leave */
     r->window.heads++;
-    double wait_s = seconds_between(sent_ns, now_ns);
-    if (sent_ns < r->settled_ns || wait_s > fmax(ZL_RUSH_SLOT_AGE_S, OUTLIER * r->target_s))
-        return;
-    r->window.samples++;
-    r->window.wait_sum_s += fmin(wait_s, OUTLIER * r->target_s);
+    double wait_s = seconds_between(request.sent_ns, now_ns);
+    if (request.sent_ns >= r->settled_ns && wait_s <= fmax(ZL_RUSH_SLOT_AGE_S, OUTLIER * r->terms.target_s))
+        add_sample(r, wait_s);
 }
 
-void zl_rush_note_head(struct zl_rush *r, uint64_t sent_ns, uint64_t now_ns) {
+void zl_rush_note_head(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns) {
     struct zl_rush_window *w = &r->window;
-    double wait_s = seconds_between(sent_ns, now_ns);
+    double wait_s = seconds_between(request.sent_ns, now_ns);
+    if (!request.has_left) {
+        r->unserved = r->probes = 0;
+        r->served_ns = now_ns;
+        w->served++;
+    }
     if (r->stage == ZL_RUSH_LIMITING) {
-        note_limited_head(r, sent_ns, now_ns);
-    } else if (now_ns >= sent_ns + ZL_RUSH_SLOW_NS) {
+        note_limited_head(r, request, now_ns);
+        return;
+    }
+    r->lost = fmax(0, r->lost - 1);
+    if (now_ns >= request.sent_ns + ZL_RUSH_SLOW_NS) {
         if (r->stage == ZL_RUSH_CALM)
             start_watching(r, now_ns);
         w->fastest_s = w->heads++ == 0 ? wait_s : fmin(w->fastest_s, wait_s);
@@ -93,29 +186,43 @@ void zl_rush_note_head(struct zl_rush *r, uint64_t sent_ns, uint64_t now_ns) {
     }
 }
 
-void zl_rush_note_left(struct zl_rush *r, uint64_t sent_ns, uint64_t now_ns) {
-    if (now_ns < sent_ns + ZL_RUSH_LEFT_NS)
+static void note_limited_left(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns) {
+    r->window.left += request.sent_ns >= r->settled_ns;
+    if (!zl_rush_is_patient(r, request.came_ns, request.sent_ns))
         return;
+    count_lost(r, seconds_between(request.came_ns, now_ns));
+    if (are_clients_leaving(r) && demand_at(r, now_ns) > r->capacity) { /* the patient clients alone are too many */
+        start_limiting(r, (struct zl_rush_terms){r->terms.limit, least_target_s(r), choose_patient_s(r), 0}, now_ns);
+    }
+}
+
+void zl_rush_note_left(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns) {
+    if (now_ns < request.came_ns + ZL_RUSH_LEFT_NS)
+        return;
+    if (r->stage == ZL_RUSH_LIMITING) {
+        note_limited_left(r, request, now_ns);
+        return;
+    }
     if (r->stage == ZL_RUSH_CALM)
         start_watching(r, now_ns);
     r->window.left++;
-    r->patience_s = seconds_between(sent_ns, now_ns);
-}
-
-void zl_rush_note_queued(struct zl_rush *r, uint64_t now_ns) {
-    r->window.has_queued = true;
-    r->queued_ns = now_ns;
+    r->unserved++;
+    count_lost(r, seconds_between(request.came_ns, now_ns));
 }
 
 /* --- watching --- */
 
-static bool are_clients_leaving(const struct zl_rush *r) {
-    uint32_t left = r->window.left + r->last.left;
-    return left >= LEFT_MIN && left * 10 >= r->window.heads + r->last.heads;
+bool zl_rush_take_probe(struct zl_rush *r, uint64_t now_ns) {
+    /* Each probe may occupy a worker in vain, so the pauses between them grow. */
+    if (r->stage != ZL_RUSH_WATCHING || !is_nobody_served(r) || seconds_between(r->probe_ns, now_ns) < r->probes / 2.0)
+        return false;
+    r->probes++;
+    r->probe_ns = now_ns;
+    return true;
 }
 
 static bool is_watch_over(const struct zl_rush *r, double elapsed_s) {
-    return elapsed_s >= (r->window.heads >= WINDOW_HEADS ? WINDOW_S : WINDOW_MAX_S);
+    return elapsed_s >= (r->window.heads >= (is_nobody_served(r) ? 1 : WINDOW_HEADS) ? WINDOW_S : WINDOW_MAX_S);
 }
 
 static void follow_rise(struct zl_rush *r, uint64_t open, double elapsed_s, uint64_t now_ns) {
@@ -132,23 +239,38 @@ static void follow_rise(struct zl_rush *r, uint64_t open, double elapsed_s, uint
         r->peak_ns = now_ns;
         r->rises++;
     }
-    if (r->window.left == 0 || rate > r->capacity) /* an app that cancels work answers less than it could */
+    bool has_late_heads = r->window.heads >= r->window.served + WINDOW_HEADS;
+    if (r->window.left == 0 || has_late_heads ||
+        rate > r->capacity) /* an app that cancels work answers less than it could */
         r->capacity = (r->capacity + rate) / 2;
-    r->is_behind = r->rises >= RISES_MIN && fastest_s >= r->base_s + BEHIND_S &&
-                   open >= r->base_open + r->base_open / 4 + OPEN_GROWTH;
+    /* Requests whose connections the app has closed are not open, but may still be in its queue. */
+    bool has_grown = open >= r->base_open + r->base_open / 4 + OPEN_GROWTH || is_nobody_served(r);
+    r->is_behind = r->rises >= RISES_MIN && fastest_s >= r->base_s + BEHIND_S && has_grown;
 }
 
-static double least_limit(struct zl_rush_backends backends) { return fmax(2, backends.count); }
+/* An app that drops cancelled work may serve at its capacity however many clients leave. A limit gains nothing there.
+ */
+static bool needs_limit(const struct zl_rush *r, uint64_t now_ns) {
+    bool has_collapsed = is_nobody_served(r) && seconds_between(r->served_ns, now_ns) * r->capacity >= MISSED_MIN;
+    return r->is_behind && are_clients_leaving(r) && (has_collapsed || r->is_wasting) &&
+           demand_at(r, now_ns) > r->capacity;
+}
+
+static double least_limit(struct zl_rush_backends backends) { return fmax(LIMIT_MIN, backends.count); }
 
 static void decide_watching(struct zl_rush *r, struct zl_rush_backends backends, uint64_t now_ns) {
     double elapsed_s = seconds_between(r->window.start_ns, now_ns);
     bool is_over = is_watch_over(r, elapsed_s);
     if (is_over && r->window.heads > 0)
         follow_rise(r, backends.open, elapsed_s, now_ns);
-    if (r->is_behind && are_clients_leaving(r) && !backends.are_cold) {
-        double target_s = fmax(TARGET_S, fmin(HEADROOM * r->base_s, r->patience_s / 3));
+    if (is_over)
+        r->is_wasting =
+            r->window.served + r->last.served < 0.5 * r->capacity * seconds_between(r->last.start_ns, now_ns);
+    if (needs_limit(r, now_ns)) {
+        double target_s = fmax(least_target_s(r), fmin(HEADROOM * r->base_s, r->left_after_s / 3));
         r->minute = backends.minute;
-        start_limiting(r, fmax(least_limit(backends), r->capacity * target_s), target_s, now_ns);
+        double limit = fmax(least_limit(backends), r->capacity * target_s);
+        start_limiting(r, (struct zl_rush_terms){limit, target_s, choose_patient_s(r), 0}, now_ns);
     } else if (is_over && r->window.heads + r->window.left == 0 && backends.open == 0) {
         r->stage = ZL_RUSH_CALM;
     } else if (is_over) {
@@ -158,46 +280,92 @@ static void decide_watching(struct zl_rush *r, struct zl_rush_backends backends,
 
 /* --- limiting --- */
 
+/* Do many clients leave although their requests were sent? */
+static bool is_losing(const struct zl_rush *r) {
+    return (r->window.left + r->last.left) * 3 > r->window.heads + r->last.heads;
+}
+
+static uint32_t second_of(uint64_t ns) { return (uint32_t)(ns / ZL_NS_PER_S); }
+
+/* Return how long a request holds its slot. While clients stay, a longer wait is that of a long poll. */
+static double slot_age_s(const struct zl_rush *r) {
+    if (!r->is_settled)
+        return r->left_after_s + 1;
+    return is_losing(r) ? ZL_RUSH_SLOT_AGE_S : OUTLIER * r->terms.target_s;
+}
+
+static uint32_t count_slots(const struct zl_rush *r, uint64_t now_ns) {
+    double age_s = fmin(slot_age_s(r), ZL_RUSH_SLOT_AGE_S);
+    uint32_t taken = 0;
+    for (uint32_t i = 0; i < ZL_RUSH_SLOT_AGE_S; i++)
+        if (r->slots[i].second + age_s > second_of(now_ns))
+            taken += r->slots[i].count;
+    return taken;
+}
+
+/* The mean includes long polls, and the fastest answer may have passed the app's queue. The clients show which holds.
+ */
+static double estimate_wait_s(const struct zl_rush *r) {
+    double mean_s = r->window.wait_sum_s / r->window.samples;
+    return fmax(1e-6, is_losing(r) || r->window.prompt * 4 < r->window.samples ? mean_s
+                                                                               : fmin(mean_s, 2 * r->window.fastest_s));
+}
+
 static bool is_measured(const struct zl_rush *r, double elapsed_s) {
     const struct zl_rush_window *w = &r->window;
-    return w->samples >= WINDOW_SAMPLES ? elapsed_s >= fmax(WINDOW_S, 2 * w->wait_sum_s / w->samples)
-                                        : elapsed_s >= WINDOW_MAX_S + 2 * r->target_s;
+    /* The waits show what a limit does only after as many answers. */
+    return w->samples >= WINDOW_SAMPLES && w->heads >= r->terms.limit
+               ? elapsed_s >= fmax(WINDOW_S, estimate_wait_s(r) + fmin(estimate_wait_s(r), WINDOW_S))
+               : elapsed_s >= WINDOW_MAX_S + 2 * r->terms.target_s;
 }
 
 static void set_target(struct zl_rush *r, double target_s) {
-    r->target_s = fmax(TARGET_S, target_s);
+    r->terms.target_s = fmax(least_target_s(r), target_s);
     r->cuts = 0;
 }
 
 /* Return the next limit after a window whose wait was above the target. */
 static double cut_limit(struct zl_rush *r, struct zl_rush_point now, double least) {
-    if (r->cuts++ == 0)
+    if (r->cuts++ == 0 || now.wait_s > HEADROOM * r->before_cuts.wait_s)
         r->before_cuts = now;
     const struct zl_rush_point before = r->before_cuts;
-    bool is_deep = now.limit * DEEP_CUT <= before.limit, is_stuck = now.limit <= least && r->cuts > CUTS_STUCK;
-    if (is_stuck || (is_deep && now.wait_s > STEP_DOWN * before.wait_s && now.rate < STEP_DOWN * before.rate)) {
+    bool is_deep = now.limit * DEEP_CUT <= before.limit;
+    if (now.limit <= least ||
+        (is_deep && now.wait_s > STEP_DOWN * before.wait_s && now.rate < STEP_DOWN * before.rate)) {
         set_target(r, HEADROOM * now.wait_s);
-        return fmin(before.limit, before.rate * r->target_s);
+        return fmax(before.limit, now.rate * r->terms.target_s);
     }
     if (is_deep)
         r->before_cuts = now;
-    return now.limit * (r->cuts > 2 ? STEP_DOWN : fmax(STEP_DOWN, r->target_s / now.wait_s));
+    return now.limit * fmax(0.99 / DEEP_CUT, fmin(STEP_DOWN, r->terms.target_s / now.wait_s));
 }
 
-static double choose_limit(struct zl_rush *r, double elapsed_s, double least) {
+/* The limit never rests while requests wait: only a change shows whether the app has a queue. */
+static double choose_limit(struct zl_rush *r, double least, uint64_t now_ns) {
+    double elapsed_s = seconds_between(r->window.start_ns, now_ns);
     const struct zl_rush_window *w = &r->window;
     if (w->samples == 0) /* all slots are taken by requests that take long anyway */
-        return r->limit * (w->has_queued ? STEP_UP : 1);
-    const struct zl_rush_point now = {r->limit, fmax(w->wait_sum_s / w->samples, 1e-6), w->heads / elapsed_s};
-    if (now.wait_s > r->target_s)
+        return r->terms.limit * (w->has_queued && w->left == 0 ? LEAP : 1);
+    const struct zl_rush_point now = {r->terms.limit, estimate_wait_s(r), w->heads / elapsed_s};
+    r->rate += (now.rate - r->rate) * fmin(1, elapsed_s / AVERAGE_S);
+    /* Whatever the waits suggest, the app must do as much as it did without a limit. */
+    bool is_app_idle = fmax(now.rate, r->rate) < BUSY_PART * r->capacity &&
+                       (is_losing(r) ? now.wait_s : w->fastest_s) < r->left_after_s / 3;
+    if (is_app_idle && w->has_queued && STEP_UP * now.wait_s > r->terms.target_s) {
+        r->cuts = 0;
+        return fmax(now.limit, count_slots(r, now_ns)) * fmin(LEAP, r->capacity / fmax(now.rate, r->rate));
+    }
+    if (now.wait_s > r->terms.target_s)
         return cut_limit(r, now, least);
-    set_target(r, now.wait_s < r->target_s / 3 ? 2 * now.wait_s : r->target_s); /* the app has become fast again */
+    /* The target was too high if a cut has cost no throughput, or if the app has become fast again. */
+    bool was_cut_free = r->cuts > 0 && now.rate > 0.9 * r->before_cuts.rate;
+    set_target(r, fmin(r->terms.target_s * (was_cut_free ? 0.85 : 1), 3 * w->wait_sum_s / w->samples));
     /* One more lets the shares of several nodes approach each other. */
-    return w->has_queued ? r->limit * fmin(STEP_UP, r->target_s / now.wait_s) + 1 : r->limit;
+    return w->has_queued ? now.limit * fmin(LEAP, fmax(STEP_UP, r->terms.target_s / now.wait_s)) + 1 : now.limit;
 }
 
 static bool has_calmed(const struct zl_rush *r, uint64_t now_ns) {
-    return seconds_between(r->queued_ns, now_ns) >= CALM_AFTER_S;
+    return seconds_between(r->needed_ns, now_ns) >= CALM_AFTER_S + r->terms.patient_s;
 }
 
 static void decide_limiting(struct zl_rush *r, struct zl_rush_backends backends, uint64_t now_ns) {
@@ -206,10 +374,11 @@ static void decide_limiting(struct zl_rush *r, struct zl_rush_backends backends,
         return;
     }
     if (backends.minute != r->minute)
-        set_target(r, STEP_DOWN * r->target_s);
+        set_target(r, STEP_DOWN * r->terms.target_s);
     r->minute = backends.minute;
     double least = least_limit(backends);
-    r->limit = fmin(LIMIT_MAX, fmax(least, choose_limit(r, seconds_between(r->window.start_ns, now_ns), least)));
+    double limit = choose_limit(r, least, now_ns);
+    r->terms.limit = fmin(LIMIT_MAX, fmax(least, limit));
     start_window(r, now_ns);
 }
 
@@ -217,7 +386,7 @@ bool zl_rush_is_due(const struct zl_rush *r, uint64_t now_ns) {
     double elapsed_s = seconds_between(r->window.start_ns, now_ns);
     if (r->stage == ZL_RUSH_LIMITING)
         return has_calmed(r, now_ns) || (r->is_settled && is_measured(r, elapsed_s));
-    return r->stage == ZL_RUSH_WATCHING && (is_watch_over(r, elapsed_s) || (r->is_behind && are_clients_leaving(r)));
+    return r->stage == ZL_RUSH_WATCHING && (is_watch_over(r, elapsed_s) || needs_limit(r, now_ns));
 }
 
 void zl_rush_decide(struct zl_rush *r, struct zl_rush_backends backends, uint64_t now_ns) {
@@ -229,22 +398,15 @@ void zl_rush_decide(struct zl_rush *r, struct zl_rush_backends backends, uint64_
 
 /* --- slots --- */
 
-static uint32_t second_of(uint64_t ns) { return (uint32_t)(ns / ZL_NS_PER_S); }
-
 bool zl_rush_has_slot(const struct zl_rush *r, uint64_t now_ns) {
-    if (r->stage != ZL_RUSH_LIMITING)
-        return true;
-    uint32_t taken = 0;
-    for (uint32_t i = 0; i < ZL_RUSH_SLOT_AGE_S; i++)
-        if (r->slots[i].second + ZL_RUSH_SLOT_AGE_S > second_of(now_ns))
-            taken += r->slots[i].count;
-    return taken < r->limit;
+    return r->stage != ZL_RUSH_LIMITING || count_slots(r, now_ns) < (r->is_settled ? r->terms.limit : LIMIT_MIN);
 }
 
 void zl_rush_take_slot(struct zl_rush *r, uint64_t now_ns) {
     uint32_t second = second_of(now_ns), at = second % ZL_RUSH_SLOT_AGE_S;
     r->slots[at].count = r->slots[at].second == second ? r->slots[at].count + 1 : 1;
     r->slots[at].second = second;
+    r->shed = fmax(0, r->shed - SHED_PART);
 }
 
 void zl_rush_free_slot(struct zl_rush *r, uint64_t taken_ns) {

@@ -1,11 +1,16 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Decides whether an endpoint has a rush, and how many of its requests may wait for the app meanwhile. Pure.
  *
- *   calm ── a slow answer, or a client leaves ──► watching ── the app falls behind, and clients leave ──► limiting
+ *   calm ── a slow answer, or a client leaves ──► watching ── the app falls behind, and most clients leave ──► limiting
  *
- * All times are waits from sending a request to the head of its response. An app has fallen behind when even its
- * fastest answers take longer and longer, while more and more requests are open. Long polling, a slow report beside
- * fast pages and a cold start lack one of these signs, and patient clients do not leave. */
+ * A wait lasts from sending a request to the head of its response. An app has fallen behind when even its fastest
+ * answers take longer and longer, while more and more requests are open.
+ *
+ * A limit must not cost an answer that the client would have got without it. rush_search_test.c checks these rules:
+ * - It starts only when more clients leave than the app answers.
+ * - A client that waits longer than the others did is patient. Its request is sent, whatever the limit is.
+ * - Requests are refused only after many clients were left to wait, and none was patient.
+ * - It ends when it sheds hardly any request. */
 #ifndef ZL_PROXY_RUSH_H
 #define ZL_PROXY_RUSH_H
 
@@ -14,18 +19,27 @@
 
 #define ZL_RUSH_SLOW_NS    UINT64_C(250000000) /* a faster answer has waited in no queue that matters */
 #define ZL_RUSH_LEFT_NS    UINT64_C(500000000) /* a client that leaves earlier has not given up waiting */
-#define ZL_RUSH_SLOT_AGE_S 10u                 /* a request that waits longer, such as a long poll, frees its slot */
+#define ZL_RUSH_WAIT_MS    3000u               /* for a slot; then a request may get a stale response or a 503 */
+#define ZL_RUSH_SLOT_AGE_S 10u                 /* a request that waits longer, such as a long poll, holds no slot */
 
 enum zl_rush_stage { ZL_RUSH_CALM, ZL_RUSH_WATCHING, ZL_RUSH_LIMITING };
+
+/* When a request reached the proxy's queue, and when it was sent to the app. */
+struct zl_rush_request {
+    uint64_t came_ns, sent_ns;
+    bool has_left; /* its client */
+};
 
 /* What has happened since the last decision. */
 struct zl_rush_window {
     uint64_t start_ns;
     uint32_t heads;   /* slow ones; while limiting, all */
+    uint32_t served;  /* watching: heads whose clients were still there */
     uint32_t fast;    /* watching */
     uint32_t left;    /* clients that gave up, and timeouts */
-    uint32_t samples; /* limiting: heads of requests that were sent since settled_ns, without long polls */
-    double fastest_s; /* of `heads` */
+    uint32_t samples; /* limiting: waits of requests that were sent since settled_ns */
+    uint32_t prompt;  /* of `samples`, within the target */
+    double fastest_s; /* of `heads`; while limiting, of `samples` */
     double wait_sum_s;
     bool has_queued;
 };
@@ -35,25 +49,44 @@ struct zl_rush_point {
     double limit, wait_s, rate;
 };
 
+/* What a new worker takes over. */
+struct zl_rush_terms {
+    double limit;         /* of slots */
+    double target_s;      /* the wait that the limit aims at */
+    double patient_s;     /* a client that has waited for a slot so long is patient */
+    uint64_t refusing_ns; /* until then, requests are refused after ZL_RUSH_WAIT_MS */
+};
+
 struct zl_rush {
     uint8_t stage; /* enum zl_rush_stage */
     struct zl_rush_window window, last;
-    double capacity;   /* heads per second */
-    double patience_s; /* how long the last client waited before it left */
+    double capacity;    /* heads per second */
+    double demand;      /* moving average of the requests per second, */
+    uint64_t demand_ns; /* at the last request */
+    /* Of all clients; while limiting, of the patient ones. */
+    double lost;         /* rises with each client that leaves, and falls with each answer */
+    double left_after_s; /* moving average of how long they waited before they left */
     /* Watching: the start of the present rise, and its course. */
     double base_s, peak_s;
     uint64_t base_open, peak_ns;
     uint32_t rises;
     bool is_behind;
+    bool is_wasting;           /* in the last window, the app served far fewer clients than it can */
+    uint64_t served_ns;        /* when a client was last served */
+    uint32_t unserved, probes; /* since then: clients that have left, and those whose requests became probes */
+    uint64_t probe_ns;         /* of the last probe */
     /* Limiting. */
-    double limit;    /* of slots */
-    double target_s; /* the wait that the limit aims at */
+    struct zl_rush_terms terms;
+    double rate; /* moving average of the heads per second */
     struct zl_rush_point before_cuts;
     uint32_t cuts;       /* of the limit, in a row */
     uint32_t minute;     /* of the last decision */
     bool is_settled;     /* the app has worked off the requests from before the limit */
     uint64_t settled_ns; /* since when; before that, the start of the limit */
-    uint64_t queued_ns;  /* when the last request found no slot */
+    uint64_t needed_ns;  /* when the limit last shed enough requests to be needed */
+    double shed;         /* rises with each request that is shed, and falls with each one that is sent */
+    uint64_t hasty_ns;   /* since then no client was patient, */
+    uint32_t hasty;      /* and so many were shed */
     /* Requests that wait for the app, by the second in which they were sent. */
     struct {
         uint32_t second, count;
@@ -64,16 +97,27 @@ struct zl_rush {
 struct zl_rush_backends {
     uint64_t open; /* requests at all of them, including those whose clients have left */
     uint32_t count;
-    bool are_cold;   /* they have just started or woken */
     uint32_t minute; /* of the wall clock, which all nodes have in common */
 };
 
-/* Record the head of a response; a client that has given up, or a timeout. */
-void zl_rush_note_head(struct zl_rush *r, uint64_t sent_ns, uint64_t now_ns);
-void zl_rush_note_left(struct zl_rush *r, uint64_t sent_ns, uint64_t now_ns);
+/* Record the head of a response; a client that has given up waiting for it, or a timeout. */
+void zl_rush_note_head(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns);
+void zl_rush_note_left(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns);
 
-/* Record that a request waits for a slot. */
-void zl_rush_note_queued(struct zl_rush *r, uint64_t now_ns);
+/* Record a new request. Returns whether it has taken a slot; if not, it must wait for one. */
+bool zl_rush_admit(struct zl_rush *r, uint64_t now_ns);
+
+/* Record that a waiting request ends without a slot; that it is sent because its client is patient. */
+void zl_rush_note_shed(struct zl_rush *r, uint64_t now_ns);
+void zl_rush_note_patient(struct zl_rush *r, uint64_t now_ns);
+
+/* Must a request that waits for a slot since `came_ns` be sent? Must it be refused? */
+bool zl_rush_is_patient(const struct zl_rush *r, uint64_t came_ns, uint64_t now_ns);
+bool zl_rush_is_hopeless(const struct zl_rush *r, uint64_t came_ns, uint64_t now_ns);
+
+/* A client has left. Return whether its request becomes a probe, whose cancellation the app does not learn. Node.js
+ * works on a cancelled request but does not answer it, so only probes show its queue once all clients leave. */
+bool zl_rush_take_probe(struct zl_rush *r, uint64_t now_ns);
 
 /* Would zl_rush_decide decide anything? */
 bool zl_rush_is_due(const struct zl_rush *r, uint64_t now_ns);
@@ -82,7 +126,7 @@ bool zl_rush_is_due(const struct zl_rush *r, uint64_t now_ns);
 void zl_rush_decide(struct zl_rush *r, struct zl_rush_backends backends, uint64_t now_ns);
 
 /* Continue the limit of an earlier worker. */
-void zl_rush_resume(struct zl_rush *r, double limit, double target_s, uint64_t now_ns);
+void zl_rush_resume(struct zl_rush *r, struct zl_rush_terms terms, uint64_t now_ns);
 
 /* Return whether another request may be sent. Each one takes a slot, and frees it with the time at which it took it. */
 bool zl_rush_has_slot(const struct zl_rush *r, uint64_t now_ns);

@@ -192,7 +192,7 @@ static inline void fuzz_set_rush(struct fuzz_plane *p, bool is_rush) {
         e->key = s->endpoints[i].key;
         e->rush.stage = ZL_RUSH_CALM;
         if (is_rush)
-            zl_rush_resume(&e->rush, 2, 1, p->thread.loop.now_ns);
+            zl_rush_resume(&e->rush, (struct zl_rush_terms){2, 1, 5, 0}, p->thread.loop.now_ns);
         p->shared.rushes->is_watched[s->endpoints[i].slot] = is_rush;
     }
 }

@@ -903,8 +903,8 @@ COUNTERS_UPSTREAM_FIELDS = (
     "rush_limit",
     "rush_target_ms",
     "rush_at_ns",
-    "other0",
-    "other1",
+    "rush_patient_ms",
+    "rush_refusing_ns",
     *(f"failures{index}" for index in range(32)),
     *(f"first_byte{index}" for index in range(216)),
 )
