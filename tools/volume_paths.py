@@ -13,7 +13,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
-CHECKED = ("zlayer/node/agent/data/*.py", "zlayer/node/agent/volumes/*.py", "zlayer/base/changed_blocks.py")
+CHECKED = (
+    "zlayer/node/agent/data/*.py",
+    "zlayer/node/agent/volumes/*.py",
+    "zlayer/base/changed_blocks.py",
+    "zlayer/base/folder_passes.py",
+)
 PATH_METHODS = frozenset(
     {"glob", "rglob", "walk", "iterdir", "read_text", "read_bytes", "write_text", "write_bytes", "open", "touch"}
     | {"mkdir", "rmdir", "unlink", "rename", "chmod", "symlink_to", "hardlink_to"}
@@ -28,7 +33,6 @@ OUTSIDE = {
     "own_files": ("leave", "give_back", "remove", "_read_note", "_is_sqlite"),  # the last one follows no link
     "restic": ("local_work_s", "_transferred_bytes"),
     "target_images": ("_staged",),  # opens the store of images
-    "volume_archive": ("start",),
     "volume_content": ("remove_volume", "remove_empty_parents", "exchange_volumes", "keep", "drop_leftovers"),
     "volume_copies": ("_rename", "_list_formers"),
     "volume_mounts": ("find_unknown_volumes", "make_disk", "_grow"),

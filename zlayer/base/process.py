@@ -10,6 +10,7 @@ import contextlib
 import os
 import signal
 import subprocess
+import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import BinaryIO
@@ -75,7 +76,7 @@ class Child:
                 write_small_file(f"/proc/{self.pid}/oom_score_adj", b"%d" % oom_scores.YIELDING)
         self._over = asyncio.Event()
         self._loop = asyncio.get_running_loop()
-        self._descriptor = os.pidfd_open(self.pid)  # the child is not reaped yet, so its PID cannot have been reused
+        self._descriptor = _watch_exit(self.pid)
         self._loop.add_reader(self._descriptor, self._ended)
 
     @property
@@ -93,6 +94,21 @@ class Child:
         os.close(self._descriptor)
         self._popen.wait()  # returns at once: the pidfd reported the exit
         self._over.set()
+
+
+def _watch_exit(pid: int) -> int:
+    """Return a descriptor that becomes readable when a child exits. It is not reaped yet, so the PID is still its."""
+    with contextlib.suppress(OSError, AttributeError):  # `import docker` may run on a kernel before 5.3
+        return os.pidfd_open(pid)
+    reads, writes = os.pipe()
+
+    def wait() -> None:
+        with contextlib.suppress(ChildProcessError):
+            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+        os.close(writes)
+
+    threading.Thread(target=wait, name=f"exit of {pid}", daemon=True).start()
+    return reads
 
 
 def network_environment() -> dict[str, str]:

@@ -119,3 +119,13 @@ async def test_the_last_pass_makes_the_copy_equal(tmp_path: Path, seed: int | ra
         assert await summarize_files(target) == await summarize_files(source)
         difference = await asyncio.create_subprocess_exec("diff", "-r", "--no-dereference", source, target)
         assert await difference.wait() == 0
+
+
+async def test_a_machine_without_pidfd_sends_its_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "pidfd_open")
+    for name in ("source", "target"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "source" / "a").write_text("1")
+    passes = FolderPasses(tmp_path / "source", is_compressed=True)
+    await copy_from_outside(passes, tmp_path / "target", DigestCache(), is_last=True)
+    assert (tmp_path / "target" / "a").read_text() == "1"

@@ -13,13 +13,14 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path
 
+from zlayer.base import folder_passes
 from zlayer.base.files import remove_quietly, write_atomically
 from zlayer.base.volume_paths import FOLDER, NEW_FILE, open_entry, open_folder, open_path, remove_entry
 from zlayer.errors import VolumeRefusedError
 from zlayer.native import sync_file_system
 from zlayer.node.images import ImageEntry
 
-TEMPORARY = ".zlayer-new"
+TEMPORARY = folder_passes.TEMPORARY
 COPYING, WHOLE = b"copying\n", b"whole\n"
 CHUNK = 1 << 26  # bytes per sendfile(2) call
 Owner = tuple[int, int]

@@ -16,6 +16,7 @@ from zlayer.base.changed_blocks import DigestCache
 from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.disk_space import read_disk_space
 from zlayer.base.files import make_folder, remove_quietly, remove_tree, sync_folder
+from zlayer.base.folder_passes import list_files
 from zlayer.base.paths import Paths
 from zlayer.base.volume_paths import find_folders_with, list_volume, remove_entry, used_bytes
 from zlayer.errors import ConflictError, HostError, InvalidError, NotFoundError
@@ -42,7 +43,6 @@ from zlayer.node.agent.volumes.volume_mounts import (
 )
 from zlayer.node.agent.volumes.volume_passes import (
     list_copy,
-    list_files,
     read_changes,
     summarize_files,
     sync_content,
