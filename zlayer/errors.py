@@ -84,6 +84,7 @@ class UpgradeNotConfirmedError(ConflictError):
     changed."""
 
     code = "upgrade-not-confirmed"
+    alternatives: tuple[str, ...] = ()  # how to avoid it
 
 
 class LossNotConfirmedError(ConflictError):
@@ -91,6 +92,7 @@ class LossNotConfirmedError(ConflictError):
     changed."""
 
     code = "loss-not-confirmed"
+    alternatives: tuple[str, ...] = ()  # how to avoid it
 
 
 class UpgradeFailedError(ConflictError):

@@ -122,6 +122,9 @@ class _NoUpgrades:
 
     plan_undo = plan
 
+    async def keep_versions(self, spec: object) -> tuple[object, tuple[()]]:
+        return spec, ()
+
     def find_last(self, *_: object) -> None:
         return None
 
@@ -163,6 +166,10 @@ class _Absent:
 
     async def check_logins(self, asked: object) -> None:
         """Let a deploy pass: admission refuses one that names a secret."""
+
+    async def stage(self, spec: object, values: object, _: object) -> Any:
+        """Let a deploy without values of secrets pass."""
+        return self(spec) if values else ({}, ())
 
     def generate(self, record: object) -> Any:
         """Raise NotServedError. Admission calls this method only for a file with generated secrets."""

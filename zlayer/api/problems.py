@@ -9,6 +9,7 @@ import logging
 from math import ceil
 from typing import Any
 
+import msgspec
 from litestar import Request, Response
 from litestar.exceptions import HTTPException, SerializationException
 from litestar.openapi.datastructures import ResponseSpec
@@ -120,7 +121,10 @@ def to_problem(exc: Exception, request_id: str) -> Problem:
         mistakes = exc.mistakes if isinstance(exc, SpecInvalidError | SpecNotServedError) else ()
         details = [str(mistake) for mistake in mistakes] or None
         message = exc.what + (f": {exc.why}" if exc.why and not details else "")
-        return _create_problem(exc.code, status, message, request_id, where=exc.where, fix=exc.fix, details=details)
+        problem = _create_problem(exc.code, status, message, request_id, where=exc.where, fix=exc.fix, details=details)
+        if isinstance(exc, errors.LossNotConfirmedError | errors.UpgradeNotConfirmedError):
+            return msgspec.structs.replace(problem, alternatives=exc.alternatives)
+        return problem
     if isinstance(exc, HTTPException) and exc.status_code < 500:
         return _framework_problem(exc, request_id)
     return _create_problem(

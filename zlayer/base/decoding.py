@@ -14,7 +14,7 @@ def prepare_decoders() -> None:
     for record in _subclasses(msgspec.Struct):
         try:
             msgspec.json.Decoder(record)
-        except TypeError:  # JSON cannot represent its fields, so this type is never decoded
+        except (TypeError, NameError):  # JSON cannot represent its fields, so this type is never decoded
             continue
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 
 from zlayer import DEFAULT_SOCKET
 from zlayer.client.address import transport_for_ci, transport_to_context, transport_to_url
-from zlayer.client.api_client import ApiClient, ApiError, deployment_path
+from zlayer.client.api_client import ApiClient, deployment_path
 from zlayer.client.contexts import read_contexts
 from zlayer.client.target import parse_target
 from zlayer.client.transport import Transport, UnixTransport
@@ -85,6 +85,7 @@ class Client:
     ) -> "DeploymentProgress":
         """Deploy a file, given by its path or as its content in bytes, and wait until the revision works.
 
+        Like `zlayer deploy`, it takes compose projects, and sends mounted paths and static sites.
         It fails whenever `zlayer deploy` does, also if the replicas run, but answer with an error.
         Without `timeout_s`, waits until the node has decided that the deployment failed. Raises DeployFailedError,
         TimedOutError; ApiError with one line per mistake of the file in `details`; OSError.
@@ -94,24 +95,13 @@ class Client:
         service without its data; else ApiError names the loss, and nothing changes. `environment`: an entry of the
         file's `environments`.
         """
-        from msgspec.structs import replace
+        from zlayer.cli.ship.delivery import deploy_quietly
+        from zlayer.client.deploy import wait_until_ready
 
-        from zlayer.client.deploy import deploy_request, find_missing_confirmation, submit, wait_until_ready
-
-        if isinstance(file, bytes):
-            content, source, folder = file, "spec.yaml", Path.cwd()
-        else:
-            path = Path(file)
-            content, source, folder = path.read_bytes(), str(path), path.absolute().parent
-        request = deploy_request(
-            content, source=source, folder=str(folder), is_remote=self._api.is_remote, environment=environment
+        path, content = (Path("spec.yaml"), file) if isinstance(file, bytes) else (Path(file), Path(file).read_bytes())
+        accepted = deploy_quietly(
+            self._api, path, content, environment, accepts_losses=accepts_losses, upgrades_data=upgrades_data
         )
-        try:
-            accepted = submit(self._api, replace(request, upgrades_data=upgrades_data), strict_upgrades=accepts_losses)
-        except ApiError as refusal:
-            if not (accepts_losses and (field := find_missing_confirmation(refusal))):
-                raise
-            accepted = submit(self._api, replace(request, upgrades_data=True, accepts_losses=field == "accepts_losses"))
         return wait_until_ready(self._api, accepted.name, accepted.revision, timeout_s=timeout_s)
 
     def status(self, deployment: str) -> "DeploymentProgress":

@@ -4,9 +4,7 @@ import contextlib
 import time
 from collections.abc import Callable, Iterator
 
-from zlayer.base.files import decode_text
 from zlayer.client.api_client import ApiClient, ApiError
-from zlayer.client.error_pages import read_error_pages
 from zlayer.client.watch import watch_deployment
 from zlayer.errors import (
     DeployFailedError,
@@ -30,25 +28,6 @@ ROLL_BACK_S = 30.0  # how long a failed deploy waits until the earlier revision 
 FREE_PORT_S = 15.0  # how long a deploy with a timeout waits for a port that is in use
 
 SUBMIT_S = 3600.0  # the node may copy a database's files for an upgrade before it answers
-
-
-def deploy_request(
-    content: bytes, *, source: str, folder: str, is_remote: bool, environment: str = ""
-) -> DeployRequest:
-    """Return the request for a file's content. Raises DeployFailedError when it is not text, or its error pages cannot
-    be read.
-
-    `source`: the file's name, for messages about mistakes. `folder`: where its relative paths start. `is_remote`: the
-    node is another machine, which cannot resolve them.
-    """
-    try:
-        text = decode_text(content)
-    except UnicodeDecodeError as exc:
-        raise DeployFailedError(f"{source} is not UTF-8 text", why=str(exc), fix="save it as UTF-8") from exc
-    pages = read_error_pages(text, folder)
-    return DeployRequest(
-        spec=text, source=source, folder="" if is_remote else folder, error_pages=pages, environment=environment
-    )
 
 
 def submit(

@@ -8,6 +8,7 @@ from types import MappingProxyType
 import msgspec
 
 from zlayer.config import SpecLimits
+from zlayer.convert.build import share_builds
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.container_files import ContainerFiles
 from zlayer.convert.mounts import Disk, add_mounts
@@ -25,6 +26,7 @@ from zlayer.convert.service import add_fields
 from zlayer.convert.service_draft import ServiceDraft, deployment_name, service_name
 from zlayer.convert.service_names import add_aliases, make_names_unique
 from zlayer.convert.shared_networks import share_networks
+from zlayer.convert.value_origins import ValueOrigins, trace_values
 from zlayer.errors import SpecError
 from zlayer.spec import parse, write_plain
 
@@ -60,6 +62,7 @@ class Converted(msgspec.Struct, frozen=True):
     deployment: str = ""
     secrets: Mapping[str, str] = MappingProxyType({})  # values by name, if the file only refers to them
     hosts: tuple[str, ...] = ()  # the caller's, each with its service
+    values: ValueOrigins = ValueOrigins()  # of a project that is deployed directly
 
 
 def convert(
@@ -95,6 +98,7 @@ def convert(
         add_fields(draft, disk)
         add_mounts(draft, disk)
         add_endpoints(draft)
+    share_builds(drafts)
     share_networks(drafts)
     left_out = route_hosts(drafts, disk)
     remarks = [omission_remark(one, left_out[one.old_name]) for one in drafts if one.old_name in left_out]
@@ -108,9 +112,10 @@ def convert(
     hosts = serve_at(drafts, hosts, disk)
     for draft in drafts:
         add_database_endpoint(draft)
+    by_name = {draft.old_name: draft for draft in drafts}
     for draft in drafts:
         allow_slow_responses(draft)
-        _add_depends(draft, {one.old_name: one for one in drafts})
+        _add_depends(draft, by_name)
     add_aliases(drafts)
     enforce_networks(project, drafts)
     open_external_networks(project, drafts)
@@ -121,8 +126,9 @@ def convert(
         draft.fields |= {} if draft.is_job else {"keep_files": True}
     if direct is not None and direct.copies_files:
         remove_new_fields(drafts)
+    values = ValueOrigins() if direct is None else trace_values(project, drafts, secrets)
     converted = _finish(project, drafts, remarks)
-    return msgspec.structs.replace(converted, deployment=deployment, secrets=secrets, hosts=hosts)
+    return msgspec.structs.replace(converted, deployment=deployment, secrets=secrets, hosts=hosts, values=values)
 
 
 def _conditions(draft: ServiceDraft) -> Iterable[tuple[str, str]]:

@@ -1,5 +1,6 @@
 """Reads compose files to values with their file and line, so that remarks are exact even after files are merged."""
 
+from collections.abc import Iterator
 from typing import TypeAlias
 
 import msgspec
@@ -21,6 +22,7 @@ class Item(msgspec.Struct, frozen=True):
     unset: tuple[str, ...] = ()  # variables in the text that have no value
     is_variable: bool = False  # the text consists of one variable without a value
     tag: str = ""  # `!reset`: remove the key; `!override`: replace the value of earlier files
+    written: str = ""  # the text before its variables were replaced
 
     @property
     def map(self) -> "dict[str, Item]":
@@ -40,6 +42,12 @@ class Item(msgspec.Struct, frozen=True):
         if isinstance(self.value, bool):
             return str(self.value).lower()
         return "" if self.value is None or isinstance(self.value, list | dict) else str(self.value)
+
+    def walk(self) -> "Iterator[Item]":
+        """Yield the item and all items inside it."""
+        yield self
+        for inner in self.value if isinstance(self.value, list) else self.map.values():
+            yield from inner.walk()
 
     @property
     def plain(self) -> object:
@@ -66,6 +74,6 @@ def _item(found: Located, source: str, variables: Variables) -> Item:
             if filled.lacking:
                 fix = "set it in the shell or in .env, and try again"
                 raise SpecError("a variable is required", where=f"{source}:{found.line}", why=filled.lacking, fix=fix)
-            return Item(filled.text, source, found.line, filled.unset, filled.is_variable, found.tag)
+            return Item(filled.text, source, found.line, filled.unset, filled.is_variable, found.tag, found.value)
         case value:
             return Item(value, source, found.line, tag=found.tag)

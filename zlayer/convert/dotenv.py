@@ -38,11 +38,13 @@ def read_env_file(
     *,
     on_repeat: Callable[[str], None] = lambda _: None,
     has_bare_comments: bool = False,
+    if_empty: Callable[[str], str] = lambda _: "",
 ) -> dict[str, str | None]:
     """Return the variables of a file. The value None means that the file has only the name.
 
     Values may refer to earlier variables of the file and to `variables`. Raises SpecError, without values in its text.
     `on_repeat` gets each name that occurs again. `has_bare_comments`: `NAME= # text` has no value, as in a shell.
+    `if_empty` returns the value for a name whose own is empty.
     """
     text = text.removeprefix("\ufeff").replace("\r\n", "\n")
     if "\n" not in text:  # lines that end with CR alone would become one comment, or one password
@@ -64,7 +66,7 @@ def read_env_file(
             found[name] = None
         else:
             start, (filled, is_replaced, at) = at, _value(text, at, scope, source)
-            found[name] = values[name] = filled.text
+            found[name] = values[name] = filled.text or if_empty(name)
             if is_replaced:
                 chars += len(filled.text)
                 check_expansion(chars)

@@ -1,18 +1,14 @@
 """Converts `environment` and `env_file` of a service to `env`."""
 
-import re
-
 from zlayer.base.files import decode_text
 from zlayer.base.redact import is_secret_name
 from zlayer.convert.compose_tree import Item
-from zlayer.convert.dotenv import Substitution, read_env_file, read_raw_env_file
+from zlayer.convert.dotenv import Substitution
 from zlayer.convert.mounts import Disk
 from zlayer.convert.project import read_values, unset_remarks
-from zlayer.convert.service_draft import ServiceDraft
+from zlayer.convert.service_draft import EnvEntry, ServiceDraft
+from zlayer.convert.variables import is_secret_value
 from zlayer.model.text_references import escape_references
-
-_HARMLESS_VALUES = frozenset({"", "0", "1", "true", "false", "yes", "no", "on", "off", "trust"})
-_VARIABLE = re.compile(r"\$(?:E:\w+|[A-Z_][A-Z0-9_]*|\{.*\})")
 
 
 def add_environment(draft: ServiceDraft, disk: Disk) -> None:
@@ -24,29 +20,38 @@ def add_environment(draft: ServiceDraft, disk: Disk) -> None:
     files = draft.get("env_file")
     for item in files.items if files else ():
         name = item.map["path"].text if "path" in item.map else item.text
-        raw = read_values(draft.project.path(name, item), disk.read, draft.project.direct)
+        path, sources = draft.project.path(name, item), draft.project.sources
+        raw, file = read_values(path, disk.read, draft.project.direct), sources.name_of(path)
         is_required = item.map.get("required", Item(True)).text != "false"
-        if raw is None:
+        scope = None if item.map.get("format", Item("")).text == "raw" else draft.project.variables.overriding(written)
+        replaced: list[Substitution] = []
+        values = sources.read_file(
+            path, None if raw is None else decode_text(raw, errors="replace"), scope, replaced.append
+        )
+        draft.lacking_files += [file] * (file in sources.lacking)
+        if values is None:
             if is_required:
                 draft.add_remark(item, "env_file", f"{name} does not exist: its variables are missing in env")
+            else:
+                sources.files[file] = {}  # a later sender who lacks it, too, loses nothing
             continue
-        (draft.env_files if is_required else draft.optional_env_files).append(draft.project.path(name, item))
-        text = decode_text(raw, errors="replace")
-        is_raw = item.map.get("format", Item("")).text == "raw"
-        scope = draft.project.variables.overriding(written)
-        replaced: list[Substitution] = []
-        values = read_raw_env_file(text) if is_raw else read_env_file(text, scope, name, replaced.append)
-        draft.remarks += unset_remarks(draft.project.path(name, item), replaced)
+        if raw is not None:
+            (draft.env_files if is_required else draft.optional_env_files).append(path)
+        draft.remarks += unset_remarks(path, replaced)
         if damaged := [key for key, value in values.items() if "\ufffd" in (value or "")]:
             draft.add_remark(item, "env_file", f"{name} is not UTF-8: correct the value of {' '.join(damaged)} in env")
         for key, value in values.items():
             found = value if value is not None else draft.project.variables.get(key)
             if found is not None:
                 env[key] = _literal(found)
+                draft.entries[key] = EnvEntry(found, file, f"${{{key}}}" if value is None else "")
                 written |= {} if key in given else {key: found}
     missing: list[tuple[str, Item]] = []
     for key, item in environment.map.items() if environment else ():
         found = draft.project.variables.get(key) if item.value is None else _value(draft, key, item)
+        draft.entries[key] = EnvEntry(
+            found or "", "", f"${{{key}}}" if item.value is None else item.written, item.source
+        )
         if found is None:
             missing.append((key, item))
             env.pop(key, None)
@@ -78,9 +83,4 @@ def _value(draft: ServiceDraft, key: str, item: Item) -> str:
 
 def _literal(value: str) -> str:
     """Return the value, escaped if it has a reference such as `$E:NAME` or `${S:name}`."""
-    return f"${value}" if value.startswith(("$E:", "$S:")) else escape_references(value)
-
-
-def is_secret_value(value: str) -> bool:
-    """Return whether a value may be a password: no switch, and no reference to a variable."""
-    return value.lower() not in _HARMLESS_VALUES and _VARIABLE.fullmatch(value) is None
+    return "$" * value.startswith(("$E:", "$S:")) + escape_references(value)

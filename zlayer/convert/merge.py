@@ -72,7 +72,10 @@ def _pairs(item: Item) -> Item:
     for one in item.value:
         name, equals, value = one.text.partition("=")
         if name:
-            found[name] = msgspec.structs.replace(one, value=value if equals else None, is_variable=False)
+            written = one.written.removeprefix(f"{name}=")
+            found[name] = msgspec.structs.replace(
+                one, value=value if equals else None, is_variable=False, written=written
+            )
             if one.unset and value == "" and equals:  # `NAME=${NAME}` without a value
                 found[name] = msgspec.structs.replace(found[name], is_variable=len(one.unset) == 1)
     return msgspec.structs.replace(item, value=found)

@@ -15,6 +15,7 @@ from zlayer.config import Config
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.project import Reader
 from zlayer.convert.service_draft import ServiceDraft
+from zlayer.convert.value_sources import PLACEHOLDER
 from zlayer.errors import NotServedError
 from zlayer.model.deployment import ANONYMOUS
 from zlayer.spec import translate
@@ -168,9 +169,9 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk) -> None
         draft.add_remark(item, "volumes", f"{mount.source} was left out: containers do not run in Docker here")
         return
     if mount.target in _CLOCK:
-        zone = (
-            (disk.read("/etc/timezone") or b"").decode(errors="replace").strip()
-        )  # of the machine with the containers
+        is_remote = draft.project.direct is not None and draft.project.direct.is_remote
+        zone = draft.running_env.get("TZ", "") if is_remote else ""  # the next sender may be in another zone
+        zone = zone or (disk.read("/etc/timezone") or b"").decode(errors="replace").strip()
         if "TZ" not in draft.fields.get("env", {}) and _ZONE.fullmatch(zone) is not None:
             draft.set_field("env.TZ", zone, item)
         elif "TZ" not in draft.fields.get("env", {}):
@@ -213,6 +214,8 @@ def _add_bind(draft: ServiceDraft, item: Item, mount: Mount, disk: Disk) -> None
             draft.add_remark(item, "volumes", text)
     elif names and is_read and _add_files(draft, item, mount.target, path, disk):
         return
+    elif not (is_sent or names or _is_mounted(draft, mount.target)) and _keep_files(draft, item, mount.target):
+        draft.kept.append(path)
     elif is_sent or (source and (not names or (direct is not None and direct.is_remote))):
         _add_source(draft, item, mount, source, disk)
     else:
@@ -252,6 +255,10 @@ def _add_source(draft: ServiceDraft, item: Item, mount: Mount, source: str, disk
         is_read = raw is None and (mount.read_only or target.startswith(_CONFIGURATION))
         texts = _read_texts(path, disk).values() if is_read else [_text_of(raw or b"")]
         draft.texts += filter(None, texts)
+        is_setting = raw and not mount.read_only and _text_of(raw) and not _DATA_FILE.search(path)
+        if is_setting and draft.project.direct is not None and draft.project.direct.git.is_tracked(path):
+            why = "then an update needs no pause, and a mistake in the file causes no outage"
+            draft.add_remark(item, "volumes", f"{source} counts as data. If the app only reads it, add `:ro`: {why}")
 
 
 def _report_database(draft: ServiceDraft, item: Item, mount: Mount) -> None:
@@ -303,6 +310,11 @@ def _add_files(draft: ServiceDraft, item: Item, target: str, path: str, disk: Di
             continue
         _add_file(draft, item, posixpath.join(target, name), text.encode(), posixpath.join(path, name))
     return bool(texts)
+
+
+def _is_mounted(draft: ServiceDraft, target: str) -> bool:
+    direct = draft.project.direct
+    return direct is not None and (draft.name, posixpath.normpath(target)) in direct.running_mounts
 
 
 def _may_copy(draft: ServiceDraft, path: str, target: str) -> bool:
@@ -366,7 +378,8 @@ def _add_texts(draft: ServiceDraft, disk: Disk, key: str) -> None:
             is_shared = declared.map.get("external", Item(value=False)).text == "true"
             name = declared.map.get("name", Item(source)).text if is_shared else source
             secret = _add_secret(draft, item, target, name, path, is_shared=is_shared)
-            if value := draft.project.variables.get(declared.map.get("environment", Item(None)).text):
+            value = draft.project.variables.get(declared.map.get("environment", Item(None)).text)
+            if value and not PLACEHOLDER.search(value):
                 draft.secret_values[secret] = value
             continue
         raw: bytes | None = declared.map["content"].text.encode() if "content" in declared.map else None
@@ -376,7 +389,11 @@ def _add_texts(draft: ServiceDraft, disk: Disk, key: str) -> None:
         if "file" in declared.map:
             path = draft.project.path(declared.map["file"].text, declared)
             raw, relative = disk.read(path), _find_source(draft, path, is_relative=True)
-            if raw is not None and relative.startswith("./") and (raw.startswith(b"#!") or _text_of(raw) is None):
+            is_sent = _is_mounted(draft, target) if raw is None else raw.startswith(b"#!") or _text_of(raw) is None
+            if raw is None and _keep_files(draft, item, target):
+                draft.kept.append(path)
+                continue
+            if is_sent and relative.startswith("./"):
                 _add_source(draft, item, Mount(target, read_only=True), relative, disk)
                 continue
             if raw and not _may_copy(draft, path, target):

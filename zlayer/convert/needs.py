@@ -18,6 +18,8 @@ class Needs(msgspec.Struct, frozen=True):
     secret_files: dict[str, str] = {}  # the files that some of `commands` store, by the secret's name
     env_files: tuple[str, ...] = ()  # the files with the project's variables
     optional_env_files: tuple[str, ...] = ()  # further ones, with `required: false`
+    kept: tuple[str, ...] = ()  # mounted paths and configs that are missing here, whose deployed content stays
+    without_image: tuple[str, ...] = ()  # services with neither `image` nor `build`
 
 
 def needs_of(drafts: Sequence[ServiceDraft]) -> Needs:
@@ -36,6 +38,8 @@ def needs_of(drafts: Sequence[ServiceDraft]) -> Needs:
         variables=tuple(variables),
         images=tuple((service, image) for image, service in images.items()),
         commands=tuple(commands),
+        kept=tuple(dict.fromkeys(path for draft in drafts for path in draft.kept)),
+        without_image=tuple(draft.name for draft in drafts if not (draft.get("image") or draft.get("build"))),
         gaps=tuple(gap for draft in drafts for gap in draft.gaps),
         env_files=tuple(dict.fromkeys(path for draft in drafts for path in draft.env_files)),
         optional_env_files=tuple(path for draft in drafts for path in draft.optional_env_files),

@@ -2,16 +2,18 @@
 
 import functools
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from urllib.parse import unquote
 
 from zlayer.base.redact import is_secret_name
 from zlayer.convert.command_passwords import find_in_commands, move_from_commands
-from zlayer.convert.environment import is_secret_value
 from zlayer.convert.script_passwords import find_known, is_distinctive
 from zlayer.convert.service_draft import ServiceDraft
+from zlayer.convert.value_sources import PLACEHOLDER, name_in
+from zlayer.convert.variables import is_secret_value
 from zlayer.model.deployment import env_source
-from zlayer.model.text_references import fill_in, has_references, remove_references
+from zlayer.model.origins import short_hash
+from zlayer.model.text_references import fill_in, find_references, has_references, remove_references
 
 _URL_PASSWORD = re.compile(r"(://[^/?#\s:@]*:)([^/?#\s@]+)(?=@)")
 _NAMED_PASSWORD = re.compile(r"(?i)((?:password|passwd|pwd|secret|token|key)=)([^\s;&]+)")  # `host=db password=…`
@@ -19,7 +21,7 @@ _QUERY_PASSWORD = re.compile(r"(?i)([?&;,\s][\w.-]*(?:password|passwd|pwd|secret
 _BARE_REFERENCE = re.compile(r"\$[ES]:[A-Za-z_]")  # inside a text, deployment files refuse it and have no escape
 _REFERENCE = re.compile(r"(\$\{[ES]:[^}]*\})")
 _SECRET = re.compile(r"\$\{?S:([\w.-]+)")
-_VARIABLE = "ARG_PASSWORD"  # no image gives this name a meaning, unlike MYSQL_PASSWORD
+COMMAND_VARIABLE = "ARG_PASSWORD"  # no image gives this name a meaning, unlike MYSQL_PASSWORD
 _COMPOSE_KEYS = {"image": "build", "health": "healthcheck", "env": "environment", "files": "volumes"}
 
 
@@ -32,15 +34,23 @@ def move_passwords(drafts: Iterable[ServiceDraft], deployment: str) -> Mapping[s
     """
     drafts = tuple(drafts)
     of_files = [file["secret"] for draft in drafts for file in draft.fields.get("files", ()) if "secret" in file]
-    names = SecretNames(deployment, of_files)
+    kept = {
+        one[0]: name_in(one) for draft in drafts for one in PLACEHOLDER.finditer(str(draft.fields)) if one[1] == "kept"
+    }
+    recorded = [(draft, key, text) for draft in drafts for key, text in _take_recorded(draft)]
+    names = SecretNames(deployment, (*of_files, *(name for *_, text in recorded for name in list_secrets(text))), kept)
+    variables = {name for one in drafts for name in (one.name, *one.fields.get("env", ()), *one.project.variables.used)}
+    own = {names.usual_name(name) for name in variables}
     for draft in drafts:
-        _keep_names(draft, drafts, names, of_files)
+        _keep_names(draft, own, names, of_files)
     for draft in drafts:
         for variable, value in draft.secrets.items():
             names.find(_unescape(value), variable)
     for draft in drafts:
         _move_from_env(draft, names)
-    known = _find_known(drafts, names)
+    for draft, key, text in recorded:
+        draft.fields["env"][key] = text
+    known = _find_known(drafts, names) | kept
     for draft in drafts:
         _move_from_texts(draft, known, names)
         move_from_commands(draft, known, functools.partial(_add_variable, draft, known, names))
@@ -50,12 +60,31 @@ def move_passwords(drafts: Iterable[ServiceDraft], deployment: str) -> Mapping[s
     return of_variables | {name: value for value, name in names.by_value.items()}
 
 
-class SecretNames:
-    """The secrets of one deployment. `reserved`: names that other secrets of it have."""
+def list_secrets(text: str) -> list[str]:
+    """Return the secrets that an entry of `env` refers to."""
+    source, name = env_source(text)
+    return [name] if source == "secret" else [one for kind, one in find_references(text) if kind == "secret"]
 
-    def __init__(self, deployment: str, reserved: Iterable[str] = ()) -> None:
+
+def _take_recorded(draft: ServiceDraft) -> Iterator[tuple[str, str]]:
+    """Empty the entries of `env` that are made of kept values as in the running revision, and yield their results. A
+    secret such as `Bearer ${TOKEN}` could not be made again."""
+    for key, entry in draft.entries.items():
+        recipe = short_hash(draft.name, key, entry.value) if PLACEHOLDER.search(entry.value) else ""
+        if key in draft.fields.get("env", ()) and (text := draft.project.sources.origins.texts.get(recipe)):
+            draft.fields["env"][key] = ""
+            draft.secrets.pop(key, None)
+            yield key, text
+
+
+class SecretNames:
+    """The secrets of one deployment. `reserved`: names that other secrets of it have. `kept`: names by
+    placeholder."""
+
+    def __init__(self, deployment: str, reserved: Iterable[str] = (), kept: Mapping[str, str] | None = None) -> None:
+        self._kept = kept or {}
         self._deployment = deployment
-        self._reserved = frozenset(reserved)
+        self._reserved = frozenset((*reserved, *self._kept.values()))
         self.by_value: dict[str, str] = {}
 
     def usual_name(self, variable: str) -> str:
@@ -64,6 +93,8 @@ class SecretNames:
 
     def find(self, value: str, variable: str) -> str:
         """Return the name of the secret with this value. A new one is named like the variable."""
+        if value in self._kept:
+            return self._kept[value]
         if value not in self.by_value:
             usual = self.usual_name(variable)
             used = {*self.by_value.values(), *self._reserved}
@@ -72,11 +103,9 @@ class SecretNames:
         return self.by_value[value]
 
 
-def _keep_names(draft: ServiceDraft, drafts: Iterable[ServiceDraft], names: SecretNames, others: Iterable[str]) -> None:
+def _keep_names(draft: ServiceDraft, own: Collection[str], names: SecretNames, others: Iterable[str]) -> None:
     """Give each password the secret that its variable has in the deployed service. A new value reaches the running
     services first, so a name must not move to another password when services are added or reordered."""
-    variables = {*draft.project.variables.used, *(name for one in drafts for name in one.fields.get("env", ()))}
-    own = {names.usual_name(name) for name in (*variables, *(one.name for one in drafts))} if draft.running_env else ()
     for variable, text in draft.fields.get("env", {}).items():
         values = [_unescape(text)] if variable in draft.secrets else []
         values = values or [unquote(match[2]) for match in _URL_PASSWORD.finditer(text)]
@@ -84,7 +113,7 @@ def _keep_names(draft: ServiceDraft, drafts: Iterable[ServiceDraft], names: Secr
         for value, name in zip(values, _SECRET.findall(draft.running_env.get(variable, "")), strict=False):
             stem = re.sub(r"-[0-9]+$", "", name)
             is_own = any(one in own for one in (name, stem, stem.removesuffix("-password")))  # not one of the user
-            if is_own and name not in (*names.by_value.values(), *others):
+            if is_own and not PLACEHOLDER.search(value) and name not in (*names.by_value.values(), *others):
                 names.by_value.setdefault(value, name)
 
 
@@ -163,7 +192,7 @@ def _add_variable(draft: ServiceDraft, known: Mapping[str, str], names: SecretNa
     reference = f"$S:{names.find(value, known.get(value, f'{draft.name}-password'))}"
     env: dict[str, str] = draft.fields.setdefault("env", {})
     usable = (name for name in env if env[name] == reference and name.isascii() and name.isidentifier())
-    candidates = (_VARIABLE, *(f"{_VARIABLE}_{number}" for number in range(2, len(env) + 2)))
+    candidates = (COMMAND_VARIABLE, *(f"{COMMAND_VARIABLE}_{number}" for number in range(2, len(env) + 2)))
     variable = next(usable, None) or next(name for name in candidates if name not in env)
     env[variable] = reference
     return variable
@@ -186,7 +215,7 @@ def _move_from_build(draft: ServiceDraft, known: Mapping[str, str]) -> None:
 
 def _report_remaining(draft: ServiceDraft, known: Mapping[str, str]) -> None:
     fields = [field for field, _ in find_in_commands(draft)]
-    for field, text in _list_texts(draft.fields):
+    for field, text in list_texts(draft.fields):
         is_reference = text.startswith(("$E:", "$S:"))
         if not is_reference and find_known(remove_references(text), known):
             fields.append("command" if field.startswith("command.") else field)
@@ -206,13 +235,13 @@ def _add_warning(draft: ServiceDraft, field: str) -> None:
     draft.add_remark(draft.get(key) or draft.compose, key, text)
 
 
-def _list_texts(value: object, field: str = "") -> Iterator[tuple[str, str]]:
+def list_texts(value: object, field: str = "") -> Iterator[tuple[str, str]]:
     """Yield each text below a value, with its field."""
     if isinstance(value, str):
         yield field, value
     elif isinstance(value, dict):
         for key, inner in value.items():
-            yield from _list_texts(inner, f"{field}.{key}".removeprefix("."))
+            yield from list_texts(inner, f"{field}.{key}".removeprefix("."))
     elif isinstance(value, list):
         for inner in value:
-            yield from _list_texts(inner, field)
+            yield from list_texts(inner, field)

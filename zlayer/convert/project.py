@@ -1,6 +1,7 @@
 """Reads a compose project: merges its files with those of `include` and `extends`, and removes services of other
 profiles."""
 
+import contextlib
 import posixpath
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
@@ -11,8 +12,11 @@ from zlayer.convert.compose_tree import Item, Value, read_tree
 from zlayer.convert.dotenv import Substitution, read_env_file
 from zlayer.convert.merge import merge, normalize
 from zlayer.convert.remarks import Remark
+from zlayer.convert.value_sources import Git, ValueSources
 from zlayer.convert.variables import Variables
 from zlayer.errors import SpecError
+from zlayer.model.origins import Origins
+from zlayer.spec import read_located
 
 Reader = Callable[[str], bytes | None]  # returns a file's bytes by its absolute path, or None if it does not exist
 
@@ -21,6 +25,8 @@ _FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.y
 _OVERRIDES = tuple(f"{stem}.override.{end}" for stem in ("compose", "docker-compose") for end in ("yml", "yaml"))
 _MAX_DEPTH = 16  # maximum nesting of `include` and `extends`
 _MAX_FILES = 100
+_MAX_BYTES = 4 << 20  # of a compose file
+_MAX_SERVICES = 500
 
 
 class Direct(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,11 +39,15 @@ class Direct(msgspec.Struct, frozen=True, kw_only=True):
     jobs: Collection[str] = ()  # the services that the deployment file makes jobs or crons
     running_env: Mapping[str, Mapping[str, str]] = {}  # `env` of the deployed services
     running_volumes: Collection[tuple[str, str]] = ()  # service and target of their named volumes
+    running_mounts: Collection[tuple[str, str]] = ()  # the same of all their mounts
     exposed_ports: Callable[[str], Sequence[int]] = lambda _: ()  # returns those of an image
     running_files: Mapping[str, Sequence[Mapping[str, str]]] = {}  # `files` of the deployed services
     # Returns whether the content of a path may be copied into the file. It is told whether an earlier copy is deployed
     may_copy: Callable[[str, bool], bool] = lambda _path, _is_deployed: True
     check_values: Callable[[str], None] = lambda _: None  # raises if a file's variables or secret must not be sent
+    origins: Origins | None = None  # of the running revision
+    git: Git = Git()
+    limits_restarts: bool = True  # False: the server has a release before 0.4.0
 
 
 class Project(msgspec.Struct, frozen=True):
@@ -52,6 +62,7 @@ class Project(msgspec.Struct, frozen=True):
     folders: dict[str, str]
     variables: Variables
     remarks: tuple[Remark, ...]
+    sources: ValueSources
     folder: str = "/"  # the folder of the deployment file, at which its relative paths start
     has_dotenv: bool = False
     direct: Direct | None = None  # None: the result is a file that replaces the compose files
@@ -84,11 +95,29 @@ def usual_files(names: Collection[str]) -> tuple[str, ...]:
 
 def named_files(folder: str, read: Reader, environment: Mapping[str, str]) -> tuple[str, ...]:
     """Return the files in COMPOSE_FILE, which may be set in the environment or in `.env`."""
-    raw = read(posixpath.join(folder, ".env"))
-    dotenv = read_env_file(_text(raw or b"", ".env"), Variables(environment), ".env")
-    values = {**{name: value for name, value in dotenv.items() if value is not None}, **environment}
+    values = _read_own_values(folder, read, environment)
     separator = values.get("COMPOSE_PATH_SEPARATOR") or ":"
     return tuple(name for name in values.get("COMPOSE_FILE", "").split(separator) if name)
+
+
+def find_project_name(files: Sequence[str], read: Reader, environment: Mapping[str, str]) -> str:
+    """Return the project's name, also if a required variable has no value yet. Raises SpecInvalidError, SpecError."""
+    folder, name = posixpath.dirname(files[0]), ""
+    variables = Variables(_read_own_values(folder, read, environment))
+    for file in files:
+        text = _text(read(file) or b"", file)
+        top = read_located(text, source=file, limits=SpecLimits()).value if len(text) <= _MAX_BYTES else None
+        if isinstance(top, dict) and "name" in top:
+            name = variables.fill(str(top["name"].value or "")).text or name
+        elif isinstance(top, dict) and "include" in top:
+            with contextlib.suppress(SpecError):
+                return read_project(tuple(files), read, environment, frozenset("*")).name
+    return variables.get("COMPOSE_PROJECT_NAME") or name or posixpath.basename(folder)
+
+
+def _read_own_values(folder: str, read: Reader, environment: Mapping[str, str]) -> dict[str, str]:
+    dotenv = read_env_file(_text(read(posixpath.join(folder, ".env")) or b"", ".env"), Variables(environment), ".env")
+    return {**{name: value for name, value in dotenv.items() if value is not None}, **environment}
 
 
 def read_project(
@@ -103,14 +132,13 @@ def read_project(
     """Read compose files, given by absolute paths. `target`: the folder of the deployment file. `is_named`: whether a
     service counts whatever its profiles are, as with `docker compose run`. Raises SpecInvalidError and SpecError."""
     folder = posixpath.dirname(files[0])
+    known = direct or Direct()
+    sources = ValueSources(target or folder, known.origins or Origins(), known.git)
     raw = read_values(posixpath.join(folder, ".env"), read, direct)
-    of_caller = Variables(environment)
     replaced: list[Substitution] = []
-    dotenv = read_env_file(_text(raw or b"", ".env"), of_caller, ".env", replaced.append)
-    defined = {name: value for name, value in dotenv.items() if value is not None}
-    variables = of_caller.overriding(defined)
-    variables.used.update(defined)
-    loader = _Loader(read, direct)
+    text = None if raw is None else _text(raw, ".env")
+    variables = sources.read_variables(posixpath.join(folder, ".env"), text, environment, replaced.append)
+    loader = _Loader(read, direct, sources)
     whole = Item({}, files[0])
     for file in files:
         whole = merge(whole, loader.load(file, folder, variables))
@@ -123,6 +151,9 @@ def read_project(
     asked = frozenset(one.strip() for one in (variables.get("COMPOSE_PROFILES") or "").split(","))
     services, remarks = _select_services(whole, profiles or asked, is_named)
     services = {name: _with_volumes_from(service, services) for name, service in services.items()}
+    if len(services) > _MAX_SERVICES:
+        what = f"the project has {len(services)} services, at most {_MAX_SERVICES} are allowed"
+        raise SpecError(what, where=files[0], fix="split it into several projects")
     if not services:
         fix = "select a profile with --profile" if remarks else "pass the path of the compose file"
         raise SpecError("there is no service to convert", where=files[0], fix=fix)
@@ -135,6 +166,7 @@ def read_project(
         **parts,
         folders=loader.folders,
         variables=variables,
+        sources=sources,
         remarks=(*remarks, *_find_override(files, read), *unset_remarks(posixpath.join(folder, ".env"), replaced)),
         folder=target or folder,
         has_dotenv=raw is not None,
@@ -150,7 +182,8 @@ def unset_remarks(file: str, replaced: list[Substitution]) -> list[Remark]:
 class _Loader:
     """Reads compose files with the files that they include and extend."""
 
-    def __init__(self, read: Reader, direct: Direct | None) -> None:
+    def __init__(self, read: Reader, direct: Direct | None, sources: ValueSources) -> None:
+        self._sources = sources
         self._direct = direct
         self._read = read
         self.folders: dict[str, str] = {}
@@ -177,7 +210,8 @@ class _Loader:
             below = posixpath.normpath(posixpath.join(folder, included.map["project_directory"].text))
         named = included.map["env_file"].items if "env_file" in included.map else []
         for name in [posixpath.join(folder, one.text) for one in named] or [posixpath.join(below, ".env")]:
-            found = read_env_file(_text(read_values(name, self._read, self._direct) or b"", name), variables, name)
+            raw = read_values(name, self._read, self._direct)
+            found = self._sources.read_file(name, None if raw is None else _text(raw, name), variables) or {}
             variables = variables.overriding({key: value for key, value in found.items() if value is not None})
         whole = Item({}, files[0])
         for file in files:
@@ -208,6 +242,8 @@ class _Loader:
         raw = self._read(file)
         if raw is None:
             raise SpecError(f"the file {file} does not exist", fix="correct its name")
+        if len(raw) > _MAX_BYTES:
+            raise SpecError(f"{file} has more than {_MAX_BYTES >> 20} MiB", fix="move large texts into mounted files")
         if depth >= _MAX_DEPTH or len(self.folders) >= _MAX_FILES:
             raise SpecError("too many included files", where=file, fix="look for a file that includes itself")
         self.folders[file] = folder
@@ -227,10 +263,9 @@ class _Loader:
 
 def _find_override(files: tuple[str, ...], read: Reader) -> Iterator[Remark]:
     """Yield a remark if there is an override file, which docker compose reads by default."""
-    stem, dot, end = files[0].rpartition(".")
-    other = f"{stem}.override{dot}{end}"
-    if len(files) == 1 and posixpath.basename(stem) in ("compose", "docker-compose") and read(other) is not None:
-        first, name = posixpath.basename(files[0]), posixpath.basename(other)
+    folder, first = posixpath.split(files[0])
+    names = _OVERRIDES if len(files) == 1 and first in _FILES else ()
+    if name := next((name for name in names if read(posixpath.join(folder, name)) is not None), ""):
         text = f"{name} was left out, but docker compose reads it, too: pass both files, {first} first"
         yield Remark(files[0], 1, "", text)
 

@@ -4,7 +4,7 @@ import re
 import shlex
 from collections.abc import Callable, Collection, Iterator, Sequence
 
-from zlayer.convert.environment import is_secret_value
+from zlayer.convert.variables import is_secret_value
 
 _OPTION = (
     r"--?(?!no-|skip-|ask-)[\w.-]*(?:password|passwd|passphrase|secret|token|api-?key|requirepass|masterauth|-pass)"

@@ -177,10 +177,8 @@ def add_fields(draft: ServiceDraft, disk: Disk) -> None:
 
 
 def _unset(item: Item) -> Iterator[str]:
-    """Yield the variables without a value inside an item."""
-    yield from item.unset
-    for one in (*item.map.values(), *(item.value if isinstance(item.value, list) else ())):
-        yield from _unset(one)
+    """Return the variables without a value inside an item."""
+    return (name for one in item.walk() for name in one.unset)
 
 
 def _is_given(key: str, item: Item) -> bool:
@@ -246,6 +244,8 @@ def _add_restart(draft: ServiceDraft) -> None:
         draft.set_field("job.retries", int(count) if count.isdigit() else 3, item)
     elif not draft.is_job and (restart := _RESTARTS.get(mode, mode or "on-failure")) != "always":
         draft.set_field("restart", restart, item)
+        if count.isdecimal() and int(count) and draft.project.direct and draft.project.direct.limits_restarts:
+            draft.set_field("errors.on_panic.max_restarts", int(count), item)
 
 
 def _add_deploy(draft: ServiceDraft) -> None:

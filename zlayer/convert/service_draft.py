@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.project import Project
@@ -10,6 +10,15 @@ from zlayer.convert.remarks import Remark
 
 _NOT_IN_NAMES = re.compile(r"[^a-z0-9-]+")
 _MAX_NAME_CHARS = 63
+
+
+class EnvEntry(NamedTuple):
+    """An entry of a service's `env`, before passwords become references."""
+
+    value: str
+    file: str = ""  # the `env_file` that has the value
+    written: str = ""  # otherwise its text with variables
+    compose_file: str = "/"
 
 
 class ServiceDraft:
@@ -26,6 +35,10 @@ class ServiceDraft:
         self.mounted: dict[str, str] = {}  # paths of this machine that are mounted by `source`, by target
         self.env_files: list[str] = []  # paths of the required env files that exist
         self.optional_env_files: list[str] = []
+        self.lacking_files: list[str] = []  # its env files that are absent or empty
+        self.entries: dict[str, EnvEntry] = {}  # also those that were left out for lack of a value
+        self.arguments: list[str] = []  # variables that its build needs
+        self.kept: list[str] = []  # paths that the sender lacks, whose deployed content stays
         self.exposed: list[int] = []  # ports that the Dockerfile exposes
         self.context = ""  # the build context; empty: the image is not built here
         self.secrets: dict[str, str] = {}  # variables that are probably secrets, with the values in the file

@@ -88,6 +88,8 @@ class _Export:
     def service(self, service: Service) -> dict[str, object]:
         fields: dict[str, object] = self._image(service)
         fields["restart"] = service.restart.replace("always", "unless-stopped") if service.rtype == "service" else "no"
+        if fields["restart"] == "on-failure" and service.errors.on_panic.max_restarts:
+            fields["restart"] = f"on-failure:{service.errors.on_panic.max_restarts}"
         if has_runs(service) and not runs_on_deploy(service) and service.name not in self._depended_on:
             fields["profiles"] = ["jobs"]  # `docker compose up` leaves it out
         if service.schedule is not None:

@@ -11,6 +11,8 @@ from zlayer.errors import SpecError
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _SIGN = re.compile(r":?[-?+]")
 _BRACE = re.compile(r"[{}]")
+_HARMLESS_VALUES = frozenset({"", "0", "1", "true", "false", "yes", "no", "on", "off", "trust"})
+_VARIABLE = re.compile(r"\$(?:E:\w+|[A-Z_][A-Z0-9_]*|\{.*\})")
 _MAX_DEPTH = 50  # maximum nesting of defaults
 _MAX_CHARS = 16 << 20
 
@@ -35,23 +37,27 @@ class _Reference(msgspec.Struct, frozen=True):
 
 class Variables:
     """The values of variables in a compose file. `used`: those that the project defines or inserts, which all derived
-    sets of variables share."""
+    sets of variables share, like `asked`: the names that were looked up."""
 
-    def __init__(self, values: Mapping[str, str], used: dict[str, str] | None = None) -> None:
+    def __init__(
+        self, values: Mapping[str, str], used: dict[str, str] | None = None, asked: set[str] | None = None
+    ) -> None:
         self._values = values
         self.used = {} if used is None else used
+        self.asked = set() if asked is None else asked
 
     def get(self, name: str) -> str | None:
         """Return the value of a variable, or None."""
+        self.asked.add(name)
         return self._values.get(name)
 
     def overriding(self, others: Mapping[str, str]) -> "Variables":
         """Return both sets of variables. These take precedence over `others`."""
-        return Variables({**others, **self._values}, self.used)
+        return Variables({**others, **self._values}, self.used, self.asked)
 
     def overridden_by(self, others: dict[str, str]) -> "Variables":
         """Return both sets of variables. `others` take precedence, also those that are added to the map later."""
-        return Variables(ChainMap(others, dict(self._values)), self.used)
+        return Variables(ChainMap(others, dict(self._values)), self.used, self.asked)
 
     def fill(self, text: str, depth: int = 0) -> Filled:
         """Return the text with its variables replaced as compose does. Raises SpecError."""
@@ -73,7 +79,7 @@ class Variables:
     def _value(self, found: _Reference, depth: int) -> Filled:
         if not found.name:
             return Filled("$")
-        value = self._values.get(found.name)
+        value = self.get(found.name)
         has_value = bool(value) if found.sign.startswith(":") else value is not None
         if found.sign.endswith("+"):
             return self.fill(found.word, depth + 1) if has_value else Filled("")
@@ -86,6 +92,16 @@ class Variables:
             message = self.fill(found.word, depth + 1).text
             return Filled("", lacking=f"{found.name} has no value" + f": {message}" * bool(message))
         return Filled(value or "", (found.name,))
+
+
+def is_secret_value(value: str) -> bool:
+    """Return whether a value may be a password: no switch, and no reference to a variable."""
+    return value.lower() not in _HARMLESS_VALUES and _VARIABLE.fullmatch(value) is None
+
+
+def list_variables(text: str) -> list[str]:
+    """Return the names of the variables in a text, also those inside defaults."""
+    return [name for name in re.findall(rf"\$\$|\$\{{?({_NAME.pattern})", text) if name]
 
 
 def check_expansion(chars: int) -> None:

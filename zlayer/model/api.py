@@ -11,6 +11,7 @@ import msgspec
 from zlayer.model.cluster_api import NodeRole
 from zlayer.model.edge.cache import CacheView
 from zlayer.model.exits import ExitRecord
+from zlayer.model.origins import Origins
 
 STATES_PER_PAGE = 100  # of GET /api/v1/status; clients take a shorter page for the last one
 CONVERTED = " (converted)"  # ends `DeployRequest.source` of a compose project, whose lines are those of no file
@@ -30,6 +31,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     fix: str = ""
     details: list[str] | None = None  # one line per mistake
     request_id: str = ""
+    alternatives: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET  # of an unconfirmed loss: how to avoid it
 
 
 class DeployRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -51,6 +53,13 @@ class DeployRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     environment: str = ""  # the entry of the file's `environments` to deploy; empty: the file itself
     images_from: str = ""  # an environment: deploy the digests that it runs. `note` must name the same git commit
     branch: Annotated[str, msgspec.Meta(max_length=255)] = ""  # with the environment `preview`: what it previews
+    secrets: dict[str, str] = {}  # values by name, stored with the revision; only from a caller who may set secrets
+    origins: Origins | None = None  # stored with the revision
+    began_at: float | None = None  # `now` of the deployment's origins: refuse the file if a later deploy was first
+    kept_from: str = ""  # the fingerprint of the origins that gave values of the file: refuse it if they have changed
+
+    def __repr__(self) -> str:
+        return f"DeployRequest(source={self.source!r}, …)"  # no secret in a log
 
 
 class KnownNames(msgspec.Struct, frozen=True, kw_only=True):
@@ -353,6 +362,7 @@ class ServiceDetails(msgspec.Struct, frozen=True, kw_only=True):
 
     depends: tuple[str, ...] = ()  # the services that it waits for
     warnings: tuple[str, ...] = ()  # only in the answer to a restart
+    unbound: str = ""  # ADDRESS:PORT, if `message` reports that a node cannot listen there
 
 
 class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):
@@ -425,6 +435,7 @@ class CertificateView(msgspec.Struct, frozen=True, kw_only=True):
     failures: int = 0  # consecutive failed attempts
     ocsp_until: float | None = None  # expiry of the stapled OCSP response
     is_on_demand: bool = False
+    is_only_expiry: bool = False  # `message` says no more than `not_after` does
 
 
 class CertificateDetails(msgspec.Struct, frozen=True, kw_only=True):

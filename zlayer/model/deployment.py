@@ -501,6 +501,7 @@ class OnPanic(msgspec.Struct, frozen=True, kw_only=True):
     """What to do when a service's process exits unexpectedly."""
 
     action: Literal["restart", "shutdown", "isolate"] = "restart"
+    max_restarts: int | None = None
 
 
 class ErrorPolicy(msgspec.Struct, frozen=True, kw_only=True):

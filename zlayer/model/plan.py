@@ -5,6 +5,8 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 
 ChangeKind: TypeAlias = Literal["add", "change", "remove"]
+# `superseded`: `zlayer secret set` or `rotate` has replaced this value, so the deploy does not store it
+SecretChange: TypeAlias = Literal["new", "changed", "superseded"]
 
 
 class FieldChange(msgspec.Struct, frozen=True, kw_only=True):
@@ -57,6 +59,7 @@ class PlanView(msgspec.Struct, frozen=True, kw_only=True):
     restores: int | None = None  # of an undo: the revision whose spec would be deployed
     waits_for: tuple[str, ...] = ()  # of a new preview: the seeds that its deploy would have to make first
     unsent: tuple[str, ...] = ()  # images of `source` mounts that the caller has to send before the deploy
+    secrets: dict[str, SecretChange] = {}  # those of the request whose value is not the stored one
 
 
 class RevisionView(msgspec.Struct, frozen=True, kw_only=True):

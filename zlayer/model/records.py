@@ -10,6 +10,7 @@ from zlayer.model.decision import Decision, Level, StepTime
 from zlayer.model.deployment import Deployment
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.edge.traffic import AllocationLatency, AllocationTraffic
+from zlayer.model.origins import Origins, Sender
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.trace import TraceContext
 
@@ -85,6 +86,8 @@ class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):
     restores: int | None = None  # the earlier revision whose spec this one copies
     note: str = ""  # the caller's note, such as a git commit
     trace: TraceContext | None = None  # trace of the deploy request; None: the request was not traced
+    origins: Origins | None = None  # a restart keeps them, and a roll-back restores them
+    sender: Sender | None = None
 
     @property
     def is_way_back(self) -> bool:

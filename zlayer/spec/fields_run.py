@@ -511,6 +511,13 @@ ERRORS = Table(
                         "deployed or restarted. isolate: start it again, and keep the container that exited last "
                         "for `zlayer cp --isolated`.",
                     ),
+                    Field(
+                        "max_restarts",
+                        Integer(1, 1_000_000),
+                        "After this many restarts, a replica that exits stays stopped, as with `shutdown`. It is "
+                        "`restart: on-failure:N` of a compose file.",
+                        default_text="no limit",
+                    ),
                 ),
             ),
             "What happens if the process exits.",

@@ -33,8 +33,13 @@ def check_depends(services: dict[str, Draft], report: Report) -> None:
 
 def check_extra_hosts(services: dict[str, Draft], report: Report) -> None:
     """Check that each entry without an IP address names a service of the file that can be reached."""
-    for service in services.values():
-        _check_closed_to(service.child("network"), services, report)
+    networks = {name: service.child("network") for name, service in services.items()}
+    has_own = {
+        name: not network.text("share") and network.child("overlays").child("service").get("enabled") is not False
+        for name, network in networks.items()
+    }
+    for name, service in services.items():
+        _check_closed_to(networks[name], has_own, report)
         found = service.get("extra_hosts")
         node = service.node.entries["extra_hosts"][1] if service.is_written("extra_hosts") and service.node else None
         if not isinstance(found, tuple) or not isinstance(node, Sequence):
@@ -51,14 +56,13 @@ def check_extra_hosts(services: dict[str, Draft], report: Report) -> None:
             report.error(item.index, (*service.path, "extra_hosts", place), text, fix)
 
 
-def _check_closed_to(network: Draft, services: dict[str, Draft], report: Report) -> None:
+def _check_closed_to(network: Draft, has_own: dict[str, bool], report: Report) -> None:
     """A misspelled name, or a service without its own network, would leave the service open."""
     names = network.get("closed_to")
     for name in (name for name in names if name is not INVALID) if isinstance(names, tuple) else ():
-        other = services[name].child("network") if name in services else None
-        if other is None:
+        if name not in has_own:
             text, fix = f"there is no service {show_text(name)} in this file", "write the name of a service"
-        elif other.text("share") or other.child("overlays").child("service").get("enabled") is False:
+        elif not has_own[name]:
             text, fix = f"{name} has no network of its own", "name the service that has it, or enable its overlay"
         else:
             continue

@@ -52,6 +52,8 @@ def test_a_clone_removes_what_git_has_deleted_and_keeps_the_uploads(shared: Inst
     shutil.rmtree(laptop.path / "www/old")
     commit_all(laptop.path)
     clone(laptop.path, ci.path, "--depth=1")
+    assert "the server's files in ./www that git ignores" in ci.type("ship").stderr
+    ci.write({".zlayerignore": "www/2025"})
     [warning] = [line for line in ci.type("ship").stderr.splitlines() if "stays on the node" in line]
     listing = "cd /www; find * -type f | sort"
     assert ci.inside("web", listing).splitlines() == ["2025/a b.jpg", "conf/new"]

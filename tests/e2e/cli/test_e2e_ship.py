@@ -34,7 +34,7 @@ def test_a_folder_with_a_dockerfile_is_served(node: Instance, shop: Path) -> Non
     first = ship(node)
     assert node.get("/") == (200, b"one")
     steps = [line.split()[0] for line in first.stderr.splitlines()]
-    assert [step for step in steps if "/" not in step] == ["built", "sent", "deployed", "wrote"], first
+    assert [step for step in steps if "/" not in step] == ["target", "built", "sent", "deployed", "wrote"], first
     assert "build: ." in (shop / "zlayer.yaml").read_text()
 
     again = ship(node)

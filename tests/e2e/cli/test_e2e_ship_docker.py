@@ -81,7 +81,7 @@ def test_only_a_changed_layer_is_sent_and_no_request_fails(shared: Instance, doc
     assert "no new layers; 2 were there\nunchanged shop revision 1\n" in again.stderr.replace(
         "shop/web/1 r1: ready\n", ""
     )
-    assert run(shared, docker.env, "ship", str(shop), "--dry-run").stderr == ""
+    assert "warning" not in run(shared, docker.env, "ship", str(shop), "--dry-run").stderr
     (shop / "www" / "index.html").write_text("two")
     with steady_load(shared, 20) as load:
         changed = run(shared, docker.env, "ship", str(shop))

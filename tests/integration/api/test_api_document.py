@@ -218,6 +218,8 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "GET /api/v1/deployments/{name}/status",
         "GET /api/v1/status",
         "GET /api/v1/deployments/{name}/spec",
+        "GET /api/v1/deployments/{name}/origins",
+        "GET /api/v1/deployments/{name}/sent-files",
         "GET /api/v1/deployments/{name}/watch",
         "GET /api/v1/deployments/{name}/logs",
         "POST /api/v1/deployments/{name}/restart",

@@ -265,7 +265,7 @@ async def test_a_dry_run_shows_the_plan_of_the_node_and_changes_nothing(tmp_path
         second = await ship(api, project, "--dry-run", **found)
         assert second.code == 0, second
         assert "my-shop: revision 1 → 2\n" in second.out
-        assert second.err == ""
+        assert [line.split()[0] for line in second.err.splitlines()] == ["target", "changes", "changes"]
         assert "+ services.web.env.COLOUR: blue\n" in second.out
         assert (await api.get("/api/v1/deployments/my-shop")).json["revision"] == 1
         (project / "zlayer.yaml").write_text(f"{text}    env: {{A: $S:missing}}\n")

@@ -46,8 +46,7 @@ def test_no_color_and_a_pipe_turn_colours_off(monkeypatch: pytest.MonkeyPatch) -
 def test_a_plan_has_additions_and_removals_in_colour(monkeypatch: pytest.MonkeyPatch) -> None:
     fields = (FieldChange(kind="add", field="web"), FieldChange(kind="remove", field="db"))
     view = PlanView(deployment="shop", revision=1, next_revision=2, is_changed=True, fields=fields)
-    monkeypatch.setattr(plan, "request_plan", lambda *_: view)
-    command = click.Command("plan", callback=lambda: plan.print_plan(None, None))
+    command = click.Command("plan", callback=lambda: plan.show_plan(view, "text"))
     assert "\n+ web\n- db\n" in CliRunner().invoke(command, color=True).output
     monkeypatch.setattr(plan, "has_colours", lambda: True)
     lines = CliRunner().invoke(command, color=True).output.splitlines()

@@ -36,6 +36,7 @@ services:
     init_process: true
     keep_files: true
     restart: on-failure
+    errors: {on_panic: {max_restarts: 3}}
     like_docker: true
     no_new_privileges: true
     groups: [video]

@@ -108,6 +108,20 @@ def check_may_consent(request: Request[Any, Any, Any]) -> None:
         )
 
 
+def check_may_deploy(request: Request[Any, Any, Any], spec: Deployment) -> None:
+    """Raise ForbiddenError unless the caller may deploy this deployment, environment or preview."""
+    check_role(request, spec)
+    if not is_own_preview(request, spec):
+        check_environment(request, spec)
+        check_deployment(request, spec.name)
+
+
+def may_store_secrets(request: Request[Any, Any, Any]) -> bool:
+    """Return whether the caller may use the routes that change secrets."""
+    principal = request.scope.get(PRINCIPAL)
+    return isinstance(principal, Principal) and principal.may("operator") and not principal.deployments
+
+
 def check_environment(request: Request[Any, Any, Any], spec: Deployment) -> None:
     """Raise ForbiddenError if the caller has production, but not this environment: it is new, or has another owner."""
     if spec.base and visible_to(request)(spec.base) and not visible_to(request)(spec.name):

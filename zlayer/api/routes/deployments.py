@@ -5,6 +5,7 @@ import contextlib
 import logging
 import time
 from collections.abc import AsyncGenerator
+from functools import partial
 from typing import Annotated, Any
 
 import msgspec
@@ -14,42 +15,32 @@ from litestar.openapi.datastructures import ResponseSpec
 from litestar.params import FromPath, FromQuery, JSONBody, QueryParameter
 
 from zlayer.api.auth.authorization import (
-    check_deployment,
-    check_environment,
-    check_image,
-    check_may_consent,
     check_role,
-    is_own_preview,
-    is_remote,
-    limits_of,
     visible_to,
 )
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, Limits, ServerDeps
 from zlayer.api.problems import problems
 from zlayer.api.response_cache import ResponseCache
-from zlayer.api.routes.caller_limits import check_caller
-from zlayer.api.routes.image_digests import resolve_current_images, resolve_images
+from zlayer.api.routes.deploy_checks import CheckedDeploy, check_deploy
+from zlayer.api.routes.image_digests import resolve_current_images
 from zlayer.api.routes.losses import (
     describe_as_warnings,
-    find_losses,
     needs_upgrade,
     require_confirmation,
-    with_strict_upgrades,
 )
 from zlayer.api.routes.major_upgrades import choose_restart_images, upgrade_data
 from zlayer.api.routes.preconditions import etag, if_match
-from zlayer.api.routes.promotions import find_promotion, name_images
-from zlayer.api.sent_files import keep_conflicting_files, require_sent, resolve_sent_files
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.config import ApiLimits
-from zlayer.control import AdmissionResult, describe_consent, policy_warnings, with_consent
+from zlayer.control import AdmissionResult
+from zlayer.control.admission.senders import StaleSecretError
 from zlayer.data import Author
 from zlayer.errors import NotFoundError, StoreUnavailableError
 from zlayer.model.api import STATES_PER_PAGE, DeploymentDetails, DeploymentProgress, DeploymentSummary, DeployRequest
-from zlayer.model.deployment import Deployment
-from zlayer.spec import dump, dump_short, parse, require_served, use_built_images, use_sent_files
+from zlayer.model.security.secrets import SecretRequest
+from zlayer.spec import dump, dump_short
 
 log = logging.getLogger(__name__)
 
@@ -126,47 +117,33 @@ class DeploymentRoutes(Controller):
 
         `environment` deploys an entry of the file's `environments`; `preview` needs `branch`. `images_from` takes the
         digests that another environment runs; 409 if that is not ready, or has another commit or another `build`.
+
+        `secrets` are stored in the transaction of the revision, so a refused file changes none. With `began_at`, the
+        answer is 409 if a deploy that began later has been accepted.
         """
-        promotion = await find_promotion(request, data, deps)
-        deployment, warnings = await parse_request(request, promotion.request, deps)
-        caller = await check_caller(request, deployment, deps, limits.registry_timeout_s)
-        await name_images(promotion, deps)
-        deployment, image_warnings = await resolve_images(
-            deployment, deps, limits.registry_timeout_s, is_limited=bool(caller.deployments), pinned=promotion.digests
+        checked = await check_deploy(request, data, deps, limits, is_plan=False, strict_upgrades=strict_upgrades)
+        deployment, losses, revision = checked.spec, checked.losses, if_match(request)
+        author = Author(
+            note=data.note, restores=None, by=caller_name(request), traceparent=request.headers.get("traceparent", "")
         )
-        decides_upgrades = strict_upgrades or data.upgrades_data or data.accepts_losses
-        if not decides_upgrades:
-            deployment, kept = await deps.data.upgrades.keep_versions(deployment)
-            image_warnings += kept
-        deployment, unsent = await resolve_sent_files(deployment, deps)
-        require_sent(unsent)
-        deployment, conflicts = await keep_conflicting_files(deployment, deps)
-        await deps.secrets.check_logins(deployment)
-        await deps.certificates.zones.check_auto_hosts(deployment)
-        author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
-        revision, upgrading = if_match(request), Author(note=data.note, restores=None, **author)
-        losses = await find_losses(deps, deployment) + conflicts
-        losses = with_strict_upgrades(losses) if decides_upgrades else losses
-        if needs_upgrade(losses) or any(loss.confirmed_by for loss in losses):
-            await deps.admission.preview(deployment, if_revision=revision)  # a file that is refused changes nothing
+        if needs_upgrade(losses) or any(loss.confirmed_by for loss in losses):  # a file that is refused changes nothing
+            await deps.admission.preview(deployment, if_revision=revision, submission=checked.submission)
         require_confirmation(
             losses, accepts_losses=data.accepts_losses, upgrades_data=data.upgrades_data, is_undo=False
         )
-        upgrades = await upgrade_data(deps, deployment, upgrading) if needs_upgrade(losses) else ()
+        upgrades: tuple[str, ...] = ()
+        if needs_upgrade(losses):
+            await _create_secrets(checked, data, deps)
+            upgrades = await upgrade_data(deps, deployment, author)
         revision = None if upgrades else revision  # each upgrade has made a revision
         has_images = data.built or data.sent
         async with (
             deps.data.previews.deploying(deployment) if deployment.branch and has_images else contextlib.nullcontext(),
-            deps.data.seeds.copied(deployment, visible_to(request)) as copied,
+            deps.data.seeds.copied(deployment, visible_to(request), checked.submission) as copied,
         ):
-            admitted = await deps.admission.admit(
-                deployment,
-                if_revision=revision,
-                note=data.note,
-                limits=caller,
-                generate=deps.secrets.generate,
-                **author,
-            )
+            admitted = await _admit(checked, data, deps, revision, author)
+        for secret in (staged.after for staged in checked.submission.secrets):
+            log_write(request, "put-secret", "", secret=secret.name, version=secret.version, may_use=secret.may_use)
         admitted = msgspec.structs.replace(admitted, is_changed=admitted.is_changed or bool(upgrades))
         _log_admitted(request, admitted)
         endpoints = [endpoint for service in deployment.services.values() for endpoint in service.endpoints]
@@ -175,10 +152,10 @@ class DeploymentRoutes(Controller):
             await deps.certificates.repeat_failed_orders(sorted(hosts))
         details = msgspec.structs.replace(
             deps.deployments.get(admitted.record.spec.name),
-            warnings=warnings + image_warnings + describe_as_warnings(losses) + copied.warnings,
+            warnings=checked.warnings + describe_as_warnings(losses) + copied.warnings,
             is_changed=admitted.is_changed,
             upgrades=upgrades,
-            taken=promotion.summary,
+            taken=checked.promotion.summary,
             copied=copied.reports,
         )
         status = 201 if admitted.is_changed else 200
@@ -297,52 +274,31 @@ class DeploymentRoutes(Controller):
         log_write(request, "delete", record.spec.name, revision=record.revision)
 
 
-async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) -> tuple[Deployment, tuple[str, ...]]:
-    """Parse a deployment file and check what the caller may use.
-
-    Raises as `parse_file`, and ForbiddenError for a deployment or image that is not allowed.
-    """
-    if is_remote(request):  # a relative path would refer to the caller's machine
-        data = msgspec.structs.replace(data, folder="")
-    deployment, warnings = await asyncio.to_thread(parse_file, data, deps)
-    check_role(request, deployment)
-    if not is_own_preview(request, deployment):
-        check_environment(request, deployment)
-        check_deployment(request, deployment.name)
-    if deployment.branch:  # only now is the app known, whose stored revision has the host
-        policy = deps.admission.preview_policy(deployment.base)
-        deployment, warnings = await asyncio.to_thread(parse_file, data, deps, policy.host)
-        warnings += policy_warnings(deployment, policy)
-        deployment = deps.admission.as_preview(deps.admission.with_project_volumes(deployment))
-    else:
-        deployment, shared = deps.admission.share_http_port(deps.admission.with_project_volumes(deployment))
-        warnings += shared
-    if data.allows_machine:
-        check_may_consent(request)
-        deployment = with_consent(deployment)
-        warnings += describe_consent(deployment)
-    for service in deployment.services.values():
-        check_image(request, service.image.name)
-    warnings += deps.admission.access_warnings(deployment, is_limited=bool(limits_of(request)))
-    warnings += await deps.data.continuous.warnings(deployment) if deps.data.continuous else ()
-    return deployment, warnings + deps.data.schedule.warnings(deployment) + deps.data.standbys.warnings(deployment)
+async def _create_secrets(checked: CheckedDeploy, data: DeployRequest, deps: ServerDeps) -> None:
+    """Store the new secrets ahead of an upgrade of data, whose own revisions may name them."""
+    for name in (name for name, change in checked.secrets.items() if change == "new"):
+        await deps.secrets.put(name, SecretRequest(text=data.secrets[name], grant=(checked.spec.grantee,)))
 
 
-def parse_file(data: DeployRequest, deps: ServerDeps, preview_host: str = "") -> tuple[Deployment, tuple[str, ...]]:
-    """Parse a deployment file and return it with warnings. Raises InvalidError, such as SpecInvalidError."""
-    parsed = parse(
-        data.spec,
-        source=data.source,
-        limits=deps.spec,
-        folder=data.folder,
-        error_pages=data.error_pages,
-        environment=data.environment,
-        branch=data.branch,
-        preview_host=preview_host,
+async def _admit(
+    checked: CheckedDeploy, data: DeployRequest, deps: ServerDeps, revision: int | None, author: Author
+) -> AdmissionResult:
+    """Store the revision with its secrets. These are compared again if another request has just changed one."""
+    admit = partial(
+        deps.admission.admit,
+        checked.spec,
+        if_revision=revision,
+        limits=checked.caller,
+        generate=deps.secrets.generate,
+        note=author.note,
+        by=author.by,
+        traceparent=author.traceparent,
     )
-    warnings = require_served(parsed)
-    deployment, unsent = use_sent_files(use_built_images(parsed, data.built), data.sent)
-    return deployment, tuple(str(warning) for warning in (*parsed.warnings, *warnings, *unsent))
+    try:
+        return await admit(submission=checked.submission)
+    except StaleSecretError:
+        _, staged = await deps.secrets.stage(checked.spec, data.secrets, deps.data.passwords.check)
+        return await admit(submission=msgspec.structs.replace(checked.submission, secrets=staged))
 
 
 def _log_admitted(request: Caller, admitted: AdmissionResult) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 import msgspec
 
 from zlayer.api.deps import ServerDeps
+from zlayer.base.redact import hide_passwords
 from zlayer.data import describe_upgrade, find_undo_losses
 from zlayer.errors import LossNotConfirmedError, UpgradeNotConfirmedError
 from zlayer.model.deployment import Deployment
@@ -49,7 +50,9 @@ def require_confirmation(losses: Sequence[Loss], *, accepts_losses: bool, upgrad
     confirmation = f"to confirm it: zlayer {command} --yes, with a client of this release; in the API: {in_api}"
     error = UpgradeNotConfirmedError if are_upgrades else LossNotConfirmedError
     fixes = [loss.fix for loss in missing if loss.fix]
-    raise error(". ".join(loss.what for loss in missing), fix="; ".join((*fixes, confirmation)))
+    refusal = error(". ".join(loss.what for loss in missing), fix="; ".join((*fixes, confirmation)))
+    refusal.alternatives = tuple(map(hide_passwords, fixes))
+    raise refusal
 
 
 def needs_upgrade(losses: Sequence[Loss]) -> bool:

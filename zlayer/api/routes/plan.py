@@ -8,13 +8,9 @@ from litestar.params import JSONBody
 
 from zlayer.api.deps import Deps, Limits
 from zlayer.api.problems import problems
-from zlayer.api.routes.caller_limits import check_caller
-from zlayer.api.routes.deployments import parse_request
-from zlayer.api.routes.image_digests import resolve_images
-from zlayer.api.routes.losses import find_losses, is_upgrade
+from zlayer.api.routes.deploy_checks import check_deploy
+from zlayer.api.routes.losses import is_upgrade
 from zlayer.api.routes.preconditions import if_match
-from zlayer.api.routes.promotions import find_promotion
-from zlayer.api.sent_files import keep_conflicting_files, resolve_sent_files
 from zlayer.model.api import DeployRequest
 from zlayer.model.plan import PlanView
 
@@ -33,32 +29,18 @@ async def make_plan(
 
     Invalid files are refused for the same reasons as in a deploy.
     """
-    promotion = await find_promotion(request, data, deps)
-    data = promotion.request
-    deployment, warnings = await parse_request(request, data, deps)
-    caller = await check_caller(request, deployment, deps, limits.registry_timeout_s)
-    deployment, image_warnings = await resolve_images(
-        deployment, deps, limits.registry_timeout_s, is_limited=bool(caller.deployments), pinned=promotion.digests
-    )
-    # `zlayer ship` asks for the plan before it builds, so the images of these services do not exist yet
-    image_warnings = tuple(warning for warning in image_warnings if warning.partition(":")[0] not in data.built)
-    if not (data.upgrades_data or data.accepts_losses):
-        deployment, kept = await deps.data.upgrades.keep_versions(deployment)
-        image_warnings += kept
-    deployment, unsent = await resolve_sent_files(deployment, deps)
-    deployment, conflicts = await keep_conflicting_files(deployment, deps)
-    await deps.secrets.check_logins(deployment)
-    await deps.certificates.zones.check_auto_hosts(deployment)
-    plan = await deps.admission.preview(deployment, if_revision=if_match(request))
-    losses = await find_losses(deps, deployment, unbuilt=data.built)
+    checked = await check_deploy(request, data, deps, limits, is_plan=True)
+    losses, promotion = checked.losses, checked.promotion
+    plan = await deps.admission.preview(checked.spec, if_revision=if_match(request), submission=checked.submission)
     upgrades = (loss.what for loss in losses if is_upgrade(loss))
     taken = (f"takes {promotion.summary}",) if promotion.summary else ()
-    copied = await deps.data.seeds.describe(deployment, unbuilt=data.built)
+    copied = await deps.data.seeds.describe(checked.spec, unbuilt=promotion.request.built)
     return msgspec.structs.replace(
         plan,
-        losses=losses + conflicts,
+        losses=losses,
         notes=(*taken, *upgrades, *(f"copies {report}" for report in copied.reports), *plan.notes),
-        warnings=warnings + image_warnings + copied.warnings,
+        warnings=checked.warnings + copied.warnings,
         waits_for=copied.waits_for,
-        unsent=unsent,
+        unsent=checked.unsent,
+        secrets=checked.secrets,
     )

@@ -4,22 +4,19 @@ The server decides what is a loss, and refuses those that need a confirmation. A
 the others.
 """
 
-import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from urllib.parse import urlencode
 
 import click
 import msgspec
 
-from zlayer.cli.app.plan import request_plan
 from zlayer.cli.app.progress import continues_after_interrupt
-from zlayer.cli.confirm import confirm
-from zlayer.cli.output import printable
+from zlayer.cli.ship.dialog import Dialog
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.deploy import find_missing_confirmation, submit
 from zlayer.model.api import DeploymentDetails, DeployRequest
-from zlayer.model.plan import UndoRequest
+from zlayer.model.plan import PlanView, UndoRequest
 
 YES = click.option(
     "-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Confirm removals, upgrades and losses of data."
@@ -32,28 +29,26 @@ ALLOW_MACHINE = click.option(
 
 
 class Consent:
-    """What the user of one command has agreed to. `yes`: all losses. `allows_machine`: rights on the machine."""
+    """What the caller of one command has agreed to."""
 
-    def __init__(self, client: ApiClient, *, yes: bool, allows_machine: bool = False) -> None:
-        self._allows_machine = allows_machine
+    def __init__(self, client: ApiClient, dialog: Dialog) -> None:
         self._client = client
-        self._yes = yes
-        self._can_ask = not yes and sys.stdin.isatty()
+        self._dialog = dialog
         self._fields: set[str] = set()  # those of the request that the user has confirmed
         self.revision: int | None = None  # with which the user has compared the file
 
-    def review(self, request: DeployRequest, *, is_plan_needed: bool = False) -> None:
-        """Ask about the losses in the server's plan. Without a question to ask, the plan is only requested if
-        `is_plan_needed`: then a file that the server would refuse ends the command now. Raises ApiError."""
-        if not (self._can_ask or is_plan_needed):
-            return
-        plan = request_plan(self._client, msgspec.structs.replace(request, allows_machine=self._allows_machine))
-        losses = [loss for loss in plan.losses if self._can_ask or loss.confirmed_by]
-        if self._yes or not losses:
+    def review(self, plan: PlanView, secrets: Sequence[str] = ()) -> None:
+        """Ask about the losses in the server's plan, and a user at a terminal also about the `secrets` that get another
+        value. A Python program gets the server's own refusal later."""
+        dialog = self._dialog
+        losses = [loss for loss in plan.losses if dialog.can_ask or loss.confirmed_by]
+        if secrets and dialog.can_ask:
+            dialog.confirm(f"Replace the server's value of {', '.join(secrets)}?")
+        if dialog.yes or dialog.is_quiet or not losses:
             return
         for loss in losses:
-            click.echo(printable(loss.line), err=True)
-        confirm(f"Deploy {plan.deployment} anyway?", yes=False)
+            dialog.say(loss.line)
+        dialog.confirm(f"Deploy {plan.deployment} anyway?")
         self._fields |= {loss.confirmed_by for loss in losses if loss.confirmed_by}
         self.revision = plan.revision
 
@@ -62,8 +57,7 @@ class Consent:
 
         def send() -> DeploymentDetails:
             confirmed = msgspec.structs.replace(request, **dict.fromkeys(self._fields, True))
-            confirmed = msgspec.structs.replace(confirmed, allows_machine=self._allows_machine)
-            return submit(self._client, confirmed, if_revision=self.revision, strict_upgrades=self._yes)
+            return submit(self._client, confirmed, if_revision=self.revision, strict_upgrades=self._dialog.yes)
 
         return self._send(send)
 
@@ -81,29 +75,31 @@ class Consent:
             )
 
         # The undo of PostgreSQL's upgrade keeps the newer data, and scripts have always got it without --yes
-        return self._send(send, implied="" if self._can_ask else "upgrades_data")
+        return self._send(send, implied="" if self._dialog.can_ask else "upgrades_data")
 
     def _send(self, send: Callable[[], DeploymentDetails], implied: str = "") -> DeploymentDetails:
         """Call `send` until the server misses no confirmation. `implied`: the field that needs no question."""
         while True:
+            is_slow = self._fields and not self._dialog.is_quiet
             try:
-                with continues_after_interrupt("the change", "zlayer events") if self._fields else nullcontext():
+                with continues_after_interrupt("the change", "zlayer events") if is_slow else nullcontext():
                     accepted = send()
             except ApiError as refusal:
                 field = find_missing_confirmation(refusal)
-                if not field or field in self._fields:
+                if not field or field in self._fields or (self._dialog.is_quiet and not self._dialog.yes):
                     raise
-                _ask(refusal, yes=self._yes or field == implied)
+                _ask(refusal, self._dialog._replace(yes=self._dialog.yes or field == implied))
                 self._fields.add(field)
             else:
                 for report in accepted.upgrades:
-                    click.echo(printable(report), err=True)
+                    self._dialog.say(report)
                 return accepted
 
 
-def _ask(refusal: ApiError, *, yes: bool) -> None:
+def _ask(refusal: ApiError, dialog: Dialog) -> None:
     """Ask the question that the server's refusal contains, with its other ways out."""
-    if yes:
-        click.echo(printable(refusal.what), err=True)
-    other_ways = refusal.fix.rpartition("; to confirm it: ")[0]
-    confirm(printable(f"{refusal.what}{'; ' if other_ways else ''}{other_ways}. Continue?"), yes=yes)
+    if dialog.yes:
+        dialog.say(refusal.what)
+    older = refusal.fix.rpartition("; to confirm it: ")[:1]  # a server before 0.4.0 has them only in this text
+    ways = older if refusal.alternatives is None else refusal.alternatives
+    dialog.confirm(f"{'; '.join(filter(None, (refusal.what, *ways)))}. Continue?")

@@ -1,45 +1,41 @@
 """`zlayer deploy FILE`: sends the file and waits until every replica is ready, or explains why it is not."""
 
 import contextlib
-import re
 import textwrap
 import time
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import click
-import msgspec
 
 from zlayer.cli.app.certificate_warnings import warn_of_certificates
-from zlayer.cli.app.consent import ALLOW_MACHINE, YES, Consent
-from zlayer.cli.app.deploy_request import print_mistakes, read_project, read_request, with_local_files
+from zlayer.cli.app.consent import ALLOW_MACHINE, YES
 from zlayer.cli.app.dns_warnings import warn_of_dns_records
-from zlayer.cli.app.plan import PLAN_FORMAT, print_file_plan
+from zlayer.cli.app.plan import PLAN_FORMAT, show_plan
 from zlayer.cli.app.progress import continues_after_interrupt, show_progress
 from zlayer.cli.colours import has_colours
 from zlayer.cli.connection import connect
 from zlayer.cli.output import format_table, is_terminal, printable, slashed_name
 from zlayer.cli.parameters import DURATION, environment_option
 from zlayer.cli.public_address import public_address, public_addresses
-from zlayer.cli.spec.files import read_bytes
+from zlayer.cli.ship.delivery import Delivery
+from zlayer.cli.ship.dialog import Dialog
+from zlayer.cli.ship.reading import read_file
 from zlayer.client.api_client import ApiClient, service_path
 from zlayer.client.deploy import replica_to_check, service_of, wait_for_replicas, wait_for_verdict
 from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ReplicaView, ServiceDetails
 from zlayer.model.decision import Decision
+from zlayer.model.job_api import RunDetails
 from zlayer.model.problems import ProblemList
-
-if TYPE_CHECKING:
-    from zlayer.cli.ship.source import Source
 
 LOG_LINES = 20
 MAX_EVENTS = 1000
 # Kinds of events
 SERVER_ERRORS = ("server-error", "site-error")
 LATE_WARNINGS = ("volume", "canary-skipped", "page-missing", "former-files-missing", *SERVER_ERRORS)
-_FAILED_RUN = re.compile(r"\brun (\d+) failed")
 
 print_error_line = partial(click.echo, err=True)
 
@@ -87,17 +83,13 @@ def deploy(
     rest. A public port that another program uses causes no roll-back, because the node serves it when it is free: the
     command exits 1 after 3 s, or with --timeout 124 after at most 15 s.
     """
-    client = connect()
+    client, dialog = connect(), Dialog(yes)
+    delivery = Delivery(
+        client, read_file(file, client, environment, dialog), dialog, allows_machine=allow_machine and not dry_run
+    )
     if dry_run:
-        return print_file_plan(client, file, environment, output)
-    consent, content = Consent(client, yes=yes, allows_machine=allow_machine), read_bytes(file)
-    if (project := read_project(file, content, client, environment, yes=yes)) is not None:
-        accepted = _deploy_project(client, project, consent, may_ask=not yes)
-    else:
-        request = read_request(file, client, environment, content=content, may_ask=not yes)
-        consent.review(request)
-        with print_mistakes(request):
-            accepted = consent.deploy(request)
+        return show_plan(delivery.plan(), output)
+    accepted = delivery.deploy()
     for warning in accepted.warnings:
         click.echo(f"warning: {printable(warning)}", err=True)
     if detach:
@@ -109,36 +101,46 @@ def deploy(
     return 0
 
 
-def _deploy_project(client: ApiClient, project: "Source", consent: Consent, *, may_ask: bool) -> DeploymentDetails:
-    """Deploy a compose project, with its passwords as secrets."""
-    from zlayer.cli.ship.compose_secrets import ComposeSecrets, with_stored_secrets  # as in `read_project`
+class Report(Protocol):
+    """What a command prints about a revision, in place of the result of `zlayer deploy`."""
 
-    secrets = ComposeSecrets(client, project.secret_owner, project.secrets)
-    with secrets.removed_on_failure():
-        project = with_stored_secrets(client, project, secrets, lambda form: form.request(is_remote=client.is_remote))
-        request = project.request(is_remote=client.is_remote)
-        request = with_local_files(request, project.path, project.folder, client, may_ask=may_ask)
-        consent.review(request, is_plan_needed=bool(project.secrets))  # a refused file must change no password
-        if has_new_secret := secrets.update_existing():
-            consent.revision = None  # a changed secret makes a revision
-        with print_mistakes(request):
-            accepted = consent.deploy(request)
-    return msgspec.structs.replace(accepted, is_changed=accepted.is_changed or has_new_secret)
+    def announce(self, state: DeploymentProgress) -> Iterable[str]:
+        """Return further lines for a state of the rollout."""
+
+    def check(self, state: DeploymentProgress) -> None:
+        """Test the ready replicas. The server's verdict includes these requests."""
+
+    def finish(self, state: DeploymentProgress) -> None:
+        """Print the result."""
 
 
-def follow_deploy(client: ApiClient, accepted: DeploymentDetails, *, timeout_s: float | None = None) -> None:
-    """Wait until the revision is ready, then print where its endpoints are. Raises DeployFailedError, TimedOutError.
+def follow_deploy(
+    client: ApiClient, accepted: DeploymentDetails, *, timeout_s: float | None = None, report: Report | None = None
+) -> None:
+    """Wait until the revision works, then print where its endpoints are. Raises DeployFailedError, TimedOutError.
 
     Without `timeout_s`, waits until the node has decided that the revision failed.
     """
-    started_at = time.monotonic()
-    with continues_after_interrupt(accepted.name, f"zlayer status {accepted.name}"):
-        state = wait_for_revision(client, accepted.name, accepted.revision, timeout_s=timeout_s, is_erased=True)
+    started_at, name = time.monotonic(), accepted.name
+    with continues_after_interrupt(name, f"zlayer status {name}"):
+        announce = report.announce if report is not None else lambda _: ()
+        state = wait_for_revision(
+            client, name, accepted.revision, timeout_s=timeout_s, is_erased=True, announce=announce
+        )
         if accepted.is_changed:
             print_late_warnings(client, accepted)
+        if report is not None:
+            report.check(state)
         deadline = None if timeout_s is None else started_at + timeout_s
         wait_for_verdict(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
         warn_of_dns_records(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
+    if report is not None:
+        report.finish(state)
+    else:
+        _print_result(client, accepted, state, started_at)
+
+
+def _print_result(client: ApiClient, accepted: DeploymentDetails, state: DeploymentProgress, started_at: float) -> None:
     if state.deployment.status == "stopped":
         click.echo(f"{accepted.name} revision {accepted.revision} is deployed, with no replicas: see zlayer scale")
         return
@@ -279,22 +281,31 @@ class _JobLogs:
     def __init__(self, client: ApiClient, print_line: Callable[[str], None]) -> None:
         self._client = client
         self._print_line = print_line
-        self._shown: set[tuple[str, str]] = set()  # job and run
+        self._seen: set[tuple[str, str, int | None]] = set()  # the states of jobs whose runs were read
+        self._shown: set[str] = set()  # runs
 
     def show(self, state: DeploymentProgress) -> None:
-        """Print the output of each failed run once. After a roll-back, only the reason still names the run."""
-        deployment = state.deployment
-        reasons = {job.name: job.message for job in state.services if job.rtype == "job" and job.status == "failed"}
+        """Print the output of each failed run once, also after the roll-back that it has caused."""
+        name, undone = state.deployment.name, state.deployment.rolled_back_from
         for job in state.services:
-            if job.rtype == "job" and re.search(rf"(?<![\w-]){job.name}(?![\w-])", deployment.rolled_back_because):
-                reasons.setdefault(job.name, deployment.rolled_back_because)
-        for name, reason in reasons.items():
-            run = _FAILED_RUN.search(reason)
-            if run is not None and (name, run[1]) not in self._shown:
-                self._shown.add((name, run[1]))
-                self._print_line(f"{deployment.name}/{name}/{run[1]} failed")
-                path = service_path(deployment.name, name, "/logs")
-                _print_log_end(self._client, path, {"instance": run[1]}, self._print_line)
+            key, has_failed = (job.name, job.message, undone), job.status == "failed"
+            if job.rtype != "job" or key in self._seen or not (has_failed or undone):
+                continue
+            self._seen.add(key)
+            runs = (run for run in self._read_failed(f"{name}.{job.name}") if has_failed or run.revision == undone)
+            run = max(runs, key=lambda run: run.run, default=None)
+            if run is not None and run.id not in self._shown:
+                self._shown.add(run.id)
+                self._print_line(f"{name}/{job.name}/{run.run} failed")
+                _print_log_end(
+                    self._client, service_path(name, job.name, "/logs"), {"instance": str(run.run)}, self._print_line
+                )
+
+    def _read_failed(self, job: str) -> list[RunDetails]:
+        with contextlib.suppress(ZlayerError):  # a roll-back may have removed the job
+            runs = self._client.get(f"/api/v1/jobs/{job}/executions", list[RunDetails], status="failed")
+            return [run for run in runs if run.trigger == "deploy"]
+        return []
 
 
 def _print_log(client: ApiClient, deployment: str, replica: ReplicaView, print_line: Callable[[str], None]) -> None:

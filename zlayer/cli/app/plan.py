@@ -7,15 +7,13 @@ from pathlib import Path
 import click
 import msgspec
 
-from zlayer.cli.app.deploy_request import print_mistakes, read_project, read_request, with_local_files
 from zlayer.cli.colours import has_colours
 from zlayer.cli.connection import connect
 from zlayer.cli.exit import CHANGES
 from zlayer.cli.output import printable, slashed_name
 from zlayer.cli.parameters import environment_option
-from zlayer.cli.spec.files import read_bytes
-from zlayer.client.api_client import ApiClient
-from zlayer.model.api import DeployRequest
+from zlayer.cli.ship.delivery import Delivery
+from zlayer.cli.ship.reading import read_file
 from zlayer.model.plan import ChangeKind, FieldChange, PlanView
 
 _DIGEST = re.compile(r"(sha256:[0-9a-f]{12})[0-9a-f]{52}")
@@ -54,26 +52,7 @@ def plan(file: Path, environment: str, output: str) -> int:
     Exits 0 when there is nothing to do, 3 when there is, 1 when the file would be refused.
     """
     client = connect()
-    return print_file_plan(client, file, environment, output)
-
-
-def print_file_plan(client: ApiClient, file: Path, environment: str, output: str) -> int:
-    """Print the plan of a deployment file or compose project, and return the exit code."""
-    content = read_bytes(file)
-    if (project := read_project(file, content, client, environment)) is None:
-        return print_plan(client, read_request(file, client, environment, is_preview=True, content=content), output)
-    from zlayer.cli.ship.compose_secrets import ComposeSecrets, print_project_plan  # as in `read_project`
-
-    secrets = ComposeSecrets(client, project.secret_owner, project.secrets)
-    request = with_local_files(project.request(is_remote=client.is_remote), file, project.folder, None)
-    return print_project_plan(
-        client, project, secrets, lambda form: msgspec.structs.replace(request, spec=form.text), output
-    )
-
-
-def print_plan(client: ApiClient, request: DeployRequest, output: str = "text") -> int:
-    """Print the plan, and return the exit code."""
-    return show_plan(request_plan(client, request), output)
+    return show_plan(Delivery(client, read_file(file, client, environment)).plan(), output)
 
 
 def show_plan(plan: PlanView, output: str) -> int:
@@ -85,12 +64,6 @@ def show_plan(plan: PlanView, output: str) -> int:
             click.echo(f"warning: {warning}", err=True)
         click.echo("\n".join(_coloured(printable(line)) for line in _lines(plan)))
     return CHANGES if plan.is_changed else 0
-
-
-def request_plan(client: ApiClient, request: DeployRequest) -> PlanView:
-    """Return what the node would do. Prints all mistakes of an invalid file, and raises ApiError."""
-    with print_mistakes(request):
-        return client.send("POST", "/api/v1/plan", request, PlanView)
 
 
 def _coloured(line: str) -> str:

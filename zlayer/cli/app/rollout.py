@@ -15,6 +15,7 @@ from zlayer.cli.families import see_also
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, output_option, print_for_programs, print_response, printable
 from zlayer.cli.parameters import DEPLOYMENT, DURATION, KUBECTL_KINDS, SERVICE
+from zlayer.cli.ship.dialog import Dialog
 from zlayer.client.api_client import deployment_path, service_path
 from zlayer.client.deploy import describe_restored, wait_for_verdict
 from zlayer.client.watch import NO_TIMEOUT_S, watch_deployment
@@ -194,7 +195,7 @@ def undo(
     deploy and did not recover.
     """
     client = connect()
-    accepted = Consent(client, yes=yes).undo(deployment, to or 0, if_revision)
+    accepted = Consent(client, Dialog(yes)).undo(deployment, to or 0, if_revision)
     for warning in accepted.warnings:
         click.echo(f"warning: {printable(warning)}", err=True)
     if not accepted.is_changed:

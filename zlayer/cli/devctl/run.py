@@ -22,11 +22,13 @@ import click
 
 from zlayer.base.privileges import check_privileges
 from zlayer.cli.app.deploy import follow_deploy
-from zlayer.cli.app.deploy_request import print_mistakes, read_request
+from zlayer.cli.app.deploy_request import print_mistakes
 from zlayer.cli.app.progress import show_progress
 from zlayer.cli.devctl.needs import REGISTRY_PORT, needs_of
 from zlayer.cli.doctor.listeners import find_listener
 from zlayer.cli.exit import print_error
+from zlayer.cli.ship.delivery import Delivery
+from zlayer.cli.ship.reading import read_file
 from zlayer.client.api_client import ApiClient
 from zlayer.client.deploy import submit
 from zlayer.client.watch import NO_TIMEOUT_S, watch_deployment
@@ -189,7 +191,7 @@ class _Session:
         for name in needs.secrets:
             arguments = ["secret", "set", name, "--random", "--grant", needs.deployment]
             self._run_command("secrets", [*self._zlayer(), *self._socket_option(), *arguments])
-        request = read_request(file, self._client)
+        request = Delivery(self._client, read_file(file, self._client)).send()
         with print_mistakes(request):
             accepted = submit(self._client, request)
         self._deployment = accepted.name

@@ -20,8 +20,7 @@ import msgspec
 from zlayer.base.changed_blocks import CopyListing
 from zlayer.base.units import format_size
 from zlayer.cli.app.deploy import print_late_warnings, wait_for_revision
-from zlayer.cli.app.deploy_request import print_mistakes, read_request
-from zlayer.cli.app.plan import request_plan
+from zlayer.cli.app.deploy_request import print_mistakes, request_plan
 from zlayer.cli.app.wait import wait_until_removed
 from zlayer.cli.docker.answers import check_answers, find_working
 from zlayer.cli.docker.conversion import Planned
@@ -34,6 +33,8 @@ from zlayer.cli.docker.inventory import Inventory
 from zlayer.cli.docker.mounts_core import list_users
 from zlayer.cli.docker.projects_core import is_running
 from zlayer.cli.images.status_line import StatusLine
+from zlayer.cli.ship.delivery import Delivery
+from zlayer.cli.ship.reading import read_file
 from zlayer.client.api_client import ApiClient, ApiError, deployment_path
 from zlayer.client.deploy import submit
 from zlayer.errors import ConflictError, DeployFailedError, NotFoundError, ZlayerError
@@ -72,7 +73,7 @@ class Move(msgspec.Struct, frozen=True):
 
 def plan_move(client: ApiClient, planned: Planned, file: Path, deployment: Deployment, inventory: Inventory) -> Move:
     """Return a project's move. Raises ZlayerError when it cannot start."""
-    request = read_request(file, client)
+    request = Delivery(client, read_file(file, client)).send()
     if client.has_deployment(deployment.name):
         old = " ".join(one.short_name for one in planned.project.containers)
         runs_twice = is_running(planned.project)

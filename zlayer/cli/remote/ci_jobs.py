@@ -12,6 +12,7 @@ PLACEHOLDER = "zlc…"  # in place of the server's code while the API is not ope
 
 _GITHUB = """\
 name: deploy {deployment}
+# The server keeps .env and the passwords of the last deploy, so this job needs no copy of them
 on:
   push:
     branches: [{branch}]
@@ -25,6 +26,7 @@ jobs:
 {ship}"""
 _GITLAB = """\
 deploy {deployment}:
+  # The server keeps .env and the passwords of the last deploy, so this job needs no copy of them
   image: docker:cli
   services: [docker:dind]
   id_tokens:

@@ -10,7 +10,7 @@ import msgspec
 import yaml
 
 from zlayer.cli.public_address import host_from_here, public_address
-from zlayer.cli.ship.source import Source
+from zlayer.cli.ship.deployment_file import Source
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.model.api import NodeView, ServiceDetails
 from zlayer.model.edge.address_hosts import address_of, is_public_address, url_host

@@ -3,42 +3,68 @@
 import contextlib
 import os
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import cache, partial
-from http import HTTPStatus
 from pathlib import Path
-from typing import Any
+from typing import NamedTuple
 
-import click
 import msgspec
-import yaml
 
 from zlayer.cli.images.images import TRANSFER_TIMEOUT_S
+from zlayer.cli.ship.deployed import Deployed, read_deployed
+from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.environment_files import (
     find_own_file,
+    read_values_text,
     refuse_production_passwords,
     require_own_files,
     without_exported,
 )
+from zlayer.cli.ship.missing_values import find_doubtful, refuse_new_variables, refuse_placeholders
+from zlayer.cli.ship.older_servers import lacks_compose_fields
 from zlayer.cli.ship.outside_files import OutsideFiles
-from zlayer.cli.ship.source import FILE, Source, check_is_new, is_compose, read_text
+from zlayer.cli.ship.repository import find_root, is_ignored, is_tracked
+from zlayer.cli.ship.source import check_is_new, is_compose, read_text
 from zlayer.cli.spec.files import list_names, read_if_exists
-from zlayer.client.api_client import ApiClient, ApiError, deployment_path
-from zlayer.client.error_pages import read_error_pages
+from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.config import SpecLimits
-from zlayer.convert import Converted, Direct, Disk, convert, named_files, usual_files
-from zlayer.convert.project import Reader, read_values
-from zlayer.errors import InvalidError, NotFoundError
+from zlayer.convert import Converted, Direct, Disk, convert, deployment_name, named_files, usual_files
+from zlayer.convert.project import Reader, find_project_name, read_values
+from zlayer.convert.value_sources import Git
+from zlayer.errors import InvalidError, NotFoundError, SpecError
 from zlayer.model.deployment import Service, environment_deployment
 from zlayer.model.image_api import ImageDetails, PullRequest
+from zlayer.model.origins import Origins, short_hash
 from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.database_ports import database_port
 from zlayer.model.storage.written_data import find_database, secret_in
-from zlayer.spec import Compose, Located, parse, read_compose, read_located, write_plain
+from zlayer.spec import Compose, Located, read_compose, read_located, write_plain
 
 _OVERRIDE = "warning: {} is merged with {}, as by docker compose. If it is for development, remove it in " + FILE
-_CHOICES = ("docker compose reads it, too", "its profile is not selected")  # in remarks that are not repeated
+_NOT_READ = f"is not in `compose` of {FILE}, although docker compose reads it. If it is for production, add it there"
+_OVERRIDE_KEY = "override"  # of that remark; it stays recorded when the next sender has no such file
+_WORDING = (  # of remarks for `zlayer convert`, and for a project that is deployed
+    ("add --profile ", "set COMPOSE_PROFILES="),
+    ("was left out, but docker compose reads it, too: .*", _NOT_READ),
+)
+
+
+class _Project(NamedTuple):
+    """The short deployment file of a compose project. `made_from`: the compose file, if there is no such file yet."""
+
+    path: Path
+    text: str
+    compose: Compose
+    made_from: Path | None = None
+
+    @property
+    def folder(self) -> Path:
+        return Path(os.path.normpath(self.path.absolute().parent))
+
+    @property
+    def files(self) -> tuple[str, ...]:
+        return tuple(os.path.normpath(self.folder / name) for name in self.compose.files)
 
 
 def read_compose_source(
@@ -46,94 +72,161 @@ def read_compose_source(
     text: str,
     client: ApiClient | None,
     target: tuple[str, str] = ("", ""),
-    find_hosts: Callable[[bool], Sequence[str]] = lambda _: (),
+    find_hosts: Callable[[bool], Sequence[str]] | None = None,
     *,
     copies_files: bool = False,
     dialog: Dialog = ASKING,
 ) -> Source | None:
     """Return the project of a compose file, or of a deployment file with `compose`; None for any other file.
 
-    `target`: environment and branch. `find_hosts`: returns further hosts; it is told whether the project is new.
-    `copies_files`: convert as `zlayer convert` does. Raises InvalidError, NotFoundError, SpecError.
+    `target`: environment and branch. `find_hosts`: from a caller that writes the deployment file; it returns further
+    hosts, and is told whether the project is new. `copies_files`: convert as `zlayer convert` does. Raises
+    InvalidError, NotFoundError, SpecError, ApiError.
     """
-    path, made_from = file, None
-    if is_compose(text):
-        path = file.parent / FILE
-        text = read_text(path) if path.exists() else ""
-        compose = read_compose(text, str(path))
-        if compose is None or file.resolve() not in ((path.parent / name).resolve() for name in compose.files):
-            if client is not None:  # the deploy would drop what that file says
-                check_is_new(file)
-            text, made_from, compose = "", file, Compose(files=_find_files(file))
-    elif (compose := read_compose(text, str(path))) is None:
+    if (project := _find_project(file, text, is_deployed=client is not None)) is None:
         return None
-    folder = Path(os.path.normpath(path.absolute().parent))
+    reader = _ProjectReader(project, client, target, dialog)
+    hosts = find_hosts(project.made_from is not None) if find_hosts is not None else ()
+    is_first = project.made_from is not None and client is not None and not reader.deployed.view.spec
+    if is_first and find_hosts is not None and client is not None and client.is_remote:
+        project = _without_ignored_override(project)
+    at_root, origins = _move_to_root(project), reader.deployed.origins
+    if origins is not None and origins.compose_file == at_root.compose.files[0]:
+        project = at_root
+    source = reader.convert(project, hosts, copies_files=copies_files)
+    if is_first and project != at_root and _mounts_files_above(source, at_root.folder):
+        project, source = at_root, reader.convert(at_root, hosts, copies_files=copies_files)
+    if client is not None and not copies_files and lacks_compose_fields(client, source, reader.deployed):
+        source = reader.convert(project, hosts, copies_files=True)
+    return source
 
-    def read(name: str) -> bytes | None:
-        return read_if_exists(find_own_file(name, target[0]))
 
-    if missing := [name for name in compose.requires if read(str(folder / name)) is None]:
-        raise NotFoundError(
-            f"there is no file {folder / missing[0]}{target[0] and '.'}{target[0]}",
-            why=f"{path.name} requires it: without its variables, passwords would be empty",
-            fix="copy it here; or create an empty one, and set the variables in the shell",
+class _ProjectReader:
+    """Converts a project for one deployment of one server."""
+
+    def __init__(self, project: _Project, client: ApiClient | None, target: tuple[str, str], dialog: Dialog) -> None:
+        self._client, (self._environment, self._branch) = client, target
+        dotenv = Path(project.files[0]).with_name(".env")
+        self._variables = without_exported(os.environ, dotenv) if self._environment else os.environ
+        self._kept: Collection[str] = ()  # files with variables of which the server has a record
+        name = _name_in(project.text)
+        self._name = name or deployment_name(find_project_name(project.files, self._read, self._variables))
+        self.deployed = Deployed() if client is None else read_deployed(client, self._name, *target)
+        server = client.transport.where if client is not None and client.is_remote else ""
+        self._outside = OutsideFiles(project.folder, server, self._environment, dialog)
+        self._may_copy = cache(self._outside.may_copy)
+
+    def convert(self, project: _Project, more_hosts: Sequence[str], *, copies_files: bool) -> Source:
+        folder, compose, origins = project.folder, project.compose, self.deployed.origins or Origins()
+        kept = [name for name in origins.files if name not in origins.tracked]
+        self._kept = {os.path.normpath(folder / name) for name in kept}
+        missing = self._find_missing(project, origins)
+        hosts = {entry.rpartition("=")[2]: entry for entry in compose.hosts}
+        for entry in more_hosts:
+            host = entry.rpartition("=")[2]
+            hosts[host] = entry if "=" in entry else hosts.get(host, entry)
+        convert_files = partial(convert, project.files, hosts=(*hosts.values(),), folder=str(folder))
+        direct = self._describe_target(project, copies_files=copies_files)
+        run = partial(convert_files, Disk(self._read, list_names), self._variables, direct=direct)
+        converted = _with_secret_files(run(moves_passwords=True), partial(read_values, read=self._read, direct=direct))
+        for name in map(os.path.normpath, compose.requires):  # also one that the compose files no longer read
+            converted.values.origins.files.setdefault(name, {})
+        own = project.text
+        if project.made_from is not None:
+            requires = tuple(os.path.relpath(one, folder) for one in converted.needs.env_files)
+            section = _write_compose(Compose(files=compose.files, hosts=converted.hosts, requires=requires))
+            own = write_plain({"version": "v1", "deployment": self._name}) + section
+            _refuse_without_image(project.made_from, set(converted.needs.without_image) - self.deployed.services.keys())
+        elif tuple(hosts.values()) != compose.hosts:
+            own = _replace_compose(own, msgspec.structs.replace(compose, hosts=converted.hosts), project.path)
+        short = Source(
+            project.path,
+            "",
+            project.made_from,
+            environment=self._environment,
+            branch=self._branch,
+            deployed=self.deployed,
+            own_text=own,
+            compose_files=project.files,
         )
-    hosts = {entry.rpartition("=")[2]: entry for entry in compose.hosts}
-    for entry in find_hosts(made_from is not None):
-        host = entry.rpartition("=")[2]
-        hosts[host] = entry if "=" in entry else hosts.get(host, entry)
-    files = tuple(os.path.normpath(folder / name) for name in compose.files)
-    variables = without_exported(os.environ, Path(files[0]).with_name(".env")) if target[0] else os.environ
-    convert_files = partial(convert, files, profiles=frozenset(), hosts=(*hosts.values(),), folder=str(folder))
-    run = partial(convert_files, Disk(read, list_names), variables)
-    jobs = _jobs_in(text)
-    name = _name_in(text) or run(direct=Direct(jobs=jobs, exposed_ports=lambda _: (1,))).deployment
-    owner = environment_deployment(name, target[0]).lower()
-    running = _read_running(client, owner) if client is not None and target[0] != PREVIEW else {}
-    server = client.transport.where if client is not None and client.is_remote else ""
-    outside = OutsideFiles(folder, server, target[0], dialog)
-    direct = Direct(
-        running_files={name: service.get("files") or () for name, service in running.items()},
-        may_copy=cache(outside.may_copy),
-        check_values=outside.check_values,
-        deployment=name,
-        secret_owner=owner,
-        is_remote=client is not None and client.is_remote,
-        copies_files=copies_files,
-        jobs=jobs,
-        running_env={name: service.get("env") or {} for name, service in running.items()},
-        running_volumes={
-            (name, volume["target"])
-            for name, service in running.items()
-            for volume in service.get("volumes", ())
-            if "name" in volume
-        },
-        exposed_ports=partial(_read_exposed_ports, client),
-    )
-    converted = _with_secret_files(
-        run(moves_passwords=True, direct=direct), partial(read_values, read=read, direct=direct)
-    )
-    own = text
-    if made_from is not None:
-        requires = tuple(os.path.relpath(one, folder) for one in converted.needs.env_files)
-        section = _write_compose(Compose(files=compose.files, hosts=converted.hosts, requires=requires))
-        own = write_plain({"version": "v1", "deployment": name}) + section
-    elif tuple(hosts.values()) != compose.hosts:
-        own = _replace_compose(text, msgspec.structs.replace(compose, hosts=converted.hosts), path)
-    source = Source(path, "", made_from, environment=target[0], branch=target[1], own_text=own, compose_files=files)
-    with_passwords = _complete(source, run(direct=direct))
-    source = _complete(source, converted)
-    if copies_files:
-        _refuse_database_urls(source)
-    texts = require_own_files(converted.needs, folder, target[0]) if target[0] else ()
-    if texts and target[0] == PREVIEW:
-        of_production = msgspec.structs.replace(direct, secret_owner=name.lower())
-        production = convert_files(
-            Disk(read_if_exists, list_names), os.environ, moves_passwords=True, direct=of_production
+        source, dotenv = _complete(short, converted, self.deployed), Path(project.files[0]).with_name(".env")
+        if (name := os.path.relpath(dotenv, folder)) in missing:
+            refuse_new_variables(converted.values, self.deployed, name)
+        if copies_files:
+            _refuse_database_urls(source)
+        texts = require_own_files(converted.needs, folder, self._environment) if self._environment else ()
+        if self._environment == PREVIEW and (texts := [*texts, *map(read_values_text, self._kept)]) and any(texts):
+            of_production = msgspec.structs.replace(direct, secret_owner=self._name.lower(), origins=None)
+            disk = Disk(read_if_exists, list_names)
+            production = convert_files(disk, os.environ, moves_passwords=True, direct=of_production)
+            refuse_production_passwords(source, _with_secret_files(production, read_if_exists).secrets, texts)
+        is_unrecorded = name not in origins.files and bool(self.deployed.view.spec)
+        expects_dotenv = is_unrecorded and (dotenv.exists() or is_ignored(folder, str(dotenv)))
+        return msgspec.structs.replace(
+            source,
+            doubtful=find_doubtful(source, converted.values, self.deployed, expects_dotenv=expects_dotenv),
+            with_passwords=lambda: _complete(short, run(), self.deployed),
         )
-        refuse_production_passwords(source, _with_secret_files(production, read_if_exists).secrets, texts)
-    unused = tuple(name for name in source.secrets if not re.search(rf"S:{re.escape(name)}(?![\w.-])", str(running)))
-    return msgspec.structs.replace(source, with_passwords=with_passwords, secret_owner=owner, new_secrets=unused)
+
+    def _read(self, path: str) -> bytes | None:
+        """Return the environment's own file. If it lacks one that the server keeps, production's does not count."""
+        own = find_own_file(path, self._environment)
+        return None if self._environment and own == path and path in self._kept else read_if_exists(own)
+
+    def _find_missing(self, project: _Project, origins: Origins) -> list[str]:
+        """Return the required files that only the server has. Raises NotFoundError for any other missing file."""
+        for name in project.compose.files[1:]:
+            if self._read(str(project.folder / name)) is None and project.made_from is None:
+                fix = f"add it to git, or remove it from `compose` in {project.path.name}"
+                raise NotFoundError(f"the file {project.folder / name} does not exist", fix=fix)
+        required = map(os.path.normpath, project.compose.requires)
+        missing = [name for name in required if self._read(os.path.normpath(project.folder / name)) is None]
+        if unknown := [name for name in missing if name not in origins.files]:
+            raise NotFoundError(
+                f"there is no file {project.folder / unknown[0]}{self._environment and '.'}{self._environment}",
+                why=f"{project.path.name} requires it: without its variables, passwords would be empty",
+                fix="copy it here, or deploy once from a machine that has it: the server then keeps its values",
+            )
+        return missing
+
+    def _describe_target(self, project: _Project, *, copies_files: bool) -> Direct:
+        # All previews share the names of their secrets, and get no file that an earlier release has copied
+        running = Deployed() if self._environment == PREVIEW else self.deployed
+        return Direct(
+            deployment=self._name,
+            secret_owner=environment_deployment(self._name, self._environment).lower(),
+            is_remote=self._client is not None and self._client.is_remote,
+            copies_files=copies_files,
+            jobs=_jobs_in(project.text),
+            running_env={name: service.get("env") or {} for name, service in running.services.items()},
+            running_files={name: service.get("files") or () for name, service in running.services.items()},
+            running_volumes={(name, volume["target"]) for name, volume in running.mounts if "name" in volume},
+            running_mounts={(name, volume["target"]) for name, volume in running.mounts},
+            exposed_ports=partial(_read_exposed_ports, self._client),
+            may_copy=self._may_copy,
+            check_values=self._outside.check_values,
+            origins=self.deployed.origins,
+            limits_restarts=self._client is None or self.deployed.keeps_origins,
+            git=Git(
+                cache(lambda path: is_tracked(project.folder, find_own_file(path, self._environment))),
+                partial(is_ignored, project.folder),
+            ),
+        )
+
+
+def _find_project(file: Path, text: str, *, is_deployed: bool) -> _Project | None:
+    """Return the deployment file that names a compose file: beside it, or at the top of its repository."""
+    if not is_compose(text):
+        compose = read_compose(text, str(file))
+        return None if compose is None else _Project(file, text, compose)
+    for path in (file.parent / FILE, find_root(file.parent) / FILE):
+        own = read_text(path) if path.exists() else ""
+        compose = read_compose(own, str(path))
+        if compose is not None and file.resolve() in ((path.parent / name).resolve() for name in compose.files):
+            return _Project(path, own, compose)
+    if is_deployed:  # the deploy would drop what that file says
+        check_is_new(file)
+    return _Project(file.parent / FILE, "", Compose(files=_find_files(file)), file)
 
 
 def _find_files(file: Path) -> tuple[str, ...]:
@@ -142,6 +235,36 @@ def _find_files(file: Path) -> tuple[str, ...]:
     usual = usual_files([path.name for path in folder.iterdir()])
     named = tuple(map(os.path.normpath, named_files(str(folder), read_if_exists, os.environ)))
     return named if file.name in named[:1] else usual if file.name in usual[:1] else (file.name,)
+
+
+def _without_ignored_override(project: _Project) -> _Project:
+    """An override file that git ignores is one developer's, unless COMPOSE_FILE names it."""
+    files = project.compose.files
+    if len(files) == 2 and not named_files(str(project.folder), read_if_exists, os.environ):
+        files = files[:1] if is_ignored(project.folder, files[1]) else files
+    return project._replace(compose=Compose(files=files))
+
+
+def _move_to_root(project: _Project) -> _Project:
+    """Return a new project with its deployment file at the top of the repository, if that place is free."""
+    root = find_root(project.folder)
+    if project.made_from is None or root == project.folder.resolve() or (root / FILE).exists():
+        return project
+    files = tuple(os.path.relpath(project.folder.resolve() / name, root) for name in project.compose.files)
+    return project._replace(path=Path(os.path.relpath(root / FILE)), compose=Compose(files=files))
+
+
+def _mounts_files_above(source: Source, root: Path) -> bool:
+    """Return whether the project mounts files of the repository that are not sent from its own folder."""
+    names = (volume.source or "" for service in source.parse().services.values() for volume in service.volumes)
+    paths = ((source.folder / name).resolve() for name in names if name.startswith(".."))
+    return any(path.is_relative_to(root) and list_names(str(path)) for path in paths)
+
+
+def _refuse_without_image(file: Path, services: Collection[str]) -> None:
+    if services:
+        fix = f"if {file.name} changes another file, name both: COMPOSE_FILE=compose.yaml:{file.name} zlayer ship"
+        raise SpecError(f"the service {min(services)} has neither an image nor a build", where=str(file), fix=fix)
 
 
 def _name_in(text: str) -> str:
@@ -159,37 +282,61 @@ def _value_at(located: Located, key: str) -> object:
     return located.value[key].value if isinstance(located.value, dict) and key in located.value else None
 
 
-def _complete(source: Source, converted: Converted) -> Source:
-    """Return the source with the merged text. Raises SpecInvalidError with the lines of the user's file."""
-    folder = source.folder
-    parsed = parse(
-        source.own_text,
-        source=str(source.path),
-        limits=SpecLimits(),
-        folder=str(folder),
-        error_pages=read_error_pages(source.own_text, str(folder)),
-        converted=converted.text,
+def _complete(source: Source, converted: Converted, deployed: Deployed) -> Source:
+    """Return the source with the merged text. Raises InvalidError, such as SpecInvalidError with the user's lines."""
+    if source.made_from is not None and source.environment:
+        fix = f"ship it once without --env, --from and --preview; then add `environments` to {FILE}"
+        raise InvalidError(f"{source.made_from} has no environments", fix=fix)
+    parsed = source.parse_text(source.own_text, converted.text)
+    services = parsed.require().services.values()
+    used = {name for service in services for name in service.secret_places}
+    trimmed = _find_quoted_passwords(services) & converted.needs.secret_files.keys()
+    secrets = {
+        name: one.rstrip("\n") if name in trimmed else one for name, one in converted.secrets.items() if name in used
+    }
+    refuse_placeholders([parsed.merged, *secrets.values(), *map(str, converted.remarks)], deployed)
+    remarks, old = _list_remarks(source, converted, services), (deployed.origins or Origins()).remarks
+    first = os.path.relpath(source.compose_files[0], source.folder)
+    origins = msgspec.structs.replace(
+        converted.values.origins,
+        compose_file=first,
+        remarks=tuple(dict.fromkeys((*remarks, *(one for one in old if one == _OVERRIDE_KEY)))),
     )
-    deployment = parsed.require()
-    shown = (one for one in converted.remarks if source.made_from or not any(text in one.text for text in _CHOICES))
-    texts = (str(remark).removeprefix(f"{folder}/") for remark in shown)
-    remarks = [text.replace("add --profile ", "set COMPOSE_PROFILES=") for text in texts]
+    unread = (path for name, path in converted.needs.secret_files.items() if name in used - secrets.keys())
+    kept = (*converted.needs.kept, *(unread if deployed.view.spec else ()))
+    return msgspec.structs.replace(
+        source,
+        text=parsed.merged,
+        merged=parsed,
+        remarks=tuple(text for key, text in remarks.items() if key not in old),
+        needs=msgspec.structs.replace(
+            converted.needs, kept=tuple(one.removeprefix(f"{source.folder}/") for one in kept)
+        ),
+        values=msgspec.structs.replace(converted.values, origins=origins),
+        secrets=secrets,
+    )
+
+
+def _list_remarks(source: Source, converted: Converted, services: Collection[Service]) -> dict[str, str]:
+    """Return the remarks by a key that stays the same when lines move."""
+    remarks = {}
+    for remark in converted.remarks:
+        text = str(remark).removeprefix(f"{source.folder}/")
+        for pattern, wording in _WORDING:
+            text = re.sub(pattern, wording, text)
+        if source.made_from is not None or "COMPOSE_PROFILES=" not in text:
+            remarks[_OVERRIDE_KEY if _NOT_READ in text else short_hash(remark.place, remark.text)] = text
     first, *others = (Path(name).name for name in source.compose_files)
-    remarks += [_OVERRIDE.format(name, first) for name in others if source.made_from is not None]
+    texts = [_OVERRIDE.format(name, first) for name in others if source.made_from is not None]
     ports = [
-        f"{endpoint.listen} ({name})"
-        for name, service in deployment.services.items()
+        f"{endpoint.listen} ({service.name})"
+        for service in services
         for endpoint in service.endpoints
         if endpoint.expose == "public" and endpoint.listen and not endpoint.hosts and not endpoint.listen_address
     ]  # on a laptop, they are often meant for the developer
     if ports and not source.environment:
-        remarks.append(f"these ports of the server become public: {', '.join(ports)}")
-    source = msgspec.structs.replace(source, text=parsed.merged, remarks=tuple(remarks), needs=converted.needs)
-    services = source.parse().services.values()
-    used = {name for service in services for name in service.secret_places}
-    trimmed = _find_quoted_passwords(services) & converted.needs.secret_files.keys()
-    secrets = {name: one.rstrip("\n") if name in trimmed else one for name, one in converted.secrets.items()}
-    return msgspec.structs.replace(source, secrets={name: one for name, one in secrets.items() if name in used})
+        texts.append(f"these ports of the server become public: {', '.join(ports)}")
+    return remarks | {short_hash(text): text for text in texts}
 
 
 def _refuse_database_urls(source: Source) -> None:
@@ -232,17 +379,6 @@ def _replace_compose(text: str, compose: Compose, path: Path) -> str:
     return "".join((*lines[:start], _write_compose(compose), *lines[end:]))
 
 
-def _read_running(client: ApiClient, deployment: str) -> Mapping[str, Any]:
-    """Return `services` of the deployed file. Raises ApiError."""
-    try:
-        text = client.raw("GET", deployment_path(deployment, "/spec"), query={"defaults": False})
-    except ApiError as exc:
-        if exc.status in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
-            return {}
-        raise
-    return yaml.load(text, yaml.BaseLoader).get("services") or {}  # noqa: S506 - it makes only texts
-
-
 def _read_exposed_ports(client: ApiClient | None, image: str) -> Sequence[int]:
     """Return the TCP ports that an image exposes; none if the node does not tell them."""
     if client is None:
@@ -272,7 +408,7 @@ def _with_secret_files(converted: Converted, read: Reader) -> Converted:
     return msgspec.structs.replace(converted, needs=needs, secrets=values)
 
 
-def warn_if_stale(file: Path) -> None:
+def warn_if_stale(file: Path, dialog: Dialog = ASKING) -> None:
     """Warn if the compose project beside a zlayer.yaml without `compose` has changed since that was written."""
     folder = file.parent
     names = usual_files([path.name for path in folder.iterdir()]) if file.name == FILE else ()
@@ -282,4 +418,4 @@ def warn_if_stale(file: Path) -> None:
     paths = (folder / name for name in (*names, ".env"))
     if newer := [path.name for path in paths if path.is_file() and path.stat().st_mtime > written_at]:
         fix = f"write `compose: [{names[0]}]` there, and keep of its services only what compose cannot say"
-        click.echo(f"warning: {newer[0]} has changed, but {FILE} does not read it. Try: {fix}", err=True)
+        dialog.say(f"warning: {newer[0]} has changed, but {FILE} does not read it. Try: {fix}")

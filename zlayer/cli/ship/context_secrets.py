@@ -15,8 +15,8 @@ from zlayer.cli.spec.files import read_if_exists
 from zlayer.convert import usual_files
 from zlayer.convert.compose_tree import Item
 from zlayer.convert.dockerfile import copied_sources
-from zlayer.convert.environment import is_secret_value
 from zlayer.convert.project import read_project
+from zlayer.convert.variables import is_secret_value
 from zlayer.errors import ZlayerError
 from zlayer.model.builds import ignore_files
 from zlayer.model.deployment import Deployment, env_source

@@ -5,7 +5,9 @@ from typing import NamedTuple
 
 import click
 
+from zlayer.cli.confirm import confirm
 from zlayer.cli.output import printable
+from zlayer.errors import ConflictError
 
 
 class Dialog(NamedTuple):
@@ -23,6 +25,12 @@ class Dialog(NamedTuple):
         """Print a line to standard error."""
         if not self.is_quiet:
             click.echo(printable(line), err=True)
+
+    def confirm(self, question: str) -> None:
+        """Return if the caller agrees; else end the command. Raises ConflictError in a Python program."""
+        if self.is_quiet and not self.yes:
+            raise ConflictError(question, fix="pass accepts_losses=True")
+        confirm(printable(question), yes=self.yes)
 
 
 ASKING = Dialog()

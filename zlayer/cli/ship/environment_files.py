@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from zlayer.base.files import decode_text
-from zlayer.cli.ship.source import Source
+from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.source_files import find_sent_text, has_own_file
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.convert.dotenv import read_env_file
@@ -28,14 +28,14 @@ def find_own_file(path: str, environment: str) -> str:
 def without_exported(variables: Mapping[str, str], dotenv: Path) -> dict[str, str]:
     """Return the caller's variables without those that have production's value, as after `source .env`. They would
     take precedence over the environment's file. Raises SpecError."""
-    production = read_env_file(_read_text(str(dotenv)), Variables(variables), dotenv.name)
+    production = read_env_file(read_values_text(str(dotenv)), Variables(variables), dotenv.name)
     return {name: value for name, value in variables.items() if production.get(name) != value}
 
 
 def require_own_files(needs: Needs, folder: Path, environment: str) -> list[str]:
     """Return the texts of production's files. Raises NotFoundError if the environment lacks its own for one."""
     paths = (*needs.env_files, *needs.optional_env_files, *needs.secret_files.values())
-    texts = {os.path.relpath(path, folder): text for path in paths if (text := _read_text(path).strip())}
+    texts = {os.path.relpath(path, folder): text for path in paths if (text := read_values_text(path).strip())}
     if shared := [name for name in texts if not has_own_file(folder / name, f".{environment}")]:
         copies = "; ".join(shlex.join(("cp", name, f"{name}.{environment}")) for name in shared)
         raise NotFoundError(
@@ -62,5 +62,6 @@ def refuse_production_passwords(preview: Source, secrets: Mapping[str, str], tex
         raise InvalidError(f"the mounted file {path} has production's password {names[value]}", why=why, fix=fix)
 
 
-def _read_text(path: str) -> str:
+def read_values_text(path: str) -> str:
+    """Return the text of a file with variables or a secret; empty if it is missing."""
     return decode_text(read_if_exists(path) or b"", errors="replace")

@@ -1,9 +1,12 @@
 """Names the git branch and commit that are shipped."""
 
+import re
 from pathlib import Path
 
 from zlayer.cli.ship.programs import answer_of
+from zlayer.cli.ship.repository import ask_git, find_root
 from zlayer.errors import InvalidError
+from zlayer.model.origins import short_hash
 
 
 def git_branch(folder: Path) -> str:
@@ -26,3 +29,23 @@ def git_note(folder: Path) -> str:
     status = answer_of([*git, "status", "--porcelain", "--", "."])
     has_changes = status is None or status.code != 0 or bool(status.output.strip())
     return commit.output.decode(errors="replace").strip() + "+changes" * has_changes
+
+
+def is_behind(folder: Path, note: str) -> bool:
+    """Return whether the history of the checked-out commit lacks that of a note. A shallow clone cannot tell."""
+    commit = note.removesuffix("+changes")
+    if not re.fullmatch("[0-9a-f]{7,64}", commit):
+        return False
+    answer = answer_of(["git", "-C", str(folder), "merge-base", "--is-ancestor", commit, "HEAD"])
+    return (
+        answer is not None
+        and answer.code > 0
+        and ask_git(folder, "rev-parse", "--is-shallow-repository") == ["false\n"]
+    )
+
+
+def name_project(folder: Path) -> tuple[str, ...]:
+    """Return `Origins.project`. Two checkouts of one project have a hash in common: that of OWNER/REPOSITORY."""
+    remotes = ask_git(folder, "config", "-z", "--get-regexp", r"^remote\..*\.url$") or ()
+    places = (place.rstrip("/.").removesuffix(".git").lower() for place in (str(find_root(folder)), *remotes))
+    return tuple(short_hash(ascii(re.split(r"[/:\n]", place)[-2:])) for place in places)

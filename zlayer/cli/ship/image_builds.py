@@ -11,12 +11,13 @@ import click
 from zlayer.cli.images.push import SentImage, node_platforms
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.ship.builders import Builder, BuiltImage
-from zlayer.cli.ship.context_secrets import secrets_warning
+from zlayer.cli.ship.context_secrets import list_secret_files, secrets_warning
 from zlayer.cli.ship.context_size import context_warning
+from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.node_builder import choose_builder
 from zlayer.cli.ship.orders import image_name, make_order, shared_builds
 from zlayer.client.api_client import ApiClient
-from zlayer.model.deployment import BuildSpec, Deployment
+from zlayer.model.deployment import BuildSpec
 from zlayer.model.node import ARCHITECTURE_LABEL
 from zlayer.model.platform import parse_platform
 from zlayer.spec.reference import BUILT_REGISTRY
@@ -31,15 +32,18 @@ class ImageBuilds:
         self._wanted = builder
         self._builder: Builder | None = None
         self._secret_files: Sequence[Path] = ()
+        self._variables: Mapping[str, str] | None = None
         self._warnings: set[str] = set()  # several images may have the same context
 
-    def build_and_send(self, deployment: Deployment, folder: Path, secret_files: Sequence[Path] = ()) -> dict[str, str]:
-        """Build all images, then send them, and return their names by service. `folder`: that of the deployment file.
+    def build_and_send(self, source: Source) -> dict[str, str]:
+        """Build all images, then send them, and return their names by service.
 
-        `secret_files`: files that no image should contain. Raises MissingToolError, InvalidError, BuildFailedError,
-        ApiError.
+        Raises MissingToolError, InvalidError, BuildFailedError, ApiError.
         """
-        self._secret_files = secret_files
+        deployment, folder = source.parse(), source.folder
+        if shared_builds(deployment):
+            self._secret_files = list_secret_files(source.path, deployment, source.compose_files)
+        self._variables = source.values.variables if source.values is not None else None
         names: dict[str, str] = {}
         sent: list[SentImage] = []
         with StatusLine(is_logged=True) as line, ExitStack() as opened:
@@ -75,7 +79,7 @@ class ImageBuilds:
             self._builder = choose_builder(self._client, self._wanted)
         started_at, earlier_export_s = time.monotonic(), self._builder.export_s
         with tempfile.TemporaryDirectory(prefix="zlayer-secrets-") as secrets:
-            order = make_order(name, build, folder, platforms, Path(secrets))
+            order = make_order(name, build, folder, platforms, Path(secrets), self._variables)
             warnings = context_warning(order.context, str(order.file)), secrets_warning(order, self._secret_files)
             for warning in warnings:
                 if warning and warning not in self._warnings:
@@ -95,8 +99,10 @@ class ImageBuilds:
 
         `selectors`: the node selectors of the services that run the image.
         """
-        found = {parse_platform(platform).architecture: platform for platform in node_platforms(self._client)}
-        for node in self._client.nodes():
+        with self._client.read_ahead("GET", ("/api/v1/images/platforms", "/api/v1/nodes")):
+            platforms, nodes = node_platforms(self._client), self._client.nodes()
+        found = {parse_platform(platform).architecture: platform for platform in platforms}
+        for node in nodes:
             architecture = node.labels.get(ARCHITECTURE_LABEL, "")
             if architecture and any(selector.items() <= node.labels.items() for selector in selectors):
                 found.setdefault(architecture, f"linux/{architecture}")
@@ -107,6 +113,7 @@ def _sent_text(images: Iterable[SentImage]) -> str:
     """Return how many layers were sent. Configurations and manifests are not counted, but their bytes are."""
     images = [*images]
     size_mib = sum(image.sent_bytes for image in images) / (1 << 20)
+    size_mib = max(size_mib, 0.1)  # a small layer is more than nothing
     new_layers = sum(image.new_layers for image in images)
     existing = sum(image.layers for image in images) - new_layers
     sent = f"{new_layers} new layer{'s' * (new_layers != 1)}, {size_mib:.1f} MiB" if new_layers else "no new layers"

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from collections.abc import Mapping
 from pathlib import Path
 
 from zlayer.base.files import decode_text
@@ -33,9 +34,16 @@ def shared_builds(deployment: Deployment) -> list[tuple[BuildSpec, list[str]]]:
     return builds
 
 
-def make_order(name: str, build: BuildSpec, folder: Path, platforms: tuple[str, ...], secrets: Path) -> BuildOrder:
+def make_order(
+    name: str,
+    build: BuildSpec,
+    folder: Path,
+    platforms: tuple[str, ...],
+    secrets: Path,
+    variables: Mapping[str, str] | None = None,
+) -> BuildOrder:
     """Return the order for one image. `folder`: where relative paths start; `secrets`: an empty folder, which gets the
-    files of secrets.
+    files of secrets. `variables`: those of a compose project; None: the caller's, and those in the folder's `.env`.
 
     Raises InvalidError.
     """
@@ -47,9 +55,9 @@ def make_order(name: str, build: BuildSpec, folder: Path, platforms: tuple[str, 
         file=_dockerfile(context, build.file, where),
         platforms=platforms,
         target=build.target or "",
-        args={key: _value(value, folder, f"{where}: args.{key}") for key, value in build.args.items()},
+        args={key: _value(value, folder, variables, f"{where}: args.{key}") for key, value in build.args.items()},
         secrets={
-            key: _write_secret(secrets / key, source, folder, f"{where}: secrets.{key}")
+            key: _write_secret(secrets / key, source, folder, variables, f"{where}: secrets.{key}")
             for key, source in build.secrets.items()
         },
     )
@@ -70,8 +78,8 @@ def _dockerfile(context: Path, name: str | None, where: str) -> Path:
     raise InvalidError(f"there is no {names[0]} in {context}", where=where, fix=fix)
 
 
-def _value(text: str, folder: Path, where: str) -> str:
-    """Return a text, or the value of the variable that it refers to: the caller's, else that in the folder's `.env`."""
+def _value(text: str, folder: Path, variables: Mapping[str, str] | None, where: str) -> str:
+    """Return a text, or the value of the variable that it refers to."""
     source, value = env_source(text)
     if source == "secret":
         raise InvalidError(
@@ -79,20 +87,21 @@ def _value(text: str, folder: Path, where: str) -> str:
         )
     if source == "text":
         return value
-    found = os.environ.get(value)
-    if found is None:
+    found = (os.environ if variables is None else variables).get(value)
+    if found is None and variables is None:
         dotenv = decode_text(read_if_exists(str(folder / ".env")) or b"", errors="replace")
         found = read_env_file(dotenv, Variables(os.environ), ".env").get(value)
     if found is None:
-        raise InvalidError(f"the variable {value} is not set", where=where, fix=f"export {value}=…")
+        why = "" if variables is None else "the build needs it, and the server cannot give it back"
+        raise InvalidError(f"the variable {value} is not set", where=where, why=why, fix=f"export {value}=…")
     return found
 
 
-def _write_secret(target: Path, source: str, folder: Path, where: str) -> Path:
+def _write_secret(target: Path, source: str, folder: Path, variables: Mapping[str, str] | None, where: str) -> Path:
     """Write a secret to `target`, whose path has no comma, and return that path."""
     target.touch(0o600)
     if env_source(source)[0] != "text":
-        target.write_text(_value(source, folder, where))
+        target.write_text(_value(source, folder, variables, where))
         return target
     file = folder / Path(source).expanduser()
     if not file.is_file():

@@ -71,7 +71,7 @@ class OutsideFiles:
             if cache_file(key).exists():
                 return True
         text = f"{path} is outside of the project. {risk}"
-        if self._dialog.yes:
+        if self._dialog.yes and not self._dialog.is_quiet:  # a yes counts only with the name of the path
             self._dialog.say(f"warning: {text}It is sent")
         elif not (self._dialog.can_ask and click.confirm(printable(f"{text}Send it from now on?"), err=True)):
             return False

@@ -20,6 +20,16 @@ def is_untracked(folder: Path, path: str) -> bool:
     return ask_git(folder, "ls-files", "-z", "--recurse-submodules", "--", f":(literal){path}") == []
 
 
+def is_tracked(folder: Path, path: str) -> bool:
+    """Return whether git has the file's content. Of a link, it has only the target's name."""
+    return bool(ask_git(folder, "ls-files", "-z", "--recurse-submodules", "--", f":(literal){os.path.realpath(path)}"))
+
+
+def is_ignored(folder: Path, path: str) -> bool:
+    """Return whether git ignores the path, which need not exist."""
+    return bool(ask_git(folder, "check-ignore", "-z", "--stdin", paths=[path]))
+
+
 def ask_git(folder: Path, *words: str, paths: Iterable[str] = ()) -> list[str] | None:
     """Return the entries that git prints; None: it is not installed, or has failed. `paths`: for its input."""
     try:

@@ -1,52 +1,66 @@
 """`zlayer ship`: from source to a URL. Builds the images of a project, sends what the node lacks, and deploys."""
 
-import re
+import shlex
 import signal
 import sys
-import time
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager
-from functools import cache, partial
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import click
 import msgspec
 
 from zlayer.base.files import decode_text, write_atomically
-from zlayer.cli.app.consent import ALLOW_MACHINE, YES, Consent
-from zlayer.cli.app.deploy_request import print_mistakes
-from zlayer.cli.app.plan import request_plan
-from zlayer.cli.confirm import confirm
+from zlayer.cli.app.consent import ALLOW_MACHINE, YES
+from zlayer.cli.app.deploy import follow_deploy
+from zlayer.cli.app.plan import show_plan
 from zlayer.cli.connection import connect
 from zlayer.cli.output import printable
 from zlayer.cli.parameters import check_environment, environment_option
 from zlayer.cli.ship.address_site import with_address_site
-from zlayer.cli.ship.compose_secrets import ComposeSecrets, print_project_plan, with_stored_secrets
 from zlayer.cli.ship.compose_source import read_compose_source, warn_if_stale
-from zlayer.cli.ship.context_secrets import list_secret_files
+from zlayer.cli.ship.delivery import Delivery
+from zlayer.cli.ship.deployed import read_deployed
+from zlayer.cli.ship.deployment_file import KEEP_FILES, Source
 from zlayer.cli.ship.dialog import Dialog
-from zlayer.cli.ship.follow import follow
-from zlayer.cli.ship.git_note import git_branch, git_note
+from zlayer.cli.ship.git_note import git_branch
 from zlayer.cli.ship.image_builds import ImageBuilds
-from zlayer.cli.ship.orders import image_name, shared_builds
-from zlayer.cli.ship.sites import Sites
-from zlayer.cli.ship.source import KEEP_FILES, Source, find_file, read_source
-from zlayer.cli.ship.source_files import SourceFiles
+from zlayer.cli.ship.older_servers import lacks_compose_fields
+from zlayer.cli.ship.orders import shared_builds
+from zlayer.cli.ship.report import ShipReport
+from zlayer.cli.ship.source import find_file, read_source
 from zlayer.cli.spec.convert_steps import describe_rights, first_steps
 from zlayer.client.api_client import ApiClient, ApiError
-from zlayer.errors import InvalidError, ZlayerError
-from zlayer.model.api import DeploymentDetails, DeployRequest
+from zlayer.convert import service_name
+from zlayer.errors import InvalidError
+from zlayer.model.api import DeploymentDetails
 from zlayer.model.edge.address_hosts import url_host
 from zlayer.model.previews import PREVIEW
+from zlayer.spec.reference import BUILT_REGISTRY
 from zlayer.spec.translate import WEB_PORTS
 
 CURRENT_BRANCH = "HEAD"  # git allows no branch of this name
 HOST_QUESTION = "Host name of the app (empty: the server's address)"
 _MACHINE = "# --allow-machine gives it these rights on the machine, which can amount to root:"
-_OLDER_CLUSTER = re.compile(rf"{KEEP_FILES}|like_docker|`sent`|\]\.shared\b|cannot be used yet")  # in a refusal
 
 
-@click.command()
+class _ShipCommand(click.Command):
+    """Explains `-f`, which users of `docker compose` type."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as exc:
+            if exc.option_name not in ("-f", "--file"):
+                raise
+            several = "COMPOSE_FILE=compose.yaml:compose.prod.yaml zlayer ship"
+            raise click.UsageError(
+                f"{exc.message.rstrip('.')}. Name one file as FILE, and several by {several}", ctx
+            ) from exc
+
+
+@click.command(cls=_ShipCommand)
 @click.argument("file", required=False, type=click.Path(path_type=Path))
 @environment_option
 @click.option(
@@ -112,7 +126,10 @@ def ship(
       zlayer ship shop.yaml --builder podman
       zlayer ship --builder build-1
 
-    Without such a program, a node with the label `builder` builds the images.
+    Without Docker, Podman, Buildah or nerdctl on this machine, a node with the label `builder` builds the images.
+
+    The server keeps what you lack: the values of a missing .env, secrets, and mounted files that git ignores. The
+    command lists what it keeps and changes, and stops if a deploy that began later has finished first.
 
     Exits as `zlayer deploy` does. When a build fails, nothing is deployed.
 
@@ -127,69 +144,52 @@ def ship(
     if preview is not None and (environment or images_from or not preview):
         raise click.UsageError("--preview takes a name that is not empty, or none, and neither --env nor --from")
     environment = environment if preview is None else PREVIEW
-    client = connect()
+    client, dialog = connect(), Dialog(yes)
     builds = ImageBuilds(client, builder)
     path = find_file(file)
     branch = git_branch(path.parent) if preview == CURRENT_BRANCH else preview or ""
-    source = _read(path, hosts, port, builds, (environment, branch), client, Dialog(yes))
+    source = _read(path, hosts, port, builds, (environment, branch), client, dialog)
     if source.made_from is not None and (environment or images_from):
         fix = f"ship it once without --env, --from and --preview; then add `environments` to {source.path.name}"
         raise InvalidError(f"{source.made_from} has no environments", fix=fix)
-    deployment = source.parse()
-    secrets = ComposeSecrets(client, source.secret_owner, source.secrets)
-    sites = None if images_from else Sites(deployment, source.folder, source.path)
-    steps = "" if source.made_from is None else _first_steps(source, allows_machine=allow_machine)
+    name = source.parse().name
+    deliver = partial(Delivery, client, source, dialog, build=builds.build_and_send, images_from=images_from)
     if dry_run:
-        _print_dry_run(client, source, secrets, sites, images_from)
+        if _print_dry_run(source, builds_images=not images_from):
+            plan = deliver().plan()
+            show_plan(plan, "text")
+            if "new" in plan.secrets.values():
+                click.echo("the node accepts the file")
         return 0
-    if not steps and source.made_from is not None and client.has_deployment(deployment.name):
-        confirm(f"There is a deployment {deployment.name} already. Replace it?", yes=yes)
-    make_request = partial(_make_request, client, sites=sites.names if sites else {}, images_from=images_from)
-    with secrets.removed_on_failure(), _written_file(source):
-        source = with_stored_secrets(client, source, secrets, make_request)
-        if steps and (steps := _first_steps(source, allows_machine=allow_machine)):
-            secrets.update_existing(is_used_kept=True)
+    steps = _first_steps(source, allows_machine=allow_machine)
+    if not steps and source.made_from is not None and client.has_deployment(name):
+        dialog.confirm(f"There is a deployment {name} already. Replace it?")
+    with _written_file(source):
+        delivery = deliver(allows_machine=allow_machine)  # mounted paths may contain the written file
+        if steps := steps and _first_steps(delivery.source, allows_machine=allow_machine):
             command = "zlayer ship" + " --allow-machine" * (allow_machine or _MACHINE in steps)
             click.echo(f"wrote {source.path}. Before the first deploy:\n{steps}  {command}", err=True)
             return 1
-        files = SourceFiles(deployment, source.folder, may_ask=not yes)  # they may contain the written file
-        request = msgspec.structs.replace(make_request(source), sent=files.names)
-        consent = Consent(client, yes=yes, allows_machine=allow_machine)
-        consent.review(request, is_plan_needed=sites is not None)  # before the images are built
-        with _reported_interrupt():
-            if sites is not None:
-                private = list_secret_files(source.path, source.parse(), source.compose_files)
-                built = builds.build_and_send(deployment, source.folder, private)
-                sites.send(client)
-                request = msgspec.structs.replace(request, built=built | sites.names)
-            files.send(client, request)
-        started_at = time.monotonic()
-        has_new_secret = secrets.update_existing()
-        if has_new_secret:
-            consent.revision = None  # a changed secret makes a revision
-        for seed in request_plan(client, request).waits_for if branch else ():
-            click.echo(f"waiting   for {printable(seed)}", err=True)
-        with print_mistakes(request):
-            accepted = consent.deploy(request)
+        if not images_from:
+            _confirm_unbuilt(client, source, dialog)
+        accepted = delivery.deploy()
     if images_from:
-        click.echo(f"taken     {printable(accepted.taken)}; nothing is built", err=True)
-    accepted = msgspec.structs.replace(accepted, is_changed=accepted.is_changed or has_new_secret)
+        dialog.say(f"taken     {accepted.taken}; nothing is built")
     try:
-        _report(client, accepted, started_at, sites.without_page if sites else (), detach=detach)
+        _report(client, accepted, delivery, detach=detach)
     finally:
         if source.made_from is not None:
-            click.echo(f"wrote {source.path.name}: keep it in git. Next time: zlayer ship", err=True)
+            is_beside = source.folder.resolve() == source.made_from.resolve().parent or not source.compose_files
+            place = f" {shlex.quote(str(source.path.parent))}" * (
+                bool(source.compose_files) and source.folder.resolve() != Path.cwd() and is_beside
+            )
+            dialog.say(
+                f"wrote {source.path.name if is_beside else source.path}: keep it in git. Next time: zlayer ship{place}"
+            )
     return 0
 
 
-def _report(
-    client: ApiClient,
-    accepted: DeploymentDetails,
-    started_at: float,
-    without_page: Collection[str] = (),
-    *,
-    detach: bool,
-) -> None:
+def _report(client: ApiClient, accepted: DeploymentDetails, delivery: Delivery, *, detach: bool) -> None:
     for report in accepted.copied:
         click.echo(f"copied    {printable(report)}", err=True)
     for warning in accepted.warnings:
@@ -197,20 +197,25 @@ def _report(
     if detach:
         click.echo(f"{accepted.name} revision {accepted.revision}")
     else:
-        follow(client, accepted, started_at, without_page)
+        without_page = delivery.sites.without_page if delivery.sites is not None else set()
+        follow_deploy(client, accepted, report=ShipReport(client, accepted, delivery.submitted_at, without_page))
 
 
-def _make_request(client: ApiClient, source: Source, sites: Mapping[str, str], images_from: str = "") -> DeployRequest:
-    """Return the request that deploys the file. The names of its images lack their tags until they are built.
-
-    `sites`: the names of the images of its folders, by service. `images_from`: an environment whose images it takes.
-    """
-    deployment = source.parse()
-    built = {name: image_name(deployment.name, name) for _, names in shared_builds(deployment) for name in names}
-    request = source.request(is_remote=client.is_remote)
-    return msgspec.structs.replace(
-        request, built={} if images_from else built | dict(sites), images_from=images_from, note=git_note(source.folder)
-    )
+def _confirm_unbuilt(client: ApiClient, source: Source, dialog: Dialog) -> None:
+    """Ask before the node pulls an image that Compose would build: the registry's may be old, or a stranger's."""
+    services, running = source.parse().services, source.deployed.services if source.deployed is not None else {}
+    for name, image in source.needs.images if source.needs is not None else ():
+        service = services.get(service_name(name))
+        if service is None or service.image.build is not None or service.image.name != image:
+            continue
+        text, before = f"`zlayer ship` cannot build {name}", running.get(service.name, {}).get("image", {})
+        is_known = bool(before) and not before["name"].startswith(BUILT_REGISTRY)
+        with suppress(ApiError):  # `zlayer push` may have sent it
+            is_known = is_known or bool(client.raw("GET", "/api/v1/images/inspect", query={"reference": image}))
+        if is_known:
+            dialog.say(f"warning: {text}, so {image} has your changes only if you have built and pushed it")
+        else:
+            dialog.confirm(f"{text}. Pull {image} from its registry instead?")
 
 
 def _read(
@@ -227,7 +232,6 @@ def _read(
     Raises InvalidError.
     """
 
-    @cache
     def find_hosts(is_new: bool) -> tuple[str, ...]:
         if is_new and not hosts and sys.stdin.isatty():
             answer = str(click.prompt(HOST_QUESTION, default="", show_default=False, err=True)).strip()
@@ -253,28 +257,18 @@ def _read(
     source = with_address_site(client, read_source(file, find_host, find_port))
     read = partial(read_compose_source, file, source.text, client, target, find_hosts, dialog=dialog)
     if source.made_from is None and (project := read()) is not None:
-        source = (read(copies_files=True) or project) if _is_cluster_older(client, project) else project
+        source = project
     elif source.made_from is None:
         source = msgspec.structs.replace(source, environment=target[0], branch=target[1])
         _check_options(source, hosts[-1] if hosts else None, port)
         warn_if_stale(source.path)
-    elif KEEP_FILES in source.text and _is_cluster_older(client, source):
-        source = source.without_kept_files()
+    elif KEEP_FILES in source.text:
+        deployed = read_deployed(client, source.parse().name, "", "")
+        source = source.without_kept_files() if lacks_compose_fields(client, source, deployed) else source
+        source = msgspec.structs.replace(source, deployed=deployed)
     for remark in source.remarks:
-        click.echo(remark, err=True)
+        dialog.say(remark)
     return source
-
-
-def _is_cluster_older(client: ApiClient, source: Source) -> bool:
-    """Return whether the cluster has a node of an earlier release, which lacks fields of the file. Other mistakes are
-    reported later."""
-    try:
-        client.raw("POST", "/api/v1/plan", body=_make_request(client, source.with_passwords or source, {}))
-    except ApiError as exc:
-        return _OLDER_CLUSTER.search(f"{exc} {exc.details}") is not None
-    except ZlayerError:
-        return False
-    return False
 
 
 def _check_options(source: Source, host: str | None, port: int | None) -> None:
@@ -285,16 +279,6 @@ def _check_options(source: Source, host: str | None, port: int | None) -> None:
         raise InvalidError(f"{source.path} has no endpoint with the host {host}", fix=fix)
     if port and not any(port == endpoint.port for endpoint in endpoints):
         raise InvalidError(f"{source.path} has no endpoint with the port {port}", fix="write the port in the file")
-
-
-@contextmanager
-def _reported_interrupt() -> Iterator[None]:
-    """In a block that only builds and sends: on Ctrl-C, print that nothing was deployed."""
-    try:
-        yield
-    except KeyboardInterrupt:
-        click.echo("\nstopped; nothing was deployed", err=True)
-        raise
 
 
 @contextmanager
@@ -321,6 +305,8 @@ def _written_file(source: Source) -> Iterator[None]:
 
 def _first_steps(source: Source, *, allows_machine: bool = False) -> str:
     """Return the steps before the first deploy of a compose project, each on a line."""
+    if source.made_from is None or source.needs is None:
+        return ""
     settings = {name: values for name, values in source.needs.settings.items() if name != "acme_agree_terms"}
     steps = first_steps(msgspec.structs.replace(source.needs, settings={}, images=()), "SERVER")
     if not allows_machine and (rights := describe_rights(settings)):
@@ -328,24 +314,14 @@ def _first_steps(source: Source, *, allows_machine: bool = False) -> str:
     return "".join(f"  {step}\n" for step in steps)
 
 
-def _print_dry_run(
-    client: ApiClient, source: Source, secrets: ComposeSecrets, sites: Sites | None, images_from: str
-) -> None:
-    """Print the new deployment file, what would be stored and built, and the node's plan."""
+def _print_dry_run(source: Source, *, builds_images: bool) -> bool:
+    """Print the new deployment file, and what would be stored and built. Return whether the node can plan it."""
     if source.made_from is not None:
         click.echo(f"would write {source.path}:\n{source.own_text or source.text}")
     if source.secrets:
         click.echo(f"would store the secrets {', '.join(source.secrets)}")
-    for build, services in shared_builds(source.parse()) if sites else ():
+    for build, services in shared_builds(source.parse()) if builds_images else ():
         click.echo(f"would build {', '.join(services)} in {source.folder / build.context}")
-    if source.made_from is not None and (steps := _first_steps(source)):  # without them, the node would refuse the file
-        click.echo(f"before the first deploy:\n{steps}", nl=False)
-        return
-    sent, names = SourceFiles(source.parse(), source.folder).names, sites.names if sites else {}
-
-    def make_request(form: Source) -> DeployRequest:
-        return msgspec.structs.replace(_make_request(client, form, names, images_from), sent=sent)
-
-    if sites is not None and secrets.are_stored():
-        click.echo()
-    print_project_plan(client, source, secrets, make_request)
+    steps = _first_steps(source)
+    click.echo(f"before the first deploy:\n{steps}" if steps else "\n" * builds_images, nl=False)
+    return not steps

@@ -4,13 +4,12 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-import click
-
 from zlayer.base.units import format_size
 from zlayer.cli.images.folder_image import SiteEntry, list_site, make_image
 from zlayer.cli.images.push import send_image
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.output import printable
+from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.orders import image_name
 from zlayer.cli.ship.repository import find_root
 from zlayer.cli.ship.site_core import describe_left_out, find_mistakes, find_unhashed
@@ -26,14 +25,14 @@ BY_AGENT = "ZLAYER_BY_AGENT"  # `zlayer mcp` sets this variable for its commands
 class Sites:
     """The services with `static.folder`. `names`: those of their images, by service."""
 
-    def __init__(self, deployment: Deployment, folder: Path, file: Path) -> None:
+    def __init__(self, deployment: Deployment, folder: Path, file: Path, dialog: Dialog = ASKING) -> None:
         """Read the folders. `folder`: where their paths start; `file`: the deployment file, which is not published.
 
         Raises InvalidError.
         """
         self.names: dict[str, str] = {}
         self.without_page: set[str] = set()  # services that only have files, so that their `/` answers 404
-        self._sites = {}
+        self._sites, self._dialog = {}, dialog
         for name, service in deployment.services.items():
             if service.static is not None and "/" in service.static.immutable:
                 self.without_page.add(name)
@@ -42,9 +41,9 @@ class Sites:
             site = folder / Path(service.static.folder).expanduser()
             if deployment.branch or os.environ.get(BY_AGENT):
                 _check_inside(site, folder, f"services.{name}.static")
-            entries = _list_checked(site, service.static, file, f"services.{name}.static")
+            entries = _list_checked(site, service.static, file, f"services.{name}.static", dialog)
             for mistake in find_mistakes([entry.name for entry in entries], service.static, service.endpoints):
-                click.echo(f"warning: services.{name}.static: {printable(mistake)}", err=True)
+                dialog.say(f"warning: services.{name}.static: {printable(mistake)}")
             with StatusLine() as line:
                 line.show(f"reading {_describe(entries)}")
                 image = make_image(site, entries)
@@ -57,7 +56,7 @@ class Sites:
             with StatusLine() as line:
                 sent = send_image(client, image, self.names[name], line)
             amount = f"{format_size(sent.sent_bytes)} transferred" if sent.new_layers else "the node had them"
-            click.echo(f"sent      {name}  {_describe(entries)}; {amount}", err=True)
+            self._dialog.say(f"sent      {name}  {_describe(entries)}; {amount}")
 
 
 def _check_inside(site: Path, folder: Path, where: str) -> None:
@@ -72,7 +71,7 @@ def _check_inside(site: Path, folder: Path, where: str) -> None:
         )
 
 
-def _list_checked(site: Path, static: Static, file: Path, where: str) -> list[SiteEntry]:
+def _list_checked(site: Path, static: Static, file: Path, where: str, dialog: Dialog = ASKING) -> list[SiteEntry]:
     fix = "build the site first, or correct `folder`"
     if not site.is_dir():
         raise InvalidError(f"there is no folder {site}", where=where, fix=fix)
@@ -87,14 +86,13 @@ def _list_checked(site: Path, static: Static, file: Path, where: str) -> list[Si
         raise InvalidError(f"{site} has no file {static.fallback[1:]}", where=where, fix="correct `fallback`")
     if unhashed := find_unhashed(names, static.immutable):
         more = f" and {len(unhashed) - 1} more" if len(unhashed) > 1 else ""
-        click.echo(
+        dialog.say(
             f"warning: {where}: no hash in the name of {printable(unhashed[0])}{more}, so visitors will not get "
             "changes for a year. Try: move such files out of the folders in `immutable`",
-            err=True,
         )
     rules = translate_rules(sources.get(REDIRECTS, ""), sources.get(HEADERS, ""), has_dot_names=bool(static.include))
     for warning in (*describe_left_out(hidden), *rules.warnings):
-        click.echo(f"warning: {where}: {printable(warning)}", err=True)
+        dialog.say(f"warning: {where}: {printable(warning)}")
     return [SiteEntry(RULES_FILE, len(rules.content), content=rules.content), *entries] if rules.content else entries
 
 

@@ -3,89 +3,24 @@
 import os
 import posixpath
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 
-import msgspec
-
 from zlayer.base.files import decode_text
+from zlayer.cli.ship.deployment_file import FILE, KEEP_FILES, Source
 from zlayer.cli.ship.orders import DOCKERFILES
 from zlayer.cli.ship.site_source import INDEX, START_PAGES, describe_site, find_output, find_project, has_site
-from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
-from zlayer.convert import Needs, check_host, deployment_name, exposed_ports, usual_files
+from zlayer.convert import check_host, deployment_name, exposed_ports, usual_files
 from zlayer.convert.dockerfile import read_stages
 from zlayer.errors import InvalidError, NotFoundError
-from zlayer.model.api import CONVERTED, DeployRequest
-from zlayer.model.deployment import Deployment
-from zlayer.spec import SpecInvalidError, parse, read_compose, read_located, write_plain
+from zlayer.spec import SpecInvalidError, read_compose, read_located, write_plain
 
-FILE = "zlayer.yaml"  # the deployment file that `zlayer ship` reads, and writes if there is none
-KEEP_FILES = "keep_files"
 SERVICE = "web"
 _UNUSED_DOTENV = (
     f".env does not set variables of the container: write them below `env` in {FILE}, and store passwords with "
     "`zlayer secret import`"
 )
-
-
-class Source(msgspec.Struct, frozen=True):
-    """A deployment file. `made_from`: the file from which its text was made; None: the deployment file exists."""
-
-    path: Path
-    text: str
-    made_from: Path | None = None
-    remarks: tuple[str, ...] = ()
-    needs: Needs = Needs()
-    secrets: Mapping[str, str] = {}  # the passwords of a compose file, to which the text refers, by name
-    with_passwords: "Source | None" = None  # the same file without references, for callers who may not store secrets
-    environment: str = ""  # the entry of the file's `environments` to ship
-    branch: str = ""  # of a preview
-    own_text: str = ""  # of a compose project: the short file at `path`. `text` has the converted services, too
-    compose_files: tuple[str, ...] = ()
-    secret_owner: str = ""  # the deployment to which `secrets` are granted
-    new_secrets: tuple[str, ...] = ()  # those of `secrets` that the running deployment does not use
-
-    def parse(self) -> Deployment:
-        """Return the parsed file. Raises SpecInvalidError."""
-        source, folder = str(self.path), str(self.folder)
-        return parse(
-            self.text,
-            source=source,
-            limits=SpecLimits(),
-            folder=folder,
-            error_pages=self.error_pages,
-            environment=self.environment,
-            branch=self.branch,
-        ).require()
-
-    def request(self, *, is_remote: bool) -> DeployRequest:
-        """Return the request that deploys the file, without the names of images. Raises SpecInvalidError."""
-        volumes = (volume for service in self.parse().services.values() for volume in service.volumes)
-        return DeployRequest(
-            spec=self.text,
-            sent={volume.source: "" for volume in volumes if volume.source and not volume.image},
-            source=f"{self.path}{CONVERTED}" if self.compose_files else str(self.path),
-            folder="" if is_remote else str(self.folder),
-            error_pages=self.error_pages,
-            environment=self.environment,
-            branch=self.branch,
-        )
-
-    def without_kept_files(self) -> "Source":
-        """Return a new file without the field KEEP_FILES."""
-        text = self.text.replace(f"\n    {KEEP_FILES}: true\n", "\n")
-        return msgspec.structs.replace(self, text=text)
-
-    @property
-    def error_pages(self) -> dict[str, dict[str, str]]:
-        """The pages in the folders that the file names. Raises DeployFailedError."""
-        return read_error_pages(self.text, str(self.folder))
-
-    @property
-    def folder(self) -> Path:
-        """The absolute path of the file's folder."""
-        return self.path.absolute().parent
 
 
 def find_file(asked: Path | None) -> Path:

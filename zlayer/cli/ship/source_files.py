@@ -7,6 +7,8 @@ only those and the files of git.
 
 A node removes only files of git from a volume. So a last layer lists them, and the tag of a writable folder also
 depends on which of its files git tracks.
+
+A sender who lacks all files of a path that git ignores, as a fresh clone does, keeps those of the running image.
 """
 
 import contextlib
@@ -14,34 +16,33 @@ import hashlib
 import os
 import re
 import shlex
+import socket
 import stat
-import sys
 import tarfile
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO, NamedTuple
 
-import click
 import msgspec
 
 from zlayer.base.files import decode_text, write_atomically
 from zlayer.base.units import format_size
-from zlayer.cli.app.plan import request_plan
-from zlayer.cli.confirm import confirm
 from zlayer.cli.images.folder_image import join_layers, make_blob, read_file
 from zlayer.cli.images.local_images import Blob
 from zlayer.cli.images.push import CONTENT_PATH, send_image
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.output import printable
+from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.ignore_core import IgnoreRules
+from zlayer.cli.ship.kept_files import KeptFiles, KeptLayers
 from zlayer.cli.ship.known_layers import cache_file
-from zlayer.cli.ship.tracked_files import TrackedFiles
+from zlayer.cli.ship.tracked_files import TrackedFiles, is_utf8, list_parents
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
-from zlayer.model.api import DeployRequest
 from zlayer.model.deployment import SENT_PATH, SENT_TRACKED, Deployment
+from zlayer.model.origins import SentPath, short_hash
 from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.volumes import list_some
 from zlayer.spec.reference import BUILT_REGISTRY
@@ -51,6 +52,7 @@ LARGE_BYTES = 100 << 20
 _SEARCHED_BYTES = 1 << 20
 _MAX_LAYERS = 32  # then all files are sent again: a node searches each layer for each file
 _WHITEOUT = ".wh."  # starts the name of a removed file in a layer (OCI image specification, layer.md)
+_LITTER = re.compile(r"(?:^|/)(?:\.DS_Store|Thumbs\.db|__pycache__/.*)$")  # ignored files that any checkout may get
 _LEAVE_OUT = f"write it into {IGNORE_FILE}, so that it is not sent"
 
 
@@ -68,8 +70,11 @@ class _File(NamedTuple):
     @property
     def identity(self) -> tuple[object, ...]:
         """What the tag depends on. The sender's own user is another number on each machine."""
-        is_own = self.owner[0] == getattr(os, "getuid", int)()
-        return self.mode, self.content, None if is_own else self.owner
+        return self.mode, self.content, None if self.is_own else self.owner
+
+    @property
+    def is_own(self) -> bool:
+        return self.owner[0] == getattr(os, "getuid", int)()
 
 
 class _Sent(msgspec.Struct, frozen=True):
@@ -80,71 +85,139 @@ class _Sent(msgspec.Struct, frozen=True):
 
 
 class SourceFiles:
-    """The mounted paths of a deployment. `names`: those of their images by `source`; empty: it has no files here."""
+    """The mounted paths of a deployment. `names`: those of their images by `source`; empty: it has no files here.
 
-    def __init__(self, deployment: Deployment, folder: Path, *, may_ask: bool = False) -> None:
-        """Read the paths, which start at `folder`. `may_ask`: before a large one is read. Raises InvalidError."""
-        mounts = [volume for service in deployment.services.values() for volume in service.volumes if volume.source]
-        sources = sorted({volume.source or "" for volume in mounts})
-        written = {volume.source or "" for volume in mounts if volume.name or not volume.read_only}
-        ignored = _read_ignored(folder)
+    `kept`: the paths of which the server keeps files. `records`: for `Origins.paths`.
+    """
+
+    def __init__(
+        self, deployment: Deployment, folder: Path, dialog: Dialog = ASKING, running: KeptFiles | None = None
+    ) -> None:
+        """Read the paths, which start at `folder`. Raises InvalidError, ApiError."""
+        self._mounts = [one for service in deployment.services.values() for one in service.volumes if one.source]
+        self._written = {volume.source or "" for volume in self._mounts if volume.name or not volume.read_only}
+        self._deployment, self._folder, self._dialog, self._running = deployment, folder, dialog, running
+        self._ignored = _read_ignored(folder)
         self.names: dict[str, str] = {}
+        self.kept: list[str] = []
+        self.records: dict[str, SentPath] = {}
         self._paths: dict[str, tuple[Path, dict[str, _File]]] = {}
         self._tracked: dict[str, TrackedFiles] = {}
+        self._bases: dict[str, KeptLayers] = {}
         # The images of previews must not build on layers with the files that previews do not get
         self._key = deployment.grantee if deployment.branch else deployment.base.lower() or deployment.key
+        sources = sorted({volume.source or "" for volume in self._mounts})
         for source in sources:
             try:
-                path = _find_path(folder, source)
-                files = {} if path is None else _list_files(path, source, ignored, _suffix_of(deployment))
-                if deployment.branch and path is not None and files:
-                    files = _select_for_preview(files, source, TrackedFiles(folder, path).list_checkout(), written)
-                _add_mount_points(
-                    files, source, sources, is_read=all(v.read_only for v in mounts if v.source == source)
-                )
-                if path is None or not files or (len(files) == 1 and stat.S_ISDIR(files[""].mode)):
-                    # A stored file that was read back names its images, and its folder is not the project's
-                    self.names |= {} if any(one.image for one in mounts if one.source == source) else {source: ""}
-                    continue
-                _add_hashes(files, path, self._read_cache(path).files, source, may_ask=may_ask)
+                path = _find_path(folder, source, dialog, is_written=source in self._written)
+                image = "" if path is None else self._read(source, path, sources)
             except OSError as exc:
                 why = exc.strerror or str(exc)
                 raise InvalidError(f"cannot read {exc.filename}", where=source, why=why, fix=_LEAVE_OUT) from exc
-            tag = hashlib.sha256()
-            for name in sorted(files):
-                tag.update(msgspec.json.encode((name, files[name].identity)))
-            if stat.S_ISDIR(files[""].mode):
-                tracked = self._tracked[source] = TrackedFiles(folder, path)
-                if any(map(PurePosixPath(source).is_relative_to, written)):  # the volume learns of a `git add`
-                    tag.update("\0".join(sorted(tracked.names & files.keys())).encode())
-            label = "-".join(re.findall("[a-z0-9]+", source.lower()))[-60:].strip("-") or "project"
-            self.names[source] = f"{BUILT_REGISTRY}/{deployment.key}/files/{label}:{tag.hexdigest()[:24]}"
-            self._paths[source] = path, files
+            if image or not self._names_image(source):
+                self.names[source] = image
 
-    def send(self, client: ApiClient, request: DeployRequest) -> None:
-        """Send the images that the node lacks for the request. Raises InvalidError, ApiError."""
-        unsent = request_plan(client, request).unsent if self._paths else ()
-        for source, (path, files) in self._paths.items():
-            last = self._read_cache(path)
+    def _names_image(self, source: str) -> bool:
+        """A stored file that was read back names its images, and its folder is not the project's."""
+        return any(one.image for one in self._mounts if one.source == source)
+
+    def _read(self, source: str, path: Path, sources: Sequence[str]) -> str:
+        """Return the name of a path's image; empty: it needs none."""
+        files = _list_files(path, source, self._ignored, _suffix_of(self._deployment))
+        tracked = self._tracked[source] = TrackedFiles(self._folder, path)
+        if self._deployment.branch and files:
+            files = _select_for_preview(files, source, tracked.list_checkout(), self._written, self._dialog)
+        _add_hashes(files, path, self._read_cache(path).files, source, self._dialog)
+        if self._running is not None and self._running.find_image(source):
+            _drop_empty_dotenv(files, source, tracked)
+        inner = [one for one in sources if one.startswith(f"{source}/")]
+        record, is_plain = _describe_path(files, tracked, self._folder, inner)
+        _add_mount_points(files, source, inner, is_read=all(v.read_only for v in self._mounts if v.source == source))
+        if self._running is not None and self._running.find_image(source) and not self._names_image(source):
+            record = self._keep(source, files, record, self._running, is_plain=is_plain)
+        if not record.image and (source in self._bases or not _is_empty(files)):
+            files = files or {"": _new_folder()}
+            record = msgspec.structs.replace(record, image=self._name_image(source, files))
+        if record.image:
+            self.records[source], self._paths[source] = record, (path, files)
+        return record.image
+
+    def _keep(
+        self, source: str, files: Mapping[str, _File], own: SentPath, running: KeptFiles, *, is_plain: bool
+    ) -> SentPath:
+        """Return the record of the path, with the running image if that has all that the sender has. Otherwise note
+        the layers with the files that the sender lacks."""
+        last, tracked = running.find_record(source), self._tracked[source]
+        lacks = not own.ignored and (last is None or bool(last.ignored))
+        if last is not None and is_plain and (lacks or last.checkout != own.checkout):
+            has_nothing_new = own.ignored in ("", last.ignored) and own.empty_folders in ("", last.empty_folders)
+            if has_nothing_new and own.source == last.source:
+                self.kept += [source] * lacks
+                return last
+        leaves = {name for name, file in files.items() if not stat.S_ISDIR(file.mode)}
+        if "" in leaves or _is_excluded(self._ignored, source, ""):
+            return own
+
+        def select(names: Iterable[str]) -> set[str]:
+            missing = (one for one in names if one not in files and leaves.isdisjoint(list_parents([one])))
+            wanted = (one for one in missing if not (_is_excluded(self._ignored, source, one) or _LITTER.search(one)))
+            return tracked.find_ignored(wanted)
+
+        if not tracked.has_git:
+            is_whole = not files
+        elif not running.can_list:  # an older server keeps all or nothing
+            is_whole = lacks and all(name.startswith(".git") for name in leaves) and bool(select(["", "any"]))
+        elif lacks and (base := running.find_layers(source, select)) is not None:
+            is_whole, self._bases[source] = base.is_whole and not leaves, base
+        else:
+            return own
+        if not is_whole and source not in self._bases:
+            return own
+        self.kept.append(source)
+        image, ignored = running.find_image(source) * is_whole, last.ignored if last is not None else "unknown"
+        return msgspec.structs.replace(own, image=image, ignored=ignored)
+
+    def _name_image(self, source: str, files: Mapping[str, _File]) -> str:
+        tag = hashlib.sha256()
+        for name in sorted(files):
+            tag.update(msgspec.json.encode((name, files[name].identity)))
+        if any(map(PurePosixPath(source).is_relative_to, self._written)):  # the volume learns of a `git add`
+            tag.update("\0".join(sorted(self._tracked[source].names & files.keys())).encode())
+        if (base := self._bases.get(source)) is not None:
+            tag.update(msgspec.json.encode(([layer.digest for layer in base.layers], sorted(base.names))))
+        label = "-".join(re.findall("[a-z0-9]+", source.lower()))[-60:].strip("-") or "project"
+        return f"{BUILT_REGISTRY}/{self._deployment.key}/files/{label}:{tag.hexdigest()[:24]}"
+
+    def send(self, client: ApiClient, unsent: Collection[str]) -> None:
+        """Send the images that the node lacks. Raises InvalidError, ApiError."""
+        for source, (path, own) in self._paths.items():
+            last, files = self._read_cache(path), own
             if self.names[source] not in unsent:
                 if not last.layers or not _find_changed(last.files, files):
                     self._write_cache(path, _Sent(files, last.layers))  # the next run reuses the hashes
                 continue
-            is_usable = 0 < len(last.layers) < _MAX_LAYERS
-            if not (is_usable and all(client.exists(f"{CONTENT_PATH}/{digest}") for digest, _ in last.layers)):
+            if source in self._bases:
+                last, files = _stack_on(self._bases[source], own)
+            elif source in self.kept:
+                raise InvalidError(f"no server has the files of {source}", fix="deploy from a machine that has them")
+            elif not (
+                0 < len(last.layers) < _MAX_LAYERS
+                and all(client.exists(f"{CONTENT_PATH}/{digest}") for digest, _ in last.layers)
+            ):
                 last = _Sent()
             changed = _find_changed(last.files, files)
             layers = [Blob(digest, size_bytes, _refuse_to_open) for digest, size_bytes in last.layers]
             layers += [make_blob(partial(_write_layer, path, files, changed))] if changed else []
-            tracked = self._tracked[source].describe(files) if source in self._tracked else None
+            tracked = self._tracked[source].describe(files) if stat.S_ISDIR(files[""].mode) else None
             of_git = [] if tracked is None else [make_blob(partial(_write_tracked, tracked))]
             with StatusLine() as line:
                 sent = send_image(client, join_layers(layers + of_git), self.names[source], line)
-            self._write_cache(path, _Sent(files, [(layer.digest, layer.size_bytes) for layer in layers]))
+            if source not in self._bases:
+                self._write_cache(path, _Sent(files, [(layer.digest, layer.size_bytes) for layer in layers]))
             total = sum(not stat.S_ISDIR(file.mode) for file in files.values())
             count = sum(name in files and not stat.S_ISDIR(files[name].mode) for name in changed)
             amount = f"{count} of {total} file{'s' * (total != 1)}; {format_size(sent.sent_bytes)} transferred"
-            click.echo(f"sent      {printable(source)}  {amount}", err=True)
+            self._dialog.say(f"sent      {source}  {amount}")
 
     def _read_cache(self, path: Path) -> _Sent:
         try:
@@ -174,6 +247,60 @@ def find_sent_text(deployment: Deployment, folder: Path, texts: Collection[str])
     return None
 
 
+def _describe_path(
+    files: Mapping[str, _File], tracked: TrackedFiles, folder: Path, inner: Sequence[str]
+) -> tuple[SentPath, bool]:
+    """Return the record of a path without its image, and whether modes and owners are those of a new checkout.
+
+    `inner`: the mounted paths inside it.
+    """
+    own = {name: file for name, file in files.items() if ".git" not in name.split("/")}
+    leaves = {name for name, file in own.items() if not stat.S_ISDIR(file.mode)}
+    ignored = tracked.find_ignored(leaves)
+    source = {name: (own[name].content, own[name].mode & stat.S_IXUSR) for name in leaves - ignored}
+    local = {name: own[name].identity for name in ignored if not _LITTER.search(name)}
+    empty = sorted(own.keys() - leaves - list_parents(own) - {""})
+    record = SentPath(
+        image="",
+        source=short_hash(source, inner, read_if_exists(str(folder / IGNORE_FILE))),
+        ignored=short_hash(local) if local else "",
+        empty_folders=short_hash(empty) if empty else "",
+        checkout=short_hash(ascii((socket.gethostname(), folder.resolve(), folder.stat().st_ino))),
+    )
+    others = (file for name, file in own.items() if name not in ignored and not stat.S_ISLNK(file.mode))
+    return record, all(stat.S_IMODE(one.mode) | stat.S_IWGRP in (0o664, 0o775) and one.is_own for one in others)
+
+
+def _drop_empty_dotenv(files: dict[str, _File], source: str, tracked: TrackedFiles) -> None:
+    """Remove the files with variables if they are empty, and all that git ignores here: they count as missing."""
+    regular = [name for name, file in files.items() if stat.S_ISREG(file.mode)]
+    empty = {name for name in regular if not files[name].size_bytes and ".env" in PurePosixPath(source, name).name}
+    if empty and (ignored := tracked.find_ignored(regular)) <= empty:
+        for name in ignored:
+            del files[name]
+
+
+def _stack_on(base: KeptLayers, own: Mapping[str, _File]) -> tuple[_Sent, dict[str, _File]]:
+    """Return the entries of the kept layers, and those of the new image. The content of the server's is unknown."""
+    names = {name for layer in base.layers for name in (*layer.files, *layer.replaced)}
+    before = dict.fromkeys(names, _File(stat.S_IFREG, (0, 0))) | dict.fromkeys(list_parents(names), _new_folder())
+    kept = {name: before[name] for name in base.names | list_parents(base.names)}
+    return _Sent(before, [(layer.digest, layer.size_bytes) for layer in base.layers]), {**kept, **own}
+
+
+def _new_folder() -> _File:
+    return _File(stat.S_IFDIR | 0o755, (0, 0))
+
+
+def _is_empty(files: Mapping[str, _File]) -> bool:
+    return not files or (len(files) == 1 and stat.S_ISDIR(files[""].mode))
+
+
+def _is_excluded(ignored: IgnoreRules, source: str, name: str) -> bool:
+    path = PurePosixPath(source, name)
+    return bool(path.parts) and ignored.excludes(str(path))
+
+
 def _read_ignored(folder: Path) -> IgnoreRules:
     return IgnoreRules(decode_text(read_if_exists(str(folder / IGNORE_FILE)) or b"", errors="replace"))
 
@@ -199,7 +326,7 @@ def _list_names(folder: Path, suffix: str) -> set[str]:
     return names
 
 
-def _find_path(folder: Path, source: str) -> Path | None:
+def _find_path(folder: Path, source: str, dialog: Dialog, *, is_written: bool) -> Path | None:
     """Return the path without links; None: it is outside of the project. The file may be that of a stranger's branch,
     which must not get the user's other files."""
     path = Path(os.path.realpath(folder / os.path.expanduser(source)))  # noqa: PTH111 - it raises nothing
@@ -209,8 +336,8 @@ def _find_path(folder: Path, source: str) -> Path | None:
         fix = f"replace the link by a copy (cp -RL), or {_LEAVE_OUT}"
         raise InvalidError(f"{source} cannot be sent", why=f"it leads to {path}, outside of the project", fix=fix)
     if path.is_file() or (path.is_dir() and any(path.iterdir())):
-        text = f"warning: {source} is outside of {folder}, so its files are not sent. Try: zlayer cp"
-        click.echo(printable(text), err=True)
+        fix = "zlayer cp" if is_written else "move it into that folder, or zlayer.yaml into a folder that has both"
+        dialog.say(f"warning: {source} is outside of {folder}, so its files are not sent. Try: {fix}")
     return None
 
 
@@ -222,9 +349,9 @@ def _list_files(top: Path, source: str, ignored: IgnoreRules, suffix: str) -> di
     while pending:
         name = pending.pop()
         path, in_project = top / name, PurePosixPath(source, name)
-        if in_project.parts and ignored.excludes(str(in_project)):
+        if _is_excluded(ignored, source, name):
             continue
-        if path.name.startswith(_WHITEOUT) or not name.isprintable():
+        if path.name.startswith(_WHITEOUT) or not is_utf8(name):
             raise InvalidError(f"{str(path)!r} cannot be sent", why="images cannot have this name", fix=_LEAVE_OUT)
         own = suffix if has_own_file(path, suffix) and not path.is_dir() else ""
         status = Path(f"{path}{own}").lstat()
@@ -244,7 +371,7 @@ def _list_files(top: Path, source: str, ignored: IgnoreRules, suffix: str) -> di
 
 
 def _select_for_preview(
-    files: Mapping[str, _File], source: str, of_git: Collection[str] | None, written: Collection[str]
+    files: Mapping[str, _File], source: str, of_git: Collection[str] | None, written: Collection[str], dialog: Dialog
 ) -> dict[str, _File]:
     """Return the entries that a preview gets, and warn of the others, which may be users' data or production's keys.
 
@@ -265,8 +392,8 @@ def _select_for_preview(
             fix = f"{shlex.join(('cp', source, f'{source}.{PREVIEW}'))}; then remove production's data and keys there"
             raise InvalidError(f"{source} cannot be sent", why=why, fix=fix)
         fix = f"If the app needs one, add it to git, or write NAME.{PREVIEW} beside it"
-        click.echo(printable(f"warning: {source} is sent without {list_some(left)}: {why}. {fix}"), err=True)
-    given |= {"", *(name[:end] for name in given for end, char in enumerate(name) if char == "/")}
+        dialog.say(f"warning: {source} is sent without {list_some(left)}: {why}. {fix}")
+    given |= {"", *list_parents(given)}
     return {name: file for name, file in files.items() if name in given}
 
 
@@ -279,7 +406,7 @@ def _add_mount_points(files: dict[str, _File], source: str, sources: Sequence[st
                 break
 
 
-def _add_hashes(files: dict[str, _File], top: Path, last: Mapping[str, _File], source: str, *, may_ask: bool) -> None:
+def _add_hashes(files: dict[str, _File], top: Path, last: Mapping[str, _File], source: str, dialog: Dialog) -> None:
     unread = []
     for name, file in files.items():
         if name in last and last[name]._replace(content="") == file:
@@ -288,10 +415,10 @@ def _add_hashes(files: dict[str, _File], top: Path, last: Mapping[str, _File], s
             unread.append(name)
     if (size_bytes := sum(files[name].size_bytes for name in unread)) > LARGE_BYTES:
         text = printable(f"{source} has {format_size(size_bytes)} to send. If it is a local database, {_LEAVE_OUT}")
-        if may_ask and sys.stdin.isatty():
-            confirm(f"{text}. Send it?", yes=False)
+        if dialog.can_ask:
+            dialog.confirm(f"{text}. Send it?")
         else:
-            click.echo(f"warning: {text}", err=True)
+            dialog.say(f"warning: {text}")
     for name in unread:
         with _place_of(top, name, files[name]).open("rb") as opened:
             files[name] = files[name]._replace(content=hashlib.file_digest(opened, "sha256").hexdigest()[:32])
@@ -306,8 +433,7 @@ def _find_changed(before: Mapping[str, _File], now: Mapping[str, _File]) -> list
 
 def _write_layer(top: Path, files: Mapping[str, _File], changed: Sequence[str]) -> Iterator[bytes]:
     """Yield a tar archive of the changed entries and their folders."""
-    parents = {name[:end] for name in changed for end, char in enumerate(name) if char == "/"}
-    for name in sorted({"", *parents, *changed}):
+    for name in sorted({"", *list_parents(changed), *changed}):
         path, file = PurePosixPath(SENT_PATH, name), files.get(name)
         if file is None:
             path, file = path.with_name(f"{_WHITEOUT}{path.name}"), _File(stat.S_IFREG, (0, 0))

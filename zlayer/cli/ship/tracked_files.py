@@ -16,7 +16,7 @@ class TrackedFiles:
         self._prefix = "".join(f"{part}/" for part in top.relative_to(os.path.realpath(folder)).parts)
         self._paths = ("--", f":(literal)./{self._prefix}")
         index = self._ask("ls-files", "-z", "-t", *self._paths)
-        self._has_git = index is not None
+        self.has_git = index is not None
         self.names = {line[2:].removeprefix(self._prefix) for line in index or ()}
         self._sparse = {line[2:].removeprefix(self._prefix) for line in index or () if line.startswith("S")}
 
@@ -27,12 +27,23 @@ class TrackedFiles:
         index = self._ask("ls-files", "-z", "--recurse-submodules", "--", f":(literal)./{path}")
         return None if index is None else {"" if name == path else name.removeprefix(self._prefix) for name in index}
 
+    def find_ignored(self, names: Iterable[str]) -> set[str]:
+        """Return the names that git ignores; they need not exist. That of a file `top` is empty."""
+        # git refuses a path inside a submodule, which is one entry of the index
+        asked = {
+            f"./{self._prefix}{name}".rstrip("/"): name
+            for name in names
+            if self.has_git and name not in self.names and self.names.isdisjoint(list_parents([name]))
+        }
+        found = ask_git(self._folder, "check-ignore", "-z", "--stdin", paths=asked) if asked else None
+        return {asked[path] for path in found or () if path in asked}
+
     def describe(self, sent: Collection[str]) -> dict[str, bool] | None:
         """Return the content of `SENT_TRACKED` for an image with the files `sent`; None: there is no repository.
 
         The history names deleted files that were last sent before their first commit. A shallow clone has none.
         """
-        if not self._has_git:
+        if not self.has_git:
             return None
         log = self._ask("log", "-z", "--format=", "--name-only", "--no-renames", "--relative", *self._paths)
         former = {name.removeprefix(self._prefix) for name in log or ()} - self.names
@@ -44,7 +55,17 @@ class TrackedFiles:
         spared = lacking if ignored is None else {name.removeprefix(f"./{self._prefix}") for name in ignored}
         for name in lacking:
             tracked[name] = not (name in spared or name in self._sparse or os.path.lexists(self._top / name))
-        return {name: tracked[name] for name in sorted(tracked) if name.isprintable()}
+        return {name: tracked[name] for name in sorted(tracked) if is_utf8(name)}
 
     def _ask(self, *words: str, names: Iterable[str] = ()) -> list[str] | None:
         return ask_git(self._folder, *words, paths=(f"./{self._prefix}{name}" for name in names))
+
+
+def list_parents(names: Iterable[str]) -> set[str]:
+    """Return all folders above the names, except the top."""
+    return {name[:end] for name in names for end, char in enumerate(name) if char == "/"}
+
+
+def is_utf8(name: str) -> bool:
+    """Return whether a file's name is UTF-8 on the disk. Python turns other bytes into surrogates."""
+    return name.isascii() or not any("\ud800" <= char <= "\udfff" for char in name)

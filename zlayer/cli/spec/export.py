@@ -7,8 +7,8 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from zlayer.cli.app.deploy_request import read_project
 from zlayer.cli.connection import connect
+from zlayer.cli.ship.reading import read_project
 from zlayer.cli.spec.files import folder_of, read_utf8
 from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits

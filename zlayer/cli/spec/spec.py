@@ -5,8 +5,8 @@ from pathlib import Path
 
 import click
 
-from zlayer.cli.app.deploy_request import read_project
 from zlayer.cli.parameters import environment_option
+from zlayer.cli.ship.reading import read_project
 from zlayer.cli.spec.files import display_name, folder_of, read_utf8
 from zlayer.cli.spec.source_lines import echo_mistakes
 from zlayer.client.error_pages import read_error_pages
@@ -102,7 +102,8 @@ def _parse(file: Path, environment: str = "") -> Parsed | None:
     except SpecInvalidError as exc:
         echo_mistakes(map(str, exc.mistakes), display_name(file), content.decode(errors="replace"))
         return None
-    content = content if project is None else project.text.encode()
+    if project is not None:
+        return _with_warnings(project.parsed)
     pages = read_error_pages(content.decode(errors="replace"), folder)
     parsed = parse(
         content,
@@ -114,6 +115,10 @@ def _parse(file: Path, environment: str = "") -> Parsed | None:
         branch=ANY_BRANCH if environment == PREVIEW else "",
     )
     echo_mistakes(map(str, parsed.errors), display_name(file), content.decode(errors="replace"))
+    return _with_warnings(parsed)
+
+
+def _with_warnings(parsed: Parsed) -> Parsed:
     for warning in parsed.warnings:
         click.echo(f"warning: {warning}", err=True)
     return parsed

@@ -37,13 +37,16 @@ from zlayer.control.admission.preview import preview_deploy
 from zlayer.control.admission.previews_core import as_preview, policy_of
 from zlayer.control.admission.project_volumes_core import keep_host_folders, only_sources, place_project_paths
 from zlayer.control.admission.revisions import AdmissionResult
+from zlayer.control.admission.senders import Submission, find_revision
 from zlayer.control.changes import ANY_REVISION, ChangeWriter
 from zlayer.control.rollout.images_core import ReferencedImages, referenced_images
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.edge.cache import PurgeRequest
 from zlayer.model.edge.http_rules import Maintenance
+from zlayer.model.editions import FIRST_EDITION
 from zlayer.model.ids import NodeId
+from zlayer.model.origins import OriginsView
 from zlayer.model.plan import Loss, PlanView
 from zlayer.model.previews import PreviewPolicy
 from zlayer.model.records import DeploymentRecord, PauseRecord, RevisionRecord, ScaleRecord
@@ -74,6 +77,7 @@ class Admission:
         traceparent: str = "",
         limits: CallerLimits = UNLIMITED,
         generate: Generate | None = None,
+        submission: Submission | None = None,
     ) -> AdmissionResult:
         """Make `asked` the desired state of its deployment.
 
@@ -88,25 +92,45 @@ class Admission:
         admitted = await self._change(
             f"deployment {asked.name}",
             lambda stored: revisions.accept_proposal(
-                stored, revisions.propose_revision(stored, asked, if_revision, limits, generate), by, traceparent, note
+                stored,
+                revisions.propose_revision(stored, asked, if_revision, limits, generate, submission),
+                by,
+                traceparent,
+                note,
             ),
         )
         if admitted.is_changed:
             log.info("deployment admitted", extra={"deployment": asked.name, "revision": admitted.record.revision})
         return admitted
 
-    async def preview(self, asked: Deployment, *, if_revision: int | None = None) -> PlanView:
+    async def preview(
+        self, asked: Deployment, *, if_revision: int | None = None, submission: Submission | None = None
+    ) -> PlanView:
         """Return what `admit` would do now, without doing it. Raises what `admit` raises."""
         stored = self._changes.read()
         frozen = msgspec.structs.replace(stored, cache=stored.cache.freeze())
         return await asyncio.to_thread(
-            preview_deploy, frozen, asked, if_revision
+            preview_deploy, frozen, asked, if_revision, submission
         )  # runs in a thread, because it may take long
 
     def find_record(self, deployment: str) -> DeploymentRecord | None:
         """Return the record of the deployment with this key; None: there is none."""
         stored = self._changes.read()
         return stored.find(stored.tables.deployments, deployment).value
+
+    def describe_origins(self, target: Deployment) -> tuple[OriginsView, Deployment | None]:
+        """Return what the records tell a sender of this deployment, and its deployed spec."""
+        stored, record = self._changes.read(), self.find_record(target.key)
+        current = find_revision(stored, target.key, record.revision).value if record is not None else None
+        secrets = (secret.value for secret in stored.cache.snapshot(stored.tables.secrets).values())
+        view = OriginsView(
+            now=stored.now,
+            edition=(stored.find(stored.tables.edition, CLUSTER).value or FIRST_EDITION).edition,
+            note=(current.sender or current).note if current is not None else "",
+            origins=current.origins if current is not None else None,
+            secrets=tuple(secret.name for secret in secrets if secret.lets_use(target.key, target.grantee)),
+        )
+        return view, record.spec if record is not None else None
 
     def with_project_volumes(self, asked: Deployment) -> Deployment:
         """Return the spec with the volumes of its `source` mounts. A new environment takes production's names, by

@@ -128,7 +128,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "RunCommand": "argv",
         "ErrorPolicy": "on_init_failure on_panic",
         "OnInitFailure": "action",
-        "OnPanic": "action",
+        "OnPanic": "action max_restarts",
         "Job": "retries timeout_s parallelism keep on_deploy",
         "Update": "strategy max_parallel min_healthy_time_s healthy_deadline_s auto_rollback canary",
         "Canary": "weight_percent hold_s max_error_ratio max_p99_ratio min_requests",

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from zlayer.control.admission.dry_run_core import predict_changes
 from zlayer.control.admission.revisions import Proposal, accept_proposal, propose_revision
+from zlayer.control.admission.senders import Submission
 from zlayer.control.changes import StoredState
 from zlayer.control.jobs.deploy_trigger_core import trigger_of
 from zlayer.control.nodes.node_reports import read_reports
@@ -22,9 +23,11 @@ from zlayer.spec import differences
 from zlayer.store import service_key, views_of
 
 
-def preview_deploy(stored: StoredState, asked: Deployment, if_revision: int | None = None) -> PlanView:
+def preview_deploy(
+    stored: StoredState, asked: Deployment, if_revision: int | None = None, submission: Submission | None = None
+) -> PlanView:
     """Return what admitting `asked` would do now, without `losses`. Raises what admitting it would raise."""
-    proposal = propose_revision(stored, asked, if_revision, generate="plan")
+    proposal = propose_revision(stored, asked, if_revision, generate="plan", submission=submission)
     accept_proposal(stored, proposal, by="")  # raises TooLargeError
     before = proposal.existing.record
     next_record = proposal.planned.record or before

@@ -21,6 +21,14 @@ from zlayer.control.admission.caller_limits_core import UNLIMITED, CallerLimits,
 from zlayer.control.admission.deleted_core import find_kept_spec
 from zlayer.control.admission.generated_secrets import Generate, find_new_secrets, write_secrets
 from zlayer.control.admission.previews_core import check_preview
+from zlayer.control.admission.senders import (
+    Submission,
+    check_order,
+    choose_origins,
+    find_revision,
+    note_unchanged,
+    write_staged,
+)
 from zlayer.control.changes import Change, StoredState, check_not_deleting, check_revision, require_service
 from zlayer.control.rollout.deployment_core import before_current, why_no_undo
 from zlayer.control.secrets.secrets_core import (
@@ -37,6 +45,7 @@ from zlayer.model.deployment import Deployment
 from zlayer.model.edge.dns_zones import zones_of
 from zlayer.model.editions import FIRST_EDITION, newer_fields
 from zlayer.model.jobs import has_runs
+from zlayer.model.origins import Origins, Sender
 from zlayer.model.records import (
     DEPLOYED,
     AdmissionRecord,
@@ -84,7 +93,8 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     existing: ExistingRecords
     planned: AdmissionPlan
     retried: Sequence[Compare | Operation] = ()
-    secrets: Sequence[Compare | Operation] = ()  # guards for the secrets that the spec names; writes of generated ones
+    secrets: Sequence[Compare | Operation] = ()  # guards for the secrets that the spec names; writes of new values
+    submission: Submission | None = None  # None: the revision keeps the origins of the one before
 
     @property
     def is_empty(self) -> bool:
@@ -98,6 +108,7 @@ def propose_revision(
     if_revision: int | None = None,
     limits: CallerLimits = UNLIMITED,
     generate: Generate | Literal["plan"] | None = None,
+    submission: Submission | None = None,
 ) -> Proposal:
     """Return what deploying `asked` writes. `generate`: for missing secrets of `$R:`; None: they are refused.
 
@@ -115,17 +126,28 @@ def propose_revision(
     spec = carry_over(asked, before.spec if before is not None else None)
     new = find_new_secrets(stored, asked, before.spec if before is not None else None) if generate else ()
     known = {name: record.value for name, record in secrets.items()} | {record.name: record for record in new}
-    spec = with_versions(spec, known)
+    staged = submission.secrets if submission is not None else ()
+    sent = write_staged(stored, staged) if generate != "plan" else ()
+    spec = with_versions(spec, known | {secret.after.name: secret.after for secret in staged})
     planned = plan_admission(spec, existing, stored.now, stored.config)
     if (record := planned.record or before) is not None:
         spec = record.spec  # with the former sites
+    if before is not None and submission is not None and planned.record is not None:
+        check_order(stored, before, submission)
     retried = _failed_jobs(stored, spec)  # the change may fix what made them fail
     if planned.record is None:
         retried = [*_failed_rollouts(stored, spec.key), *retried]
     names = sorted({name for service in spec.services.values() for name in service.secrets})
     guards = [stored.tables.secrets.compare(secrets[name]) for name in names if name in secrets]
     created = write_secrets(stored, new, generate if callable(generate) else None)
-    return Proposal(spec=spec, existing=existing, planned=planned, retried=retried, secrets=(*guards, *created))
+    return Proposal(
+        spec=spec,
+        existing=existing,
+        planned=planned,
+        retried=retried,
+        secrets=(*guards, *created, *sent),
+        submission=submission,
+    )
 
 
 def check_limits(stored: StoredState, spec: Deployment, limits: CallerLimits) -> None:
@@ -174,13 +196,21 @@ def accept_proposal(
     before = proposal.existing.record.spec.services if proposal.existing.record is not None else {}
     removed = tuple(sorted(before.keys() - record.spec.services.keys()))
     answer = AdmissionResult(record=record, is_changed=proposal.planned.record is not None, removed=removed)
+    submission, sent, noted = proposal.submission, None, []
+    if submission is not None:
+        sender = Sender(began_at=min(submission.began_at or stored.now, stored.now), by=by, note=note)
+        if answer.is_changed:
+            sent = choose_origins(stored, proposal.existing.record, record.spec, submission.origins), sender
+        else:
+            noted = note_unchanged(stored, record, submission, sender)
     if proposal.is_empty:
-        return Change(answer=answer)
+        guards = [part for part in noted if isinstance(part, Compare)]
+        return Change(answer=answer, guards=guards, writes=[part for part in noted if not isinstance(part, Compare)])
     text = f"revision {record.revision} accepted"
-    extra = (*proposal.retried, *proposal.secrets)
+    extra = (*proposal.retried, *proposal.secrets, *noted)
     trace = _trace_of(stored, record, traceparent)
     return _revision_change(
-        stored, proposal.spec, proposal.planned, answer, text, extra, by=by, why=why, trace=trace, note=note
+        stored, proposal.spec, proposal.planned, answer, text, extra, by=by, why=why, trace=trace, note=note, sent=sent
     )
 
 
@@ -312,7 +342,8 @@ def restore_revision(
     why = f"back to revision {earlier.revision}"
     trace = _trace_of(stored, planned.record, traceparent)
     extra = _restore_secrets(stored, record, earlier)
-    return _revision_change(stored, earlier.spec, planned, answer, text, extra, by=by, why=why, trace=trace)
+    sent = earlier.origins, Sender(began_at=stored.now, by=by, note=why)
+    return _revision_change(stored, earlier.spec, planned, answer, text, extra, by=by, why=why, trace=trace, sent=sent)
 
 
 def roll_back_revision(
@@ -465,8 +496,9 @@ def _revision_change(
     note: str = "",
     kind: str = "deployed",
     level: Level = "info",
+    sent: tuple[Origins | None, Sender] | None = None,
 ) -> Change[T]:
-    """Return the plan as one change. Raises TooLargeError."""
+    """Return the plan as one change. `sent` None: as in the revision whose spec it copies. Raises TooLargeError."""
     tables, key, now = stored.tables, spec.key, stored.now
     guards: list[Compare] = [
         tables.deployments.compare(stored.find(tables.deployments, key)),
@@ -476,6 +508,8 @@ def _revision_change(
     decisions = []
     record = planned.record
     if record is not None:
+        copied = find_revision(stored, key, record.restores or record.revision - 1).value
+        origins, sender = sent or ((copied.origins, copied.sender) if copied is not None else (None, None))
         revision = RevisionRecord(
             spec=record.spec,
             revision=record.revision,
@@ -486,6 +520,8 @@ def _revision_change(
             restores=record.restores,
             note=note,
             trace=trace,
+            origins=origins,
+            sender=sender,
         )
         writes.append(tables.deployments.op_put(key, record))
         writes.append(tables.revisions.op_put(revision_key(key, record.revision), revision))

@@ -92,7 +92,7 @@ def _not_renewed(
     text = f"the DNS zone of {view.name} is not known, so it is not renewed: `zlayer dns add {view.name[2:]}`"
     if view.state == "ok":
         return msgspec.structs.replace(view, state="failing", message=text)
-    return msgspec.structs.replace(view, message=f"{view.message}; {text}")
+    return msgspec.structs.replace(view, message=f"{view.message}; {text}", is_only_expiry=False)
 
 
 def _acme(
@@ -109,13 +109,15 @@ def _acme(
         reason = inputs.acme_off or "the authority has not issued yet"
         is_issuing = host.order is not None or not inputs.acme_off
         state: CertificateState = "issuing" if is_issuing else "self-signed"
-        view = msgspec.structs.replace(view, state=state, message=reason, next_at=host.next_at or None)
+        view = msgspec.structs.replace(
+            view, state=state, message=reason, is_only_expiry=False, next_at=host.next_at or None
+        )
     error = host.error or (inputs.issuer.error if inputs.issuer is not None and host.order is None else "")
     is_due = view.source != "acme" or (view.next_at is not None and view.next_at <= now) or bool(host.error)
     if error and is_due and not inputs.acme_off:
         next_at = max(host.next_at, inputs.issuer.paused_until if inputs.issuer is not None else 0.0)
         state = "failing" if view.state in ("ok", "issuing", "self-signed") else view.state
-        view = msgspec.structs.replace(view, state=state, message=error, next_at=next_at or None)
+        view = msgspec.structs.replace(view, state=state, message=error, is_only_expiry=False, next_at=next_at or None)
     return msgspec.structs.replace(view, failures=host.failures, is_on_demand=host.is_on_demand)
 
 
@@ -132,6 +134,7 @@ def _record_view(record: CertificateRecord, now: float, limits: CertificateLimit
         source=record.source,
         state=state,
         message=message,
+        is_only_expiry=state != "ok",
         names=record.names,
         issuer=record.issuer,
         serial=record.serial,

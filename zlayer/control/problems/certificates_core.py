@@ -59,4 +59,4 @@ def _judge(certificate: CertificateView, now: float) -> Problem | None:
 
 def _beside(certificate: CertificateView) -> str:
     """Return the certificate's message, unless it only states the expiry."""
-    return "" if certificate.message.startswith(("it expires", "it has expired")) else certificate.message
+    return "" if certificate.is_only_expiry else certificate.message

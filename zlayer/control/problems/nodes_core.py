@@ -143,7 +143,7 @@ def _describe_unbound(status: ClusterStatus, address: str, port: int, why: str) 
     """Return why a listener is not open. Empty if a service reports that as its own error, or if the address belongs to
     another node, which listens there."""
     place = f"{address} port {port}"
-    is_missed = any(f"cannot listen on {place}:" in service.message for _, service in status.services())
+    is_missed = any(service.unbound == f"{address}:{port}" for _, service in status.services())
     is_elsewhere = address not in _ANY_ADDRESS and any(
         all(other[:2] != (address, port) for other in stats.unbound) for stats in status.stats.values()
     )

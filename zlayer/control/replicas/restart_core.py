@@ -37,13 +37,16 @@ class Restart(msgspec.Struct, frozen=True):
     delay_s: float
 
 
-def is_given_up(status: AllocationStatus, service: Service) -> bool:
+def is_given_up(view: AllocationView, service: Service) -> bool:
     """Return whether the service declares that the ended attempt is not restarted."""
-    if status.phase != "stopped" or status.exit is None or status.is_completed:
+    status, policy = view.status, service.errors.on_panic
+    if status is None or status.phase != "stopped" or status.exit is None or status.is_completed:
         return False
     match status.exit.cause:
         case "ended":
-            return service.errors.on_panic.action == "shutdown" or service.restart == "no"
+            restarts = status.attempt - 1 - view.allocation.interruptions
+            is_last = policy.max_restarts is not None and restarts >= policy.max_restarts
+            return is_last or policy.action == "shutdown" or service.restart == "no"
         case "init":
             return service.errors.on_init_failure.action == "fail"
         case _:
@@ -62,7 +65,7 @@ def next_attempt(
         return None
     if status.phase == "stopped":
         by_machine = status.exit is not None and status.exit.cause in BY_THE_MACHINE
-        if is_given_up(status, service) and not (status.exit is not None and status.exit.at < deployed_at <= now):
+        if is_given_up(view, service) and not (status.exit is not None and status.exit.at < deployed_at <= now):
             return None
         ended_at = status.exit.at if status.exit is not None and status.exit.at else now
         # The times do not fit together: the wall clock was set meanwhile

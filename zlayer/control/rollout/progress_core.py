@@ -132,7 +132,7 @@ def _cannot_start(view: AllocationView, record: RolloutRecord, spec: Service | N
         return True  # the flag may be from an earlier revision with higher limits
     if status is None or status.phase != "stopped" or status.exit is None or spec is None:
         return False
-    return status.exit.at >= record.started_at and (not status.exit.temporary or is_given_up(status, spec))
+    return status.exit.at >= record.started_at and (not status.exit.temporary or is_given_up(view, spec))
 
 
 def _is_finished(state: ServiceState, groups: Groups, goal: int, now: float) -> bool:

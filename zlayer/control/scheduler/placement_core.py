@@ -85,6 +85,7 @@ class PlacementResult(msgspec.Struct, frozen=True, kw_only=True):
     why: str
     name: str = ""  # name of the node
     is_too_large: bool = False  # the replica would not fit even on an empty node
+    rejection: str = ""  # why the node with its volumes does not take it
 
 
 def requested_resources(service: Service, limits: SchedulerLimits, *, is_preview: bool = False) -> ResourceRequest:
@@ -206,7 +207,7 @@ def _place_at_data(
         return PlacementResult(id=pending.id, node=None, why=f"waits for {volumes}{why}")
     (home,) = known.values()
     if why := index.why_rejected(home, request, is_only_choice=not request.reservation.resources.is_yielding):
-        return PlacementResult(id=pending.id, node=None, why=f"waits for {volumes}, which {why}")
+        return PlacementResult(id=pending.id, node=None, why=f"waits for {volumes}, which {why}", rejection=why)
     index.reserve(home, request)
     return PlacementResult(id=pending.id, node=home.record.id, why=f"its data is in {volumes}", name=home.record.name)
 

@@ -14,6 +14,9 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.control.changes import MAX_TRIES, conflict_error
 from zlayer.control.secrets.secrets_core import (
+    as_deployed,
+    find_senders_versions,
+    is_superseded,
     login_secrets,
     may_start,
     newest_referenced,
@@ -23,6 +26,7 @@ from zlayer.control.secrets.secrets_core import (
 )
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, SecretRefusedError, TooLargeError
 from zlayer.model.deployment import Deployment
+from zlayer.model.plan import SecretChange
 from zlayer.model.records import RevisionRecord
 from zlayer.model.security.certificate_records import place_of
 from zlayer.model.security.logins import parse_logins
@@ -35,6 +39,7 @@ from zlayer.model.security.secrets import (
     SecretRequest,
     SecretValue,
     SecretView,
+    refuse_shared_secret,
 )
 from zlayer.store import (
     ADMISSION,
@@ -54,6 +59,14 @@ GENERATED_CHARS = 50  # Django warns of a shorter SECRET_KEY
 _LOGIN_LINES = "write one line USER:PASSWORD for each user, with the password itself"
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]*(?:/[A-Za-z0-9_.:-]+)*", re.ASCII)  # as deployment files may write it
 _DEPLOYMENT = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{1,61}[A-Za-z0-9]", re.ASCII)
+
+
+class StagedSecret(msgspec.Struct, frozen=True):
+    """A new version that a deploy stores in the transaction of its revision."""
+
+    before: SecretRecord | None
+    after: SecretRecord
+    writes: Sequence[Operation]  # of the values
 
 
 class Secrets:
@@ -92,10 +105,7 @@ class Secrets:
                 self._check_new_logins(name, value)
                 if check is not None and newest is not None:
                     await check(name, value)
-                stored_versions = [int(version) for _, version in await self._version_keys(name)]  # after an undo
-                version, is_text = max([after.version, *stored_versions]) + 1, _is_text(value)
-                after = msgspec.structs.replace(after, version=version, is_text=is_text, changed_at=now)
-                writes = await self._new_version(after, value)
+                after, writes = await self._new_version(after, value)
             if after == before:
                 return self._view_of(after), False
             if before is not None:
@@ -104,6 +114,43 @@ class Secrets:
             if await self._cache.write(self._tables, guards, [self._tables.secrets.op_put(name, after), *writes]):
                 return self._view_of(after), bool(writes)
         raise conflict_error(f"secret {name}")
+
+    async def stage(
+        self, spec: Deployment, values: Mapping[str, str], check: Callable[[str, bytes], Awaitable[None]]
+    ) -> tuple[dict[str, SecretChange], Sequence[StagedSecret]]:
+        """Compare the values of a deploy with the stored ones. Return the differences, and what `spec` has to store.
+
+        Changes nothing. Raises as `put` does.
+        """
+        changes, staged = dict[str, SecretChange](), []
+        used, now = {name for service in spec.services.values() for name in service.secret_places}, self._clock.now()
+        for name, text in values.items():
+            _check_name(name)
+            if name not in used:
+                raise InvalidError(f"the file does not use the secret {name}", fix=f"zlayer secret set {name}")
+            value, before = (
+                _value_of(SecretRequest(text=text)) or b"",
+                self._cache.find(self._tables.secrets, name).value,
+            )
+            if before is not None:
+                if before.may_use != (spec.grantee,):
+                    raise refuse_shared_secret(self._view_of(before), spec.grantee)
+                kept = await self.read_values(name)
+                equal = [version for version in kept if kept[version] == value]
+                if before.version in equal:
+                    continue
+                if equal and is_superseded(before, max(equal)):
+                    changes[name] = "superseded"
+                    continue
+                if before.version in kept:
+                    await check(name, value)
+            self._check_new_logins(name, value, spec)
+            version = newest_referenced(name, self._revision_specs())
+            new = SecretRecord(name=name, version=version, may_use=(spec.grantee,), made_at=now, changed_at=now)
+            after, writes = await self._new_version(before or new, value)
+            changes[name] = "new" if before is None else "changed"
+            staged.append(StagedSecret(before, as_deployed(after), writes))
+        return changes, staged
 
     async def remove(self, name: str) -> None:
         """Delete a secret with all its versions. Raises NotFoundError, and ConflictError while services use it."""
@@ -173,13 +220,15 @@ class Secrets:
         sealed = self._sealer.seal(value, place_of(key, "value"))
         return SecretValue(name=record.name, version=record.version, value=sealed, made_at=record.changed_at)
 
-    async def _new_version(self, after: SecretRecord, value: bytes) -> tuple[Operation, ...]:
-        """Return the operations that write a new version, and delete versions that nothing can restore."""
-        values, key = self._tables.secret_values, version_key(after.name, after.version)
-        record = self._seal(after, value)
-        known = [int(version) for _, version in await self._version_keys(after.name)]
-        unused = unused_versions(after.name, known, self._revision_specs())
-        return (values.op_put(key, record), *(values.op_delete(version_key(after.name, version)) for version in unused))
+    async def _new_version(self, before: SecretRecord, value: bytes) -> tuple[SecretRecord, tuple[Operation, ...]]:
+        """Return the record with a new version, and the operations that write it and delete unneeded versions."""
+        values, name = self._tables.secret_values, before.name
+        known = [int(version) for _, version in await self._version_keys(name)]
+        version = max([before.version, *known]) + 1  # after an undo, the current version is not the newest
+        after = msgspec.structs.replace(before, version=version, is_text=_is_text(value), changed_at=self._clock.now())
+        unused = set(unused_versions(name, known, self._revision_specs())) - find_senders_versions(before)
+        deletes = (values.op_delete(version_key(name, old)) for old in sorted(unused))
+        return after, (values.op_put(version_key(name, version), self._seal(after, value)), *deletes)
 
     async def _open_newest(self, record: SecretRecord | None) -> bytes | None:
         if record is None:
@@ -187,10 +236,12 @@ class Secrets:
         sealed = await read_sealed_secret(self._tables, record.name, record.version)
         return None if sealed is None else self.open(sealed)
 
-    def _check_new_logins(self, name: str, value: bytes) -> None:
+    def _check_new_logins(self, name: str, value: bytes, *asked: Deployment) -> None:
         """Raise ConflictError if an endpoint takes its logins from the secret, and the value has hashes or none."""
-        for record in self._cache.snapshot(self._tables.deployments).values():
-            spec = record.value.spec
+        for spec in (
+            *(record.value.spec for record in self._cache.snapshot(self._tables.deployments).values()),
+            *asked,
+        ):
             if (service := login_secrets(spec).get(name)) and (problem := parse_logins(value).problem):
                 raise ConflictError(
                     f"{name} cannot have this value",

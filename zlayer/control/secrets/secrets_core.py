@@ -19,6 +19,7 @@ from zlayer.model.security.secrets import SecretRecord, describe_preview_readers
 from zlayer.model.storage.stored_passwords import live_passwords
 
 KEPT_VERSIONS = 3  # always kept, even if no revision names them: a revision that does may be about to be written
+_KNOWN_DEPLOYS = 32  # more than the kept revisions
 
 _RANDOM = "  # with --random, `secret set` generates a value"
 
@@ -227,3 +228,18 @@ def unused_versions(name: str, known: Sequence[int], specs: Iterable[Deployment]
     """Return the versions of a secret that nothing can restore. `specs`: of every kept revision."""
     referenced = {service.secrets.get(name, 0) for spec in specs for service in spec.services.values()}
     return tuple(version for version in sorted(known)[:-KEPT_VERSIONS] if version not in referenced)
+
+
+def as_deployed(secret: SecretRecord) -> SecretRecord:
+    """Return the record with the note that its version has come with a deploy."""
+    return msgspec.structs.replace(secret, deployed=(*secret.deployed, secret.version)[-_KNOWN_DEPLOYS:])
+
+
+def is_superseded(secret: SecretRecord, version: int) -> bool:
+    """Return whether an operator has replaced this version by hand, so that a deploy must not bring its value back."""
+    return version < secret.version and not {version + 1, secret.version} <= set(secret.deployed)
+
+
+def find_senders_versions(secret: SecretRecord) -> set[int]:
+    """Return the deployed versions that no deploy has replaced. They are kept, because a sender may still have them."""
+    return {version for version in secret.deployed if version + 1 not in secret.deployed}

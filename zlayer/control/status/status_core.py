@@ -184,6 +184,11 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
     maintenance = pause.maintenance if pause is not None else None
     held_reason, awaits_decision = why_held(observed.rollouts.get(name), record.spec.name, record.revision)
     dns_hosts = [] if record.deleting else _find_dns_hosts(service, observed.dns_hosts)
+    why_unbound, unbound = (
+        _find_unbound(service, observed.addresses.get(name), observed.stats, config)
+        if state == "degraded"
+        else ("", "")
+    )
     details = ServiceDetails(
         name=name,
         deployment=record.spec.name,
@@ -193,6 +198,7 @@ def describe_service(observed: ObservedDeployment, name: str, now: float, config
         running_replicas=sum(replica.phase == "running" for replica in replicas),
         revision=record.revision,
         message=message or held_reason or (f"maintenance: {maintenance.message}" if maintenance is not None else ""),
+        unbound=unbound if message == why_unbound else "",
         labels=service.labels,
         image=service.image.name,
         rtype=service.rtype,
@@ -355,7 +361,7 @@ def _service_state(
         is_starting = all(view.allocation.attempt == 1 and not _has_exited(view) for view in waiting)
         never_ready = all(view.status is None or view.status.healthy_since is None for view in waiting)
         is_new = all(view.allocation.created_at > rollout.progress_at for view in waiting)
-        if any(view.status is not None and is_given_up(view.status, record.spec.services[name]) for view in waiting):
+        if any(is_given_up(view, record.spec.services[name]) for view in waiting):
             return "degraded", f"{reason}; it stays stopped; to start it: zlayer restart {record.spec.name}/{name}"
         return ("deploying" if is_starting and never_ready and is_new else "degraded"), reason
     if all(view.is_completed for view in live) and not (
@@ -389,8 +395,9 @@ def unserved(observed: ObservedDeployment, name: str, config: Config) -> str:
     troubled = observed.stats if observed.troubled is None else observed.troubled
     if not troubled:
         return ""
-    return _find_left_out(spec.name, name, troubled) or _find_unbound(
-        spec.services[name], observed.addresses.get(name), observed.stats, config
+    return (
+        _find_left_out(spec.name, name, troubled)
+        or _find_unbound(spec.services[name], observed.addresses.get(name), observed.stats, config)[0]
     )
 
 
@@ -421,8 +428,8 @@ def _find_left_out(deployment: str, service: str, stats: Sequence[NodeStats]) ->
 
 def _find_unbound(
     service: Service, virtual_address: VirtualAddress | None, stats: Sequence[NodeStats], config: Config
-) -> str:
-    """Return why a node cannot listen for one of the endpoints; empty: all nodes can."""
+) -> tuple[str, str]:
+    """Return why a node cannot listen for one of the endpoints, and on which ADDRESS:PORT; empty: all nodes can."""
     public = {
         endpoint.listen or (config.https_port if endpoint.protocol == "https" else config.http_port)
         for endpoint in service.endpoints
@@ -442,8 +449,9 @@ def _find_unbound(
                 any((address, port) == unbound[:2] for unbound in other.unbound) for other in stats
             )  # an address belongs to one node: it is enough that this node listens there
             if is_on_no_node or (address in addresses and port in internal) or (address in everyone and port in public):
-                return f"{node.shown} cannot listen on {address} port {port}: {why} (see: ss -ltnp sport = :{port})"
-    return ""
+                text = f"{node.shown} cannot listen on {address} port {port}: {why} (see: ss -ltnp sport = :{port})"
+                return text, f"{address}:{port}"
+    return "", ""
 
 
 def _has_exited(view: AllocationView) -> bool:

@@ -147,9 +147,13 @@ class DataSchedule:
         """Return the warnings of a deploy: services whose data is in no backup."""
         if self._backups.targets.default_policy is not None:
             return ()
+        record = self._cache.find(self._tables.deployments, asked.key).value
+        known = unprotected_services(record.spec) if record is not None else ()
         return tuple(
             f"the data of service {name} is in no backup; add `backup: {{}}` to it, or `backup: {{schedule: never}}`"
+            + f". In zlayer.yaml: `services: {{{name}: {{backup: {{}}}}}}`" * asked.services[name].like_docker
             for name in unprotected_services(asked)
+            if not (asked.services[name].like_docker and name in known)  # a compose project gets each remark once
         )
 
     async def _run(

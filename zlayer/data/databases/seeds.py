@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequen
 import msgspec
 
 from zlayer.base.redact import without_controls
+from zlayer.control.admission.senders import Submission
 from zlayer.data.databases.major_upgrades_core import Server, find_server
 from zlayer.data.databases.major_versions import IMAGE_S
 from zlayer.data.databases.seed_making import SeedMaking
@@ -83,7 +84,9 @@ class Seeds:
         )
 
     @contextlib.asynccontextmanager
-    async def copied(self, preview: Deployment, may_read: Callable[[str], bool]) -> AsyncIterator[Copied]:
+    async def copied(
+        self, preview: Deployment, may_read: Callable[[str], bool], submission: Submission | None = None
+    ) -> AsyncIterator[Copied]:
         """Copy the seeds for a new preview. The caller deploys it within the context, else the copies are removed.
         Other deployments get at most a warning.
 
@@ -91,7 +94,7 @@ class Seeds:
         """
         if preview.branch and preview.key not in self._volumes.list_specs():
             await self._volumes.end(preview.key)  # of an interrupted deploy
-            await self._parts.admission.preview(preview)  # a refusal should not wait for a seed
+            await self._parts.admission.preview(preview, submission=submission)  # a refusal should not wait for a seed
         if not preview.data_from or self._is_deployed(preview):
             yield Copied(warnings=warn_of_earlier_data(preview, self._volumes.list_specs()) if preview.previews else ())
             return

@@ -120,6 +120,6 @@ class MovePlans:
             if result.node != target:
                 raise ConflictError(
                     f"{self._name_of(target)} cannot run {deployment}/{result.id.rpartition('-')[0]}",
-                    why=result.why.rpartition(", which ")[2],
+                    why=result.rejection or result.why,
                     fix="choose another node: zlayer node ls",
                 )

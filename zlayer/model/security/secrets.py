@@ -6,6 +6,7 @@ request are secret.
 
 import msgspec
 
+from zlayer.errors import ConflictError
 from zlayer.model.security.sealed import Sealed
 
 EVERYONE = "*"  # in `may_use`: all deployments
@@ -35,6 +36,7 @@ class SecretRecord(msgspec.Struct, frozen=True, kw_only=True):
     changed_at: float  # when `version` was created
     # newest version that was rolled out to all services; those that were rolled back later use an older one
     rolled: int = 0
+    deployed: tuple[int, ...] = ()  # the last versions that came with a deploy, and not by `zlayer secret set`
 
     def lets(self, deployment: str) -> bool:
         """Whether a deployment may use the secret. `deployment` is its name in lower case."""
@@ -92,3 +94,22 @@ class SecretView(msgspec.Struct, frozen=True, kw_only=True):
     is_changed: bool = False  # this request created a new version
     locked_out: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE of previews' databases that keep the former value
     interrupted: tuple[str, ...] = ()  # the same of databases that may refuse connections while this change rolls out
+
+
+def refuse_shared_secret(secret: SecretView, deployment: str) -> ConflictError:
+    """Return the error for a secret that is not granted to `deployment` alone."""
+    name, others = secret.name, [user for user in secret.may_use if user.lower() != deployment.lower()]
+    what = f"there is a secret {name} already, which is not only for {deployment}"
+    if len(others) == len(secret.may_use):
+        return ConflictError(
+            what,
+            why="ship would store a password of the compose file under this name",
+            fix=f"if nothing needs it: zlayer secret rm {name}; or, for a new project, write another `deployment` in "
+            "zlayer.yaml, or without that file another `name:` in the compose file",
+        )
+    grantees = (" ".join(user for user in others if user != EVERYONE), "--all" * (EVERYONE in others))
+    fix = "; ".join(f"zlayer secret grant {name} {one} --revoke" for one in grantees if one)
+    if any(not user.lower().startswith(f"{deployment.lower()}/") for user in secret.used_by):
+        fix += "  # after you have removed the secret from their services, or their previews by `zlayer down`"
+    readers = ", ".join("all deployments" if user == EVERYONE else user for user in others)
+    return ConflictError(what, why=f"{readers} could read the password that ship stores under this name", fix=fix)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 import msgspec
@@ -362,6 +363,13 @@ class Images:
         if record is None or documents is None:
             raise ImageNotStoredError(f"{key} is not stored on this node", fix="zlayer images ls")
         return record, documents[0], documents[1]
+
+    async def list_layers(self, image: StoredImage) -> Sequence[tuple[str, int, Path]]:
+        """Return digest, size and folder of each layer, the lowest first. Raises ImageNotStoredError."""
+        record = msgspec.structs.replace((await self.inspect(image.reference))[0], digest=image.digest)
+        if (layers := await in_thread(partial(self._reader.list_layers, record))) is None:
+            raise ImageNotStoredError(f"{image.reference} is not stored on this node", fix="try again")
+        return layers
 
     async def has_blob(self, digest: str, deployments: tuple[str, ...] = ()) -> bool:
         """Whether the blob is stored. Garbage collection keeps the blob from now on, because a client is uploading

@@ -62,8 +62,8 @@ _COMPOSE = _ComposeTable(
         Field(
             "requires",
             _texts("the path of a file", ".env"),
-            "Files without which nothing is deployed, because passwords would be empty. They may be empty if the "
-            "caller's variables have the values.",
+            "Files without which passwords would be empty. Nothing is deployed unless you have them, or the server "
+            "[keeps their values](from-compose.md#shipping-as-a-team).",
             default_text="none",
         ),
     ),
@@ -74,7 +74,7 @@ COMPOSE_FIELD = Field(
     "Compose files, which the command line converts at each deploy ([from-compose.md](from-compose.md)). `services` "
     "are merged over theirs, as in `environments`; but an entry of `volumes` or `files` replaces only the mount at its "
     "target. `rtype: job` or `cron` converts a compose service as a job, whatever its `profiles` are. The HTTP API "
-    "and the Python API refuse this field.",
+    "refuses this field.",
     default_text="none",
     is_short_form=True,
 )

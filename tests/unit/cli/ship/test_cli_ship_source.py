@@ -92,7 +92,7 @@ def test_passwords_of_a_compose_project_are_not_in_its_file(tmp_path: Path) -> N
         "SECRET_KEY": "$S:shop-secret-key",
         "DATABASE_URL": "postgres://a:${S:shop-database-url-password}@db/a",
     }
-    assert "hunter2" in source.with_passwords.text
+    assert "hunter2" in source.with_passwords().text
 
 
 def test_a_password_in_a_build_argument_comes_from_dotenv(tmp_path: Path) -> None:
@@ -139,7 +139,7 @@ def test_the_file_of_a_compose_secret_is_stored_without_a_command(tmp_path: Path
     write_project(tmp_path)
     source = read(tmp_path / "compose.yaml")
     assert source.secrets == {"shop-db-password": "A=b\n", "shop-db-password-2": "other"}
-    assert (source.needs.commands, len(source.with_passwords.needs.commands)) == ((), 1)
+    assert (source.needs.commands, len(source.with_passwords().needs.commands)) == ((), 1)
 
 
 def test_only_a_database_file_outside_of_the_project_stops_the_first_deploy(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from zlayer.cli.ship.source_files import find_sent_text
 from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.config import SpecLimits
 from zlayer.convert import Direct, Disk, convert
-from zlayer.errors import InvalidError, NotFoundError
+from zlayer.errors import InvalidError, NotFoundError, SpecError
 from zlayer.spec import SpecInvalidError, parse, use_built_images
 
 COMPOSE = """\
@@ -232,3 +232,12 @@ def test_a_private_key_in_configs_is_a_secret() -> None:
     source = read("compose.yaml")
     assert "made-up" not in source.text
     assert "made-up" in source.secrets["shop-config-tls"]
+
+
+def test_a_project_beyond_the_limits_is_refused() -> None:
+    Path("compose.yaml").write_text("services:\n" + "".join(f"  s{number}: {{image: a}}\n" for number in range(501)))
+    with pytest.raises(SpecError, match="501 services, at most 500"):
+        read("compose.yaml")
+    Path("compose.yaml").write_text(f"{COMPOSE}# {'x' * (4 << 20)}")
+    with pytest.raises(SpecError, match="more than 4 MiB"):
+        read("compose.yaml")

@@ -10,6 +10,7 @@ from zlayer.cli.ship.compose_source import read_compose_source
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.source import Source
 from zlayer.errors import InvalidError
+from zlayer.model.origins import OriginsView
 
 KEY = "made-up-5521"
 USES = [
@@ -33,10 +34,12 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("link").symlink_to("../home/.aws/credentials")
 
 
-def read(use: str, *, yes: bool = False, branch: str = "", deployed: str = "{}") -> Source:
+def read(use: str, *, yes: bool = False, branch: str = "", deployed: str = "") -> Source:
     declared = "{aws: {file: ~/.aws/credentials}, link: {file: link}, own: {file: own}}"
     Path("compose.yaml").write_text(f"services: {{web: {{image: a, {use}}}}}\nconfigs: {declared}\nsecrets: {declared}")
-    client = Mock(is_remote=True, transport=Mock(where="server"), raw=Mock(return_value=deployed))
+    client = Mock(
+        is_remote=True, transport=Mock(where="server"), get=Mock(return_value=OriginsView(edition=4, spec=deployed))
+    )
     text, target = "compose: compose.yaml\nenvironments: {preview: {}}\n", (branch and "preview", branch)
     source = read_compose_source(Path("zlayer.yaml"), text, client, target, dialog=Dialog(yes))
     assert source is not None

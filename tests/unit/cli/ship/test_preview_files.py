@@ -84,6 +84,5 @@ def test_a_previews_image_has_no_layer_of_production(project: Path, monkeypatch:
         source_files, "join_layers", lambda blobs: layers.append({one.digest for one in blobs}) or join_layers(blobs)
     )
     for files in (read(project, "./www", branch=""), read(project, "./www")):
-        monkeypatch.setattr(source_files, "request_plan", Mock(return_value=Mock(unsent=files.names.values())))
-        files.send(Mock(), Mock())
+        files.send(Mock(), files.names.values())
     assert len(layers[0] & layers[1]) == 1  # only the list of git's files is equal

@@ -336,7 +336,9 @@ def test_the_checks_of_a_node_are_listed_with_their_commands() -> None:
 def test_a_port_in_use_is_listed_once() -> None:
     facts = reported(unbound=(("0.0.0.0", 80, "in use"),))
     assert severities(find(**facts)) == {"check/db1/listeners": "warning"}  # only redirects to HTTPS are lost
-    unserved = changed(WEB, status="degraded", message="db1 cannot listen on 0.0.0.0 port 80: in use")
+    unserved = changed(
+        WEB, status="degraded", message="db1 cannot listen on 0.0.0.0 port 80: in use", unbound="0.0.0.0:80"
+    )
     assert severities(find(unserved, **facts)) == {"service/shop/web": "error"}
 
 

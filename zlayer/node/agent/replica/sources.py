@@ -13,7 +13,7 @@ from pathlib import Path, PurePosixPath
 import msgspec
 
 from zlayer.base.files import make_folder, remove_tree
-from zlayer.base.volume_paths import open_folder
+from zlayer.base.volume_paths import open_folder, open_path
 from zlayer.errors import HostError, VolumeRefusedError, ZlayerError
 from zlayer.model.deployment import Service, Volume
 from zlayer.model.storage.volumes import describe_conflicts, list_some
@@ -34,6 +34,8 @@ from zlayer.node.agent.volumes.sent_files_core import Changes
 from zlayer.node.agent.volumes.volume_mounts import run_in_volume_thread
 from zlayer.node.images import ImageEntry, StoredImage, read_text
 from zlayer.node.runtime import MAX_ACCOUNTS_BYTES, ContainerSpec, Mount, resolve_account
+
+_MAC_STAFF = 20  # the group of each user of macOS
 
 
 async def pull_sources(record: ReplicaRecord, services: NodeServices) -> None:
@@ -70,7 +72,15 @@ async def provide_sources(spec: ContainerSpec, record: ReplicaRecord, services: 
                 elif mount.source is not None:
                     subpath = find_subpath(mount.source, volume, sent)
                     if sent is not None and _takes_files(service, mount.source, volume, sent):
-                        changes = update_files(mount.source, volume, sent, owner, read_tracked(images[volume.digest]))
+                        stranger = _find_mac_user(sent) if owner is None else None
+                        heir = owner if stranger is None else _find_heir(mount.source, subpath, stranger)
+                        changes = update_files(mount.source, volume, sent, heir, read_tracked(images[volume.digest]))
+                        if (
+                            changes
+                            and stranger
+                            and not (heir or volume.read_only or volume == find_database_mount(service))
+                        ):
+                            warnings.append(_describe_owner(volume, stranger, name))
                         warnings.extend(_describe(changes, volume, subpath, name) if changes is not None else ())
                     with open_folder(mount.source) as root:
                         make_subfolder(root, subpath, owner)
@@ -109,6 +119,32 @@ def _find_owner(spec: ContainerSpec) -> Owner | None:
     except ZlayerError:  # the user is in a mounted /etc/passwd
         return None
     return (account.uid, account.gid) if account.uid else None
+
+
+def _find_mac_user(sent: ImageEntry) -> int | None:
+    """Return the owner of a folder from a Mac. Docker Desktop lets every user write it; Linux does not."""
+    status = sent.place.lstat()
+    is_closed = sent.is_folder and not status.st_mode & stat.S_IWOTH
+    return status.st_uid if is_closed and status.st_gid == _MAC_STAFF and status.st_uid > 0 else None
+
+
+def _find_heir(folder: Path, subpath: str, sender: int) -> Owner | None:
+    """Return the user to whom an operator or entry point has given the sender's folder. New files get that owner."""
+    with (
+        contextlib.suppress(FileNotFoundError),
+        open_folder(folder) as root,
+        open_path(root, PurePosixPath(subpath).parts) as top,
+    ):
+        status = os.fstat(top)
+        return None if status.st_uid in (0, sender) else (status.st_uid, status.st_gid)
+    return None
+
+
+def _describe_owner(volume: Volume, user: int, service: str) -> str:
+    return (
+        f"the owner of {volume.source} is user {user} of your Mac, so only root can write there. If the app writes as "
+        f"another user, such as www-data: zlayer exec {service} -- chown -R www-data: {shlex.quote(volume.target)}"
+    )
 
 
 def _takes_files(service: Service, folder: Path, volume: Volume, sent: ImageEntry) -> bool:

@@ -38,6 +38,14 @@ class ImageReader:
             layers.append(layer.path)
         return StoredImage(reference=record.reference, digest=record.digest, layers=tuple(layers), config=config)
 
+    def list_layers(self, record: ReferenceRecord) -> list[tuple[str, int, Path]] | None:
+        """Return digest, size and folder of each layer, the lowest first; None: a part is missing."""
+        if (documents := self.documents(record)) is None:
+            return None
+        pairs = list(zip(documents[2].layers, map(self._layers.find, layer_ids(documents[1])), strict=True))
+        layers = [(blob.digest, blob.size, layer.path) for blob, layer in pairs if layer is not None]
+        return layers if len(layers) == len(pairs) else None
+
     def documents(self, record: ReferenceRecord) -> tuple[ImageConfig, tuple[str, ...], Manifest] | None:
         """Return the image's config, its diff ids (lowest first), and its manifest; None: one of them is missing."""
         try:

@@ -1,0 +1,300 @@
+"""Seeded histories in which a laptop, a colleague and CI ship one project: `python -m histories.senders FIRST COUNT`.
+
+After each ship, these rules are checked:
+
+1. What the sender lacks, the server keeps. So the same commit from a fresh clone changes nothing.
+2. A ship that is refused or killed changes nothing. Any other makes at most one revision.
+3. What changed is what the ship's plan showed.
+4. No byte that the app wrote is lost.
+5. Nothing from outside the repository is sent without a yes.
+6. No ship undoes one that began later.
+"""
+
+import itertools
+import logging
+import random
+import re
+import sqlite3
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from rig.cli.git import commit_all, git
+from rig.cli.team import IMAGE, SUBMIT, KilledError, Result, Sender, Server
+
+from zlayer.model.security.secrets import SecretRequest
+from zlayer.model.workload import fingerprint
+
+ROUNDS = 5  # of three edits and a ship
+PER_SERVER = 20  # histories
+COMPOSE = """\
+services:
+  web:
+    image: %s
+    env_file: web.env
+    environment:
+      RELEASE: "%s"
+      LEVEL: ${LEVEL:-default}
+      API_TOKEN: ${API_TOKEN:-for-development}
+      DATABASE_URL: postgres://shop:${DB_PASSWORD}@db/shop
+      AUTH_HEADER: Bearer ${HOOK_KEY}
+    volumes: ["./www:/www:ro", "./data:/data"%s]
+"""
+AWS = ', "~/.aws:/root/.aws:ro"'
+# By source: its plain variable, then its secrets
+SOURCES = {".env": ("LEVEL", "API_TOKEN", "DB_PASSWORD", "HOOK_KEY"), "web.env": ("MAIL_HOST", "MAIL_PASSWORD")}
+USES = {"DB_PASSWORD": ("DATABASE_URL", "postgres://shop:%s@db/shop"), "HOOK_KEY": ("AUTH_HEADER", "Bearer %s")}
+
+
+class State(NamedTuple):
+    revision: int
+    env: dict[str, str]
+    secrets: dict[str, int]
+    www: dict[str, str]
+
+
+class History:
+    """One history. `counts`: how its ships have ended."""
+
+    def __init__(self, server: Server, folder: Path, seed: int) -> None:
+        self._server, self._random, self._name = server, random.Random(seed), f"shop-{folder.name}"
+        self._numbers = itertools.count(1000)
+        self._laptop = Sender(server, folder / "laptop", self._name)
+        self._open: dict[object, sqlite3.Connection] = {}  # databases, by sender; that of the app under None
+        self._rows, self._uploads, self._workload = list[str](), dict[str, str](), ""
+        self._replaced, self._tokens = set[str](), set[str]()  # values of API_TOKEN: by `secret set`, and all
+        self._agreed: set[Sender] = set()
+        self._mounts, self._log = "", list[str]()
+        self._is_head_deployed = False
+        self.counts: Counter[str] = Counter()
+
+    def run(self) -> None:
+        """Raises AssertionError with the number of the rule and the commands' output."""
+        edits = (self._commit, self._edit_values, self._edit_values, self._build, self._run_locally, self._write_as_app)
+        ships = (self._ship_any, self._ship_any, self._ship_clone, self._ship_killed, self._ship_overlapping)
+        try:
+            self._start()
+            for _ in range(ROUNDS):
+                for edit in self._random.choices((*edits, self._set_secret), k=3):
+                    self._log.append(edit.__name__)
+                    edit()
+                self._random.choice(ships)()
+            self._ship_clone()
+        except AssertionError as exc:
+            raise AssertionError("\n".join((str(exc), *self._log))) from exc
+        finally:
+            for database in self._open.values():
+                database.close()
+
+    def _new(self, word: str) -> str:
+        return f"{word.lower()}-{next(self._numbers)}"
+
+    def _start(self) -> None:
+        laptop = self._laptop
+        laptop.write({file: "".join(f"{one}={self._new(one)}\n" for one in SOURCES[file]) for file in SOURCES})
+        laptop.write({".gitignore": "*.env\nbuild/\n*.db*\n", "compose.yaml": COMPOSE % (IMAGE, "first", "")})
+        laptop.write({"www/index.html": "first", "www/build/app.js": "first", "data/seed.txt": "first"})
+        _open_database(laptop.path / "data").close()
+        commit_all(laptop.path)
+        laptop.ship()
+        commit_all(laptop.path)
+        self._colleague, self._is_head_deployed = laptop.clone("colleague"), True
+        self._colleague.write({"web.env": self._random.choice([None, "", "MAIL_HOST=own\nMAIL_PASSWORD=\n"])})
+        for sender in (laptop, self._colleague):
+            sender.write({"../.aws/credentials": f"private-of-{sender.home.name}"})
+        self._observe()
+
+    def _person(self) -> Sender:
+        return self._random.choice((self._laptop, self._laptop, self._colleague))
+
+    def _commit(self) -> None:
+        self._mounts = AWS if self._random.random() < 0.15 else self._mounts
+        name = self._random.choice(("www/index.html", "www/docs/a.html", "www/docs/b.html", "data/seed.txt"))
+        text = None if "docs" in name and (self._laptop.path / name).exists() else self._new("text")
+        self._laptop.write({"compose.yaml": COMPOSE % (IMAGE, self._new("release"), self._mounts), name: text})
+        commit_all(self._laptop.path)
+        git(self._colleague.path, "pull")
+        self._is_head_deployed = False
+
+    def _edit_values(self) -> None:
+        sender, file = self._person(), self._random.choice([*SOURCES])
+        values, name = _read_values(sender.path / file), self._random.choice(SOURCES[file])
+        values[name] = self._random.choice((self._new(name), self._new(name), "", None))
+        if file == "web.env":  # without the line, the variable is removed, and a deployer could not bring it back
+            values["MAIL_PASSWORD"] = values.get("MAIL_PASSWORD") or ""
+        text = "".join(f"{key}={value}\n" for key, value in values.items() if value is not None)
+        sender.write({file: self._random.choice((text, text, text, text, "", None))})
+
+    def _build(self) -> None:
+        self._person().write({f"www/build/{self._random.choice('ab')}.js": self._new("script")})
+
+    def _run_locally(self) -> None:
+        """Start or stop the app on a developer's machine. While it runs, its changes are in the journal."""
+        if (sender := self._person()) in self._open:
+            self._open.pop(sender).close()
+        else:
+            self._open[sender] = _open_database(sender.path / "data")
+            self._open[sender].execute("insert into note values ('a test')")
+
+    def _write_as_app(self) -> None:
+        rows = [self._new("row") * 30 for _ in range(40)]
+        self._open[None].executemany("insert into note values (?)", [(row,) for row in rows])
+        self._rows += rows
+        name = self._random.choice(("seed.txt", *(self._new("upload") for _ in range(4))))
+        self._uploads[name] = self._new("content")
+        (self._server.volume(self._name, "data") / name).write_text(self._uploads[name])
+
+    def _set_secret(self) -> None:
+        server, before = self._server, self._observe()
+        self._replaced.add(before.env["API_TOKEN"])
+        server.call(server.plane.secrets.put(f"{self._name}-api-token", SecretRequest(text=self._new("rotated"))))
+        server.call(server.plane.until(lambda: server.plane.deployments.record(self._name).revision > before.revision))
+
+    def _clone(self) -> Sender:
+        is_deployer = self._random.random() < 0.5
+        clone = self._laptop.clone(self._new("ci"), is_deployer=is_deployer)
+        clone.write(dict.fromkeys(self._random.sample([*SOURCES], self._random.randrange(3)), ""))
+        return clone
+
+    def _ship_any(self) -> None:
+        self._ship(self._person())
+
+    def _ship_clone(self) -> None:
+        before, is_same = self._observe(), self._is_head_deployed
+        result = self._ship(self._clone(), self._random.choice(({}, {"API_TOKEN": "", "DB_PASSWORD": ""})))
+        assert not is_same or (result.code, self._observe()) == (0, before), "rule 1: the same commit"
+
+    def _ship_killed(self) -> None:
+        left = itertools.count(self._random.randrange(1, 8), -1)
+
+        def kill(request: str) -> None:
+            if next(left) <= 0 or request == SUBMIT:
+                raise KilledError
+
+        self._ship(self._person(), before=kill)
+
+    def _ship_overlapping(self) -> None:
+        first, second = self._random.sample((self._laptop, self._colleague, self._clone()), 2)
+        later: list[tuple[Result, State]] = []
+
+        def overtake(request: str) -> None:
+            if request == SUBMIT and not later:
+                later.append((self._ship(second), self._observe()))
+
+        self._ship(first, before=overtake, later=later)
+
+    def _ship(
+        self,
+        sender: Sender,
+        shell: dict[str, str] | None = None,
+        before: Callable[[str], None] = lambda _: None,
+        later: list[tuple[Result, State]] | None = None,
+    ) -> Result:
+        """Ship, and check the rules. `later`: gets the end of a ship that runs during this one."""
+        old, yes = self._observe(), ["--yes"] * (self._random.random() < 0.5)
+        self._agreed |= {sender} if yes else set()
+        result = sender.type("ship", "--detach", *yes, exported=shell, before=before)
+        self._log.append(f"--- {sender.home.name} {yes} {shell}: {result.code}\n{result.said}")
+        new = self._observe()
+        assert sender in self._agreed or f"private-of-{sender.home.name}".encode() not in b"".join(sender.bodies), (
+            "rule 5"
+        )
+        if later and later[0][0].code == 0:
+            self.counts["overtaken"] += 1
+            assert new == later[0][1], "rule 6"
+        elif result.code != 0:
+            self.counts["killed" if result.code == 137 else "refused"] += 1
+            assert new == old, f"rule 2: {old} became {new}"
+            assert result.code == 137 or re.search("no change of ./data|without your consent", result.said), "rule 1"
+        else:
+            self.counts["changed" if new != old else "unchanged"] += 1
+            self._check_values(sender, old, new)
+            self._check_plan(result.said, old, new)
+            assert new.revision - old.revision <= 1, "rule 2: several revisions"
+            self._is_head_deployed = "no change of ./data" not in result.said
+        self._tokens |= {old.env["API_TOKEN"], new.env["API_TOKEN"]}
+        return result
+
+    def _check_values(self, sender: Sender, old: State, new: State) -> None:
+        wanted = old.env | {"RELEASE": re.findall('RELEASE: "(.*)"', (sender.path / "compose.yaml").read_text())[0]}
+        for file, (plain, *secrets) in SOURCES.items():
+            if values := _read_values(sender.path / file):
+                wanted[plain] = values.get(plain) or "default" if file == ".env" else values.get(plain)
+                for name in (name for name in secrets if values.get(name) and values[name] not in self._replaced):
+                    key, form = USES.get(name, (name, "%s"))
+                    # After a rotation, a value from before the replaced one may count as replaced, too
+                    is_older = self._replaced and values[name] in self._tokens and new.env[key] == old.env[key]
+                    wanted[key] = old.env[key] if is_older else form % values[name]
+        wanted = {key: value for key, value in wanted.items() if value is not None}
+        assert new.env == wanted, f"rule 1: {new.env}, not {wanted}"
+        top = sender.path / "www"
+        files = {str(path.relative_to(top)): path.read_text() for path in top.rglob("*") if path.is_file()}
+        if not (top / "build").exists():
+            files |= {name: text for name, text in old.www.items() if name.startswith("build/")}
+        assert new.www == files, f"rule 1: {new.www}, not {files}"
+
+    def _check_plan(self, said: str, old: State, new: State) -> None:
+        lines = dict(re.findall(r"^changes +(\w+) (.*)", said, re.MULTILINE))
+        shown = {kind: {part.split()[0] for part in text.split(", ")} for kind, text in lines.items()}
+        plain = {key for key in ("RELEASE", "LEVEL", "MAIL_HOST") if old.env.get(key, "") != new.env.get(key, "")}
+        secrets = {name for name in new.secrets if new.secrets[name] != old.secrets.get(name)}
+        assert (shown.get("variables", set()), shown.get("secrets", set())) == (plain, secrets), "rule 3"
+        assert old.www == new.www or "./www" in shown.get("files", ()), "rule 3: files"
+
+    def _observe(self) -> State:
+        """Replace the app if its revision says so, check its data, and return what it runs with."""
+        server, name = self._server, self._name
+        service, data = server.service(name), server.volume(name, "data")
+        try:
+            if fingerprint(service) != self._workload:
+                self._workload = fingerprint(service)
+                if None in self._open:
+                    self._open.pop(None).close()
+                server.provide(name, next(one for one in service.volumes if one.target == "/data"))
+                server.call(server.plane.until(self._has_home))
+                self._open[None] = _open_database(data)
+            rows = [text for (text,) in self._open[None].execute("select * from note where text != 'a test'")]
+        except sqlite3.DatabaseError as exc:
+            raise AssertionError(f"rule 4: {exc}") from exc
+        assert rows == self._rows, "rule 4: rows"
+        assert {file: (data / file).read_text() for file in self._uploads} == self._uploads, "rule 4: files"
+        return State(server.revision(name), server.env(name), server.secrets(name), server.files(name, "/www"))
+
+    def _has_home(self) -> bool:
+        volume = self._server.plane.cache.find(self._server.plane.tables.volumes, self._name, "data").value
+        return volume is not None and volume.node is not None
+
+
+def _open_database(folder: Path) -> sqlite3.Connection:
+    database = sqlite3.connect(folder / "app.db", isolation_level=None)
+    database.executescript("pragma synchronous=off; pragma journal_mode=wal; create table if not exists note(text)")
+    return database
+
+
+def _read_values(path: Path) -> dict[str, str | None]:
+    return dict(line.split("=") for line in path.read_text().split()) if path.exists() else {}
+
+
+def main(first: int, count: int) -> int:
+    """Run histories, and print those that fail."""
+    logging.disable(logging.WARNING)
+    counts = Counter[str]()
+    for start in range(first, first + count, PER_SERVER):
+        with tempfile.TemporaryDirectory(prefix="zt-senders-") as folder, Server(Path(folder)) as server:
+            for seed in range(start, min(start + PER_SERVER, first + count)):
+                history = History(server, Path(folder, str(seed)), seed)
+                try:
+                    history.run()
+                except AssertionError as exc:
+                    counts["FAILED histories"] += 1
+                    print(f"seed {seed}: {exc}", flush=True)
+                counts += history.counts
+    print(f"{count} histories; ships: {dict(counts)}")
+    return int("FAILED histories" in counts)
+
+
+if __name__ == "__main__":
+    sys.exit(main(*map(int, sys.argv[1:])))

@@ -1,0 +1,95 @@
+"""Histories of several senders: a sample, and the proof that their rules find faults."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+from rig.cli.team import Server
+from rig.seeds import choose_seed
+
+from histories.senders import History
+from zlayer.api.routes import deploy_checks
+from zlayer.cli.ship.kept_files import KeptFiles
+from zlayer.control import Admission
+from zlayer.model.origins import Origins
+from zlayer.model.security.secrets import SecretRequest
+from zlayer.node.agent.volumes import sent_files
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+
+@pytest.fixture
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with Server(tmp_path_factory.mktemp("node")) as started:
+        yield started
+
+
+def run(server: Server, folder: Path, first: int, count: int) -> None:
+    for seed in range(first, first + count):
+        History(server, folder / str(seed), seed).run()
+
+
+def test_a_team_keeps_the_rules(server: Server, tmp_path: Path) -> None:
+    run(server, tmp_path, choose_seed(9), 3)
+
+
+def compare_databases_file_by_file(patch: pytest.MonkeyPatch) -> None:
+    find = deploy_checks.keep_conflicting_files
+
+    async def with_new_image(spec, deps):
+        return spec, (await find(spec, deps))[1]
+
+    patch.setattr(deploy_checks, "keep_conflicting_files", with_new_image)
+    patch.setattr(sent_files, "guard_database", lambda *_: None)
+
+
+def take_absent_values_as_empty(patch: pytest.MonkeyPatch) -> None:
+    describe = Admission.describe_origins
+
+    def without_values(admission, target):
+        view, spec = describe(admission, target)
+        empty = {"files": {".env": {}, "web.env": {}}, "secrets": {}, "unset": ("DB_PASSWORD", "HOOK_KEY")}
+        return msgspec.structs.replace(view, origins=msgspec.structs.replace(view.origins or Origins(), **empty)), spec
+
+    patch.setattr(Admission, "describe_origins", without_values)
+    patch.setattr(Origins, "fingerprint", "")
+
+
+def take_absent_files_as_removed(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(KeptFiles, "find_image", lambda *_: "")
+
+
+def store_secrets_before_the_revision(patch: pytest.MonkeyPatch) -> None:
+    check = deploy_checks.check_deploy
+
+    async def store_first(request, data, deps, *rest, **options):
+        for name, text in data.secrets.items():
+            await deps.secrets.put(name, SecretRequest(text=text, grant=("-".join(name.split("-")[:2]),)))
+        return await check(request, data, deps, *rest, **options)
+
+    patch.setattr("zlayer.api.routes.deployments.check_deploy", store_first)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("fault", "rule"),
+    [
+        (compare_databases_file_by_file, "4"),
+        (take_absent_values_as_empty, "1: {'"),
+        (take_absent_files_as_removed, "1: "),
+        (store_secrets_before_the_revision, "2"),
+    ],
+)
+def test_the_rules_find_a_fault(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault, rule) -> None:
+    fault(monkeypatch)
+    broken = []
+    for seed in range(40):
+        try:
+            run(server, tmp_path, seed, 1)
+        except AssertionError as exc:
+            broken.append(str(exc).partition("\n")[0])
+            if broken[-1].startswith(f"rule {rule}"):
+                print(f"seed {seed}: {broken[-1]}")
+                return
+    pytest.fail(f"no history breaks rule {rule}: {broken}")

@@ -1,0 +1,371 @@
+"""Source comes from the sender; data and secrets belong to the server."""
+
+import itertools
+import json
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import msgspec
+import pytest
+from rig.cli.git import commit_all, git
+from rig.cli.team import IMAGE, SUBMIT, Sender, Server
+
+from zlayer.cli.ship import compose_source, deployment_file, image_builds, orders
+from zlayer.client import ApiError, Client
+from zlayer.model.security.secrets import SecretRequest
+
+pytestmark = pytest.mark.root
+
+PASSWORDS = "environment: {API_TOKEN: $TOKEN, URL: 'postgres://a:${PASSWORD}@db/a', LEVEL: '${LEVEL:-low}'}"
+DOTENV = "TOKEN=birch-5521\nPASSWORD=moss-7120\nLEVEL=high\n"
+_numbers = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with Server(tmp_path_factory.mktemp("node")) as started:
+        yield started
+
+
+@pytest.fixture
+def laptop(server: Server, tmp_path: Path) -> Sender:
+    sender = Sender(server, tmp_path / "laptop", f"shop{next(_numbers)}")
+    sender.write({".gitignore": "*.env*\n*.local\ndist/\n"})
+    return sender
+
+
+def compose(keys: str, rest: str = "") -> dict[str, str]:
+    return {"compose.yaml": f"services:\n  web: {{image: '{IMAGE}', {keys}}}\n{rest}"}
+
+
+def start(laptop: Sender, keys: str = PASSWORDS, files: dict[str, str] | None = None, rest: str = "", **options) -> str:
+    laptop.write({**compose(keys, rest), ".env": DOTENV, **(files or {})})
+    commit_all(laptop.path)
+    said = laptop.ship(**options)
+    commit_all(laptop.path)
+    return said
+
+
+def read_origins(sender: Sender) -> str:
+    return sender.server.call(sender.server.plane.get(f"/api/v1/deployments/{sender.name}/origins")).body.decode()
+
+
+def state(sender: Sender) -> tuple[object, ...]:
+    return sender.server.revision(sender.name), sender.server.secrets(sender.name), sender.server.env(sender.name)
+
+
+@pytest.mark.parametrize(
+    ("keys", "dotenv", "rest"),
+    [
+        (
+            "env_file: .env",
+            "URL=postgres://a:hidden-1@db/a\nA_KEY='hidden $2'\nTEXT='$S:x ${S:y}'\nHOME=/app\nBARE",
+            "",
+        ),
+        ("environment: ['DSN=${USER}:${PW}@${HOST}', PW]", "USER=ann\nPW=hidden\nHOST=db", ""),
+        ("environment: {URL: 'pg://${U}:${X}@db', PASSWORD: $X, U: $U}", "U=ann\nX=hidden%40a", ""),
+        ("environment: {URL: 'postgres://postgres:${PASSWORD}@db'}", "PASSWORD=postgres", ""),
+        ("environment: {URL: '${BASE:?}/shop'}", "PW=hidden\nBASE=pg://a:${PW}@db\nUNUSED=hidden-2", ""),
+        ("command: [sh, -c, 'serve --password ${PW} --url ${URL}']", "PW=hidden\nURL=pg://a:hidden-3@db", ""),
+        ("labels: {a: $TOKEN}, environment: {TOKEN: $TOKEN}, mem_limit: $MEM", "TOKEN=shown-4711\nMEM=512mb", ""),
+        ("configs: [c]", "TOKEN=hidden-4711", "configs: {c: {content: 'token = ${TOKEN}'}}"),
+        ("secrets: [s, f]", "X=hidden", "secrets: {s: {environment: X}, f: {file: a.local}}"),
+        ("configs: [c], volumes: ['./a.local:/a:ro']", "A=1", "configs: {c: {file: a.local}}"),
+        ("profiles: [live]", "COMPOSE_PROFILES=live", ""),
+    ],
+)
+def test_a_fresh_clone_changes_nothing_and_gets_no_secret(laptop: Sender, keys: str, dotenv: str, rest: str) -> None:
+    start(laptop, keys, {".env": dotenv, "a.local": "text"}, rest)
+    before, ci = state(laptop), laptop.clone("ci", is_deployer=True)
+    assert "hidden" not in read_origins(laptop)
+    for sender in (ci, ci, laptop):
+        said = sender.ship()
+        assert state(laptop) == before, said
+
+
+def test_ci_uses_a_kept_secret_in_a_new_place_or_says_why_it_cannot(laptop: Sender, server: Server) -> None:
+    start(laptop)
+    ci = laptop.clone("ci", is_deployer=True)
+    ci.write(compose(PASSWORDS, f"  worker: {{image: '{IMAGE}', environment: {{Q: 'amqp://b:${{PASSWORD}}@mq'}}}}"))
+    assert "changes   variables LEVEL (shell)" in ci.ship(exported={"LEVEL": "own"})
+    assert server.env(ci.name, "worker") == {"Q": "amqp://b:moss-7120@mq"}
+    ci.write(compose(f"{PASSWORDS}, labels: {{a: $TOKEN}}"))
+    assert "the value of TOKEN is needed here" in ci.ship(code=1)
+    ci.write(compose("environment: {A: $NEW_PASSWORD}"))
+    assert "NEW_PASSWORD would be empty" in ci.ship(code=1)
+
+
+def test_an_empty_password_inside_the_dotenv_is_kept(laptop: Sender) -> None:
+    start(laptop, "env_file: .env", {".env": "PW=moss-7120\nURL=pg://a:${PW}@db"})
+    before = state(laptop)
+    laptop.write({".env": "PW=\nURL=pg://a:${PW}@db"})
+    assert "the server's PW: no value here. To remove one" in laptop.ship()
+    assert state(laptop) == before
+
+
+def test_a_new_value_does_not_reach_a_kept_variable_with_the_same_secret(laptop: Sender) -> None:
+    start(laptop, files={".env": "TOKEN=same-4711\nPASSWORD=same-4711"})
+    before, ci = state(laptop), laptop.clone("ci")
+    ci.ship(exported={"TOKEN": "same-4711"})
+    assert "value of PASSWORD" in ci.ship(exported={"TOKEN": "other-4711"}, code=1)
+    assert state(laptop) == before
+
+
+def test_files_of_git_always_apply(laptop: Sender, server: Server) -> None:
+    files = {"vars": "A=1\nKEY=k-4711", "www/a/b": "1", "www/c": "1", "www/dist/d": "1", "www/e.local": "1"}
+    start(laptop, "env_file: vars, volumes: ['./www:/www:ro']", files)
+    ci = laptop.clone("ci", is_deployer=True)
+    git(ci.path, "rm", "-r", "www/a")
+    for text in "234":
+        ci.write({"vars": "", "www/c": text, ".zlayerignore": "www/e.local"})
+        ci.ship()
+    assert (server.env(ci.name), server.files(ci.name, "/www")) == ({}, {"c": "4", "dist/d": "1"})
+    assert len(server.call(server.plane.images.inspect(server.service(ci.name).volumes[0].image))[2]) == 3
+
+
+def test_a_revision_without_origins_refuses_a_sender_who_lacks_a_source(laptop: Sender, server: Server) -> None:
+    start(laptop, f"{PASSWORDS}, env_file: web.env, volumes: ['./dist:/www:ro']", {"web.env": "A=1", "dist/a": "1"})
+    spec = server.read(lambda: server.plane.deployments.record(laptop.name).spec)
+    table = server.plane.tables.revisions
+    server.call(server.plane.until(lambda: server.plane.deployments.get(spec.name).is_settled))
+    [record] = server.read(
+        lambda: [one for one in server.plane.cache.snapshot(table).values() if one.key[0] == spec.key]
+    )
+    older = table.op_put(record.key, msgspec.structs.replace(record.value, origins=None, sender=None))
+    server.call(server.plane.cache.write(server.plane.tables, (), (older,)))
+    before, ci = state(laptop), laptop.clone("ci")
+    assert "passwords would be empty" in ci.ship("--yes", code=1)
+    for files in ({".env": "", "web.env": "A=1"}, {".env": DOTENV, "web.env": ""}):
+        ci.write(files)
+        assert "web would lose the value of" in ci.ship("--yes", code=1)
+    ci.write({"web.env": "A=1"})
+    ci.ship()
+    laptop.clone("next").ship()
+    assert state(laptop) == before
+
+
+def test_an_environment_keeps_its_own_values_and_inherits_none(laptop: Sender, server: Server) -> None:
+    start(laptop)
+    laptop.write(
+        {"zlayer.yaml": (laptop.path / "zlayer.yaml").read_text() + "environments: {staging: {}, preview: {}}"}
+    )
+    commit_all(laptop.path)
+    ci = laptop.clone("ci")
+    ci.ship()
+    for name, words in (("staging", ("--env", "staging")), ("preview-try", ("--preview", "try"))):
+        own = f".env.{name.removesuffix('-try')}"
+        assert own in ci.ship(*words, code=1)
+        laptop.write({own: "TOKEN=own-1\nPASSWORD=own-2"})
+        laptop.ship(*words)
+        laptop.write({own: None})
+        for sender in (ci, laptop):
+            sender.ship(*words)
+            assert server.env(f"{ci.name}-{name}") == {
+                "API_TOKEN": "own-1",
+                "URL": "postgres://a:own-2@db/a",
+                "LEVEL": "low",
+            }
+
+
+def test_a_terminal_is_asked_before_a_secret_is_replaced(laptop: Sender, server: Server) -> None:
+    start(laptop)
+    before = state(laptop)
+    said = laptop.ship(exported={"TOKEN": "personal-1"}, answers="n\n", code=1)
+    assert f"Replace the server's value of {laptop.name}-api-token (shell)?" in said
+    assert state(laptop) == before
+    laptop.ship(exported={"TOKEN": "personal-1"}, answers="y\n")
+    assert server.env(laptop.name)["API_TOKEN"] == "personal-1"
+    laptop.ship()
+    assert server.env(laptop.name)["API_TOKEN"] == "birch-5521"
+
+
+def test_a_rotated_secret_stays_after_many_rotations(laptop: Sender, server: Server) -> None:
+    start(laptop)
+    for number in range(25):
+        server.call(server.plane.secrets.put(f"{laptop.name}-api-token", SecretRequest(text=f"rotated-{number}")))
+    assert "has replaced your value" in laptop.ship()
+    assert server.env(laptop.name)["API_TOKEN"] == "rotated-24"
+
+
+def test_a_deployer_cannot_compare_a_secret_or_read_other_origins(laptop: Sender, server: Server) -> None:
+    start(laptop)
+    ci = laptop.clone("ci", is_deployer=True)
+    assert len({ci.type("plan", "zlayer.yaml", exported={"TOKEN": one}) for one in ("birch-5521", "wrong-5521")}) == 1
+    body = {"spec": "", "secrets": {f"{ci.name}-api-token": "birch-5521"}}
+    assert server.call(server.remote.request("POST", "/api/v1/plan", body, token=ci.token)).status == 403
+    for rights, route in itertools.product((("reader",), ("deployer", "other")), ("origins", "sent-files")):
+        token = server.call(server.remote.token(*rights))
+        assert server.call(server.remote.get(f"/api/v1/deployments/{ci.name}/{route}", token)).status == 403
+
+
+def test_all_commands_plan_the_same_changes(laptop: Sender) -> None:
+    start(laptop, f"{PASSWORDS}, volumes: ['./a:/a:ro']", {"a": "1"})
+    laptop.write({".env": "TOKEN=new-1\nPASSWORD=moss-7120\nLEVEL=new", "a": "2"})
+    wanted = ["files ./a", "variables LEVEL (.env)", f"secrets {laptop.name}-api-token (.env)"]
+    for words in ("plan", "ship --dry-run", "deploy --dry-run", "deploy --detach", "ship --detach"):
+        said = laptop.type(*words.split(), "zlayer.yaml").said
+        assert re.findall("^changes +(.*)", said, re.MULTILINE) == wanted, said
+        assert re.search(rf"target +{laptop.name} on https://127.0.0.1:\d+, commit \w+\+changes", said)
+        assert "new-1" not in said
+        laptop.server.call(laptop.server.plane.admission.undo(laptop.name, to=1))
+
+
+def test_two_passwords_make_one_revision_or_none(laptop: Sender, server: Server) -> None:
+    start(laptop)
+    before = state(laptop)
+    laptop.write({".env": "TOKEN=new-1\nPASSWORD=new-2"})
+
+    def grant(request: str, **change: tuple[str]) -> None:
+        if request == SUBMIT:
+            server.call(server.plane.secrets.put(f"{laptop.name}-url-password", SecretRequest(**change)))
+
+    assert "could read the password" in laptop.ship(before=lambda request: grant(request, grant=("other",)), code=1)
+    assert state(laptop) == before
+    grant(SUBMIT, revoke=("other",))
+    laptop.ship()
+    assert (server.revision(laptop.name), [*server.secrets(laptop.name).values()]) == (2, [2, 2])
+
+
+def test_a_slow_ship_names_the_later_one_and_an_older_commit_only_warns(laptop: Sender) -> None:
+    start(laptop)
+    colleague = laptop.clone("colleague")
+    colleague.write(compose(f"{PASSWORDS}, hostname: fixed"))
+    commit_all(colleague.path)
+    said = laptop.ship(before=lambda request: request == SUBMIT and colleague.ship(), code=1)
+    assert re.search(rf"colleague.* has deployed {laptop.name} revision 2 \(\w+\) meanwhile", said)
+    assert "which yours does not contain" in laptop.ship()
+    assert "warning" not in colleague.ship()
+
+
+@pytest.mark.parametrize(("dotenv", "code"), [(DOTENV, 0), (DOTENV.replace("high", "new"), 1)])
+def test_a_ship_replaces_one_that_began_earlier_unless_its_kept_values_are_outdated(
+    laptop: Sender, dotenv, code
+) -> None:
+    start(laptop)
+    ci, plane = laptop.clone("ci"), laptop.server.plane
+    laptop.write({".env": dotenv, **compose(f"{PASSWORDS}, hostname: early")})
+    laptop.type("plan", "zlayer.yaml")
+    early = json.loads(laptop.bodies[-1])
+    ci.ship(before=lambda one: one == SUBMIT and ci.server.call(plane.request(*SUBMIT.split(), early)), code=code)
+    assert ci.server.revision(ci.name) == 3 - code
+
+
+def test_a_program_deploys_a_project_without_output(laptop: Sender, capsys: pytest.CaptureFixture[str]) -> None:
+    laptop.write({**compose(f"{PASSWORDS}, dns: 192.0.2.9, volumes: ['./a:/a:ro']"), ".env": DOTENV, "a/b": "1"})
+    with laptop.at_home({}), Client(laptop.transport()) as client:
+        client.deploy("compose.yaml")
+        with pytest.raises(ApiError) as refusal:
+            client.deploy(b"version: v1\ndeployment: shop\nservices: {web: {source: 1}}")
+    assert refusal.value.details
+    assert (laptop.server.files(laptop.name, "/a"), laptop.server.env(laptop.name)["API_TOKEN"]) == (
+        {"b": "1"},
+        "birch-5521",
+    )
+    assert capsys.readouterr() == ("", "")
+
+
+def test_a_remark_is_printed_once(laptop: Sender) -> None:
+    said = start(laptop, "dns: 192.0.2.9, volumes: ['./nginx.conf:/etc/nginx.conf']", {"nginx.conf": "a"})
+    assert all(text in said for text in ("left out", "add `:ro`", "In zlayer.yaml: `services: {web: {backup"))
+    laptop.write({"compose.override.yml": "services: {}"})
+    assert "compose.override.yml is not in `compose`" in laptop.ship()
+    assert [line.split()[0] for line in laptop.ship().splitlines()] == ["target", laptop.name]
+
+
+def test_an_ignored_override_is_left_out_and_errors_name_compose_file(laptop: Sender, server: Server) -> None:
+    override = "services: {web: {hostname: %s}}"
+    laptop.write({"compose.prod.yaml": override % "prod", "compose.override.yaml": override % "dev"})
+    assert "COMPOSE_FILE=" in laptop.ship("compose.prod.yaml", code=1)
+    assert "COMPOSE_FILE=" in laptop.ship("-f", "compose.prod.yaml", code=2)
+    assert "compose.override.yaml is not in" in start(laptop, "hostname: own", {".gitignore": "*override*"})
+    assert server.service(laptop.name).hostname == "own"
+
+
+@pytest.mark.parametrize("command", ["ship", "deploy"])
+def test_a_compose_file_in_a_subfolder_mounts_the_repositorys_files(laptop: Sender, command: str) -> None:
+    text = compose("volumes: ['../public:/www:ro']", f"name: {laptop.name}")["compose.yaml"]
+    laptop.write({"docker/compose.yaml": text})
+    commit_all(laptop.path)
+    for picture in ("\0", "\0\0"):
+        laptop.write({"public/at 9.41\u202fAM.png": picture})
+        assert laptop.type(command, "docker/compose.yaml", "--detach").code == 0
+        assert laptop.server.files(laptop.name, "/www") == {"at 9.41\u202fAM.png": picture}
+    assert (laptop.path / "zlayer.yaml").exists() == (command == "ship")
+
+
+def test_a_script_does_not_replace_another_project_of_the_same_name(laptop: Sender, server: Server) -> None:
+    words = ("deploy", "compose.yaml", "--detach")
+    laptop.write(compose("", f"  worker: {{image: '{IMAGE}'}}"))
+    commit_all(laptop.path)
+    assert laptop.type(*words).code == 0
+    for sender, code in ((Sender(server, laptop.home.with_name("other"), laptop.name), 2), (laptop.clone("ci"), 0)):
+        sender.write(compose(""))
+        assert sender.type(*words).code == code
+
+
+def test_an_image_that_cannot_be_built_is_pulled_only_after_a_yes(laptop: Sender) -> None:
+    laptop.write(compose("build: {context: ., network: host}"))
+    assert f"Pull {IMAGE} from its registry instead?" in laptop.ship(code=2)
+    laptop.ship("--yes")
+    assert "only if you have built and pushed it" in laptop.ship()
+
+
+def test_build_arguments_follow_compose_and_none_is_lost(laptop: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
+    built = []
+
+    def build(_, source):
+        [(spec, services)] = orders.shared_builds(source.parse())
+        built.append(orders.make_order("web", spec, source.folder, (), laptop.home, source.values.variables).args)
+        return dict.fromkeys(services, IMAGE)
+
+    monkeypatch.setattr(image_builds.ImageBuilds, "build_and_send", build)
+    keys = "build: {context: ., args: [UNSET, EMPTY=$NONE, LEVEL, TOKEN, VERSION]}"
+    start(laptop, keys, {"Dockerfile": "FROM scratch"}, f"  worker: {{image: '{IMAGE}'}}", exported={"VERSION": "1"})
+    ci = laptop.clone("ci")
+    assert "TOKEN is not set" in ci.ship(exported={"VERSION": "1", "TOKEN": ""}, code=1)
+    assert "VERSION is not set" in ci.ship(exported={"TOKEN": "birch-5521"}, code=1)
+    ci.ship(exported={"TOKEN": "birch-5521", "VERSION": "1"})
+    assert built == [{"EMPTY": "", "LEVEL": "high", "TOKEN": "birch-5521", "VERSION": "1"}] * 2
+    assert "would build web, worker" in laptop.type("ship", "--dry-run").said
+    assert "birch" not in read_origins(laptop)
+
+
+def test_a_ship_converts_the_project_once(laptop: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
+    convert = Mock(wraps=compose_source.convert)
+    monkeypatch.setattr(compose_source, "convert", convert)
+    monkeypatch.setattr(deployment_file, "parse", parse := Mock(wraps=deployment_file.parse))
+    start(laptop)
+    assert (convert.call_count, parse.call_count) == (1, 1)
+
+
+@pytest.mark.parametrize("mount", ["./.env", "."])
+def test_an_empty_dotenv_does_not_replace_a_mounted_one(laptop: Sender, mount: str) -> None:
+    start(laptop, f"volumes: ['{mount}:/app:ro']", {".zlayerignore": ".git"})
+    ci = laptop.clone("ci")
+    ci.write({".env": "", "new": "1"})
+    ci.ship()
+    assert DOTENV in ci.server.files(ci.name, "/app").values()
+
+
+def test_a_clone_does_not_drop_the_values_of_a_renamed_env_file(laptop: Sender, server: Server) -> None:
+    optional = "{path: own.env, required: false}"
+    start(laptop, f"env_file: [web.env, {optional}]", {"web.env": "A=1"})
+    ci = laptop.clone("ci")
+    ci.write(compose(f"env_file: [app.env, {optional}]"))
+    assert "web would lose the value of A" in ci.ship(code=1)
+    ci.write(compose(f"env_file: [{optional}]"))
+    ci.ship()
+    ci.ship()
+    assert server.env(ci.name) == {}
+
+
+def test_a_deploy_of_the_stored_file_does_not_let_a_clone_empty_values(laptop: Sender, server: Server) -> None:
+    start(laptop, "env_file: .env, volumes: ['./a:/a:ro']", {"a": "1"})
+    stored = server.call(server.plane.get(f"/api/v1/deployments/{laptop.name}/spec")).body.decode()
+    laptop.write({"stored.yaml": stored.replace("high", "edited")})
+    assert laptop.type("deploy", "stored.yaml", "--detach").code == 0
+    ci = laptop.clone("ci")
+    ci.write({".env": ""})
+    assert "would lose the value" in ci.ship(code=1)

@@ -1,0 +1,143 @@
+"""What a plan and a deploy have in common: from the request to the spec, secrets and losses that admission gets."""
+
+import asyncio
+from typing import Any
+
+import msgspec
+from litestar import Request
+
+from zlayer.api.auth.authorization import (
+    check_image,
+    check_may_consent,
+    check_may_deploy,
+    is_remote,
+    limits_of,
+    may_store_secrets,
+)
+from zlayer.api.deps import ServerDeps
+from zlayer.api.routes.caller_limits import check_caller
+from zlayer.api.routes.image_digests import resolve_images
+from zlayer.api.routes.losses import (
+    find_losses,
+    with_strict_upgrades,
+)
+from zlayer.api.routes.promotions import find_promotion, name_images
+from zlayer.api.sent_files import keep_conflicting_files, require_sent, resolve_sent_files
+from zlayer.config import ApiLimits
+from zlayer.control import CallerLimits, Promotion, describe_consent, policy_warnings, with_consent
+from zlayer.control.admission.senders import Submission
+from zlayer.errors import ForbiddenError
+from zlayer.model.api import DeployRequest
+from zlayer.model.deployment import Deployment
+from zlayer.model.plan import Loss, SecretChange
+from zlayer.spec import parse, require_served, use_built_images, use_sent_files
+
+Caller = Request[Any, Any, Any]
+
+
+class CheckedDeploy(msgspec.Struct, frozen=True, kw_only=True):
+    """A request that only admission can still refuse."""
+
+    spec: Deployment
+    submission: Submission
+    caller: CallerLimits
+    promotion: Promotion
+    secrets: dict[str, SecretChange]
+    losses: tuple[Loss, ...]
+    warnings: tuple[str, ...]
+    unsent: tuple[str, ...]
+
+
+async def check_deploy(
+    request: Caller,
+    data: DeployRequest,
+    deps: ServerDeps,
+    limits: ApiLimits,
+    *,
+    is_plan: bool,
+    strict_upgrades: bool = False,
+) -> CheckedDeploy:
+    """Parse and check a request, and resolve its images. `is_plan`: they need not be built or sent yet.
+
+    Changes no deployment and no secret. Raises ZlayerError.
+    """
+    if data.secrets and not may_store_secrets(request):  # a comparison would let the caller guess a value
+        why = "that needs the role operator, without a limit to deployments"
+        raise ForbiddenError("you may not store secrets", why=why, fix="send the file without `secrets`")
+    promotion = await find_promotion(request, data, deps)
+    spec, warnings = await parse_request(request, promotion.request, deps)
+    caller = await check_caller(request, spec, deps, limits.registry_timeout_s)
+    if not is_plan:
+        await name_images(promotion, deps)
+    spec, of_images = await resolve_images(
+        spec, deps, limits.registry_timeout_s, is_limited=bool(caller.deployments), pinned=promotion.digests
+    )
+    unbuilt = promotion.request.built if is_plan else {}
+    warnings += tuple(warning for warning in of_images if warning.partition(":")[0] not in unbuilt)
+    decides_upgrades = strict_upgrades or data.upgrades_data or data.accepts_losses
+    if not decides_upgrades:
+        spec, kept = await deps.data.upgrades.keep_versions(spec)
+        warnings += kept
+    spec, unsent = await resolve_sent_files(spec, deps)
+    if not is_plan:
+        require_sent(unsent)
+    spec, conflicts = await keep_conflicting_files(spec, deps)
+    await deps.secrets.check_logins(spec)
+    await deps.certificates.zones.check_auto_hosts(spec)
+    secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check)
+    losses = await find_losses(deps, spec, unbuilt=unbuilt) + conflicts
+    return CheckedDeploy(
+        spec=spec,
+        submission=Submission(secrets=staged, origins=data.origins, began_at=data.began_at, kept_from=data.kept_from),
+        caller=caller,
+        promotion=promotion,
+        secrets=secrets,
+        losses=with_strict_upgrades(losses) if decides_upgrades and not is_plan else losses,
+        warnings=warnings,
+        unsent=unsent,
+    )
+
+
+async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) -> tuple[Deployment, tuple[str, ...]]:
+    """Parse a deployment file and check what the caller may use.
+
+    Raises as `parse_file`, and ForbiddenError for a deployment or image that is not allowed.
+    """
+    if is_remote(request):  # a relative path would refer to the caller's machine
+        data = msgspec.structs.replace(data, folder="")
+    deployment, warnings = await asyncio.to_thread(parse_file, data, deps)
+    check_may_deploy(request, deployment)
+    if deployment.branch:  # only now is the app known, whose stored revision has the host
+        policy = deps.admission.preview_policy(deployment.base)
+        deployment, warnings = await asyncio.to_thread(parse_file, data, deps, policy.host)
+        warnings += policy_warnings(deployment, policy)
+        deployment = deps.admission.as_preview(deps.admission.with_project_volumes(deployment))
+    else:
+        deployment, shared = deps.admission.share_http_port(deps.admission.with_project_volumes(deployment))
+        warnings += shared
+    if data.allows_machine:
+        check_may_consent(request)
+        deployment = with_consent(deployment)
+        warnings += describe_consent(deployment)
+    for service in deployment.services.values():
+        check_image(request, service.image.name)
+    warnings += deps.admission.access_warnings(deployment, is_limited=bool(limits_of(request)))
+    warnings += await deps.data.continuous.warnings(deployment) if deps.data.continuous else ()
+    return deployment, warnings + deps.data.schedule.warnings(deployment) + deps.data.standbys.warnings(deployment)
+
+
+def parse_file(data: DeployRequest, deps: ServerDeps, preview_host: str = "") -> tuple[Deployment, tuple[str, ...]]:
+    """Parse a deployment file and return it with warnings. Raises InvalidError, such as SpecInvalidError."""
+    parsed = parse(
+        data.spec,
+        source=data.source,
+        limits=deps.spec,
+        folder=data.folder,
+        error_pages=data.error_pages,
+        environment=data.environment,
+        branch=data.branch,
+        preview_host=preview_host,
+    )
+    warnings = require_served(parsed)
+    deployment, unsent = use_sent_files(use_built_images(parsed, data.built), data.sent)
+    return deployment, tuple(str(warning) for warning in (*parsed.warnings, *warnings, *unsent))

@@ -1,0 +1,85 @@
+"""The deployment file of a project, as `ship`, `deploy` and `plan` have read or made it."""
+
+from collections.abc import Callable, Mapping
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from zlayer.cli.ship.deployed import Deployed
+from zlayer.client.error_pages import read_error_pages
+from zlayer.config import SpecLimits
+from zlayer.model.api import CONVERTED, DeployRequest
+from zlayer.model.deployment import Deployment
+from zlayer.spec import Parsed, parse
+
+if TYPE_CHECKING:  # slow to import, and only compose projects need them
+    from zlayer.convert import Needs
+    from zlayer.convert.value_origins import ValueOrigins
+
+FILE = "zlayer.yaml"  # the deployment file that `zlayer ship` reads, and writes if there is none
+KEEP_FILES = "keep_files"
+
+
+class Source(msgspec.Struct, frozen=True, dict=True):
+    """A deployment file. `made_from`: the file from which its text was made; None: the deployment file exists."""
+
+    path: Path
+    text: str
+    made_from: Path | None = None
+    remarks: tuple[str, ...] = ()
+    environment: str = ""  # the entry of the file's `environments` to ship
+    branch: str = ""  # of a preview
+    deployed: Deployed | None = None  # None: it was not read yet
+    # Of a compose project:
+    own_text: str = ""  # the short file at `path`. `text` has the converted services, too
+    compose_files: tuple[str, ...] = ()
+    merged: Parsed | None = None  # `text`, with the lines of `own_text`
+    needs: "Needs | None" = None
+    values: "ValueOrigins | None" = None
+    secrets: Mapping[str, str] = {}  # the passwords to which the text refers, by name
+    doubtful: Mapping[str, str] = {}  # those that must not replace a stored value, each with a missing variable
+    with_passwords: "Callable[[], Source] | None" = None  # returns the file without references to `secrets`
+
+    @cached_property
+    def parsed(self) -> Parsed:
+        """The deployment, or the mistakes of the file."""
+        return self.merged or self.parse_text(self.text)
+
+    def parse(self) -> Deployment:
+        """Return the parsed file. Raises SpecInvalidError."""
+        return self.parsed.require()
+
+    def parse_text(self, text: str, converted: str = "") -> Parsed:
+        """Parse a text as this file. `converted`: the deployment file of the compose files that it names."""
+        return parse(
+            text,
+            source=str(self.path),
+            limits=SpecLimits(),
+            folder=str(self.folder),
+            error_pages=read_error_pages(text, str(self.folder)),
+            environment=self.environment,
+            branch=self.branch,
+            converted=converted,
+        )
+
+    def request(self, *, is_remote: bool) -> DeployRequest:
+        """Return the request with the file alone. Raises DeployFailedError if its error pages cannot be read."""
+        return DeployRequest(
+            spec=self.text,
+            source=f"{self.path}{CONVERTED}" if self.compose_files else str(self.path),
+            folder="" if is_remote else str(self.folder),
+            error_pages=read_error_pages(self.text, str(self.folder)),
+            environment=self.environment,
+            branch=self.branch,
+        )
+
+    def without_kept_files(self) -> "Source":
+        """Return a new file without the field KEEP_FILES."""
+        return msgspec.structs.replace(self, text=self.text.replace(f"\n    {KEEP_FILES}: true\n", "\n"))
+
+    @property
+    def folder(self) -> Path:
+        """The absolute path of the file's folder."""
+        return self.path.absolute().parent

@@ -1,0 +1,103 @@
+"""What a deploy brings beside its file: values of secrets, its origins, and when it began. Pure."""
+
+import zlib
+from collections.abc import Sequence
+
+import msgspec
+
+from zlayer.control.changes import StoredState
+from zlayer.control.secrets.secrets import StagedSecret
+from zlayer.errors import ConflictError
+from zlayer.model.deployment import Deployment
+from zlayer.model.origins import Origins, Sender
+from zlayer.model.records import DeploymentRecord, RevisionRecord
+from zlayer.store import Compare, Found, Operation, revision_key
+
+_OTHER_FIELDS_BYTES = 4096  # of a revision's record
+
+
+class Submission(msgspec.Struct, frozen=True, kw_only=True):
+    """See `DeployRequest`."""
+
+    secrets: Sequence[StagedSecret] = ()
+    origins: Origins | None = None
+    began_at: float | None = None
+    kept_from: str = ""
+
+
+class StaleSecretError(ConflictError):
+    """A secret has changed since it was compared. The caller stages its values again."""
+
+
+def find_revision(stored: StoredState, deployment: str, revision: int) -> Found[RevisionRecord]:
+    """Return the record of a revision, or its absence."""
+    return stored.find(stored.tables.revisions, *revision_key(deployment, revision))
+
+
+def check_order(stored: StoredState, before: DeploymentRecord, submission: Submission) -> None:
+    """Raise ConflictError if the deploy would undo one that began later, or has kept values that are outdated."""
+    current = find_revision(stored, before.spec.key, before.revision).value
+    if current is None or current.sender is None:
+        return
+    if _is_later(stored, current.sender, submission):
+        why = "that deploy began after this one, which would undo it"
+    elif submission.kept_from not in ("", (current.origins or Origins()).fingerprint):
+        why = "that deploy has changed values or files that this one has taken from the server"
+    else:
+        return
+    commit = f" ({current.sender.note})" if current.sender.note else ""
+    raise ConflictError(
+        f"{current.sender.by or 'another user'} has deployed {before.spec.name} revision {before.revision}{commit} "
+        "meanwhile, so nothing was changed",
+        why=why,
+        fix="get the other changes with `git pull`, and repeat the command",
+    )
+
+
+def write_staged(stored: StoredState, secrets: Sequence[StagedSecret]) -> list[Compare | Operation]:
+    """Return the guards and writes that store the secrets. Raises StaleSecretError."""
+    table, parts = stored.tables.secrets, list[Compare | Operation]()
+    for secret in secrets:
+        found = stored.find(table, secret.after.name)
+        if (found.value and msgspec.structs.replace(found.value, rolled=secret.after.rolled)) != secret.before:
+            raise StaleSecretError(f"secret {secret.after.name} was changed meanwhile", fix="try again")
+        parts += [table.compare(found), table.op_put(secret.after.name, secret.after), *secret.writes]
+    return parts
+
+
+def choose_origins(
+    stored: StoredState, before: DeploymentRecord | None, spec: Deployment, asked: Origins | None
+) -> Origins | None:
+    """Return the origins to store; None if they do not fit. A path that keeps its former image keeps its record."""
+    if asked is None:
+        return None
+    current = find_revision(stored, spec.key, before.revision).value if before is not None else None
+    former = current.origins.paths if current is not None and current.origins is not None else {}
+    mounts = {(volume.source, volume.image) for service in spec.services.values() for volume in service.volumes}
+    paths = {source: path for source, path in (*former.items(), *asked.paths.items()) if (source, path.image) in mounts}
+    origins = msgspec.structs.replace(asked, paths=paths)
+    encoded, limit = msgspec.json.encode((spec, origins)), stored.config.store.max_value_bytes - _OTHER_FIELDS_BYTES
+    return origins if len(encoded) <= limit or len(zlib.compress(encoded, 1)) <= limit else None
+
+
+def note_unchanged(
+    stored: StoredState, record: DeploymentRecord, submission: Submission, sender: Sender
+) -> list[Compare | Operation]:
+    """Return what records a deploy that makes no revision. It may be the revert of a commit that is still being built,
+    or the first deploy with origins."""
+    tables, found = stored.tables, find_revision(stored, record.spec.key, record.revision)
+    if found.value is None or submission.began_at is None or _is_later(stored, found.value.sender, submission):
+        return []
+    origins = found.value.origins
+    if submission.kept_from in ("", (origins or Origins()).fingerprint):
+        origins = choose_origins(stored, record, record.spec, submission.origins) or origins
+    return [
+        tables.deployments.compare(stored.find(tables.deployments, record.spec.key)),
+        tables.revisions.compare(found),
+        tables.revisions.op_put(found.key, msgspec.structs.replace(found.value, origins=origins, sender=sender)),
+    ]
+
+
+def _is_later(stored: StoredState, other: Sender | None, submission: Submission) -> bool:
+    """A time in the future is that of a clock that was wrong, and must not block all deploys."""
+    return other is not None and submission.began_at is not None and submission.began_at < other.began_at <= stored.now

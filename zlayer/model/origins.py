@@ -1,0 +1,77 @@
+"""Where the values and files of a revision came from, so that a sender who lacks a source keeps what it gave.
+
+The command line writes and reads these records; the server only stores them with the revision. A *template* is a
+variable's value with `${S:name}` in the place of each secret, or UNKNOWN.
+"""
+
+import msgspec
+
+UNKNOWN = "${E:_}"  # the template of a confidential value that is no secret of its own, such as a part of one
+
+
+class SentPath(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A mounted path. All fields but `image` are hashes; that of no entries is empty."""
+
+    image: str
+    source: str = ""  # the files that git does not ignore, as far as a clone reproduces them
+    ignored: str = ""
+    empty_folders: str = ""
+    checkout: str = ""  # the sender's folder
+
+
+class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The sources of a revision. Paths start at the folder of the deployment file."""
+
+    files: dict[str, dict[str, str | None]] = {}  # by `.env` or `env_file`: its templates; None: only the name
+    tracked: tuple[str, ...] = ()  # those of `files` that git tracks
+    secrets: dict[str, str] = {}  # templates of the secret variables that the compose files insert, also the shell's
+    texts: dict[str, str] = {}  # the entries of `env` that have secrets, by a hash of their input without secrets
+    unset: tuple[str, ...] = ()  # variables that had neither a value nor a default
+    arguments: tuple[str, ...] = ()  # variables of the shell that gave build arguments
+    paths: dict[str, SentPath] = {}  # by `source`
+    compose_file: str = ""
+    project: tuple[str, ...] = ()  # hashes of the sender's folder and of the names of its git remotes
+    remarks: tuple[str, ...] = ()  # hashes of those that were printed
+
+    @property
+    def fingerprint(self) -> str:
+        """A hash of all that a sender can keep."""
+        files = {path: values for path, values in self.files.items() if path not in self.tracked}
+        ignored = {source: path.ignored for source, path in self.paths.items() if path.ignored}
+        return short_hash(files, self.secrets, ignored)
+
+
+class Sender(msgspec.Struct, frozen=True, kw_only=True):
+    """The last deploy or undo that has asked for a revision's spec."""
+
+    began_at: float  # Unix seconds, by a server's clock
+    by: str = ""
+    note: str = ""
+
+
+class OriginsView(msgspec.Struct, frozen=True, kw_only=True):
+    """What a sender reads before it converts a project."""
+
+    now: float = 0.0  # for `began_at` of the deploy
+    edition: int = 0  # of the cluster
+    spec: str = ""  # the deployed file without defaults; empty: there is no such deployment
+    note: str = ""  # of the last deploy, such as a git commit
+    origins: Origins | None = None  # None: the sender of the revision has recorded none
+    secrets: tuple[str, ...] = ()  # the names of those that the deployment may use
+    may_store_secrets: bool = False
+
+
+class SentLayer(msgspec.Struct, frozen=True, kw_only=True):
+    """A layer in the image of a mounted path. Names start at that path; folders are left out."""
+
+    digest: str
+    size_bytes: int
+    files: tuple[str, ...] = ()
+    replaced: tuple[str, ...] = ()  # further files, which a later layer replaces or removes
+
+
+def short_hash(*values: object) -> str:
+    """Return a hash of values that JSON can express."""
+    import hashlib  # slow to import, and each command imports this module
+
+    return hashlib.sha256(msgspec.json.encode(values, order="sorted")).hexdigest()[:20]
