@@ -131,6 +131,7 @@ class RestartLimits(msgspec.Struct, frozen=True):
     reset_after_s: float = 300.0
     unhealthy_s: float = 300.0  # without `on_unhealthy`, a replica that was healthy is restarted after this time
     unhealthy_cap_s: float = 3600.0  # that time doubles up to this, until an attempt has been healthy for as long
+    postponed_s: float = 6 * 3600.0  # the app's maintenance page or a command of `exec` adds at most this time
 
 
 class JobLimits(msgspec.Struct, frozen=True):

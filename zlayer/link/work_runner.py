@@ -57,6 +57,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     count_offline: Callable[[], Awaitable[int]] | None = None  # see `CountOffline`; None: not supported
     # Returns the uploads of a replica's continuous backup; None if that replica does not run on this node
     find_uploads: Callable[[AllocationId], ReplicaUploads | None] = lambda _: None
+    # Entered while a command runs in the replica
+    running_command: Callable[[AllocationId], contextlib.AbstractContextManager[object]] = contextlib.nullcontext
     # False while replicas may run that the servers' state does not contain; None: never
     is_following: Callable[[], Awaitable[bool]] | None = None
 
@@ -69,8 +71,10 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 fix="if `zlayer status` there asks for it, type there: zlayer node confirm; then repeat this",
             )
         try:
-            async with contextlib.aclosing(self._run(work, chunks)) as answer_chunks:
-                async for chunk in answer_chunks:
+            async with contextlib.AsyncExitStack() as stack:
+                if isinstance(work, w.RunCommand | w.OpenCommand):
+                    stack.enter_context(self.running_command(work.place.allocation))
+                async for chunk in await stack.enter_async_context(contextlib.aclosing(self._run(work, chunks))):
                     yield chunk
         except (ConnectionError, TimeoutError):  # these errors concern the caller, not this node
             raise

@@ -3,6 +3,8 @@
 Observed state is ordered by (attempt, phase) and only advances. Health and rotation are separate fields.
 """
 
+from collections.abc import Container
+from http import HTTPStatus
 from typing import Literal
 
 import msgspec
@@ -147,6 +149,15 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
         return self.is_failure or (self.status >= 500 and self.status != 501)
 
 
+# How the check of an unhealthy replica fails, if the replica was healthy and may still serve; empty: in another way
+CheckFailure = Literal["", "timeout", "maintenance"]
+
+
+def is_maintenance(status: int, headers: Container[str]) -> bool:
+    """Return whether an answer is an app's maintenance page (RFC 9110 section 15.6.4). `headers`: in lower case."""
+    return status == HTTPStatus.SERVICE_UNAVAILABLE and "retry-after" in headers
+
+
 class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     """`status/ID`: what the node observed. Only the allocation's node writes it, through dispatch."""
 
@@ -185,6 +196,9 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     boot: str = ""  # the start of the machine's boot id; empty: unknown
     is_overloaded: bool = False  # unhealthy only because its check waits behind requests, which it answers
     is_completed: bool = False  # the replica has exited with 0, and its service's `restart` lets it stay so
+    check_failure: CheckFailure = ""
+    maintenance_until: float | None = None  # when the check of the unhealthy replica stopped getting that page
+    runs_command: bool = False  # a command of `exec` runs in the unhealthy replica
 
     @property
     def order(self) -> tuple[int, int]:

@@ -297,7 +297,10 @@ HEALTH = _HealthTable(
             "at once. By default or with null, the replica is ejected, and restarted if it was healthy and stays "
             "unhealthy for 5 minutes. That time doubles, up to an hour, while it keeps happening within an hour of the "
             "start. A service with a writable volume and no HTTP endpoint is not restarted by default: a database may "
-            "be recovering. In every case, a replica whose check only times out while it answers other requests slowly "
+            "be recovering. By default, a replica whose check times out, or gets status 503 with Retry-After, keeps "
+            "its requests while no replica is healthy. Such a 503, or a running `zlayer exec`, postpones its restart "
+            "by up to 6 hours. "
+            "In every case, a replica whose check only times out while it answers other requests slowly "
             "is overloaded: it is not restarted, and gets requests while no replica is healthy.",
             default_text="eject, and restart after 5 minutes",
         ),

@@ -270,12 +270,19 @@ static struct candidate pick_hash(struct pick *p, enum rank *rank) {
     return find_best_from(p, first.member, rank);
 }
 
+/* A member that was ejected only for the statuses of its responses still answers, and has its clients' sessions. */
+static bool keeps_sessions(struct pick *p, struct candidate c, enum rank *rank) {
+    *rank = assess_member(p, c);
+    return *rank == GOOD || (*rank == EJECTED && (c.backend->flags & ZL_BACKEND_LAST_RESORT) == 0 &&
+                             load_counter(&c.state->last_reason) == ZL_REASON_BAD_STATUS);
+}
+
 static struct candidate choose_member(struct pick *p, enum rank *rank) {
     if (p->set->member_count == 1)
         return find_best_from(p, 0, rank);
     for (uint32_t i = 0; p->request->sticky_key != 0 && i < p->set->member_count; i++) {
         struct candidate c = candidate_at(p, i);
-        if (c.backend->key == p->request->sticky_key && (*rank = assess_member(p, c)) == GOOD)
+        if (c.backend->key == p->request->sticky_key && keeps_sessions(p, c, rank))
             return c;
     }
     switch ((enum zl_lb)p->set->lb) {

@@ -1,6 +1,7 @@
 """Effects of sick and crashing replicas on their service, and none on others."""
 
 import json
+import subprocess
 import time
 
 import pytest
@@ -80,6 +81,58 @@ def test_a_replica_that_stays_unhealthy_is_restarted_unless_the_file_forbids_it(
     )
     assert [(one["restarts"], one["health"]) for one in node.replicas("lab/kept")] == [(0, "unhealthy")]
     assert "unhealthy for " in node.zlayer("events", "lab").stdout
+
+
+MODES_APP = """
+import asyncio
+mode = b"up"
+async def serve(reader, writer):
+    global mode
+    path = (await reader.readuntil(b"\\r\\n\\r\\n")).split()[1]
+    status = b"200 OK"
+    if path.startswith(b"/admin/"):
+        mode = path[7:]
+    elif mode == b"down":
+        status = b"503 Maintenance\\r\\nRetry-After: 60"
+    elif mode == b"busy" and path == b"/health":
+        await reader.read()
+    writer.write(b"HTTP/1.0 %b\\r\\n\\r\\n%b" % (status, mode))
+    writer.close()
+async def main():
+    await (await asyncio.start_server(serve, "0.0.0.0", 8080)).serve_forever()
+asyncio.run(main())
+"""
+
+
+def test_maintenance_and_commands_keep_the_only_replica_reachable_and_running(node: Instance) -> None:
+    def wait_for_problem(cause: str) -> None:
+        node.wait(lambda: cause in node.zlayer("status", "-o", "json", check=False).stdout, f"a problem with '{cause}'")
+        time.sleep(3)  # beyond the time of the restart
+        assert [(one["restarts"], one["is_ready"]) for one in node.replicas("lab/echo")] == [(0, False)]
+
+    node.stop_server()
+    node.preparation = SHORT_WAIT
+    node.start()
+    node.deploy(deployment("lab", echo=service(health=HEALTH, command={"entrypoint": ["python3", "-c", MODES_APP]})))
+    assert node.get("/admin/down")[0] == 200
+    wait_for_problem("gets a maintenance page")
+    node.stop_server()
+    node.start()
+    wait_for_problem("gets a maintenance page")
+    assert node.get("/") == (503, b"down")
+    assert "is postponed" in node.zlayer("why", "lab/echo", check=False).stdout
+    with node.spawn(
+        "exec", "lab/echo", "--", "sh", "-c", "echo started >&2; sleep 300", stderr=subprocess.PIPE
+    ) as command:
+        try:
+            assert command.stderr is not None
+            assert command.stderr.readline() == b"started\n"
+            assert node.get("/admin/busy")[0] == 200
+            wait_for_problem("`zlayer exec` runs in it")
+            assert node.get("/") == (200, b"busy")
+        finally:
+            command.terminate()
+    node.wait(lambda: node.replicas("lab/echo")[0]["restarts"] == 1, "the restart after the command")
 
 
 def test_a_crash_loop_backs_off_and_disturbs_no_other_service(shared: Instance) -> None:

@@ -252,3 +252,20 @@ def test_the_wait_doubles_until_an_attempt_has_worked_for_an_hour(count, worked_
 @pytest.mark.parametrize("health", ["health: {interval: 1s}", "health: {on_unhealthy: restart}"])
 def test_an_overloaded_replica_is_not_restarted(health: str) -> None:
     assert after(status=msgspec.structs.replace(HANGS, is_overloaded=True), now=1e6, spec=read(HTTP, health)) is None
+
+
+@pytest.mark.parametrize(
+    ("fields", "due_at"),
+    [
+        ({"check_failure": "timeout"}, 400.0),
+        ({"check_failure": "maintenance"}, 400.0 + 6 * 3600),
+        ({"check_failure": "timeout", "runs_command": True}, 400.0 + 6 * 3600),
+        ({"check_failure": "timeout", "maintenance_until": 5000.0}, 5300.0),
+        ({"check_failure": "timeout", "maintenance_until": 300.0 + 6 * 3600}, 400.0 + 6 * 3600),
+    ],
+)
+def test_a_maintenance_page_or_a_command_postpones_the_restart_by_at_most_six_hours(fields, due_at: float) -> None:
+    status = msgspec.structs.replace(HANGS, **fields)
+    assert after(status=status, now=due_at - 1, spec=read(HTTP)) is None
+    assert after(status=status, now=due_at, spec=read(HTTP)) is not None
+    assert after(status=status, now=101.0, spec=read(HTTP, "health: {on_unhealthy: restart}")) is not None

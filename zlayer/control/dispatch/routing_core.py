@@ -48,6 +48,7 @@ from zlayer.control.dispatch.unready_core import (
     has_peers,
     is_being_replaced,
     is_running,
+    keeps_requests,
 )
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import PROXY_IN, AdaptiveScale, Endpoint, Monitors, Service, needs_plain_http
@@ -165,8 +166,9 @@ def _route_sources(
         replicas = memo.get(key, (views, index.sources_of(key)), partial(_routed_replicas, views, index))
         if service.network.share:
             replicas = tuple(replica for replica in replicas if _is_connected(*replica, key, index))
-        is_served = any(not view.allocation.is_leaving for view, _ in replicas)
+        is_served = any(not view.allocation.is_leaving and _has_backend(view) for view, _ in replicas)
         awaits_successor, unready = (False, ()) if is_served else _without_healthy_replica(key, service, index)
+        unready = tuple(replica for replica in unready if not keeps_requests(*replica))
         if service.like_docker and unready and not awaits_successor:  # Docker's ports do not depend on health
             replicas, unready = (*replicas, *unready), ()
         yield (
@@ -219,9 +221,13 @@ def _auth_endpoint(asked: str, deployment: str, state: ClusterState) -> str:
     return f"{record.spec.name}/{name}/{target.name}" if record is not None and target is not None else ""
 
 
-def _routed_replicas(views: Iterable[AllocationView], index: ServiceIndex) -> _Replicas:
+def _routed_replicas(views: Sequence[AllocationView], index: ServiceIndex) -> _Replicas:
     """Return the replicas that requests may be sent to, by number."""
-    routed = sorted(filter(_has_backend, views), key=lambda view: (view.allocation.replica, view.allocation.id))
+    routed = list(filter(_has_backend, views))
+    if not any(view.status is not None and view.status.is_ready and not view.allocation.is_leaving for view in routed):
+        failing = (view for view in views if is_running(view) and not _has_backend(view))
+        routed += (view for view in failing if keeps_requests(view, index.service_of(view.allocation)))
+    routed.sort(key=lambda view: (view.allocation.replica, view.allocation.id))
     return tuple((view, index.service_of(view.allocation)) for view in routed)
 
 
@@ -357,6 +363,7 @@ def _backends(replicas: _Replicas, endpoint: Endpoint, current: Service) -> tupl
         if own is None or view.status is None:
             continue  # the replica's revision had no such endpoint
         own_protocol = _backend_protocol(own, endpoint)
+        is_failing = keeps_requests(view, spec) and not view.status.is_overloaded
         backends.append(
             Backend(
                 allocation=view.allocation.id,
@@ -368,7 +375,8 @@ def _backends(replicas: _Replicas, endpoint: Endpoint, current: Service) -> tupl
                 dialect=own_protocol if own_protocol != protocol else None,
                 workload=view.allocation.workload if is_mixed and endpoint.is_http else "",
                 has_last_files=view.allocation.id in last,
-                is_last_resort=view.status.is_overloaded,
+                is_last_resort=view.status.is_overloaded or is_failing,
+                is_failing=is_failing,
             )
         )
     return tuple(backends)

@@ -2,8 +2,8 @@
 
 While a replica is replaced on purpose, they wait for its successor: in an update, a restart, a move or a restore. At
 other times, containers reach the replicas that run, as with Docker: servers that form a cluster are healthy only when
-they have found each other. Public clients reach a replica that is not healthy only if it is overloaded, or with
-`like_docker`.
+they have found each other. Public clients reach a replica that is not healthy only if it is overloaded, if it
+`keeps_requests`, or with `like_docker`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -22,6 +22,12 @@ def is_running(view: AllocationView) -> bool:
     if allocation.desired != "running" or view.silent_since is not None:
         return False
     return status.attempt == allocation.attempt and status.phase == "running" and not status.frozen
+
+
+def keeps_requests(view: AllocationView, service: Service) -> bool:
+    """Return whether an unhealthy replica gets requests while none is healthy: it may be busy or in maintenance."""
+    is_ejected = service.health.on_unhealthy == "eject" and not service.health.restarts_late
+    return view.status is not None and bool(view.status.check_failure) and not is_ejected and is_running(view)
 
 
 def is_being_replaced(views: Sequence[AllocationView]) -> bool:

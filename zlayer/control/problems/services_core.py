@@ -9,6 +9,7 @@ from functools import partial
 
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Change, Finding, Good, Problem, Undecided, problem_id
+from zlayer.control.replicas.restart_core import describe_postponed_restart
 from zlayer.model.allocation import AllocationView
 from zlayer.model.api import DeploymentDetails, ServiceDetails
 from zlayer.model.edge.results import FailingEndpoint
@@ -75,7 +76,7 @@ def _judge_service(
         Problem,
         subject=name,
         severity="error",
-        cause=service.message,
+        cause="; ".join(filter(None, (service.message, _find_postponed_restart(status, service)))),
         command=f"zlayer why {name}",
         deployment=deployment.name,
         services=(name,),
@@ -116,6 +117,14 @@ def _judge_service(
             summary = f"{name} is {pause or service.status}"
             cause = "" if is_paused else service.message or (f"{count} ready" if service.rtype == "service" else "")
             yield Change(subject=name, summary=summary, cause=cause, deployment=deployment.name, since=changed_at)
+
+
+def _find_postponed_restart(status: ClusterStatus, service: ServiceDetails) -> str:
+    records = status.records.get(service.deployment)
+    if records is None or (spec := records.record.spec.services.get(service.name)) is None:
+        return ""
+    texts = (describe_postponed_restart(view, spec) for view in records.views.get(service.name, ()))
+    return next(filter(None, texts), "")
 
 
 def is_down(service: ServiceDetails) -> bool:

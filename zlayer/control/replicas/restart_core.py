@@ -7,7 +7,7 @@ single crash is no loop. The exit code matters only if `restart` is not `always`
 stops an attempt as soon as it sees a later one.
 
 Without `on_unhealthy`, a replica that was healthy gets `unhealthy_s` to recover before its restart. An overloaded
-replica is never restarted.
+replica is never restarted. The app's maintenance page or a command of `exec` postpones that restart.
 
 A service may declare that a process that exited stays stopped (`on_panic: shutdown`), or that a replica stays stopped
 after a failed init step (`on_init_failure: fail`), until a user deploys or restarts the service.
@@ -118,7 +118,27 @@ def late_restart_at(view: AllocationView, service: Service, limits: RestartLimit
     if has_data and not any(endpoint.is_http for endpoint in service.endpoints):  # a database may be recovering
         return None
     doublings = min(_count_late_restarts(view.allocation, status, limits), _MAX_DOUBLINGS)
-    return status.unhealthy_since + min(limits.unhealthy_s * 2.0**doublings, limits.unhealthy_cap_s)
+    due_at = status.unhealthy_since + min(limits.unhealthy_s * 2.0**doublings, limits.unhealthy_cap_s)
+    latest_at = due_at + limits.postponed_s
+    if _why_postponed(status):
+        return latest_at
+    # One slow check in a long maintenance must not cause a restart at once
+    return min(latest_at, max(due_at, (status.maintenance_until or 0.0) + limits.unhealthy_s))
+
+
+def describe_postponed_restart(view: AllocationView, service: Service) -> str:
+    """Return why the restart of an unhealthy replica is postponed; empty: it is not."""
+    why, limits = _why_postponed(view.status) if view.status is not None else "", RestartLimits()
+    if not why or late_restart_at(view, service, limits) is None:
+        return ""
+    most = format_rounded_duration(limits.postponed_s)
+    return f"the restart of replica {view.allocation.replica} is postponed by up to {most}, because {why}"
+
+
+def _why_postponed(status: AllocationStatus) -> str:
+    if status.check_failure == "maintenance":
+        return "its health check gets a maintenance page (503 with Retry-After)"
+    return "a command of `zlayer exec` runs in it" if status.runs_command else ""
 
 
 def _count_late_restarts(allocation: Allocation, status: AllocationStatus, limits: RestartLimits) -> int:

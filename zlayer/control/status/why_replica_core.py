@@ -12,8 +12,10 @@ import msgspec
 from zlayer.base.redact import hide_options
 from zlayer.base.units import format_duration
 from zlayer.config import Config
+from zlayer.control.dispatch.unready_core import keeps_requests
 from zlayer.control.nodes.cluster_nodes_core import MESH_FIX
 from zlayer.control.replicas.readiness_core import is_ready
+from zlayer.control.replicas.restart_core import describe_postponed_restart
 from zlayer.model.allocation import BY_THE_MACHINE, WAITS_FOR_VOLUME, AllocationStatus, AllocationView, ExitRecord
 from zlayer.model.deployment import HealthCheck, HttpCheck, Service, TcpCheck
 from zlayer.model.ids import AllocationId, NodeId
@@ -211,7 +213,9 @@ def _health_fact(view: AllocationView, service: Service, context: Context) -> Wh
         text = f"{name} is overloaded: it answers requests slowly, and its check waits behind them: {message}"
         return _make_fact("health", "wrong", message, text, f"add replicas to {service.name}: zlayer scale --help")
     if status.health == "unhealthy":
-        return _make_fact("health", "wrong", message, f"{name} gets no requests, since its check fails: {message}", fix)
+        gets = "requests only while no replica is healthy" if keeps_requests(view, service) else "no requests"
+        texts = (f"{name} gets {gets}, since its check fails: {message}", describe_postponed_restart(view, service))
+        return _make_fact("health", "wrong", message, "; ".join(filter(None, texts)), fix)
     return _make_fact("health", "waits", message, f"{name} gets no requests before its check passes: {message}")
 
 

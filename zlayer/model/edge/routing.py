@@ -48,6 +48,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
     workload: str = ""  # fingerprint of what the replica runs, while the route's backends run different ones
     has_last_files: bool = False  # it drains, and its version has no other replica: it is still asked for files
     is_last_resort: bool = False  # it gets requests only while no other backend is available
+    is_failing: bool = False  # its check fails, and it is in the routing only because no replica is healthy
 
 
 class ClientCertificates(msgspec.Struct, frozen=True, kw_only=True):

@@ -504,6 +504,11 @@ class Agent:
                 await stack.enter_async_context(replica.held())
             yield
 
+    def running_command(self, allocation: AllocationId) -> contextlib.AbstractContextManager[None]:
+        """Report inside the `with` that a command runs in a replica of this node."""
+        replica = self._replicas.get(allocation)
+        return contextlib.nullcontext() if replica is None else replica.running_command()
+
     def find_uploads(self, allocation: AllocationId) -> ReplicaUploads | None:
         """Return the continuous backup of a replica of this node."""
         return replica.uploads if (replica := self._replicas.get(allocation)) is not None else None

@@ -11,6 +11,7 @@ import msgspec
 
 from zlayer.base.redact import hide_passwords
 from zlayer.errors import NotFoundError, RuntimeFailedError, TimedOutError
+from zlayer.model.allocation import is_maintenance
 
 Connect: TypeAlias = Callable[[str, int], Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
 """Connects to an address and port; raises OSError."""
@@ -29,6 +30,7 @@ class Outcome(msgspec.Struct, frozen=True):
     ok: bool
     message: str
     has_timed_out: bool = False
+    is_maintenance: bool = False
 
 
 async def probe_tcp(
@@ -90,7 +92,8 @@ async def probe_http(
     is_expected = 200 <= status <= 299 if expect_status is None else status == expect_status
     expected = "2xx" if expect_status is None else str(expect_status)
     text = f"GET {target} on port {port} answered {status}"
-    return Outcome(is_expected, text if is_expected else f"{text}, expected {expected}")
+    message = text if is_expected else f"{text}, expected {expected}"
+    return Outcome(is_expected, message, is_maintenance=is_maintenance(status, response.headers))
 
 
 class Response(msgspec.Struct, frozen=True):

@@ -206,3 +206,16 @@ def test_the_switches_of_an_endpoint_reach_its_route() -> None:
     web = replace(DB, endpoints=(replace(SQL, protocol="http", buffering=False, load_shedding=False),))
     found = route(state(db=web))
     assert (found.buffering, found.load_shedding) == (False, False)
+
+
+@pytest.mark.parametrize("failure", ["timeout", "maintenance"])
+def test_a_replica_that_may_still_serve_keeps_its_requests_while_none_is_healthy(failure: str) -> None:
+    failing, broken = view(2, "unhealthy"), view(3, "unhealthy")
+    assert failing.status is not None
+    failing = replace(failing, status=replace(failing.status, check_failure=failure))
+    default, ejecting = (replace(DB, health=replace(DB.health, restarts_late=is_late)) for is_late in (True, False))
+    alone = route(state(failing, broken, db=default))
+    assert [(one.allocation, one.is_failing) for one in alone.backends] == [("a2", True)]
+    assert [one.allocation for one in alone.unready] == ["a3"]
+    assert [one.allocation for one in route(state(view(1), failing, db=default)).backends] == ["a1"]
+    assert route(state(failing, db=ejecting)).backends == ()

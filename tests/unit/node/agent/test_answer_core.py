@@ -64,3 +64,10 @@ def test_an_answer_is_judged_by_the_table(facts, counts, fails_deploy, event):
 )
 def test_another_replica_is_asked_only_if_its_answer_matters(facts, is_needed):
     assert needs_comparison(facts) == is_needed
+
+
+@pytest.mark.parametrize("fields", [{"has_better_replica": True}, {"earlier": (1, 200)}])
+def test_a_revision_that_fails_with_a_maintenance_page_names_the_maintenance_mode(fields) -> None:
+    result = judge_answer(facts_of(503, is_maintenance=True, is_broken_site=False, **fields), SERVICE, "shop/web")
+    assert result.message.endswith("zlayer maintenance on shop/web")
+    assert "maintenance" not in judge_answer(facts_of(503, **fields), SERVICE, "shop/web").message

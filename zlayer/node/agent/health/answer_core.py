@@ -22,6 +22,7 @@ class AnswerFacts(msgspec.Struct, frozen=True, kw_only=True):
     is_broken_site: bool  # see `first_request_core.is_broken_site`
     revision: int
     running_s: float  # since the container's start
+    is_maintenance: bool = False  # the app's own maintenance page
     is_repeat: bool = False  # the replica has answered before, and gets requests since
     is_confirmed: bool = False  # it has also passed the repetition after `min_healthy_time`
     before: Answer | None = None  # the replica's own last answer
@@ -51,9 +52,10 @@ def needs_comparison(facts: AnswerFacts) -> bool:
 def judge_answer(facts: AnswerFacts, service: Service, place: str) -> RequestResult:
     """Return whether the answer counts, and what is reported. `place`: DEPLOYMENT/SERVICE."""
     status, text = facts.status, facts.text
+    hint = f". For a maintenance page, type: zlayer maintenance on {place}" if facts.is_maintenance else ""
     if facts.has_better_replica and _is_error(status):
         answer = _repeated_answer(facts) if facts.is_repeat else None
-        return RequestResult(False, f"{text}, unlike the replicas that serve", answer)
+        return RequestResult(False, f"{text}, unlike the replicas that serve{hint}", answer)
     if facts.is_repeat:
         return RequestResult(True, text, _repeated_answer(facts))
     advice = f"Try: zlayer logs {place}"
@@ -66,7 +68,8 @@ def judge_answer(facts: AnswerFacts, service: Service, place: str) -> RequestRes
     revision, earlier_status = facts.earlier or (facts.revision, 0)
     has_failed = is_server_error(earlier_status)
     if revision < facts.revision and not has_failed and facts.is_alone:
-        warning, is_failure = ("new-server-error", f"{text}, unlike revision {revision}"), True
+        warning, is_failure = ("new-server-error", f"{text}, unlike revision {revision}{hint}"), True
+        text += hint
     else:
         warning = ("site-error" if facts.is_broken_site else "server-error", f"{text}. {advice}")
         is_failure = facts.is_broken_site and (facts.revision == 1 or has_failed)

@@ -8,7 +8,7 @@ import httptools
 import msgspec
 
 from zlayer.base.aio import cancel_and_wait
-from zlayer.model.allocation import Answer
+from zlayer.model.allocation import Answer, is_maintenance
 from zlayer.model.deployment import Endpoint
 from zlayer.model.records import decided
 from zlayer.node.agent.health.answer_core import AnswerFacts, RequestResult, judge_answer, needs_comparison
@@ -88,6 +88,7 @@ async def _ask_and_judge(
         status=response.status,
         text=text,
         is_broken_site=is_broken_site(endpoint, response.status, response.headers),
+        is_maintenance=is_maintenance(response.status, response.headers),
         revision=allocation.revision,
         running_s=now - (state.started_at or now),
         is_repeat=is_repeat,

@@ -11,7 +11,7 @@ from urllib.parse import quote, urljoin
 
 import msgspec
 
-from zlayer.model.allocation import Answer
+from zlayer.model.allocation import Answer, is_maintenance
 from zlayer.model.deployment import Endpoint, Service, TcpCheck
 from zlayer.model.edge.routing import Backend, BackendProtocol, Route
 
@@ -151,8 +151,7 @@ def is_broken_site(endpoint: Endpoint, status: int, headers: Mapping[str, str]) 
 def is_unintended_error(status: int, headers: Mapping[str, str]) -> bool:
     """Return whether the answer is a server error that the app does not intend. A server without GET answers 501, and a
     maintenance page 503 with Retry-After (RFC 9110 sections 15.6.2 and 15.6.4)."""
-    is_maintenance = status == HTTPStatus.SERVICE_UNAVAILABLE and "retry-after" in headers
-    return is_server_error(status) and not (is_maintenance or status == HTTPStatus.NOT_IMPLEMENTED)
+    return is_server_error(status) and not (is_maintenance(status, headers) or status == HTTPStatus.NOT_IMPLEMENTED)
 
 
 def missing_answer(before: Answer | None, endpoint: Endpoint, text: str) -> Answer | None:

@@ -11,7 +11,7 @@ A check may wait in the same queue as the requests of a rush. A restart would th
 import msgspec
 
 from zlayer.config import HealthLimits
-from zlayer.model.allocation import Answer, HealthState
+from zlayer.model.allocation import Answer, CheckFailure, HealthState
 from zlayer.model.deployment import Health
 from zlayer.model.edge.traffic import RecentLatency
 
@@ -32,6 +32,7 @@ class HealthProgress(msgspec.Struct, frozen=True):
     is_unconfirmed: bool = False  # the first request is sent again after `min_healthy_time`
     answer: Answer | None = None
     is_overloaded: bool = False  # see AllocationStatus
+    check_failure: CheckFailure = ""
 
 
 def start_progress(now: float, limits: HealthLimits) -> HealthProgress:
@@ -62,7 +63,14 @@ def is_queueing(latency: RecentLatency | None, health: Health) -> bool:
 
 
 def apply_probe(
-    progress: HealthProgress, ok: bool, message: str, now: float, health: Health, *, has_queued: bool = False
+    progress: HealthProgress,
+    ok: bool,
+    message: str,
+    now: float,
+    health: Health,
+    *,
+    has_queued: bool = False,
+    failure: CheckFailure = "",
 ) -> HealthProgress:
     """Return the state after one probe. `has_queued`: the probe has timed out while the replica `is_queueing`."""
     if ok:
@@ -70,6 +78,7 @@ def apply_probe(
             progress,
             state="healthy",
             is_overloaded=False,
+            check_failure="",
             failures=0,
             successes=progress.successes + 1,
             next_probe_at=now + health.interval_s,
@@ -89,6 +98,7 @@ def apply_probe(
         progress,
         state="unhealthy" if is_unhealthy else progress.state,
         is_overloaded=is_unhealthy and has_queued and not is_starting,
+        check_failure=failure if is_unhealthy and not is_starting else "",
         failures=failures,
         next_probe_at=now + wait_s,
         wait_s=wait_s,

@@ -9,7 +9,7 @@ import msgspec
 
 from zlayer.base.aio import Wakeup
 from zlayer.base.clock import round_to_second
-from zlayer.model.allocation import Answer
+from zlayer.model.allocation import Answer, CheckFailure
 from zlayer.model.deployment import CommandCheck, Endpoint, Health, HttpCheck, TcpCheck
 from zlayer.model.ids import ContainerId
 from zlayer.model.records import decided
@@ -134,8 +134,9 @@ class HealthWatch:
     def _apply(self, outcome: Outcome) -> None:
         latency = self._services.routing.recent_latency(self._allocation.id) if outcome.has_timed_out else None
         has_queued, now = health_core.is_queueing(latency, self._health), self._services.clock.now()
+        failure: CheckFailure = "timeout" if outcome.has_timed_out else "maintenance" if outcome.is_maintenance else ""
         self.progress = health_core.apply_probe(
-            self.progress, outcome.ok, outcome.message, now, self._health, has_queued=has_queued
+            self.progress, outcome.ok, outcome.message, now, self._health, has_queued=has_queued, failure=failure
         )
 
     async def _fit_sort_order(self, note: NoteHealth) -> bool:
@@ -277,11 +278,13 @@ def _progress_of(state: ReplicaState, services: NodeServices) -> HealthProgress:
     if state.health not in ("healthy", "unhealthy"):
         return msgspec.structs.replace(progress, next_probe_at=now)
     is_overloaded = state.is_overloaded and state.health == "unhealthy"
+    was_healthy = is_overloaded or (state.health == "unhealthy" and state.unhealthy_since is not None)
     return HealthProgress(
         started_at=progress.started_at,
         state=state.health,
-        successes=int(state.health == "healthy" or is_overloaded),  # other unhealthy ones may never have answered
-        failures=state.assignment.service.health.retries if is_overloaded else 0,
+        successes=int(state.health == "healthy" or was_healthy),  # other unhealthy ones may never have answered
+        failures=state.assignment.service.health.retries if was_healthy else 0,
+        check_failure=state.check_failure if was_healthy else "",
         is_overloaded=is_overloaded,
         next_probe_at=now,
         wait_s=state.assignment.service.health.interval_s,

@@ -162,7 +162,8 @@ class NodeRouting:
         ]
         routes = [route for listener in virtual_listeners for route in listener.routes]
         return not virtual_listeners or any(
-            (route.holds and not route.awaits_successor) or any(not backend.draining for backend in route.backends)
+            (route.holds and not route.awaits_successor)
+            or any(not (backend.draining or backend.is_failing) for backend in route.backends)
             for route in routes
         )
 
@@ -179,7 +180,7 @@ class NodeRouting:
             for route in listener.routes
             if (route.deployment.lower(), route.service, route.endpoint) == key
             for backend in route.backends
-            if backend.allocation != allocation.id and not backend.draining
+            if backend.allocation != allocation.id and not (backend.draining or backend.is_failing)
         ]
         return min(backends, key=lambda other: (other.asleep, other.allocation not in self._replicas), default=None)
 

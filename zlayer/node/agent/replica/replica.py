@@ -8,7 +8,7 @@ with the reason, and the servers' restart controller decides about the next atte
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 
 import msgspec
 
@@ -134,6 +134,10 @@ class Replica:
     def held(self) -> AbstractAsyncContextManager[None]:
         """Pause the container inside the `async with`. Raises TimedOutError."""
         return self._freezer.held()
+
+    def running_command(self) -> AbstractContextManager[None]:
+        """Report inside the `with` that a command runs in the container."""
+        return self._record.running_command()
 
     def lose_network(self) -> None:
         """Stop the container: another program removed its network, and its address was released."""
@@ -497,6 +501,7 @@ class Replica:
         is_same = (progress.state, progress.healthy_since) == (before.health, before.healthy_since)
         is_same = is_same and (progress.is_unconfirmed, answer) == (before.is_unconfirmed, before.answer)
         is_same = is_same and progress.is_overloaded == before.is_overloaded
+        is_same = is_same and progress.check_failure == before.check_failure
         # Probably the program does not listen yet
         is_new = progress.state == "starting" and progress.wait_s < REPORT_FAILURES_FROM_S
         if is_same and (progress.state == "healthy" or progress.message == before.message or is_new):
@@ -509,8 +514,13 @@ class Replica:
         unhealthy_since = before.unhealthy_since if before.health == "unhealthy" else None
         if (before.health, progress.state) == ("healthy", "unhealthy"):
             unhealthy_since = self._services.clock.now()
+        maintenance_until = before.maintenance_until
+        if before.check_failure == "maintenance" != progress.check_failure:
+            maintenance_until = self._services.clock.now()
         try:
             await self._record.change(
+                check_failure=progress.check_failure,
+                maintenance_until=maintenance_until,
                 health=progress.state,
                 unhealthy_since=unhealthy_since,
                 is_overloaded=progress.is_overloaded,

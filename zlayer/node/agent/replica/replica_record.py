@@ -4,6 +4,7 @@ Each change is written before it is reported, and reported even when it could no
 what happens. What a kill loses between the two steps is found again on the machine.
 """
 
+import contextlib
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -52,6 +53,7 @@ class ReplicaRecord:
         # Has data in volumes that only the image declares: the next replica with this number must find it
         self.keeps_data = False
         self._databases: tuple[str, ...] = ()
+        self._commands = 0  # that run in the container now
         self.is_routed = False  # the data plane has served a routing with this attempt
         self.routed_at: float | None = None  # set until the first request is reported
         self.steps: list[StepTime] = []  # steps of the attempt that this process carried out
@@ -90,6 +92,7 @@ class ReplicaRecord:
         """Return the status to report."""
         state = self.state
         is_running = state.phase == "running"
+        is_unhealthy = is_running and state.health == "unhealthy"
         return AllocationStatus(
             id=self.id,
             node=self._services.node,
@@ -105,8 +108,11 @@ class ReplicaRecord:
             prepared=self.is_prepared and state.phase == "pulling",
             started_at=state.started_at,
             healthy_since=state.healthy_since if is_running else None,
-            unhealthy_since=state.unhealthy_since if is_running and state.health == "unhealthy" else None,
-            is_overloaded=is_running and state.is_overloaded and state.health == "unhealthy" and not self.pause_reason,
+            unhealthy_since=state.unhealthy_since if is_unhealthy else None,
+            is_overloaded=is_unhealthy and state.is_overloaded and not self.pause_reason,
+            check_failure=state.check_failure if is_unhealthy else "",
+            maintenance_until=state.maintenance_until if is_unhealthy else None,
+            runs_command=is_unhealthy and self._commands > 0,
             exit=state.exit,
             last_exit=state.last_exit,
             message=state.message,
@@ -130,6 +136,20 @@ class ReplicaRecord:
         may_complete = state.assignment.service.restart != "always" and not state.assignment.allocation.run
         has_succeeded = state.exit is not None and (state.exit.cause, state.exit.code) == ("ended", 0)
         return may_complete and state.phase == "stopped" and has_succeeded
+
+    @contextlib.contextmanager
+    def running_command(self) -> Iterator[None]:
+        """Report inside the `with` that a command runs, which postpones the restart of an unhealthy replica."""
+        self._count_commands(1)
+        try:
+            yield
+        finally:
+            self._count_commands(-1)
+
+    def _count_commands(self, change: int) -> None:
+        self._commands += change
+        if (self.state.phase, self.state.health) == ("running", "unhealthy"):
+            self.report()
 
     def note_databases(self, paths: tuple[str, ...]) -> None:
         """Report the SQLite databases that the container has outside its volumes."""

@@ -21,7 +21,16 @@ from zlayer.base.files import make_folder, remove_quietly, write_atomically
 from zlayer.base.formats import FileFormat
 from zlayer.base.spare_space import SpareSpace
 from zlayer.errors import NodeStateError
-from zlayer.model.allocation import STATE_UNWRITTEN, Allocation, Answer, Assignment, ExitRecord, HealthState, Phase
+from zlayer.model.allocation import (
+    STATE_UNWRITTEN,
+    Allocation,
+    Answer,
+    Assignment,
+    CheckFailure,
+    ExitRecord,
+    HealthState,
+    Phase,
+)
 from zlayer.model.deployment import LogLimits
 from zlayer.model.ids import AllocationId
 from zlayer.model.image import ImageCheck
@@ -47,6 +56,8 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     healthy_since: float | None = None
     unhealthy_since: float | None = None  # see AllocationStatus
     is_overloaded: bool = False  # see AllocationStatus
+    check_failure: CheckFailure = ""
+    maintenance_until: float | None = None  # see AllocationStatus
     is_unconfirmed: bool = False  # see AllocationStatus
     answer: Answer | None = None  # it outlasts the attempt: the next revision is compared with it
     started_at: float | None = None

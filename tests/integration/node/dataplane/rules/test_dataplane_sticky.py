@@ -120,3 +120,12 @@ async def test_responses_that_a_cdn_may_store_have_no_cookie(plane: Plane, field
     async with cached_site(plane, *fields) as site:
         plane.serve(sticky(route(site.backend, rules=rules)))
         assert bool((await visit(plane))[1]) == is_set
+
+
+async def test_a_page_that_fails_moves_no_client_to_another_replica(plane: Plane) -> None:
+    async with http_backend(ok(b"broken", status="500 Error")) as app, replicas(1) as others:
+        plane.serve(sticky(route(backend(app.port))))
+        _, cookie = await visit(plane)
+        plane.serve(sticky(route(backend(app.port), *others)))
+        assert {await visit(plane, cookie) for _ in range(12)} == {("broken", "")}
+        assert plane.backend_state(backend(app.port))["ejections"] > 0
