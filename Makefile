@@ -35,6 +35,8 @@ setup-long: # further requirements of the tests marked `long`
 	    npm install --silent --prefix build/oidc-provider --no-audit --no-fund --ignore-scripts oidc-provider@8.8.1
 	@PATH="$(CURDIR)/build/oidc-provider/bin:$$PATH"; [ -d build/http-cache-tests/node_modules/http-cache-tests ] || ! command -v npm >/dev/null || \
 	    npm install --silent --prefix build/http-cache-tests --no-audit --no-fund --ignore-scripts http-cache-tests@0.4.5 node-fetch@2
+	@PATH="$(CURDIR)/build/oidc-provider/bin:$$PATH"; [ -d build/socket.io/node_modules/socket.io ] || ! command -v npm >/dev/null || \
+	    npm install --silent --prefix build/socket.io --no-audit --no-fund --ignore-scripts socket.io@4.8.1 socket.io-client@4.8.1
 	@[ -x build/oauth2-proxy/bin/oauth2-proxy ] || ! command -v micromamba >/dev/null || \
 	    micromamba create -q -y -p build/oauth2-proxy -c conda-forge oauth2-proxy=7.15
 
@@ -157,6 +159,7 @@ bench-proxy: need-privileges
 	@packaging/bootstrap.sh bench && packaging/debian13.sh nginx haproxy
 	$(BENCH) proxy $(BENCH_ARGS)
 	$(if $(findstring --case,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks proxy-connections $(BENCH_ARGS))
+	$(if $(findstring --case,$(BENCH_ARGS)),,$(PYTHON) -m benchmarks proxy-floods $(BENCH_ARGS))
 .PHONY: bench-visitors
 bench-visitors: need-privileges
 	$(if $(findstring rush-,$(BENCH_ARGS)),,$(BENCH) visitors $(BENCH_ARGS))

@@ -192,6 +192,7 @@ PROXY_SOURCES = \
     proxy/exchange/request_body.c \
     proxy/exchange/response.c \
     proxy/exchange/resume.c \
+    proxy/exchange/reuse.c \
     proxy/exchange/rush_queue.c \
     proxy/exchange/spooling.c \
     proxy/exchange/thread_exchanges.c \

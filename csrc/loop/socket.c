@@ -337,3 +337,8 @@ int zl_socket_connect_unix(const char *path) {
         return -1;
     return connect(fd, (struct sockaddr *)&name, sizeof name) == -1 ? close_and_fail(fd) : fd;
 }
+
+void zl_socket_reset_on_close(int fd) {
+    static const struct linger RESET = {.l_onoff = 1, .l_linger = 0};
+    setsockopt(fd, SOL_SOCKET, SO_LINGER, &RESET, sizeof RESET); /* fails only for an invalid descriptor */
+}

@@ -79,4 +79,7 @@ bool zl_socket_has_either_acked_more(int fd, int other_fd, uint64_t *seen);
 int zl_socket_listen_unix(const char *path, int backlog);
 int zl_socket_connect_unix(const char *path);
 
+/* Make close() send a reset. */
+void zl_socket_reset_on_close(int fd);
+
 #endif

@@ -354,8 +354,10 @@ ENDPOINT = _EndpointTable(
             "Keep slow clients from occupying the app. The proxy reads a response ahead of its client: its last 64 MiB "
             "if the length is known, else 1 MiB; never with `X-Accel-Buffering: no`. On a public endpoint, it also "
             "collects a request body with a Content-Length of up to 64 MiB before the app gets the request, unless the "
-            "body arrives within a second, or the request has Expect, Upgrade, Content-Range, Tus-Resumable or "
-            "Upload-... The app's refusal of such an upload therefore comes after its last byte. Nothing is buffered "
+            "body arrives within a second, or the request has Upgrade, Content-Range, Tus-Resumable or "
+            "Upload-... A form without a length is collected too, and gets one. With Expect, only forms and requests "
+            "to an app without keep-alive are collected. "
+            "The app's refusal of such an upload therefore comes after its last byte. Nothing is buffered "
             "for tunnels, gRPC and `upstream: h2c`.",
         ),
         Field(

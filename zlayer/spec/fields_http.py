@@ -27,6 +27,7 @@ from zlayer.spec.scalar_shapes import (
     RESPONSE_HEADER,
     ROBOTS,
     SECRET_NAME,
+    SET_REQUEST_HEADER,
     TEXT,
     URL_PATH,
     duration,
@@ -336,8 +337,9 @@ HTTP_RULE_FIELDS = (
     ),
     Field(
         "request_headers",
-        MapOf(REQUEST_HEADER, HEADER_VALUE),
-        "The same for requests, before the container gets them. Only for public endpoints.",
+        MapOf(SET_REQUEST_HEADER, HEADER_VALUE),
+        "The same for requests, before the container gets them. With `{Connection: close}`, each request gets a new "
+        "connection to the container; WebSockets still work. Only for public endpoints.",
         default_text="none",
     ),
     Field(

@@ -270,6 +270,7 @@ HEADER = ParsedScalar("a header's name", "write e.g. `Authorization`", pattern=r
 NETWORK = ParsedScalar("an IP address or network", "write e.g. `203.0.113.7` or `10.0.0.0/8`", scalars.parse_network)
 RESPONSE_HEADER = ParsedScalar("a header's name", "write e.g. `X-Frame-Options`", scalars.parse_response_header)
 REQUEST_HEADER = ParsedScalar("a header's name", "write e.g. `X-Tenant`", scalars.parse_request_header)
+SET_REQUEST_HEADER = ParsedScalar("a header's name", "write e.g. `X-Tenant`", scalars.parse_set_request_header)
 HEADER_VALUE = ParsedScalar(
     'a text in ASCII, or "" to remove the header',
     "write the value in quotes",

@@ -395,6 +395,11 @@ def parse_request_header(text: str) -> str:
     return parse_response_header(text)
 
 
+def parse_set_request_header(text: str) -> str:
+    """Check a name in `request_headers`. The value of Connection is checked with the endpoint."""
+    return text if text.lower() == "connection" else parse_request_header(text)
+
+
 def parse_header_value(text: str) -> str:
     """Return the value in one line."""
     value = re.sub(r"\s*\n\s*", " ", text.strip())

@@ -244,6 +244,8 @@ static ssize_t h1_read_body(struct zl_thread *t, struct zl_exchange *x, uint8_t 
         return ZL_EPROTO;
     if (zl_conn_unread(conn, &t->blocks, in + taken, (size_t)got - taken) != ZL_OK)
         return ZL_ENOMEM;
+    if (x->request.body.adds_chunks) /* the rest of a form that was too large to collect */
+        zl_body_add_chunk(out, out_bytes, x->request.body.is_done);
     return got;
 }
 

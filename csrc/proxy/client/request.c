@@ -528,8 +528,8 @@ void zl_exchange_route_request(struct zl_thread *t, struct zl_exchange *x, struc
         zl_exchange_reply(t, x, ZL_REPLY_NOT_IMPLEMENTED);
         return;
     }
-    if (!x->request.body.is_done)
-        x->request.may_collect = is_public_listener(t, c) && zl_upload_may_collect(x, r, endpoint);
+    if (!x->request.body.is_done || r->body == ZL_BODY_CHUNKED)
+        x->request.may_collect = is_public_listener(t, c) && zl_upload_may_collect(t, x, r, endpoint);
     if (rules != NULL && t->cache != NULL)
         zl_cache_begin(t, x, r, endpoint);
     int error = write_backend_request(t, x, r, host, route, rules, &fields, sender.text, body, body_bytes, finish);

@@ -188,6 +188,9 @@ struct zl_str zl_rules_request_fields(struct zl_thread *t, struct zl_exchange *x
     if (first->kind > ZL_RULE_SIGNED_IN) /* no rule changes the head */
         return lines;
     memcpy(text, lines.ptr, lines.len);
+    x->request.closes_conn = zl_http_rules_close_connection(s, first);
+    if (x->request.closes_conn && !x->request.is_upgrade)
+        bytes = (size_t)(stpcpy(text + bytes, "Connection: close\r\n") - text);
     if (user->bytes > 0)
         bytes += zl_http_rules_write_user(s, first, user, text + bytes, ZL_OWN_FIELDS_BYTES - bytes);
     bytes += zl_http_rules_change_request(s, first, &r->fields, text + bytes, ZL_OWN_FIELDS_BYTES - bytes);

@@ -9,6 +9,7 @@
 
 #include "base/clock.h"
 #include "proxy/exchange/failure.h"
+#include "proxy/exchange/reuse.h"
 #include "proxy/exchange/state.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/exchange/timeouts.h"
@@ -121,6 +122,7 @@ void zl_backend_conn_check_idle(struct zl_thread *t, struct zl_backend_conn *bc)
     if (!bc->conn.is_readable || zl_conn_is_quiet(&bc->conn, &t->blocks))
         return;
     zl_count(&t->counters->stale_pooled, 1);
+    zl_reuse_note_idle_end(t, bc, false);
     zl_backend_conn_close_idle(t, bc);
 }
 

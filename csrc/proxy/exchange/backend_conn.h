@@ -35,6 +35,7 @@ struct zl_backend_conn {
     uint64_t tls_key;              /* zl_backend_conn_tls_key; 0: not encrypted */
     uint64_t idle_ns;              /* when it was put into the pool */
     uint32_t slot;                 /* the backend's */
+    uint16_t endpoint_slot;        /* of the last response */
     uint8_t state;                 /* enum zl_backend_conn_state */
     bool was_pooled : 1;           /* the connection has served an earlier request */
     bool has_login : 1;            /* a client has authenticated the connection itself (http/connection_login.h) */

@@ -40,6 +40,19 @@ static int remove_chunks(struct zl_body *b, uint8_t *in, size_t in_bytes, size_t
     return ZL_OK;
 }
 
+void zl_body_add_chunk(uint8_t **out, size_t *out_bytes, bool is_last) {
+    uint8_t *end = *out + *out_bytes;
+    if (*out_bytes > 0) {
+        uint8_t head[ZL_CHUNK_HEAD_MAX_BYTES];
+        size_t head_bytes = zl_chunk_write_head(head, *out_bytes);
+        *out = memcpy(*out - head_bytes, head, head_bytes);
+        end = mempcpy(end, "\r\n", 2);
+    }
+    if (is_last)
+        end = mempcpy(end, "0\r\n\r\n", 5);
+    *out_bytes = (size_t)(end - *out);
+}
+
 int zl_body_reframe(struct zl_body *b, uint8_t *in, size_t in_bytes, size_t *taken, uint8_t **out, size_t *out_bytes) {
     *out = in;
     if (b->removes_chunks)
@@ -48,14 +61,8 @@ int zl_body_reframe(struct zl_body *b, uint8_t *in, size_t in_bytes, size_t *tak
     int error = zl_body_feed(b, in, in_bytes, taken, out_bytes, &finish);
     if (error != ZL_OK)
         return error;
-    if (b->adds_chunks && *out_bytes > 0) {
-        uint8_t head[ZL_CHUNK_HEAD_MAX_BYTES];
-        size_t head_bytes = zl_chunk_write_head(head, *out_bytes);
-        *out = in - head_bytes;
-        memcpy(*out, head, head_bytes);
-        *out_bytes += head_bytes;
-        finish = true; /* here, CRLF ends the chunk */
-    }
+    if (b->adds_chunks)
+        zl_body_add_chunk(out, out_bytes, false);
     if (finish && !b->keeps_trailers) { /* the bytes behind are dropped trailers, or tail room: overwrite them */
         if (*out_bytes == 0)
             *out -= 2; /* perhaps only the last byte of the trailers is here, and the next request behind it */

@@ -44,6 +44,9 @@ static inline int zl_body_feed(struct zl_body *b, const uint8_t *in, size_t in_b
     return 0;
 }
 
+/* Make a chunk of *out … *out + *out_bytes, in place; add the last chunk if `is_last`. Needs room as below. */
+void zl_body_add_chunk(uint8_t **out, size_t *out_bytes, bool is_last);
+
 /* Convert bytes of a body in place to the framing that `b` asks for: send on *out … *out + *out_bytes. The result may
  * start before `in` and end behind it, so the caller must own the bytes around it (ZL_RECEIVE_HEADROOM, …_TAILROOM).
  * *taken < in_bytes: the sender sent more than this body. Returns 0 or a zl_err. */

@@ -17,6 +17,7 @@
 #include "proxy/exchange/read_ahead.h"
 #include "proxy/exchange/request_body.h"
 #include "proxy/exchange/response.h"
+#include "proxy/exchange/reuse.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/exchange/timeouts.h"
 #include "proxy/exchange/tunnel.h"
@@ -128,6 +129,7 @@ static void end_exchange(struct zl_thread *t, struct zl_exchange *x) {
         zl_rush_queue_release(t, x);
     if (x->is_asking)
         zl_auth_restore(x);
+    zl_reuse_end_risk(t, x);
     if (!x->is_background)
         end_request(t, x);
     if (x->cache != NULL)
@@ -390,8 +392,11 @@ void zl_exchange_on_backend_timeout(struct zl_thread *t, struct zl_backend_conn 
     case ZL_BACKEND_CONN_CONNECTING:
         apply_verdict(t, bc->exchange, zl_verdict(ZL_NEXT_HANDLE_FAILURE, ZL_FAILURE_CONNECT_TIMEOUT));
         return;
-    case ZL_BACKEND_CONN_ACTIVE:    apply_verdict(t, bc->exchange, zl_timeout_judge(t, bc->exchange)); return;
-    case ZL_BACKEND_CONN_IDLE:      zl_backend_conn_close_idle(t, bc); return;
+    case ZL_BACKEND_CONN_ACTIVE: apply_verdict(t, bc->exchange, zl_timeout_judge(t, bc->exchange)); return;
+    case ZL_BACKEND_CONN_IDLE:
+        zl_reuse_note_idle_end(t, bc, true);
+        zl_backend_conn_close_idle(t, bc);
+        return;
     case ZL_BACKEND_CONN_ABANDONED: zl_rush_queue_close_abandoned(t, bc); return;
     case ZL_BACKEND_CONN_CLOSED:    return;
     }

@@ -4,6 +4,7 @@
  * error. */
 #include "proxy/exchange/failure.h"
 
+#include "proxy/exchange/reuse.h"
 #include "proxy/exchange/state.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/records/events.h"
@@ -100,6 +101,8 @@ struct zl_verdict zl_failure_judge(struct zl_thread *t, struct zl_exchange *x, c
     bool is_seen = !failure->is_stale && FAILURES[failure->kind].fault != ZL_FAULT_UNREACHABLE;
     if (can_retry(t, x, failure) && is_in_retry_budget(t, x, is_seen))
         return retry_request(x, failure);
+    if (failure->is_stale && !x->backend.is_h2c && !failure->had_login)
+        zl_reuse_note_lost(t, x);
     zl_exchange_set_reason(x, FAILURES[failure->kind].reason);
     x->request.is_unprocessed = failure->is_refused && x->client.stream != NULL;
     bool ends_with_login = failure->had_login && failure->is_stale && x->phase.response == ZL_RESPONSE_NONE;

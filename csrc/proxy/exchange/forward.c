@@ -13,6 +13,7 @@
 #include "http/proxy_protocol.h"
 #include "proxy/conn/origin.h"
 #include "proxy/exchange/failure.h"
+#include "proxy/exchange/reuse.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/exchange/timeouts.h"
 #include "proxy/records/attributes.h"
@@ -22,8 +23,6 @@
 #include "zl/err.h"
 
 #define TRIES_MAX 3 /* backends that are checked for capacity; more would rarely help */
-/* No usual server closes a connection that was idle for less: gunicorn waits 2 s, uvicorn and Node.js 5 s. */
-#define SURELY_OPEN_NS ZL_NS_PER_S
 
 /* --- prepare and send the request --- */
 
@@ -65,7 +64,9 @@ static bool adapt_to_protocol(struct zl_thread *t, struct zl_exchange *x, const 
         swap_head_starts(x);
     x->backend.proxy_version = protocol->proxy_out;
     x->backend.is_h2c = protocol->upstream == ZL_UPSTREAM_H2C;
-    if (b->kind == ZL_BODY_CHUNKED)
+    if (b->kind == ZL_BODY_CHUNKED && x->request.is_unchunked)
+        b->adds_chunks = !x->backend.is_h2c;
+    else if (b->kind == ZL_BODY_CHUNKED)
         b->removes_chunks = x->backend.is_h2c; /* HTTP/2 has no chunks, so the client's must be removed */
     else if (x->client.stream != NULL && b->kind == ZL_BODY_UNTIL_CLOSE)
         b->adds_chunks = !x->backend.is_h2c;
@@ -135,34 +136,6 @@ struct zl_verdict zl_forward_send(struct zl_thread *t, struct zl_exchange *x) {
 
 /* --- choose the connection --- */
 
-/* Take a pooled connection that fits, or return NULL. If the request could not be retried, first check that the
- * connection is still open, and that the backend is not about to close it. */
-static struct zl_backend_conn *take_pooled_conn(struct zl_thread *t, const struct zl_exchange *x, uint64_t key,
-                                                const struct zl_snapshot_protocol *protocol) {
-    if (x->backend.is_h2c)
-        return NULL; /* HTTP/2 connections are not pooled */
-    uint64_t tls_key = zl_backend_conn_tls_key(t, protocol);
-    while (x->backend.proxy_version == 0) {
-        struct zl_backend_conn *bc = zl_pool_take(&t->exchanges->pool, x->client.logins, x->backend.slot);
-        if (bc == NULL)
-            return NULL;
-        bool can_retry =
-            x->request.is_idempotent && x->request.is_fully_buffered && x->backend.retries_left > 0 && !bc->has_login;
-        bc->state = ZL_BACKEND_CONN_ACTIVE; /* the connection left the pool, so closing must not remove it again */
-        bool is_repeatable = x->request.is_idempotent && x->request.is_fully_buffered;
-        if (!is_repeatable && !bc->has_login && t->loop.now_ns - bc->idle_ns > SURELY_OPEN_NS) {
-            zl_backend_conn_close(t, bc); /* makes room for a new one; the older ones still serve other requests */
-            return NULL;
-        }
-        if (bc->key == key && bc->tls_key == tls_key && !bc->conn.is_half_closed &&
-            (can_retry || zl_conn_is_quiet(&bc->conn, &t->blocks)))
-            return bc;
-        zl_count(&t->counters->stale_pooled, bc->key == key);
-        zl_backend_conn_close(t, bc);
-    }
-    return NULL;
-}
-
 /* Write the chosen backend to the record, the counters and the log line. */
 static void record_backend(struct zl_thread *t, struct zl_exchange *x, const struct zl_snapshot_backend *backend) {
     struct zl_record *record = &x->record;
@@ -227,7 +200,7 @@ static enum attempt try_backend(struct zl_thread *t, struct zl_exchange *x, cons
     }
     enum attempt attempt = set->max_requests != 0 && before >= set->max_requests ? NO_REQUEST : ATTEMPT_MADE;
     struct zl_backend_conn *bc =
-        attempt == ATTEMPT_MADE && use_pool ? take_pooled_conn(t, x, backend->key, &protocol) : NULL;
+        attempt == ATTEMPT_MADE && use_pool ? zl_reuse_take_conn(t, x, backend->key, &protocol) : NULL;
     if (attempt == ATTEMPT_MADE && bc == NULL &&
         !(x->backend.is_h2c && !x->request.is_login && zl_backend_h2_has_room(t, backend)))
         attempt = check_connection_limits(set, state);

@@ -11,11 +11,13 @@ int zl_pool_init(struct zl_pool *pool, uint32_t slots) {
     zl_list_init(&pool->idle);
     pool->tops = calloc(slots, sizeof *pool->tops);
     pool->counts = calloc(slots, sizeof *pool->counts);
-    return pool->tops == NULL || pool->counts == NULL ? ZL_ENOMEM : ZL_OK;
+    pool->keepers = calloc(slots, sizeof *pool->keepers);
+    return pool->keepers == NULL || pool->tops == NULL || pool->counts == NULL ? ZL_ENOMEM : ZL_OK;
 }
 
 void zl_pool_fini(struct zl_pool *pool) {
     free(pool->tops);
     free(pool->counts);
+    free(pool->keepers);
     *pool = (struct zl_pool){0};
 }

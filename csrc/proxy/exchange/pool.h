@@ -19,6 +19,8 @@
 struct zl_pool {
     struct zl_backend_conn **tops; /* one stack per backend slot; the top was used last */
     uint16_t *counts;              /* idle connections per backend slot, without reserved ones */
+    uint64_t *keepers;             /* per backend slot: the key of a backend that keeps connections (reuse.h) */
+    uint64_t replaced_ns;          /* advances with each connection that is replaced without a reset (reuse.c) */
     uint32_t slots;
     struct zl_list idle; /* all idle connections, newest first */
 };

@@ -10,6 +10,7 @@
 #include "proxy/exchange/cache_steps.h"
 #include "proxy/exchange/failure.h"
 #include "proxy/exchange/read_ahead.h"
+#include "proxy/exchange/reuse.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/exchange/timeouts.h"
 #include "proxy/exchange/tunnel.h"
@@ -57,7 +58,7 @@ static bool set_conn_owner(const struct zl_exchange *x, struct zl_backend_conn *
 /* Can another request use the connection? */
 static bool is_conn_reusable(struct zl_thread *t, const struct zl_exchange *x, struct zl_backend_conn *bc) {
     struct zl_conn *conn = &bc->conn;
-    return !bc->is_stream && x->response.is_keep_alive && x->request.body.is_done &&
+    return !bc->is_stream && x->response.is_keep_alive && !x->request.closes_conn && x->request.body.is_done &&
            x->phase.request != ZL_REQUEST_STOPPED && !zl_exchange_is_tunnel(x) && x->backend.proxy_version == 0 &&
            !zl_conn_has_unsent(conn) && conn->send_batch == NULL && conn->in.len == 0 && !conn->is_half_closed &&
            (!conn->is_readable || zl_conn_is_quiet(conn, &t->blocks));
@@ -68,6 +69,8 @@ void zl_response_release_conn(struct zl_thread *t, struct zl_exchange *x, bool i
     x->backend.conn = NULL;
     zl_exchange_leave_backend(t, x);
     bool may_stay = is_complete && is_conn_reusable(t, x, bc);
+    if (is_complete && !bc->is_stream && !zl_exchange_is_tunnel(x))
+        zl_reuse_note_response(t, x, bc);
     if (!bc->is_stream)
         bc->exchange = NULL;
     if (may_stay && !t->is_draining && zl_routing_has_backend(t->routing, bc->slot, bc->key) && set_conn_owner(x, bc) &&
@@ -150,7 +153,7 @@ static struct zl_verdict relay_final_head(struct zl_thread *t, struct zl_exchang
 static struct zl_verdict relay_interim(struct zl_thread *t, struct zl_exchange *x, const struct zl_response *r) {
     if (++x->response.interim_count > INTERIMS_MAX)
         return zl_verdict(ZL_NEXT_HANDLE_FAILURE, ZL_FAILURE_BAD_RESPONSE);
-    if (x->is_asking)
+    if (x->is_asking || (r->status == 100 && x->request.has_own_continue))
         return zl_verdict(ZL_NEXT_CONTINUE, 0);
     x->request.expects_continue = x->request.expects_continue && r->status != 100;
     return verdict_of_send(x->frontend->send_interim(t, x, r));

@@ -83,6 +83,9 @@ struct zl_exchange_request {
     bool may_ask_other : 1;      /* if the backend lacks this file, another version is asked (routing/versions.h) */
     bool is_page : 1;            /* a browser asks for a page while the set has two versions */
     bool may_collect : 1;        /* a slow body is collected before the request is forwarded (upload.h) */
+    bool has_own_continue : 1;   /* the proxy has sent a 100, to collect the body */
+    bool is_unchunked : 1;       /* a body of unknown length was collected without its chunks */
+    bool closes_conn : 1;        /* a rule of the endpoint sends Connection: close to the backend */
 };
 
 struct zl_exchange_response {
@@ -141,6 +144,7 @@ struct zl_exchange {
     bool is_client_counted : 1; /* the request is in the endpoint's count of clients */
     bool is_collecting : 1;     /* the request's body goes to `upload`, and no backend is chosen yet */
     bool has_left : 1;          /* the client was counted as having given up (rush_queue.h) */
+    bool is_risked : 1;         /* the request has set its endpoint's `is_risked` (reuse.h) */
     bool is_sticky : 1;         /* route.hash is the key of the backend that the client's cookie names, or 0 */
     struct zl_exchange_client client;
     struct zl_exchange_backend backend;

@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Collects the body of a slow upload before a backend is chosen, so that a slow client does not occupy the backend. */
+/* Collects the body of a slow upload before a backend is chosen, so that a slow client does not occupy the backend.
+ * A form without a length is always collected, and gets a Content-Length: many apps cannot read chunks. */
 #ifndef ZL_PROXY_UPLOAD_H
 #define ZL_PROXY_UPLOAD_H
 
 #include "proxy/exchange/spooling.h"
 #include "proxy/exchange/verdict.h"
 
-/* Return whether this request, whose body is incomplete, may be collected. */
-bool zl_upload_may_collect(const struct zl_exchange *x, const struct zl_request *r,
+/* Return whether this request, whose body is incomplete or chunked, may be collected. */
+bool zl_upload_may_collect(const struct zl_thread *t, const struct zl_exchange *x, const struct zl_request *r,
                            const struct zl_snapshot_endpoint *endpoint);
 
 /* For a request with `may_collect`: start to collect it, unless it arrives fast. Returns whether it must wait. */

@@ -99,20 +99,14 @@ static void close_tcp(struct zl_thread *t, struct zl_tcp *l) {
     zl_loop_retire(&t->loop, &l->client.retired, release_tcp);
 }
 
-/* Make close() send a reset. Fails only for an invalid descriptor. */
-static void reset_on_close(int fd) {
-    static const struct linger RESET = {.l_onoff = 1, .l_linger = 0};
-    setsockopt(fd, SOL_SOCKET, SO_LINGER, &RESET, sizeof RESET);
-}
-
 void zl_tcp_reset(struct zl_thread *t, struct zl_tcp *l, enum zl_reason reason) {
     if (l->state == ZL_TCP_CLOSED)
         return;
     zl_count(&l->counters->failures[reason], 1);
     l->reason = (uint8_t)reason;
-    reset_on_close(l->client.watch.fd);
+    zl_socket_reset_on_close(l->client.watch.fd);
     if (l->backend.watch.fd != -1)
-        reset_on_close(l->backend.watch.fd);
+        zl_socket_reset_on_close(l->backend.watch.fd);
     close_tcp(t, l);
 }
 
@@ -316,7 +310,7 @@ static void reject_client(struct zl_thread *t, const struct zl_snapshot_endpoint
     zl_count(&counters->failures[reason], 1);
     zl_session_begin(t, &session, endpoint, ZL_PROTOCOL_TCP);
     zl_session_end(t, &session, client, reason);
-    reset_on_close(fd);
+    zl_socket_reset_on_close(fd);
     close(fd);
 }
 

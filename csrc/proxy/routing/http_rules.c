@@ -188,13 +188,24 @@ static bool is_same_field(struct zl_str a, struct zl_str b) {
     return true;
 }
 
+static bool is_closing_rule(const struct zl_snapshot *s, const struct zl_snapshot_http_rule *rule) {
+    return rule->kind == ZL_RULE_REQUEST_FIELD && zl_str_eq(name_of(s, rule), ZL_STR("connection"));
+}
+
+bool zl_http_rules_close_connection(const struct zl_snapshot *s, const struct zl_snapshot_http_rule *first) {
+    for (const struct zl_snapshot_http_rule *rule = first; rule->kind <= ZL_RULE_REQUEST_FIELD; rule++)
+        if (is_closing_rule(s, rule))
+            return true;
+    return false;
+}
+
 static size_t change_fields(const struct zl_snapshot *s, const struct zl_snapshot_http_rule *first, bool is_request,
                             struct zl_headers *h, char *out, size_t capacity) {
     struct text t = {.out = out, .capacity = capacity};
     for (const struct zl_snapshot_http_rule *rule = first; rule->kind <= ZL_RULE_REQUEST_FIELD; rule++) {
         struct zl_str name = name_of(s, rule), line = value_of(s, rule);
         bool is_present = false;
-        if ((rule->kind == ZL_RULE_REQUEST_FIELD) != is_request)
+        if ((rule->kind == ZL_RULE_REQUEST_FIELD) != is_request || is_closing_rule(s, rule))
             continue;
         for (uint32_t i = 0; i < h->count; i++)
             if (h->headers[i].id != ZL_HEADER_REMOVED && is_same_field(h->headers[i].name, name)) {

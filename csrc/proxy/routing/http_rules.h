@@ -122,4 +122,7 @@ size_t zl_http_rules_write_location(const struct zl_snapshot *s, const struct zl
                                     const struct zl_request *r, struct zl_str scheme, uint16_t port, char *out,
                                     size_t capacity);
 
+/* Do requests get Connection: close? zl_http_rules_change_request leaves that line to the caller. */
+bool zl_http_rules_close_connection(const struct zl_snapshot *s, const struct zl_snapshot_http_rule *first);
+
 #endif

@@ -42,6 +42,14 @@ enum zl_role {
     ZL_ROLE_DNS_PENDING,
 };
 
+/* What an endpoint's app does with its connections (exchange/reuse.h). All threads write it; relaxed. */
+struct zl_reuse {
+    _Atomic uint64_t closing_key; /* the endpoint's key if the app closes each connection, else 0 */
+    _Atomic uint64_t distrusted_until_ns;
+    _Atomic uint32_t proven; /* requests of the probation so far */
+    _Atomic bool is_risked;  /* one of them is on a reused connection now */
+};
+
 /* Shared by all threads. The main thread publishes the routing here. */
 struct zl_shared {
     void *counters;
@@ -58,6 +66,7 @@ struct zl_shared {
     struct zl_compressor *compressor;
     struct zl_spool_store *spool_store;
     struct zl_rush_table *rushes;
+    struct zl_reuse reuse[ZL_COUNTERS_ENDPOINT_SLOTS];
     const struct zl_tls_library *tls;
     /* used if the snapshot has no keys: then TLS sessions cannot be resumed after a restart */
     struct zl_tls_ticket_key ticket_key;

@@ -325,6 +325,11 @@ static inline void fuzz_end(struct fuzz_plane *p, const int *clients, int client
     ZL_FUZZ_REQUIRE(t->clients->h2_slab.in_use == 0 && t->clients->h2_stream_slab.in_use == 0);
     ZL_FUZZ_REQUIRE(t->exchanges->h2s.conn_slab.in_use == 0 && t->exchanges->h2s.stream_slab.in_use == 0);
     fuzz_set_rush(p, false);
+    for (uint32_t i = 0; i < zl_snapshot_count(&t->routing->snapshot, ZL_SECTION_ENDPOINTS); i++) {
+        uint32_t slot = t->routing->snapshot.endpoints[i].slot;
+        ZL_FUZZ_REQUIRE(!p->shared.reuse[slot].is_risked);
+        p->shared.reuse[slot] = (struct zl_reuse){0};
+    }
     ZL_FUZZ_REQUIRE(t->exchanges->rush.tickets.in_use == 0 && t->exchanges->read_ahead_slab.in_use == 0);
     ZL_FUZZ_REQUIRE(t->spools->slab.in_use == 0 && atomic_load(&p->shared.spool_store->memory_bytes) == 0);
     ZL_FUZZ_REQUIRE(atomic_load(&t->counters->buffer_bytes) == 0 && atomic_load(&t->counters->buffer_disk_bytes) == 0);

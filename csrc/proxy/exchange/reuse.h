@@ -1,0 +1,58 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/* Decides which pooled connection a request may use. A backend may close an idle connection at any moment, and a
+ * request that was just sent on it is lost unless it can be repeated. uWSGI closes each one without announcing that.
+ *
+ * So such a request reuses a connection only if the backend was seen to keep one: it has answered twice on it, or has
+ * left it open for a second. If one is lost all the same, its endpoint reuses none for such requests for ten minutes.
+
+ *
+ * A server that recycles a worker closes all of its connections at once. So during a probation, which is longer than
+ * usual workers live, only one such request at a time is on a reused connection. */
+#ifndef ZL_PROXY_REUSE_H
+#define ZL_PROXY_REUSE_H
+
+#include "proxy/exchange/state.h"
+#include "proxy/exchange/thread_exchanges.h"
+
+/* Take a pooled connection to the backend with this key, or return NULL. */
+struct zl_backend_conn *zl_reuse_take_conn(struct zl_thread *t, struct zl_exchange *x, uint64_t key,
+                                           const struct zl_snapshot_protocol *protocol);
+
+/* Record whether an app closes its connection after each response, as servers with a process for each request do. */
+static inline void zl_reuse_note_closing(struct zl_thread *t, uint32_t endpoint_slot, bool is_closing) {
+    _Atomic uint64_t *known = &t->shared->reuse[endpoint_slot].closing_key;
+    const struct zl_snapshot_endpoint *endpoint =
+        is_closing ? zl_routing_find_endpoint(t->routing, endpoint_slot) : NULL;
+    uint64_t key = endpoint != NULL ? endpoint->key : 0;
+    if (atomic_load_explicit(known, memory_order_relaxed) != key)
+        atomic_store_explicit(known, key, memory_order_relaxed);
+}
+
+static inline bool zl_reuse_is_app_closing(const struct zl_thread *t, const struct zl_exchange *x) {
+    uint64_t key = atomic_load_explicit(&t->shared->reuse[x->route.endpoint_slot].closing_key, memory_order_relaxed);
+    return key != 0 && key == x->record.endpoint_key;
+}
+
+/* A response on this connection is complete. */
+static inline void zl_reuse_note_response(struct zl_thread *t, const struct zl_exchange *x,
+                                          struct zl_backend_conn *bc) {
+    bc->endpoint_slot = (uint16_t)x->route.endpoint_slot;
+    if (bc->was_pooled)
+        t->exchanges->pool.keepers[bc->slot] = bc->key;
+    if (bc->was_pooled || ((!x->response.is_keep_alive || bc->conn.is_half_closed) && x->response.status < 400))
+        zl_reuse_note_closing(t, x->route.endpoint_slot, !bc->was_pooled);
+}
+
+/* The time of an idle connection is over, or its backend has closed it. */
+void zl_reuse_note_idle_end(struct zl_thread *t, const struct zl_backend_conn *bc, bool is_open);
+
+/* The exchange ends. */
+static inline void zl_reuse_end_risk(struct zl_thread *t, const struct zl_exchange *x) {
+    if (x->is_risked)
+        atomic_store_explicit(&t->shared->reuse[x->route.endpoint_slot].is_risked, false, memory_order_relaxed);
+}
+
+/* The request was lost, because the backend closed its reused connection. */
+void zl_reuse_note_lost(struct zl_thread *t, const struct zl_exchange *x);
+
+#endif
