@@ -28,7 +28,7 @@ from benchmarks.table import table_of
 
 FULL_ROUNDS = 9  # quartiles of fewer rounds mean little
 QUICK_ROUNDS = 3
-DATA_PLANE_ONLY = ("proxy", "proxy-connections", "dns")
+DATA_PLANE_ONLY = ("proxy", "proxy-connections", "proxy-floods", "dns")
 CHARTS = {
     "proxy-connections": curve_of,
     "scheduler-nodes": curve_of,

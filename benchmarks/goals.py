@@ -47,6 +47,10 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "cache-miss": {"no-cache": Goal(0.93, 0.97)},
         "site-128": {"nginx-1.26": Goal(1.0, 1.3)},
         "site-h2-tls-16k": {"nginx-1.26": Goal(1.6, 2.2)},
+        "h1-post": {"nginx": Goal(1.0), "haproxy": Goal(1.0)},
+    },
+    "proxy-floods": {
+        f"flood-{kind}": dict.fromkeys(("nginx", "haproxy"), Goal(0.0, 1.0)) for kind in ("rapid-reset", "handshakes")
     },
     # CPU time per request for numbers of busy connections: a curve without goals
     "proxy-connections": {f"c{count}": {} for count in (1, 4, 16, 64, 256, 1000, 2000, 4000)},
@@ -63,12 +67,13 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "fast-download": {"nginx": Goal(0.97, 1.0)},
     },
     "visitors-rush": {
-        "rush-2x": {"limit-capacity": Goal(0.85, 0.95)},
+        "rush-2x": {"limit-capacity": Goal(0.9, 0.95)},
         "rush-2x-wait": {"limit-1.5s": Goal(1.0, 2.5)},  # stretch: 0.6 s
         "rush-2x-after": {"limit-all": Goal(1.0)},
         "rush-10x": {"limit-capacity": Goal(0.0, 0.95)},
         "rush-10x-wait": {"limit-1.5s": Goal(0.0, 2.5)},
         "rush-10x-after": {"limit-all": Goal(0.0, 1.0)},
+        "rush-10x-cold": {"limit-capacity": Goal(0.0, 0.95)},
     },
     # Pulls and starts have no stretch goals: the ratio to their contestant `floor` shows what is left to gain
     "images": {

@@ -38,6 +38,7 @@ class ProxyBench:
         ClosedLoop("h1-128-c64", "small", body_bytes=128, connections=64),
         Syscalls(),
         ClosedLoop("h1-128-c512", "small", body_bytes=128, connections=512),
+        ClosedLoop("h1-post", "small", body_bytes=128, connections=64, run=partial(run_wrk, is_post=True)),
         ClosedLoop("h1-16k", "16k", body_bytes=16 << 10, connections=64),
         ClosedLoop("h1-1m", "1m", body_bytes=1 << 20, connections=16),
         Tunnel(),

@@ -34,7 +34,7 @@ from zlayer.node.dataplane.supervisor import binary_path
 
 Kind = Literal[
     "small", "16k", "1m", "tunnel", "idle", "tls", "h2", "headers", "auth", "ask", "session", "gzip",
-    "hit", "hit-16k", "hit-1m", "hit-h2", "miss", "site", "site-h2",
+    "hit", "hit-16k", "hit-1m", "hit-h2", "miss", "site", "site-h2", "rapid-reset", "handshakes",
 ]  # fmt: skip  # the kind of traffic, for which buffers are tuned
 # With "tls" and "h2", all proxies use the same certificate and only offer TLS 1.3 with X25519 and AES-128-GCM, so that
 # all do the same work whatever the client prefers (benchmarks/README.md).
@@ -42,6 +42,7 @@ RULES = ("headers", "auth", "ask", "session", "gzip")  # kinds for which the pro
 ASKING = ("ask", "session")  # kinds for which nginx asks an auth service. haproxy does so only by a Lua script
 HITS: tuple[Kind, ...] = ("hit", "hit-16k", "hit-1m", "hit-h2")  # kinds that the proxies answer from their caches
 SITES: tuple[Kind, ...] = ("site", "site-h2")  # zlayer has zlayer-files as its backend; nginx reads the files itself
+FLOODS: tuple[Kind, ...] = ("rapid-reset", "handshakes")  # the proxies have a second port, with HTTP/2 or TLS
 SESSION_KEY, POLICY = bytes(32), "0" * 32
 LOGIN = "bench:bench"
 LOGIN_FIELD = f"Authorization: Basic {base64.b64encode(LOGIN.encode()).decode()}"
@@ -59,6 +60,7 @@ class Proxy(msgspec.Struct, frozen=True):
     port: int
     pids: tuple[int, ...]
     scheme: Literal["http", "https"] = "http"
+    flooded_port: int = 0  # open only for FLOODS
 
 
 # receives the proxy's folder, the port of the backend and the kind of traffic
@@ -85,7 +87,9 @@ def running_proxies(plan: Plan, origin_port: int, kind: Kind) -> Iterator[list[P
     with contextlib.ExitStack() as stack:
         found = []
         for name, start in starts(plan, kind):
-            if (name == "caddy" and kind in (*RULES, *HITS)) or (name.startswith("haproxy") and kind in ASKING):
+            if (name == "caddy" and kind in (*RULES, *HITS, *FLOODS)) or (
+                name.startswith("haproxy") and kind in ASKING
+            ):
                 continue
             own = plan.folder / f"{kind}-{name}"
             shutil.rmtree(own, ignore_errors=True)
@@ -108,6 +112,10 @@ def starts(plan: Plan, kind: Kind) -> tuple[tuple[str, Start], ...]:
 
 def _scheme(kind: Kind) -> Literal["http", "https"]:
     return "https" if kind in ("tls", "h2", "hit-h2", "site-h2") else "http"
+
+
+def _has_tls(kind: Kind) -> bool:
+    return _scheme(kind) == "https" or kind == "handshakes"
 
 
 def versions(peers: Sequence[Peer]) -> dict[str, str]:
@@ -138,12 +146,12 @@ def zlayer(
     shutil.copy2(binary or binary_path(), program)
     for one in (folder, folder.parent):
         one.chmod(0o755)  # the worker runs as an unprivileged user
-    port = free_port()
+    port, flooded_port = free_port(), free_port()
     run = folder / "run"
     run.mkdir(mode=0o711)
     argv = [str(program), "keeper", "--run", str(run), "--threads", "1", "--max-connections", str(CONNECTIONS)]
     with child(argv, folder / "log", cpu=PROXY_CPU) as process:
-        block = _snapshot(port, origin_port, kind)
+        block = _snapshot(port, flooded_port, origin_port, kind)
         replies: list[control.Reply] = []
 
         def sent() -> bool:
@@ -158,7 +166,7 @@ def zlayer(
             raise MeasureError(f"zlayer-dataplane cannot listen: {replies[0].failed}")
         wait_until(lambda: listens(port), "zlayer-dataplane to listen", folder / "log")
         try:
-            yield Proxy(name, port, (process.pid, replies[0].worker_pid), _scheme(kind))
+            yield Proxy(name, port, (process.pid, replies[0].worker_pid), _scheme(kind), flooded_port)
         finally:
             # the process may have exited already; `child` ignores that for peers, too
             with contextlib.suppress(ZlayerError):
@@ -186,8 +194,8 @@ ZLAYER_RULES: dict[Kind, HttpRules] = {
 }
 
 
-def _snapshot(port: int, origin_port: int, kind: Kind) -> bytes:
-    is_tls = _scheme(kind) == "https"
+def _snapshot(port: int, flooded_port: int, origin_port: int, kind: Kind) -> bytes:
+    is_tls = _has_tls(kind)
     backend = Backend(allocation=AllocationId("bench"), address4="127.0.0.1", address6="", port=origin_port)
     route = Route(
         deployment="bench",
@@ -208,14 +216,15 @@ def _snapshot(port: int, origin_port: int, kind: Kind) -> bytes:
     login = msgspec.structs.replace(route, service="login", hosts=("login.test",), rules=NO_RULES)
     listener = Listener(
         address="127.0.0.1",
-        port=port,
+        port=flooded_port if kind in FLOODS else port,
         internal=False,
         routes=(route, login) if kind == "ask" else (route,),
         tls=is_tls,
         certificate=certificate.HOST if is_tls else None,
     )
     certificates = NodeCertificates(certificates=(certificate.material(),) if is_tls else ())
-    routing = Routing(revision=1, listeners=(listener,))
+    plain = msgspec.structs.replace(listener, port=port, tls=False, certificate=None)
+    routing = Routing(revision=1, listeners=(listener, plain) if kind in FLOODS else (listener,))
     slots = {key: slot for slot, key in enumerate(backends_by_key(routing))}
     endpoint_slots = {key: slot for slot, key in enumerate(endpoints_by_key(routing))}
     return encode(routing, slots, endpoint_slots, certificates=certificates)
@@ -248,11 +257,11 @@ NGINX_LOGINS = "bench:$apr1$benchben$jjlYKuhEAMCHF6.6bd.3t/\n"  # LOGIN, as `htp
 def nginx(peer: Peer, folder: Path, origin_port: int, kind: Kind) -> Iterator[Proxy]:
     """Uses keepalive connections to the backend with HTTP/1.1 and an empty Connection header
     (ngx_http_upstream_module)."""
-    port = free_port()
+    port, flooded_port = free_port(), free_port()
     connection = "$connection_upgrade" if kind == "tunnel" else "''"
     upgrade = "proxy_set_header Upgrade $http_upgrade; " if kind == "tunnel" else ""
     ssl, settings = "", ""
-    if _scheme(kind) == "https":
+    if _has_tls(kind):
         chain, key, _ = certificate.written(folder)
         ssl = " ssl http2" if kind.endswith("h2") else " ssl"
         settings = (
@@ -260,6 +269,8 @@ def nginx(peer: Peer, folder: Path, origin_port: int, kind: Kind) -> Iterator[Pr
             "ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256; ssl_conf_command NumTickets 1;\n"
             f"ssl_buffer_size {'16k' if kind in (*HITS, *SITES) else '4k'};\n"
         )
+    if kind in FLOODS:
+        ssl, settings = "", f"listen 127.0.0.1:{flooded_port}{ssl or ' http2'} backlog=4096;\n{settings}"
     cache = f"proxy_cache_path {folder}/c keys_zone=hits:1m inactive=1d;\n" if kind in HITS else ""
     if kind in SITES:
         settings += f"location /site/ {{ root {folder.parent}/files; {NGINX_FILES} {NGINX_BUFFERS.get(kind, '')} }}\n"
@@ -285,7 +296,7 @@ def nginx(peer: Peer, folder: Path, origin_port: int, kind: Kind) -> Iterator[Pr
     argv = [tool(peer.program, peer.package), "-c", str(folder / "nginx.conf"), "-p", str(folder), "-e", "stderr"]
     with child(argv, folder / "log", cpu=PROXY_CPU) as process:
         wait_until(lambda: listens(port), f"{peer.name} to listen", folder / "log")
-        yield Proxy(peer.name, port, (process.pid,), _scheme(kind))
+        yield Proxy(peer.name, port, (process.pid,), _scheme(kind), flooded_port)
 
 
 # -- haproxy ---------------------------------------------------------------------------------------------------------
@@ -313,12 +324,14 @@ HAPROXY_CACHE = "cache hits\n  total-max-size 16\n  max-object-size 2000000\n  m
 def haproxy(peer: Peer, folder: Path, origin_port: int, kind: Kind) -> Iterator[Proxy]:
     """Uses one thread; `http-reuse always` lets all clients share idle server connections (configuration manual
     §4.2)."""
-    port = free_port()
+    port, flooded_port = free_port(), free_port()
     ssl, scheme = "", _scheme(kind)
-    if scheme == "https":
+    if _has_tls(kind):
         both = certificate.written(folder)[2]
         ssl = f" ssl crt {both} ssl-min-ver TLSv1.3 curves X25519 ciphersuites TLS_AES_128_GCM_SHA256"
         ssl += " alpn h2" if kind.endswith("h2") else ""
+    if kind in FLOODS:
+        ssl = f"\n  bind 127.0.0.1:{flooded_port} backlog 4096{ssl or ' proto h2'}"
     (folder / "haproxy.cfg").write_text(
         f"global\n  nbthread 1\n  maxconn {CONNECTIONS // 2 - 500}\n"  # two descriptors each, of 20,000
         # otherwise haproxy keeps no idle server connections with 1,500 clients or more
@@ -338,7 +351,7 @@ def haproxy(peer: Peer, folder: Path, origin_port: int, kind: Kind) -> Iterator[
     argv = [tool(peer.program, peer.package), "-db", "-q", "-f", str(folder / "haproxy.cfg")]
     with child(argv, folder / "log", cpu=PROXY_CPU) as process:
         wait_until(lambda: listens(port), f"{peer.name} to listen", folder / "log")
-        yield Proxy(peer.name, port, (process.pid,), scheme)
+        yield Proxy(peer.name, port, (process.pid,), scheme, flooded_port)
 
 
 # -- caddy -----------------------------------------------------------------------------------------------------------

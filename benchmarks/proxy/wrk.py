@@ -5,6 +5,7 @@ import http.client
 import re
 import time
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 
 import msgspec
 
@@ -48,12 +49,20 @@ def read_wrk(text: str) -> LoadRun:
 
 
 def run_wrk(
-    proxy: Proxy, path: str, connections: int, seconds: int, under: Sequence[str] = (), field: str = ""
+    proxy: Proxy,
+    path: str,
+    connections: int,
+    seconds: int,
+    under: Sequence[str] = (),
+    field: str = "",
+    *,
+    is_post: bool = False,
 ) -> LoadRun:
     """Run wrk once with one thread on the load generator's CPU, started by the command `under`. `field`: a request
     header. Raises MeasureError."""
     argv = [*under, "taskset", "-c", str(LOAD_CPU), tool("wrk", "wrk"), "-t1", f"-c{connections}", f"-d{seconds}s"]
     argv += ["-H", field] if field else []
+    argv += ["-s", str(Path(__file__).with_name("post.lua"))] if is_post else []
     argv += ["--timeout", "20s", "--latency", f"{proxy.scheme}://127.0.0.1:{proxy.port}{path}"]
     return read_wrk(output_of(argv, timeout_s=seconds + 40))
 

@@ -21,7 +21,7 @@ from benchmarks.visitors.sites import HOST, PLAIN_PORT, App, Site, running_sites
 APP = App("--workers=2", replicas=2, has_tls=False)
 CAPACITY = 4 / WORK_S  # requests per second
 PATIENCE_S = 5.0
-BEFORE_S = 12.0  # at a quarter of the capacity; in their first 10 s, slow replicas count as starting, not as overloaded
+BEFORE_S = 12.0  # at a quarter of the capacity
 WINDOW_S = 15.0  # the last part of the rush, which is judged
 RECOVERY_S = 5.0
 AFTER_S = 5.0  # the judged part after the recovery, at a quarter of the capacity
@@ -49,10 +49,13 @@ def judge_rush(visits: Visits, end_s: float) -> dict[str, Sample]:
 class Rush:
     """`times` as many visitors as the app can serve. The judged window starts at second `from_s`."""
 
-    def __init__(self, times: int, from_s: float) -> None:
+    def __init__(self, times: int, from_s: float, *, is_cold: bool = False) -> None:
+        """`is_cold`: the rush starts directly after the deploy."""
+        self._before_s = 0.0 if is_cold else BEFORE_S
+        name = f"rush-{times}x{'-cold' if is_cold else ''}"
         self._times, self._rush_s = times, from_s + WINDOW_S
         self._figures: dict[str, dict[str, Sample]] = {}
-        self.cases = tuple(_RushCase(f"rush-{times}x{part}", unit, self, part) for part, unit in UNITS.items())
+        self.cases = tuple(_RushCase(name + part, unit, self, part) for part, unit in UNITS.items())
 
     def run_once(self, plan: Plan) -> dict[str, dict[str, Sample]]:
         """Return the figures by contestant. The apps sleep, so all contestants can run at the same time."""
@@ -62,8 +65,12 @@ class Rush:
         return self._figures
 
     def _run(self, site: Site) -> dict[str, Sample]:
-        calm, end_s = CAPACITY / 4, BEFORE_S + self._rush_s
-        phases = (f"{calm}:{BEFORE_S}", f"{self._times * CAPACITY}:{self._rush_s}", f"{calm}:{RECOVERY_S + AFTER_S}")
+        calm, end_s = CAPACITY / 4, self._before_s + self._rush_s
+        phases = (
+            f"{calm}:{self._before_s}",
+            f"{self._times * CAPACITY}:{self._rush_s}",
+            f"{calm}:{RECOVERY_S + AFTER_S}",
+        )
         argv = [sys.executable, "-P", str(_CROWD), HOST, str(PLAIN_PORT), str(PATIENCE_S), *phases]
         return judge_rush(json.loads(output_of(site.space.enter(argv), timeout_s=end_s + 60)), end_s)
 
@@ -86,7 +93,11 @@ class _RushCase(msgspec.Struct, frozen=True):
 class RushBench:
     """Each rush starts its own node and peer."""
 
-    cases: tuple[Case, ...] = (*Rush(2, from_s=30).cases, *Rush(10, from_s=60).cases)
+    cases: tuple[Case, ...] = (
+        *Rush(2, from_s=30).cases,
+        *Rush(10, from_s=60).cases,
+        Rush(10, from_s=60, is_cold=True).cases[0],
+    )
 
     @contextlib.contextmanager
     def opened(self, plan: Plan, notes: Notes) -> Iterator[None]:

@@ -43,7 +43,7 @@ def test_all_planned_cases_have_goals() -> None:
         "tls13-128", "tls13-handshake", "h2-tls-128", "idle-tls",
         "rules-none", "rules-headers", "auth-basic", "auth-session", "auth-forward", "gzip-2k", "gzip-20k", "gzip-200k",
         "hit-128", "hit-16k", "hit-1m", "hit-h2-tls-128", "hit-h2-tls-16k", "hit-h2-tls-1m", "cache-miss",
-        "site-128", "site-h2-tls-16k",
+        "site-128", "site-h2-tls-16k", "h1-post",
     ]  # fmt: skip
     assert list(GOALS["images"]) == ["pull-8x64m", "pull-40-small", "repull-one-changed"]
     assert list(GOALS["runtime"]) == ["start-to-200", "start-50"]

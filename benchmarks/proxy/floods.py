@@ -1,0 +1,96 @@
+"""The p99 latency of regular clients while another port of the same proxy is flooded.
+
+The flood gets only the idle time of the load generator's CPU (SCHED_IDLE, sched(7)), as if it came from other machines.
+"""
+
+import contextlib
+import sys
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+import msgspec
+
+from benchmarks.children import LOAD_CPU, cpu_s, output_of, raise_descriptors, wait_until
+from benchmarks.plan import ROOT, Case, Contestant, MeasureError, Notes, Plan, Sample
+from benchmarks.proxy import half_load, prepare
+from benchmarks.proxy.origin import running_origin
+from benchmarks.proxy.peers import FLOODS, Kind, Proxy, running_proxies
+
+RATE = 1000.0  # requests per second of the regular clients
+WINDOW_S = 3.0
+STARVED_US = 1e6  # the figure of a peer that does not answer them all
+_ATTACKERS = ROOT / "tests/rig/node/dataplane/attackers.py"
+
+
+class _Flooded(msgspec.Struct, frozen=True):
+    name: str
+    proxy: Proxy
+    kind: Kind
+    plan: Plan
+
+    def measure(self) -> Sample:
+        quiet_us = half_load.Measured(self.proxy, RATE, 1.0).measure().cost
+        argv = ["chrt", "--idle", "0", "taskset", "-c", str(LOAD_CPU), sys.executable, "-P", str(_ATTACKERS)]
+        argv += [self.kind, str(self.proxy.flooded_port), str(WINDOW_S)]
+        before_s = cpu_s(self.proxy.pids)
+        with ThreadPoolExecutor(1) as thread:
+            flood = thread.submit(output_of, argv, timeout_s=WINDOW_S + 60)
+            wait_until(
+                lambda: flood.done() or cpu_s(self.proxy.pids) > before_s + 0.01,
+                "the flood",
+                self.plan.folder / "origin.log",
+                timeout_s=70,
+            )
+            p99_us = self._measure_p99_us()
+            count = int(flood.result())
+        if count == 0:
+            raise MeasureError(f"no flood has reached {self.name}")
+        used_s = self._wait_until_idle() - before_s
+        return Sample(p99_us, {"times the quiet p99": p99_us / quiet_us, "flood/s": count / WINDOW_S, "cpu s": used_s})
+
+    def _measure_p99_us(self) -> float:
+        try:
+            return half_load.Measured(self.proxy, RATE, WINDOW_S - 0.5).measure().cost
+        except MeasureError:
+            if self.name == "zlayer":
+                raise
+            return STARVED_US
+
+    def _wait_until_idle(self) -> float:
+        """Return the proxy's CPU time after the work that the flood has queued."""
+        times = [cpu_s(self.proxy.pids)]
+
+        def is_idle() -> bool:
+            times.append(cpu_s(self.proxy.pids))
+            return len(times) > 5 and times[-1] - times[-6] < 0.001
+
+        wait_until(is_idle, f"{self.name} to be idle", self.plan.folder / "origin.log", timeout_s=60)
+        return times[-1]
+
+
+class _Flood(msgspec.Struct, frozen=True):
+    name: str
+    kind: Kind
+    unit: str = "p99_us"
+    limit_s: float = 330.0
+
+    @contextlib.contextmanager
+    def contestants(self, plan: Plan) -> Iterator[Sequence[Contestant]]:
+        with running_origin(plan.folder) as port, running_proxies(plan, port, self.kind) as proxies:
+            yield [_Flooded(proxy.name, proxy, self.kind, plan) for proxy in proxies]
+
+
+class FloodsBench:
+    """Each proxy has one worker on one CPU."""
+
+    cases: tuple[Case, ...] = tuple(_Flood(f"flood-{kind}", kind) for kind in FLOODS)
+
+    @contextlib.contextmanager
+    def opened(self, plan: Plan, notes: Notes) -> Iterator[None]:
+        """The cases only share the programs."""
+        raise_descriptors(2000)
+        prepare(plan, notes)
+        yield
+
+
+BENCH = FloodsBench()
