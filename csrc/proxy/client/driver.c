@@ -92,7 +92,9 @@ static void on_client_event(struct zl_loop *loop, struct zl_watch *watch, uint32
     bool has_waited = (events & EPOLLRDHUP) != 0 && c->state == ZL_CLIENT_EXCHANGE && !c->conn.is_half_closed &&
                       zl_exchange_has_waited(t, c->exchange, ZL_RUSH_LEFT_NS);
     zl_conn_note_events(&c->conn, events);
-    if (c->state == ZL_CLIENT_HANDSHAKE)
+    if (c->state == ZL_CLIENT_HANDSHAKE && (events & EPOLLERR) != 0 && !zl_tls_has_begun(c->conn.tls))
+        zl_handshake_fail(t, c); /* its ClientHello is still readable, but the answer would reach no client */
+    else if (c->state == ZL_CLIENT_HANDSHAKE)
         zl_handshake_wake(t, c);
     else if (c->state == ZL_CLIENT_EXCHANGE && has_client_left(t, c, events, has_waited))
         zl_exchange_abort(t, c->exchange);

@@ -10,7 +10,10 @@
 #include "proxy/exchange/timeouts.h"
 #include "proxy/records/events.h"
 #include "proxy/routing/affinity.h"
+#include "proxy/thread/listener.h"
 #include "zl/err.h"
+
+#define FLOODED_NS (20 * ZL_NS_PER_MS) /* so long, the listener accepts few clients in each turn */
 
 static void after_client_flush(struct zl_thread *t, struct zl_h2_wire *wire);
 
@@ -97,6 +100,7 @@ void zl_h2_reject_flood(struct zl_h2 *h2) {
     if (!h2->wire.is_terminated) {
         struct zl_event event = {.code = ZL_EVENT_FLOOD, .reason = ZL_REASON_FLOOD};
         zl_count(&t->counters->h2_floods, 1);
+        h2->client->listener->flooded_until_ns = t->loop.now_ns + FLOODED_NS;
         zl_rate_limiter_take(&t->shared->quota.rates, flood_key_of(h2->client), ZL_H2_FLOOD_MILLI, 1, t->loop.now_ns);
         char text[ZL_ADDRESS_TEXT_BYTES];
         zl_thread_emit_event_limited(t, event, zl_str_of(text, zl_address_text(&h2->client->address, text)));

@@ -139,7 +139,7 @@ static void count_handshake(struct zl_thread *t, const struct zl_tls *tls) {
     zl_count(&t->counters->challenges, tls->is_challenge);
 }
 
-static void fail_handshake(struct zl_thread *t, struct zl_client *c) {
+void zl_handshake_fail(struct zl_thread *t, struct zl_client *c) {
     zl_count(&t->counters->tls_failures, 1);
     zl_count(&t->counters->tls_client_refused, c->conn.tls != NULL && c->conn.tls->is_peer_refused);
     zl_client_close(t, c);
@@ -149,7 +149,7 @@ static void fail_handshake(struct zl_thread *t, struct zl_client *c) {
 static void continue_handshake_of(struct zl_thread *t, struct zl_client *c) {
     zl_client_leave_handshakes(t, c);
     if (zl_conn_flush(&c->conn, &t->blocks) != ZL_OK) {
-        fail_handshake(t, c);
+        zl_handshake_fail(t, c);
         return;
     }
     switch (zl_conn_handshake(&c->conn, &t->blocks)) {
@@ -165,7 +165,7 @@ static void continue_handshake_of(struct zl_thread *t, struct zl_client *c) {
         zl_count(&t->counters->tls_open, UINT64_MAX); /* minus one */
         zl_client_reply(t, c, ZL_REPLY_PLAIN_HTTP);
         return;
-    default: fail_handshake(t, c); return;
+    default: zl_handshake_fail(t, c); return;
     }
 }
 

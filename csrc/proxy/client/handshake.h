@@ -35,6 +35,9 @@ void zl_handshake_choose_certificate(struct zl_tls_thread *thread, void *owner, 
 /* After an event on a client in ZL_CLIENT_HANDSHAKE: put it into the queue. */
 void zl_handshake_wake(struct zl_thread *t, struct zl_client *c);
 
+/* Count the handshake as failed, and close its client. */
+void zl_handshake_fail(struct zl_thread *t, struct zl_client *c);
+
 /* At the end of a turn: continue as many handshakes as the time allows. */
 void zl_handshakes_run(struct zl_thread *t);
 

@@ -22,6 +22,7 @@ struct zl_listener {
     struct zl_dns_port *dns; /* state of a DNS listener over UDP */
     bool needs_preread : 1;  /* result of zl_preread_is_needed */
     bool is_public : 1;      /* at the node's own addresses, not at a virtual one */
+    uint64_t flooded_until_ns; /* an HTTP/2 client has flooded shortly before */
 };
 
 /* Drop a reference; the last one frees the listener. */

@@ -24,7 +24,7 @@
 #include "zl/err.h"
 
 #define ACCEPTS_PER_EVENT 64
-#define ACCEPTS_BEHIND    4 /* while this many handshakes wait, more clients would only lengthen the turn */
+#define ACCEPTS_BEHIND    4 /* in a flood of handshakes or resets, more clients would only lengthen the turn */
 #define PAUSE_NS          (100 * ZL_NS_PER_MS) /* pause between attempts while no descriptor is free */
 
 /* Open a spare descriptor that can be closed when descriptors run out. Return -1 on failure. */
@@ -96,7 +96,7 @@ static void on_event(struct zl_loop *loop, struct zl_watch *watch, uint32_t even
     if (t->listeners->reserve_fd == -1)
         t->listeners->reserve_fd = open_reserve_fd();
     bool is_behind = zl_handshakes_have_backlog(&t->clients->handshakes) && !is_plain_http(t, listener);
-    int most = is_behind ? ACCEPTS_BEHIND : ACCEPTS_PER_EVENT;
+    int most = is_behind || t->loop.now_ns < listener->flooded_until_ns ? ACCEPTS_BEHIND : ACCEPTS_PER_EVENT;
     for (int i = 0; i < most; i++) {
         struct sockaddr_storage peer;
         socklen_t peer_bytes = sizeof peer;
