@@ -15,7 +15,7 @@ void zl_reuse_note_idle_end(struct zl_thread *t, const struct zl_backend_conn *b
     if (t->loop.now_ns - bc->idle_ns >= SURELY_OPEN_NS) {
         if (is_open)
             t->exchanges->pool.keepers[bc->slot] = bc->key;
-    } else if (!is_open && !bc->was_pooled) {
+    } else if (!is_open && t->exchanges->pool.keepers[bc->slot] != bc->key) {
         zl_reuse_note_closing(t, bc->endpoint_slot, true);
     }
 }

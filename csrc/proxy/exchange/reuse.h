@@ -39,8 +39,9 @@ static inline void zl_reuse_note_response(struct zl_thread *t, const struct zl_e
     bc->endpoint_slot = (uint16_t)x->route.endpoint_slot;
     if (bc->was_pooled)
         t->exchanges->pool.keepers[bc->slot] = bc->key;
-    if (bc->was_pooled || ((!x->response.is_keep_alive || bc->conn.is_half_closed) && x->response.status < 400))
-        zl_reuse_note_closing(t, x->route.endpoint_slot, !bc->was_pooled);
+    bool is_keeper = t->exchanges->pool.keepers[bc->slot] == bc->key;
+    if (is_keeper || ((!x->response.is_keep_alive || bc->conn.is_half_closed) && x->response.status < 400))
+        zl_reuse_note_closing(t, x->route.endpoint_slot, !is_keeper);
 }
 
 /* The time of an idle connection is over, or its backend has closed it. */

@@ -107,13 +107,15 @@ async def test_pipelined_refusals_are_answered_in_order(plane: Plane) -> None:
 async def test_a_request_body_arrives_completely(plane: Plane, size: int, *, chunked: bool) -> None:
     body = bytes(i * 7 % 251 for i in range(size))
     async with http_backend() as up, connected_to(plane, up) as (reader, writer):
+        for _ in range(2):  # shows that the backend keeps connections
+            await get(plane.port)
         # a second request on the same connections proves that the end of the first was found exactly
         for _ in range(2):
             head = "Transfer-Encoding: chunked" if chunked else f"Content-Length: {size}"
             writer.write(f"POST /up HTTP/1.1\r\nHost: test\r\n{head}\r\n\r\n".encode())
             writer.write(chunked_body(body) if chunked else body)
             assert (await read_response(reader)).status == 200
-    assert [request.body for request in up.requests] == [body, body]
+    assert [request.body for request in up.requests[2:]] == [body, body]
     assert up.connections == 1
 
 

@@ -119,6 +119,9 @@ async def test_a_connection_stays_open_for_further_requests(plane: Plane) -> Non
     async with http_backend() as app, http_backend(login_service) as login:
         serve(plane, backend(app.port), login=(backend(login.port),))
         async with connected(plane.port) as (reader, writer):
+            for _ in range(2):  # shows that the app keeps connections
+                writer.write(f"GET / HTTP/1.1\r\nHost: test\r\n{ANN}\r\n".encode())
+                await read_response(reader)
             for number in range(20):
                 is_known, body = number % 3 > 0, b"x" * (number % 5)
                 writer.write(b"POST / HTTP/1.1\r\nHost: test\r\nContent-Length: %d\r\n" % len(body))

@@ -572,7 +572,8 @@ async def test_tls_connections_to_backends_are_pooled_and_verified(tmp_path: Pat
 
             async def status(tls: UpstreamTls, body: bytes = b"") -> int:
                 plane.serve(msgspec.structs.replace(route(backend(port)), upstream="tls", upstream_tls=tls))
-                raw = f"POST / HTTP/1.1\r\nHost: test\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
+                method = "POST" if body else "GET"
+                raw = f"{method} / HTTP/1.1\r\nHost: test\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
                 found = await rig_ask(plane.port, raw)
                 assert found.status != 200 or found.body == (body or b"hello")
                 return found.status
