@@ -131,7 +131,9 @@ test-cluster: need-privileges setup-test ## three servers with random faults; SE
 	    $(PYTEST) -q -s $(CLUSTER_TESTS)
 
 .PHONY: test-histories
-test-histories: need-privileges setup-test ## random operations and faults on a database, and ships of a team; SIMULATED=5000 SENDERS=500 REAL=50 FIRST=0 change the run
+test-histories: need-privileges setup-test ## random operations and faults on a database, and ships of a team; SIMULATED=5000 RECOVERIES=2000 SENDERS=500 REAL=50 FIRST=0 change the run
+	PYTHONPATH=tests $(PYTHON) -m histories.recovery --jobs 2
+	PYTHONPATH=tests $(PYTHON) -m histories.recovery --seeds $(or $(FIRST),0) $(or $(RECOVERIES),2000) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(SIMULATED),5000) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories.senders $(or $(FIRST),0) $(or $(SENDERS),500)
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(REAL),50) --real --jobs 8

@@ -28,13 +28,13 @@ OS_WITH_FOLDER = frozenset(
     {"mkdir", "rmdir", "unlink", "remove", "rename", "replace", "link", "symlink", "mknod", "mkfifo", "chmod", "chown"}
 )
 OUTSIDE = {
-    "disk_notes": ("_read", "note_departure", "doubt_departures", "settle_departures"),
+    "disk_notes": ("_read", "read_empty_start", "note_departure", "doubt_departures", "settle_departures"),
     "initial_content": ("_read_marker", "copy_content"),  # the latter reads a file of the image
     "own_files": ("leave", "give_back", "remove", "_read_note", "_is_sqlite"),  # the last one follows no link
     "restic": ("local_work_s", "_transferred_bytes"),
     "target_images": ("_staged",),  # opens the store of images
     "volume_content": ("remove_volume", "remove_empty_parents", "exchange_volumes", "keep", "drop_leftovers"),
-    "volume_copies": ("_rename", "_list_formers"),
+    "volume_copies": ("_rename", "list_formers"),
     "volume_mounts": ("find_unknown_volumes", "make_disk", "_grow"),
 }
 

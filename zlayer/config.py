@@ -401,7 +401,7 @@ class NoticeLimits(msgspec.Struct, frozen=True):
     requests_after_s: float = 60.0  # also how long most requests fail before they are a problem
     degraded_after_s: float = 300.0  # for what leaves a service served, and for a loop that keeps failing
     updates_s: float = 7 * 86400.0  # shortest interval of messages with notices
-    target_check_s: float = 6 * 3600.0  # interval of the checks of backup targets that could be read
+    target_check_s: float = 5400.0  # interval of the checks of backup targets that could be read
 
 
 class NodePolicy(msgspec.Struct, frozen=True):
@@ -474,3 +474,4 @@ class Config(msgspec.Struct, frozen=True):
     metrics_listen: str = ""  # ADDRESS:PORT that serves metrics and health without authentication; empty: disabled
     swagger: bool = True  # serve Swagger UI together with the API
     leader: LeaderLimits = LeaderLimits()
+    is_rehearsal: bool = False  # no setting: the state was restored with `--rehearsal`

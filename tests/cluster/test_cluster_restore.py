@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 from rig.cluster import Cluster, Machine, cluster_of
+from rig.earlier_release import earlier_release
+from rig.instance import Instance
 from rig.specs import deployment, service
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(400)]
@@ -264,3 +266,27 @@ def test_data_that_has_moved_to_a_worker_outlasts_the_server(tmp_path: Path, sou
         new.wait(lambda: list(pids(new, "shop/web")) == ["node-2"], "the replica on the worker", 60)
         assert order.read_text() == "8"
         assert "other data" not in new.zlayer("status", check=False).stdout
+
+
+def test_one_machine_rehearses_a_cluster_whose_worker_has_the_last_release(tmp_path: Path) -> None:
+    target, key = tmp_path / "offsite", tmp_path / "key"
+    with cluster_of(2) as cluster, Instance() as spare:
+        server, worker = cluster.machines
+        worker.program = earlier_release(tmp_path / "release", "53ff6525")
+        cluster.start()
+        server.zlayer("backup", "target", "add", "offsite", str(target))
+        key.write_text(server.zlayer("backup", "key").stdout)
+        data = {"volumes": [{"name": "data", "target": "/data"}], "backup": {"proof": {"every": "never"}}}
+        files = service(endpoints=[], placement={"nodes": ["node-2"]}, **data)
+        web, queue = service(placement={"nodes": ["node-1"]}), service(endpoints=[], placement={"nodes": ["node-2"]})
+        server.deploy(deployment("shop", files=files, web=web, queue=queue))
+        server.wait(lambda: b'"good":1' in server.api("GET", "/api/v1/data-backups").body, "the first backup", 200)
+        (worker.data / "volumes/shop/data/note").write_text("paid")
+        server.zlayer("backup", "create", "shop/files")
+        options = ("--from", str(target), "--key-file", str(key), "--config-dir", str(spare.config), "--rehearsal")
+        assert not spare.run_on_machine("backup", "restore", *options).returncode
+        spare.start()
+        assert "warning" not in spare.zlayer("restore", "--all").stderr
+        spare.zlayer("rollout", "status", "shop")
+        assert ((spare.data / "volumes/shop/data/note").read_text(), spare.try_get("/")) == ("paid", 200)
+        assert (len(spare.json("node", "ls")), len(server.json("backup", "ls", "shop/files"))) == (1, 2)

@@ -320,10 +320,11 @@ class SimulatedWorld:
 
     def _find_standbys(self, primary: Folder) -> list[Folder]:
         """Return the standbys that can stream from a database."""
-        copies = [one for node in self._nodes.values() if node.is_reached for one in node.running("shop-db-standby")]
+        copies = [one for node in self._nodes.values() if node.is_reached for one in node.replicas.values()]
         return [
             copy.folder
             for copy in copies
+            if copy.folder is not None and copy.service.follows
             if primary.has_slot and copy.folder.is_standby and copy.folder.system_id == primary.system_id
             if copy.folder.rows <= primary.rows
         ]
@@ -362,7 +363,7 @@ def _run_script(replica: Replica, fresh: AllocationStatus, now: float) -> Alloca
     )
 
 
-class _Crashes(logging.Handler):
+class Crashes(logging.Handler):
     """Collects the unexpected exceptions that the control process only logs."""
 
     def __init__(self) -> None:
@@ -376,7 +377,7 @@ class _Crashes(logging.Handler):
 
 def simulate(steps: Sequence[Step], method: str = "auto") -> tuple[str, list[str]]:
     """Run a history. Return the violation (empty: none) and the log."""
-    crashes, logger, log = _Crashes(), logging.getLogger("zlayer"), []
+    crashes, logger, log = Crashes(), logging.getLogger("zlayer"), []
 
     async def play() -> str:
         has_edits = any(step.action == "edit" for step in steps)

@@ -183,6 +183,7 @@ class Node:
         self.is_full = False
         self.is_nearly_full = False  # there is space for rows, but for no copy
         self.outages = 0
+        self.empty_starts: dict[VolumeKey, int] = {}  # the inode of the folder that was empty
         self._target = target
         self._find_standbys = find_standbys
 
@@ -204,6 +205,7 @@ class Node:
 
     def initialize(self, folder: Folder, replica: Replica) -> None:
         if not folder.system_id:
+            self.empty_starts[replica.volume] = folder.inode
             folder.system_id, folder.database = next(_numbers), replica.database
             folder.passwords = {replica.user: replica.password}
         folder.format = replica.format
@@ -382,6 +384,11 @@ class Node:
             case "MeasureVolumes":
                 folders = [self.folders.get((key, ""), Folder()) for key in work.volumes]
                 return [[VolumeUse(folder="", used_bytes=1, is_empty=not folder.system_id) for folder in folders]]
+            case "FindEmptyStart":
+                inode, folder = self.empty_starts.get(work.volume), self.folders.get((work.volume, ""), Folder())
+                if inode != folder.inode or work.known == str(inode):
+                    self.empty_starts.pop(work.volume, None)
+                return [str(self.empty_starts.get(work.volume, ""))]
             case "SurveyVolumes":
                 kept = [
                     (key, name) for (key, name), one in self.folders.items() if one.system_id and key in work.volumes

@@ -58,6 +58,7 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             sqlite=None,
             continuous=None,
             moments=None,
+            recoveries=None,
         )
         derived = {"data": data, "nodes": _OldNodes(self), "diagnostics": self.reasons, "cluster_nodes": self.roster}
         for name, value in derived.items():

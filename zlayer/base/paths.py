@@ -180,6 +180,11 @@ class Paths(msgspec.Struct, frozen=True):
         """Marks a restored state, until the backup targets were searched for backups of data that are newer."""
         return self.agent / "later-backups"
 
+    @property
+    def lineage(self) -> Path:
+        """Which restores of the state this server has followed, and whether the last one is a rehearsal."""
+        return self.agent / "lineage.json"
+
     # run: created again after a reboot
     @property
     def lock(self) -> Path:

@@ -328,5 +328,6 @@ def server_view(server: Server) -> NodeView:
         labels=registered.value.labels if registered is not None else {},
         backup_at=server.data.state_backups.last.made_at if cache.revision > 0 else None,
         backup_place=server.data.state_backups.place if cache.revision > 0 else "",
+        is_rehearsal=node.config.is_rehearsal,
         is_backup_key_known=cache.revision == 0 or server.data.state_backups.is_key_known,
     )

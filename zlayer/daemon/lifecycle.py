@@ -21,6 +21,7 @@ from zlayer.base.mounts import check_fstab_disk, read_mounts
 from zlayer.base.paths import Paths
 from zlayer.base.settings import SETTINGS, Settings
 from zlayer.base.spare_space import SpareSpace
+from zlayer.config import TraceConfig
 from zlayer.control.certificates import CertificatesCollector
 from zlayer.control.dns_zones import AddressChecks
 from zlayer.control.members import finish_store_change, leave_replaced_store, update_address
@@ -42,8 +43,16 @@ from zlayer.daemon.replica_access import here_of
 from zlayer.daemon.settings_reload import Effects, SettingsReloader, asked_by_signal, copy_config
 from zlayer.daemon.shutdown import Shutdown, notify_systemd
 from zlayer.daemon.worker import build_worker, run_worker
-from zlayer.data import BackupsCollector, DataBackupsCollector, StandbysCollector, VolumeCopiesCollector, finish_restore
-from zlayer.errors import PermissionLackingError, StoreCorruptError, ZlayerError
+from zlayer.data import (
+    BackupsCollector,
+    DataBackupsCollector,
+    StandbysCollector,
+    VolumeCopiesCollector,
+    finish_restore,
+    is_rehearsing,
+    note_writer,
+)
+from zlayer.errors import PermissionLackingError, StoreCorruptError, StoreError, ZlayerError
 from zlayer.model.cluster import SHARED
 from zlayer.node.agent import find_unknown_volumes
 from zlayer.node.runtime import Phase
@@ -61,6 +70,7 @@ SWITCH_INTERVAL_S = 0.0005
 REFUSED_S = 60.0
 KNOWN_WITHIN_S = 3.0  # reading the whole store takes much less than a second
 REPORTED_WITHIN_S = 5.0
+_NOT_IN_REHEARSAL = ("join", "link", "address checks", "notices", "on demand")  # loops that reach other machines
 
 
 async def serve(settings: Settings, read: Callable[[], Settings]) -> None:
@@ -86,6 +96,9 @@ async def serve(settings: Settings, read: Callable[[], Settings]) -> None:
         SpareSpace(paths.data).prepare_start()
         await finish_restore(paths, partial(leave_replaced_store, paths, config.store))
         open_folders(paths)
+        if is_rehearsing(paths):
+            images = msgspec.structs.replace(config.images, peers=())
+            config = msgspec.structs.replace(config, is_rehearsal=True, traces=TraceConfig(), images=images)
         write_installation(config, paths)
         await finish_store_change(paths, config.store)
         enrolment = read_enrolment(paths.enrolment)
@@ -144,6 +157,8 @@ async def run_server(server: Server, shutdown: Shutdown) -> None:
         await _check_not_lost(server)
         await check_edition(server.store, server.tables, node.record)
         await write_cluster_records(server.store, server.tables, server.sharing, node.clock)
+        with contextlib.suppress(StoreError, OSError):  # a full disk must not stop the node
+            await note_writer(node.paths, server.tables)
         await server.data.volumes.adopt(node.record.id, partial(find_unknown_volumes, node.paths))
         await server.certificates.open()
         await server.data.state_backups.before_upgrade()
@@ -202,6 +217,8 @@ async def run_server(server: Server, shutdown: Shutdown) -> None:
                 loops["servers' authority"] = server.authority.turn
             if server.member is not None:
                 loops |= {"member of the store": server.member.turn, "clocks": server.clocks.turn}
+            for name in _NOT_IN_REHEARSAL if node.config.is_rehearsal else ():
+                loops.pop(name, None)
             leading = supervise("leader", partial(lead, server), node.clock, server.leader_loop)
             group.create_task(leading, name="leader")
             for name, turn in loops.items():

@@ -179,7 +179,7 @@ def build_node(
             lambda: agent.containers > 0,
             guard,
         ),
-        data=NodeData(paths, runtime, agent.held, agent.read_policy, guard),
+        data=NodeData(paths, runtime, agent.held, agent.read_policy, guard, is_rehearsal=config.is_rehearsal),
         traces=traces,
         log_export=log_export,
         reloading=reloading,

@@ -33,6 +33,7 @@ def build_problems(
         unsent=notices.problem,
         own_report=node.agent.stats.read_findings,
         finders=[
+            *([data.listings.find_forks] if data.listings else ()),
             partial(_find_ending_access, tables, cache, node.clock),
             *([partial(find_image_problems, tables, cache, data.uploads, node.clock)] if data.uploads else ()),
         ],

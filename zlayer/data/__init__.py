@@ -20,11 +20,14 @@ from zlayer.data.node_calls import NodeImages
 from zlayer.data.standby.standby_parts import StandbyParts
 from zlayer.data.standby.standbys import Standbys
 from zlayer.data.state.backups import Backups
+from zlayer.data.state.fetch import fetch_branch, open_for_reading
 from zlayer.data.state.install_state import finish_restore
 from zlayer.data.state.recovery_key import read_key, read_key_file, write_key
 from zlayer.data.state.restore import Restored, restore
 from zlayer.data.state.sandbox import OpenedBackup, open_backup
 from zlayer.data.state.storage import is_opened_by, read_view
+from zlayer.data.state.succession import is_rehearsing, note_writer
+from zlayer.data.state.succession_core import StateSource
 from zlayer.data.volumes.collector import VolumeCopiesCollector
 from zlayer.data.volumes.standby_copies import StandbyCopies
 from zlayer.data.volumes.volume_moves import VolumeMoves
@@ -52,6 +55,7 @@ __all__ = [
     "StandbyParts",
     "Standbys",
     "StandbysCollector",
+    "StateSource",
     "StateUploads",
     "VolumeCopiesCollector",
     "VolumeMoves",
@@ -62,12 +66,16 @@ __all__ = [
     "describe_commands",
     "describe_lacking",
     "describe_upgrade",
+    "fetch_branch",
     "find_data_problems",
     "find_image_problems",
     "find_undo_losses",
     "finish_restore",
     "is_opened_by",
+    "is_rehearsing",
+    "note_writer",
     "open_backup",
+    "open_for_reading",
     "read_key",
     "read_key_file",
     "read_login",

@@ -12,8 +12,11 @@ from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.data_schedule import DataSchedule
 from zlayer.data.backups.later_backups import LaterBackups
+from zlayer.data.backups.recoveries import Recoveries
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.backups.state_uploads import StateUploads
+from zlayer.data.backups.target_checks import TargetChecks
+from zlayer.data.backups.target_listings import TargetListings
 from zlayer.data.continuous.change_search import ChangeSearch
 from zlayer.data.continuous.continuous_backups import ContinuousBackups
 from zlayer.data.continuous.moment_copies import MomentCopies
@@ -89,6 +92,8 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     sqlite: SqliteLosses | None = None  # the same
     continuous: ContinuousBackups | None = None  # the same
     moments: Moments | None = None  # the same
+    listings: TargetListings | None = None  # the same
+    recoveries: Recoveries | None = None  # the same
 
     def loops(self, store: Store) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return one turn of each of the leader's loops, by name. `store`: the store with the leader's guarded writes.
@@ -106,7 +111,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
         updates = ImageUpdates(
             tables, parts.cache, images.own, images.credential_of, parts.wall_clock, parts.config.images
         )
-        return {
+        loops = {
             **({"later backups of data": self.later_backups.turn} if parts.later_backups_mark else {}),
             "passwords of databases": passwords.watch,
             "logins of databases": logins.watch,
@@ -114,17 +119,26 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
             "ends of previews": previews.watch_ends,
             "sleep of previews": previews.watch_sleep,
             "seeds of previews": self.seeds.watch,
-            "standbys": standbys.turn,
             "moves of volumes": moves.turn,
-            "copies of volumes": StandbyCopies(*state, volumes, parts.nodes).turn,
             "backups": self.state_backups.turn,
+            "restores of data": self.restores.watch,
+            "upgrades of data": self.upgrades.watch,
+            "newer images": updates.turn,
+        }
+        if parts.config.is_rehearsal:  # it has one node, and only reads the targets
+            return loops
+        if self.listings is not None:
+            checks = TargetChecks(tables, parts.cache, self.listings, parts.clock, parts.config.notices.target_check_s)
+            loops["checks of backup targets"] = checks.turn
+        return {
+            **loops,
+            "standbys": standbys.turn,
+            "copies of volumes": StandbyCopies(*state, volumes, parts.nodes).turn,
+            "generations of volumes": self.backups.generations.watch,
             "backups of data": self.schedule.turn,
             **({"continuous backups": self.continuous.watch} if self.continuous else {}),
             **({"proofs of moments": self.moments.proofs.turn} if self.moments else {}),
-            "restores of data": self.restores.watch,
-            "upgrades of data": self.upgrades.watch,
             "copies of backups": self.state_uploads.turn,
-            "newer images": updates.turn,
         }
 
 
@@ -171,6 +185,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
     )
     continuous = ContinuousBackups(tables, cache, backups, clock, nodes)
     copies = MomentCopies(restores, backups, continuous)
+    moments, listings = MomentRestores(copies, parts.images), TargetListings(tables, cache, backups, clock, nodes)
     return Data(
         volumes=volumes,
         moves=moves,
@@ -188,7 +203,9 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         parts=parts,
         uploads=uploads,
         continuous=continuous,
-        moments=Moments(MomentRestores(copies, parts.images), MomentProofs(copies), ChangeSearch(copies)),
+        listings=listings,
+        recoveries=Recoveries(copies, moments, listings),
+        moments=Moments(moments, MomentProofs(copies), ChangeSearch(copies)),
         sqlite=SqliteLosses(tables, cache, nodes),
         logins=Logins(tables, cache, parts.clock, nodes, admission, parts.secrets.read_values),
     )

@@ -33,6 +33,7 @@ from zlayer.model.storage.volume_moves import FolderSummary
 from zlayer.model.storage.volumes import CopyStep, VolumeKey, VolumeUse
 from zlayer.model.storage.written_data import Engine
 from zlayer.model.why import Listening
+from zlayer.node.agent import Snapshot
 from zlayer.node.images import Credential
 from zlayer.node.runtime import ExecResult, Usage
 from zlayer.security.access import Principal
@@ -170,6 +171,14 @@ class MeasureVolumes(Call[tuple[VolumeUse, ...]], frozen=True, kw_only=True):
     """Measure the disk space of named volumes."""
 
     volumes: tuple[VolumeKey, ...]
+
+
+class FindEmptyStart(Call[str], frozen=True, kw_only=True):
+    """Answered by an ID if the volume is empty, or was at the start of a replica and has got no other data since. The
+    node forgets a `known` start once the volume has files."""
+
+    volume: VolumeKey
+    known: str = ""
 
 
 class ReadVolume(Call[bytes], frozen=True, kw_only=True):
@@ -527,6 +536,12 @@ class ListBackups(Call[tuple[DataBackup, ...]], frozen=True, kw_only=True):
 
     repository: Repository
     known: tuple[str, ...] = ()  # IDs to leave out
+
+
+class ListSnapshots(Call[tuple[Snapshot, ...]], frozen=True, kw_only=True):
+    """List the snapshots of all writers in a repository, and change nothing there."""
+
+    repository: Repository
 
 
 class CleanRepository(Call[None], frozen=True, kw_only=True):

@@ -117,6 +117,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                     yield chunk
             case w.MeasureVolumes(volumes=volumes):
                 yield msgspec.json.encode(await self._volumes.measure(volumes))
+            case w.FindEmptyStart(volume=volume, known=known):
+                yield msgspec.json.encode(await self._volumes.find_empty_start(volume, known))
             case w.WriteVolume(volume=volume, is_replaced=is_replaced, size_bytes=size_bytes):
                 await self._volumes.write(volume, chunks, is_replaced=is_replaced, size_bytes=size_bytes)
             case w.CopyVolume(source=source, volume=volume, size_bytes=size_bytes):
@@ -238,6 +240,9 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._data.save_state(repository, chunks)
             case w.ListBackups(repository=repository, known=known):
                 yield msgspec.json.encode(await self._data.list_contents(repository, known))
+            case w.ListSnapshots(repository=repository):
+                for chunk in _encode_long(await self._data.list_snapshots(repository)):
+                    yield chunk
             case w.CheckTarget(repository=repository):
                 yield msgspec.json.encode(await self._data.test_target(repository))
             case w.UploadChanges(allocation=allocation, targets=targets):

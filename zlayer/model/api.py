@@ -514,5 +514,6 @@ class NodeView(msgspec.Struct, frozen=True, kw_only=True):
     backup_at: float | None = None  # time of the last successful backup of the state; 0: there is none; null: unknown
     backup_place: str = ""  # location of that backup, as NODE:PATH; empty: unknown
     is_backup_key_known: bool = True  # whether a user has seen the recovery key, which opens backups on another machine
+    is_rehearsal: bool = False  # its state was restored with `--rehearsal`
     public_host: str = ""  # address or name at which people reach the node, as far as the node knows
     has_acme: bool = False  # the terms of a certificate authority are accepted

@@ -61,6 +61,7 @@ from zlayer.model.storage.backups import BackupKeyRecord, BackupRecord
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import DataBackup, DataPlan, RepositoryRecord, RestoreRecord, TargetRecord
 from zlayer.model.storage.former_data import FormerRecord
+from zlayer.model.storage.lineage_core import Lineage
 from zlayer.model.storage.major_upgrades import UpgradeRecord
 from zlayer.model.storage.standbys import StandbyRecord
 from zlayer.model.storage.volume_copies import CopyRecord
@@ -121,6 +122,7 @@ class Tables:
         self.secret_values = Records(store, "secrets/values", SecretValue)
         self.seal_check = Records(store, "keys/sealing", SealCheck)
         self.identity = Records(store, "cluster/identity", ClusterIdentity)
+        self.lineage = Records(store, "cluster/lineage", Lineage)
         self.settings = Records(store, "cluster/settings", ClusterSettings)
         self.edition = Records(store, "cluster/edition", EditionRecord)
         self.leader = Records(store, "cluster/leader", LeaderRecord)
@@ -203,6 +205,7 @@ class Tables:
             self.tickets,
             self.secrets,
             self.identity,
+            self.lineage,
             self.settings,
             self.edition,
             self.leader,

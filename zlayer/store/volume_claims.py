@@ -18,6 +18,7 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.errors import ConflictError, StoreError
 from zlayer.model.ids import NodeId
+from zlayer.model.storage.former_data import OTHER_BRANCH
 from zlayer.model.storage.operations_core import VolumeFacts, VolumeOperation, operation_on
 from zlayer.model.storage.volumes import CLAIM_S, ClaimRecord, VolumeKey, volume_name
 from zlayer.store.cache import WatchCache
@@ -58,7 +59,7 @@ def check_ended(
 
 
 def _read_facts(cache: WatchCache, tables: Tables, key: VolumeKey) -> VolumeFacts:
-    lasting = (tables.volume_moves, tables.data_restores, tables.data_upgrades)
+    lasting = (tables.volume_moves, tables.data_restores, tables.data_upgrades, tables.volume_formers)
     facts = cache.memoize("operations on volumes", lasting, lambda _: _index_records(cache, tables)).get(key)
     facts = facts or VolumeFacts()
     target = facts.move and cache.find(tables.nodes, facts.move.target).value
@@ -85,6 +86,9 @@ def _index_records(cache: WatchCache, tables: Tables) -> Mapping[VolumeKey, Volu
     for upgrade in cache.snapshot(tables.data_upgrades).values():
         for one in upgrade.value.exchanges:
             found[one.volume] = msgspec.structs.replace(found[one.volume], upgrade=upgrade.value, upgraded_on=one.node)
+    for former in (stored.value for stored in cache.snapshot(tables.volume_formers).values()):
+        if former.pending and former.why == OTHER_BRANCH:
+            found[former.volume] = msgspec.structs.replace(found[former.volume], is_foreign=True)
     return dict(found)
 
 

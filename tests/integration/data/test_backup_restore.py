@@ -81,7 +81,12 @@ async def test_an_empty_machine_continues_as_the_server(tmp_path: Path) -> None:
         statuses = [status.value for status in (await server.tables.status.list()).items]
     assert {status.phase for status in statuses} == {"stopped"}  # containers are not part of the backup
     assert {status.exit.cause for status in statuses if status.exit is not None} == {"shut-down"}
-    late = ("backups/", "status/", "keys/backup/")  # written after the backup, or changed by the restore
+    late = (
+        "cluster/lineage",
+        "backups/",
+        "status/",
+        "keys/backup/",
+    )  # written after the backup, or changed by the restore
     assert {k: v for k, v in new.items() if not k.startswith(late)} == {
         k: v for k, v in old.items() if not k.startswith(late)
     }

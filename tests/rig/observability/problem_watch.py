@@ -25,7 +25,7 @@ QUICK = with_limits(
     node_after_s=2.0,
     node_absent_s=2.0,
     backup_after_s=3.0,
-    target_check_s=144.0,
+    target_check_s=36.0,
     max_messages=1000,
 )
 

@@ -10,7 +10,6 @@ from zlayer.data.backups.copies_core import restored_deployment
 from zlayer.data.backups.data_core import (
     backup_policies,
     cron_line,
-    due_targets,
     expired_backups,
     find_data_problems,
     find_failed_dump,
@@ -23,6 +22,7 @@ from zlayer.data.backups.data_core import (
     sort_backups,
     unprotected_services,
 )
+from zlayer.data.backups.recovery_core import Holdings, is_due
 from zlayer.data.backups.repositories import repository_password
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import BackupKeep, BackupPolicy, Command, StandbyPolicy
@@ -36,6 +36,8 @@ from zlayer.model.storage.data import (
     repository_address,
     restored_name,
 )
+from zlayer.model.storage.generations import Generation
+from zlayer.model.storage.lineage_core import Lineage
 from zlayer.security.keys import SealingKey
 from zlayer.spec import parse
 
@@ -105,6 +107,11 @@ def test_a_label_in_a_file_makes_no_deployment_a_proof() -> None:
 def made(at: float, **fields: object) -> DataBackup:
     backup = DataBackup(id=id_at(at), deployment="shop", service="db", method="postgres", made_at=at)
     return msgspec.structs.replace(backup, **fields)
+
+
+def due_targets(line: str, targets: list[str], backups: list[DataBackup], now: float) -> list[str]:
+    holdings = Holdings(lineage=Lineage(), generation=Generation(), backups=backups, now=now)
+    return [name for name in targets if is_due(holdings.at_targets([name]), line)]
 
 
 def test_only_targets_without_the_last_scheduled_backup_are_due() -> None:

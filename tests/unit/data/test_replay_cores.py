@@ -7,15 +7,16 @@ import pytest
 from rig.data.pieces import MIB, base, piece
 
 from zlayer.data.backups.data_core import choose_database
-from zlayer.data.continuous.records_core import note_proof, with_release
+from zlayer.data.backups.recovery_core import Holdings, find_emptied_at, list_moments
+from zlayer.data.continuous.records_core import note_proof
 from zlayer.data.continuous.replays_core import find_due_proofs
 from zlayer.errors import DataBackupError
-from zlayer.model.ids import NodeId
 from zlayer.model.storage.continuous import ContinuousRecord, Span, TargetChanges
-from zlayer.model.storage.data import NOT_TESTED, Proof
+from zlayer.model.storage.data import NOT_TESTED, DataBackup, Proof
+from zlayer.model.storage.generations import Generation
 from zlayer.model.storage.histories_core import TableFile, find_runs
+from zlayer.model.storage.lineage_core import Lineage
 from zlayer.model.storage.moments_core import Covering, FileChange, find_covering, name_changes
-from zlayer.model.storage.volumes import VolumeRecord
 from zlayer.node.agent.continuous.replay_core import select_before, select_run, without_overlaps
 from zlayer.node.agent.continuous.table_names import TableNames
 from zlayer.node.agent.continuous.waldump_core import LargeChanges, LastCommit
@@ -128,23 +129,32 @@ def test_the_newest_moment_is_that_of_the_target_which_reaches_furthest() -> Non
 
 
 @pytest.mark.parametrize(
-    ("released_at", "replaced_at", "now", "number"),
+    ("reason", "is_released", "regular", "number"),
     [
-        (950, 950, 2000, 1),
-        (950, 970, 2000, 2),
-        (950, 950, 950 + DAY_S, 2),
-        (800, 800, 2000, 2),
-        (0, 0, 2000, 1),
-        (0, 970, 2000, 2),
+        ("empty", False, 0, 1),
+        ("empty", False, 1, 2),
+        ("empty", True, 1, 1),
+        ("empty", True, 2, 2),
+        ("bound", True, 0, 2),
+        ("restore", False, 0, 2),
     ],
 )
-def test_the_history_of_a_released_volume_is_not_the_newest_until_a_restore(
-    released_at, replaced_at, now, number
+def test_the_history_of_an_emptied_volume_is_not_the_newest_until_a_restore_or_a_regular_backup(
+    reason, is_released, regular, number
 ) -> None:
     empty = Span(history="b", number=2, since=1000, until=2000, end=0)
     record = ContinuousRecord(targets=(TargetChanges(target="a", spans=(SPAN, empty)),))
-    volume = VolumeRecord(node=None, released_at=released_at, replaced_at=replaced_at).bound_to(NodeId("node-2"), 960)
-    assert find_covering(with_release(record, volume, now), None).span.number == number
+    holdings = Holdings(
+        lineage=Lineage(),
+        generation=Generation().next(reason, 960),
+        is_released=is_released,
+        backups=[DataBackup(id="a", deployment="shop", service="db", method="postgres", made_at=1500)] * regular,
+        moments=list_moments(record),
+        now=2000 + 30 * DAY_S,
+    )
+    assert (
+        find_covering(msgspec.structs.replace(record, emptied_at=find_emptied_at(holdings)), None).span.number == number
+    )
 
 
 def test_an_earlier_restore_of_a_table_does_not_make_the_next_one_ambiguous() -> None:

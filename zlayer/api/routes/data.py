@@ -1,5 +1,6 @@
 """Routes for backups of services' data: targets, backups, restore."""
 
+import contextlib
 from typing import Any
 
 from litestar import Request, Response, delete, get, post, put
@@ -13,7 +14,7 @@ from zlayer.api.routes.major_upgrades import undo_last_upgrade
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
 from zlayer.control import CallerLimits
 from zlayer.data import Moments, check_restored_passwords, restored_name
-from zlayer.errors import ForbiddenError, InvalidError, NotServedError
+from zlayer.errors import DataBackupError, ForbiddenError, InvalidError, NotServedError
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import (
     BackupRequest,
@@ -81,8 +82,14 @@ async def remove_target(name: FromPath[str], deps: Deps, request: Caller) -> Non
     opt={"role": "reader", "scope": "deployment"},
 )
 async def list_data_backups(deployment: FromPath[str], service: FromPath[str], deps: Deps) -> list[DataBackup]:
-    """List the backups of a service's data, the newest first. Incomplete backups are never listed."""
-    return list(deps.data.backups.list(deployment, service))
+    """List the backups of a service's data, the newest first. Incomplete backups are never listed.
+
+    While a service runs without its earlier data, the automatic backup of its emptied volume is left out.
+    """
+    emptied_at = deps.data.continuous.find(deployment, service).emptied_at if deps.data.continuous else 0.0
+    # Clients of earlier releases restore the newest listed backup
+    listed = deps.data.backups.list(deployment, service)
+    return [one for one in listed if not (one.is_initial and 0 < emptied_at <= one.made_at)]
 
 
 @get(
@@ -225,9 +232,10 @@ async def restore_data(
             fix=f"use one that was created with --deployment {deployment} --deployment {copy}",
         )
     log_write(request, "restore-data", deployment, service=service, backup=data.backup or str(data.at or ""))
-    at = await deps.data.moments.restores.choose(deployment, service, data) if deps.data.moments else data.at
-    if at is not None:
-        return await _moments(deps).restores.restore(deployment, service, at, data)
+    if deps.data.recoveries is not None:
+        return await deps.data.recoveries.restore(deployment, service, data)
+    if data.at is not None:
+        return await _moments(deps).restores.restore(deployment, service, data.at, data)
     return await deps.data.restores.restore(
         deployment,
         service,
@@ -313,6 +321,23 @@ async def undo_restore(
     return undone
 
 
+@post(
+    "/api/v1/backup-branches/{branch:str}/confirm",
+    status_code=200,
+    tags=["Backups"],
+    responses=problems(400, 409),
+    opt={"role": "admin"},
+)
+async def confirm_branch(branch: FromPath[str], deps: Deps, request: Caller) -> dict[str, str]:
+    """Settle a fork of the backups: recoveries take this cluster's branch, which must be named. Nothing is deleted."""
+    log_write(request, "confirm-branch", "", branch=branch)
+    superseded = await deps.data.backups.targets.settle(branch)
+    for target in deps.data.backups.targets.list():
+        with contextlib.suppress(DataBackupError):  # the leader repeats the copy, and reports its failure
+            await deps.data.backups.copy_state(target.name)
+    return {"superseded": superseded}
+
+
 def _moments(deps: Deps) -> Moments:
     if deps.data.moments is None:
         raise NotServedError("this process reads no continuous backups")
@@ -331,6 +356,7 @@ DATA_ROUTES: tuple[Any, ...] = (
     list_targets,
     put_target,
     remove_target,
+    confirm_branch,
     list_data_backups,
     get_continuous_backup,
     find_changes,

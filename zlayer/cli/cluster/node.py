@@ -3,6 +3,7 @@
 import asyncio
 import time
 from pathlib import Path
+from urllib.parse import quote
 
 import click
 import msgspec
@@ -125,16 +126,28 @@ def undrain(name: str | None) -> None:
 
 
 @node.command("confirm")
-def confirm_state() -> None:
+@click.option(
+    "--branch", metavar="ID", help="Instead, settle a fork of the backups: this server's branch is production."
+)
+def confirm_state(branch: str | None) -> None:
     """Accept a state that was restored from a backup, or is older than the one that this node knew.
 
     Before that, the containers on this node keep running unchanged, and `zlayer status` shows the reason. Afterwards,
     the node removes containers that the restored state does not contain.
 
     \b
-    Example:
+    Examples:
       zlayer node confirm
+      zlayer node confirm --branch original
     """
+    if branch is not None:
+        if not branch.isalnum():
+            raise click.UsageError(f"{branch!r} is not the ID of a branch; `zlayer status` names it")
+        settled = connect().send("POST", f"/api/v1/backup-branches/{quote(branch)}/confirm", {}, dict[str, str])
+        click.echo(
+            f"Recoveries take the branch {branch}. The backups of {settled['superseded']} stay at their targets."
+        )
+        return
     answer = connect().send("POST", "/api/v1/node/confirm", {}, dict[str, str])
     click.echo(f"{answer['node']} follows its servers again. The reason for the wait was: {answer['confirmed']}")
 

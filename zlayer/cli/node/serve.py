@@ -27,7 +27,7 @@ from zlayer.model.cluster import Enrolment, MemberRecord
 from zlayer.model.image import Upload
 
 if TYPE_CHECKING:
-    from zlayer.data import Restored
+    from zlayer.data import Restored, StateSource
     from zlayer.security.keys import SealingKey
 
 log = logging.getLogger(__name__)
@@ -153,28 +153,27 @@ async def set_node_runtime(config: Config) -> str:
     return await set_runtime(config)
 
 
-async def restore_backup(config: Config, file: Path, keys: "Sequence[SealingKey]", *, is_stopped: bool) -> "Restored":
+async def restore_backup(
+    config: Config,
+    file: Path,
+    keys: "Sequence[SealingKey]",
+    *,
+    is_stopped: bool,
+    source: "StateSource | None",
+    is_rehearsal: bool,
+) -> "Restored":
     """For `zlayer backup restore`: replace the node's state by that of the backup."""
     from zlayer.daemon.installation.restore import restore_node
 
     check_config(config)
-    return await restore_node(config, file, keys, is_stopped=is_stopped)
+    return await restore_node(config, file, keys, is_stopped=is_stopped, source=source, is_rehearsal=is_rehearsal)
 
 
-async def fetch_backup(address: str, credentials: dict[str, str], key: "SealingKey", folder: Path) -> Path:
-    """For `zlayer backup restore --from`: write the newest backup at a target to the folder, and return its path."""
-    from zlayer.daemon.installation.restore import fetch_backup as fetch
-
-    return await fetch(address, credentials, key, folder)
-
-
-async def restore_images(
-    config: Config, address: str, credentials: dict[str, str], key: "SealingKey"
-) -> Mapping[Upload, str]:
+async def restore_images(config: Config, source: "StateSource", key: "SealingKey") -> Mapping[Upload, str]:
     """For `zlayer backup restore --from`: store the target's uploaded images. Return why each one was not stored."""
     from zlayer.daemon.installation.restore import restore_images as restore
 
-    return await restore(config, address, credentials, key)
+    return await restore(config, source, key)
 
 
 async def join_node(

@@ -14,7 +14,7 @@ from zlayer.cli.status.standbys import describe_standby
 from zlayer.cli.tables import format_last_backup, nodes_table
 from zlayer.model.api import DeploymentProgress, ServiceDetails
 from zlayer.model.name_lists import first_names
-from zlayer.model.storage.data_summary import DataSummary
+from zlayer.model.storage.data_summary import REHEARSAL, DataSummary
 
 if TYPE_CHECKING:  # slow to import, and not needed in most clusters
     from zlayer.model.job_api import CronDetails, JobDetails
@@ -35,6 +35,9 @@ def render_summary(
     problem of a deployment or service."""
     findings = list_findings(now, {})
     parts = [headline(findings, now)]
+    if now.node is not None and now.node.is_rehearsal:
+        parts.append(f"{REHEARSAL}\n")
+        crons = ()  # none has a next run
     if findings:
         parts.append(render_findings(findings, read_last_line))
     lasting = [state for state in now.deployments if state.services and not state.deployment.branch]

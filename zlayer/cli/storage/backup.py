@@ -4,10 +4,10 @@ backup."""
 import asyncio
 import contextlib
 import re
+import shlex
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote
@@ -28,6 +28,7 @@ from zlayer.cli.output import (
     names_of,
     output_option,
     print_response,
+    printable,
 )
 from zlayer.cli.parameters import DURATION
 from zlayer.cli.settings.installed import installed_config
@@ -39,9 +40,10 @@ from zlayer.config import Config
 from zlayer.errors import HostError, NotFoundError, SealError, ZlayerError
 from zlayer.model.api import NodeView
 from zlayer.model.storage.backups import BackupKey, BackupKeyRequest, BackupView
-from zlayer.model.storage.data_summary import DataSummary
+from zlayer.model.storage.data_summary import REHEARSAL, DataSummary
 
 if TYPE_CHECKING:
+    from zlayer.data import StateSource
     from zlayer.security.keys import SealingKey
 
 PATH = "/api/v1/backups"
@@ -241,6 +243,8 @@ def verify(file: str | None, key_file: str | None) -> None:
     metavar="ADDRESS",
     help="Get the newest backup from a target of `zlayer backup target add`. Implies --stopped.",
 )
+@click.option("--at", "branch", default="", metavar="ID", help="With --from: take this branch of a fork.")
+@click.option("--rehearsal", is_flag=True, help="Practise on a spare machine, which then changes nothing outside.")
 @KEY_FILE
 @click.option("--stopped", is_flag=True, help="Do not start services whose volumes are missing here.")
 @click.option("--data-dir", type=click.Path(path_type=Path), envvar="ZLAYER_DATA_DIR", help="[as the unit has it]")
@@ -251,6 +255,8 @@ def verify(file: str | None, key_file: str | None) -> None:
 def restore(
     file: str | None,
     address: str | None,
+    branch: str,
+    rehearsal: bool,
     key_file: str | None,
     stopped: bool,
     data_dir: Path | None,
@@ -272,7 +278,12 @@ def restore(
       zlayer backup restore web-1.zlbackup --key-file zlayer.key --stopped
       zlayer backup restore --from s3:https://s3.example.com/acme-backups
 
-    --from also restores the pushed and shipped images that the target has.
+    --from also restores the pushed and shipped images that the target has. That target keeps the address and the keys
+    that you give here. If several servers have continued the cluster, the command lists their branches for --at.
+
+    With --rehearsal, the server only reads its targets. It runs no cron, sends no message, changes no DNS record,
+    orders no certificate and contacts no other node, and its containers cannot connect to the outside. A restore
+    without the option ends the rehearsal.
 
     Settings that the machine already has are kept. Until `zlayer node confirm`, the node's volumes cannot be replaced,
     moved or removed, and backups of their data cannot be tested. A recovery key that is newer than the backup stays. If
@@ -286,31 +297,36 @@ def restore(
     """
     if (file is None) == (address is None):
         raise click.UsageError("name a FILE, or a target with --from")
-    from zlayer.cli.node.serve import fetch_backup
+    if branch and address is None:
+        raise click.UsageError("--at names a branch at a target, and needs --from")
+    from zlayer.base.decoding import prepare_decoders
+    from zlayer.data import fetch_branch
+
+    prepare_decoders()
 
     config = installed_config(data_dir, run_dir, instance)
     if config_dir is not None:
         config = msgspec.structs.replace(config, config_dir=str(config_dir.resolve()))
-    restore_images = None
+    source = None
     with contextlib.ExitStack() as stack:
         if address is not None:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="zlayer-restore-")))
             credentials = read_credentials(address, is_key_piped=key_file == "-")
             keys: Sequence[SealingKey] = (_read_recovery_key(key_file),)
-            path, stopped = asyncio.run(fetch_backup(address, credentials, keys[0], folder)), True
-            restore_images = partial(_restore_images, config, address, credentials, keys[0])
+            options = " --rehearsal" * rehearsal + (f" --key-file {shlex.quote(key_file)}" if key_file else "")
+            path, source = asyncio.run(fetch_branch(address, credentials, keys[0], folder, branch, options))
         else:
             path = _find_backup(file, config)
             keys = _load_keys(path, key_file, config)
-        _restore(config, path, keys, restore_images, stopped=stopped, yes=yes)
+        _restore(config, path, keys, source, stopped=stopped or source is not None, rehearsal=rehearsal, yes=yes)
 
 
-def _restore_images(config: Config, address: str, credentials: dict[str, str], key: "SealingKey") -> None:
+def _restore_images(config: Config, source: "StateSource", key: "SealingKey") -> None:
     """Bring back the uploaded images. A failure is only reported: the other services must start."""
     from zlayer.cli.node.serve import restore_images
 
     try:
-        problems = asyncio.run(restore_images(config, address, credentials, key))
+        problems = asyncio.run(restore_images(config, source, key))
     except (ZlayerError, OSError) as exc:
         why = exc.summary if isinstance(exc, ZlayerError) else exc
         click.echo(f"uploaded images not restored: {why}. Repeat this command, or ship them again", err=True)
@@ -326,8 +342,9 @@ def _restore(
     config: Config,
     path: Path,
     keys: "Sequence[SealingKey]",
-    restore_images: Callable[[], None] | None,
+    source: "StateSource | None",
     *,
+    rehearsal: bool,
     stopped: bool,
     yes: bool,
 ) -> None:
@@ -339,7 +356,9 @@ def _restore(
     unit = Unit.of(config)
     was_active = unit is not None and unit.stop()
     try:
-        restored = asyncio.run(restore_backup(config, path, keys, is_stopped=stopped))
+        restored = asyncio.run(
+            restore_backup(config, path, keys, is_stopped=stopped, source=source, is_rehearsal=rehearsal)
+        )
     except BaseException:
         if unit is not None and was_active:
             unit.start()
@@ -347,8 +366,19 @@ def _restore(
     header = restored.header
     names = ", ".join(restored.deployments) or "none"
     click.echo(f"restored: {header.node} as it was {format_local_time(header.made_at)}; deployments: {names}")
-    if restore_images is not None:
-        restore_images()
+    if source is not None:
+        if source.branch:
+            click.echo(f"that is the branch {printable(source.branch)}")
+        if restored.moved_target:
+            click.echo(f"the target {restored.moved_target} has the address {source.address} from now on")
+        _restore_images(config, source, keys[0])
+    if rehearsal:
+        click.echo(REHEARSAL)
+    elif restored.services_without_data:
+        click.echo("this server now backs up, sends messages and runs crons as production. To practise: --rehearsal")
+    if restored.has_foreign_folders:
+        stopped = True
+        click.echo("the volumes on this machine are of another branch, and are kept as former copies: zlayer volume ls")
     if restored.kept is not None:
         click.echo(f"the old state is kept in {restored.kept}")
     for name in restored.settings_left:

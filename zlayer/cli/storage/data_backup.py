@@ -35,6 +35,7 @@ from zlayer.client.target import parse_target
 from zlayer.errors import DataBackupError, InvalidError, NotFoundError, ZlayerError
 from zlayer.model.api import DeploymentProgress
 from zlayer.model.previews import PREVIEW
+from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import (
     NOT_TESTED,
     WITHOUT_DATA,
@@ -209,7 +210,9 @@ def restore(
             raise click.UsageError(f"--from {source!r} names no service; write {SERVICE}")
         source = f"{other.deployment}/{other.service}"
     if file is not None and table is None:
-        _restore_file(client, name, select_backup(_list_for_restore(client, name, at), at, time.time(), name), file, to)
+        backups = _list_for_restore(client, name, at)
+        at = at or _find_default(read_continuous(client, _path(name, "backups")), backups)
+        _restore_file(client, name, select_backup(backups, at, time.time(), name), file, to)
         return
     chosen = _choose(client, name, source, at)
     backup_id, moment = (chosen.id, None) if isinstance(chosen, DataBackup) else ("", chosen)
@@ -252,9 +255,10 @@ def _choose(client: ApiClient, name: str, source: str, at: str) -> DataBackup | 
     record = read_continuous(client, _path(owner, "backups"))
     is_empty = bool(record.targets) and not source and (record.emptied_at > 0 or _is_waiting(client, name))
     backups = _list_for_restore(client, owner, at, is_empty=is_empty)
-    if is_empty:  # the node has just read its targets
+    if is_empty or not at:  # the node may just have read its targets
         record = read_continuous(client, _path(owner, "backups"))
-        at = at or ("now" if is_newer(record, backups) else "")
+    if is_empty and not at and (record.default == "now" if record.default else is_newer(record, backups)):
+        at = "now"  # an older server names no default
     if (moment := select_moment(owner, record, backups, at, time.time())) is not None:
         if not source:
             click.echo(f"restoring {name} as of {describe_moment(record, moment)}", err=True)
@@ -264,10 +268,15 @@ def _choose(client: ApiClient, name: str, source: str, at: str) -> DataBackup | 
         receiver = client.get(deployment_path(parse_target(name).deployment, "/status"), DeploymentProgress)
         if receiver.deployment.environment != PREVIEW:  # the node refuses a preview, which must get no unmasked rows
             raise refuse_other_moment(name, source, moment)
-    backup = select_backup(backups, at, time.time(), owner, has_moments=find_covering(record, None) is not None)
+    wanted = at or _find_default(record, backups)
+    backup = select_backup(backups, wanted, time.time(), owner, has_moments=find_covering(record, None) is not None)
     for line in () if at else advise_moments(owner, record, backup):
         click.echo(line, err=True)
     return backup
+
+
+def _find_default(record: ContinuousRecord, backups: Sequence[DataBackup]) -> str:
+    return next((one.id for one in backups if one.id == record.default), "")
 
 
 def _describe(backup: DataBackup) -> str:
@@ -300,7 +309,14 @@ def find_waiting(client: ApiClient, deployment: str) -> list[str]:
 
 
 def print_emptied(restored: DataRestored) -> None:
-    """Name the tables whose rows no moment has."""
+    """Name the data that the restore has not brought back: an earlier generation, and tables that no moment has."""
+    if restored.earlier_data:
+        name = f"{restored.backup.deployment}/{restored.service}"
+        click.echo(
+            f"this data of {name} began on an empty volume\n"
+            f"  to get the data from before that: zlayer restore {name} --at {restored.earlier_data}",
+            err=True,
+        )
     if restored.emptied_tables:
         click.echo(
             f"warning: unlogged tables are empty: {printable(', '.join(restored.emptied_tables))}\n"

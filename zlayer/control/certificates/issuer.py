@@ -127,7 +127,7 @@ class Issuer:
         wait_s = await self._authority.rotate_tickets() if desired else self._limits.resync_s
         await self._issue_cluster_certificates(desired)
         await self._delete_unneeded(desired)
-        if self._config.acme.agree_terms:
+        if self._config.acme.agree_terms and not self._config.is_rehearsal:
             hosts = sorted(certificate.name for certificate in desired.values() if certificate.by == "acme")
             wait_s = min(wait_s, await self._start_orders(hosts))
         return wait_s

@@ -82,6 +82,7 @@ class Zones:
     async def check(self, domain: str, settings: str = "") -> ZoneCheck:
         """Write a test record, read it from every name server, and remove it. `settings`: those to use in place of the
         stored ones. Raises what `open` raises."""
+        await self._refuse_rehearsal()
         zone = _open(domain, settings.encode()) if settings else await self.open(domain)
         name, text = f"_acme-challenge.{domain}", f"zlayer-test-{secrets.token_hex(8)}"
         try:
@@ -95,6 +96,10 @@ class Zones:
         except DnsError as exc:
             return ZoneCheck(error=str(exc))
         return ZoneCheck(servers=servers)
+
+    async def _refuse_rehearsal(self) -> None:
+        if (lineage := (await self._tables.lineage.get(CLUSTER)).value) is not None and lineage.is_rehearsal:
+            raise ConflictError("a rehearsal changes no DNS record", fix="do this on production")
 
     async def follow_cnames(self, name: str, domains: Sequence[str]) -> tuple[Zone, str]:
         """Return the zone and the name at which resolvers look for the records of `name`. `domains`: the known zones.
@@ -148,6 +153,7 @@ class Zones:
         stored = await self._tables.dns_hosts.get(host)
         if stored.value is None or not stored.value.others:
             raise NotFoundError(f"{host} has no DNS records of others that dns: auto needs", fix="zlayer dns ls")
+        await self._refuse_rehearsal()
         addresses = tuple(sorted({*stored.value.addresses, *stored.value.others}))
         epoch = current_epoch((await self._tables.identity.get(CLUSTER)).value)
         record = DnsHostRecord(host=host, addresses=addresses, is_due=True, epoch=epoch)

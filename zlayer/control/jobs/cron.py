@@ -17,6 +17,7 @@ from zlayer.control.jobs.jobs_core import new_run
 from zlayer.model.deployment import Service
 from zlayer.model.jobs import JobRecord, RunRecord
 from zlayer.model.records import Decision, DeploymentRecord
+from zlayer.model.storage.data import WITHOUT_DATA
 from zlayer.store import Compare, Operation, Record, Tables, WatchCache, service_key
 
 
@@ -29,7 +30,7 @@ class CronController:
         self._clock = clock
         self._wall = wall
         self._config = config
-        self._changed: Wakeup = cache.changed(tables.deployments, tables.jobs)
+        self._changed: Wakeup = cache.changed(tables.deployments, tables.jobs, tables.scale)
 
     async def turn(self) -> None:
         """Start the runs that are due, then wait for a change or for the next scheduled time."""
@@ -49,8 +50,10 @@ class CronController:
                 job = jobs.get(service_key(record.value.spec.name, name)) if service.rtype == "cron" else None
                 if job is None or record.value.deleting or job.value.revision != record.value.revision:
                     continue  # jobs.py has to process the new revision first; its write wakes this loop
-                if record.value.spec.branch:
-                    continue  # previews follow no schedule
+                if record.value.spec.branch or self._config.is_rehearsal:
+                    continue  # previews and rehearsals follow no schedule
+                if self._waits_for_data(record.value):
+                    continue  # as while zlayer does not run: `catch_up` decides afterwards
                 if not job.value.is_enabled or schedule_problem(service):
                     continue  # status and `zlayer cron ls` report the problem
                 check = check_schedule(service, job.value.scheduled_at, self._wall.now())
@@ -58,6 +61,12 @@ class CronController:
                     await self._apply_check(record, service, job, check)
                 times.append(check.next_at)
         return min((at for at in times if at is not None), default=None)
+
+    def _waits_for_data(self, deployed: DeploymentRecord) -> bool:
+        scales = (
+            self._cache.find(self._tables.scale, deployed.spec.key, name).value for name in deployed.spec.services
+        )
+        return any(scale is not None and scale.reason == WITHOUT_DATA for scale in scales)
 
     async def _apply_check(
         self, record: Record[DeploymentRecord], service: Service, job: Record[JobRecord], check: ScheduleCheck

@@ -43,6 +43,7 @@ KINDS: Mapping[str, Kind] = {
     "continuous": Kind("the changes of {} are uploaded again", has_good=True),
     "gap": Kind("", is_repeated=False),
     "target": Kind("the backup target {} can be read again", "degraded_after_s", has_good=True),
+    "fork": Kind("the fork of the {} is settled"),
     "stray-data": Kind(""),
     "messages": Kind("messages can be sent again"),
     "no-volume": Kind(

@@ -76,6 +76,7 @@ class Scheduler:
             tables.status,
             tables.volumes,
             tables.data_upgrades,
+            tables.volume_formers,
         )
 
     async def turn(self) -> None:

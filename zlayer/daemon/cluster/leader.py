@@ -18,7 +18,6 @@ from zlayer.daemon.addresses import advertised
 from zlayer.daemon.build import Server
 from zlayer.daemon.cluster.editions import raise_edition
 from zlayer.daemon.node import trace_resource
-from zlayer.data.backups.target_checks import TargetChecks
 from zlayer.model.election import LeaderRecord
 from zlayer.observability import DeployTraces, PostDeployTraces, TraceSender
 from zlayer.observability.notifications import NoticeLoop
@@ -74,15 +73,15 @@ def _other_loops(server: Server, store: Store) -> Turns:
     """Return the other loops that must run only once in a cluster."""
     node, tables = server.node, Tables(store)
     changed = server.cache.changed(tables.nodes, tables.edition)
-    targets = TargetChecks(tables, server.cache, server.data.backups, node.clock, node.config.notices.target_check_s)
     turns: dict[str, Callable[[], Awaitable[None]]] = {
         **server.data.loops(store),
         **({} if isinstance(server.store, SqliteStore) else {"notices": notice_loop(server, tables).turn}),
-        "checks of backup targets": targets.turn,
         "issuer keys": IssuerKeyFetcher(tables, server.cache, WallClock()).turn,
         "introductions": partial(server.cluster_link.introduce, tables),
         "edition": partial(raise_edition, tables, server.cache, changed, node.clock),
     }
+    if node.config.is_rehearsal:
+        return turns
     addresses = partial(advertised, node.config)
     records = HostRecords(tables, server.cache, server.certificates.zones, node.clock, node.record.id, addresses)
     turns |= {"served addresses": records.follow, "DNS records": records.write}

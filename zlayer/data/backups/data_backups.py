@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from weakref import WeakValueDictionary
@@ -11,7 +12,6 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.data.backups.data_core import (
     definition_of,
-    due_targets,
     find_failed_dump,
     id_at,
     note_proof,
@@ -21,8 +21,16 @@ from zlayer.data.backups.data_core import (
 )
 from zlayer.data.backups.data_places import DataPlaces, Place
 from zlayer.data.backups.proof_core import describe_put_off
+from zlayer.data.backups.recovery_core import (
+    Holdings,
+    is_due,
+    is_initial,
+    list_moments,
+)
 from zlayer.data.backups.repositories import DataTargets
+from zlayer.data.continuous.records_core import with_former_names
 from zlayer.data.databases.passwords import ReadValues, restore_passwords
+from zlayer.data.volumes.generations import Generations
 from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ConflictError, DataBackupError, NotFoundError, StoreError, ZlayerError
 from zlayer.link import Nodes
@@ -37,6 +45,7 @@ from zlayer.link.work import (
 from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.records import Decision
+from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import (
     CLUSTER_REPOSITORY,
     DataBackup,
@@ -47,6 +56,7 @@ from zlayer.model.storage.data import (
     SaveRequest,
     TargetRecord,
 )
+from zlayer.model.storage.generations import Stamp
 from zlayer.store import Found, Record, Tables, WatchCache, replica_views, service_key
 
 log = logging.getLogger(__name__)
@@ -77,6 +87,7 @@ class DataBackups:
         self._clock = clock
         self._nodes = nodes
         self.places = DataPlaces(tables, cache)
+        self.generations = Generations(tables, cache, clock, nodes)
         self._turns: WeakValueDictionary[tuple[str, ...], asyncio.Lock] = WeakValueDictionary()  # by service
         self._running: set[asyncio.Task[DataBackup]] = set()
 
@@ -88,9 +99,40 @@ class DataBackups:
         return backups
 
     def _stored(self, deployment: str, service: str) -> Sequence[DataBackup]:
-        key, records = service_key(deployment, service), self._cache.snapshot(self._tables.data_backups)
-        backups = [record.value for stored, record in records.items() if stored[:2] == key]
-        return sort_backups((backup for backup in backups if not backup.is_expired), self._clock.now())
+        by_service = self._cache.memoize("backups by service", (self._tables.data_backups,), self._index_backups)
+        return sort_backups(by_service.get(service_key(deployment, service), ()), self._clock.now())
+
+    def _index_backups(self, _: object) -> Mapping[tuple[str, ...], Sequence[DataBackup]]:
+        by_service: dict[tuple[str, ...], list[DataBackup]] = {}
+        for key, record in self._cache.snapshot(self._tables.data_backups).items():
+            if not record.value.is_expired:
+                by_service.setdefault(key[:2], []).append(record.value)
+        return by_service
+
+    def find_changes(self, deployment: str, service: str) -> ContinuousRecord:
+        """Return the record of a service's continuous backup, with the histories that it had under other names."""
+        key, records = service_key(deployment, service), self._cache.snapshot(self._tables.data_continuous)
+        record = records[key].value if key in records else ContinuousRecord()
+        if not record.volume or self.places.find_service(*key) is None:
+            return record
+        same = {
+            other[1]: one.value
+            for other, one in records.items()
+            if (other[0], one.value.volume) == (key[0], record.volume)
+        }
+        return with_former_names(record, {name: one for name, one in same.items() if name != service})
+
+    def holdings(self, deployment: str, service: str) -> Holdings:
+        """Return what the targets have of a service. Asks no target."""
+        volumes = (stored.value for stored in self.generations.list_volumes(deployment, service))
+        return Holdings(
+            is_released=any(0 < one.released_at == one.replaced_at for one in volumes),
+            lineage=self.targets.lineage,
+            generation=self.generations.of_service(deployment, service),
+            backups=self._stored(deployment, service),
+            moments=list_moments(self.find_changes(deployment, service)),
+            now=self._clock.now(),
+        )
 
     async def refresh(self, deployment: str) -> int:
         """Like `search_targets`, but return only the number of added backups."""
@@ -101,31 +143,38 @@ class DataBackups:
         """Add the backups at all targets that this cluster does not know, for example after a restore of its state.
         Return their number, and an error for each target that was not read. Raises DataBackupError, MissingToolError,
         if all targets fail."""
-        records, count = self._tables.data_backups, 0
-        stored, orphans = self._cache.snapshot(records), self._find_orphans()
-        known = tuple(key[2] for key in stored if key[0] == deployment.lower() and key not in orphans)
+        count = 0
         errors: list[ZlayerError] = []
         absent: list[ZlayerError] = []
         for view in self.targets.list():
-            _, repository = await self.targets.open(view.name, deployment)
             try:
-                listed = await self._nodes.ask(self._nodes.own, ListBackups(repository=repository, known=known))
+                added = await self.search_target(view.name, deployment)
             except ZlayerError as exc:  # for example a folder of a lost server
                 log.warning("backups not listed", extra={"target": view.name, "why": str(exc)})
                 errors.append(exc)
                 continue
-            if not listed and (absence := await self.find_absence(view.name)) is not None:
+            if added is None and (absence := await self.find_absence(view.name)) is not None:
                 absent.append(absence)
-            for backup in listed:
-                key = (*service_key(deployment, backup.service), backup.id)
-                orphan = orphans.get(key)
-                found = msgspec.structs.replace(orphan.value if orphan else backup, target=view.name)
-                # A record that was written meanwhile stays: it may have a proof
-                is_same = records.compare(orphan or Found(key, None, 0))
-                count += bool(await self._cache.write(self._tables, (is_same,), (records.op_put(key, found),)))
+            count += added or 0
         if errors and len(errors) == len(self.targets.list()):
             raise errors[0]
         return count, (*errors, *absent)
+
+    async def search_target(self, target: str, deployment: str) -> int | None:
+        """Like `search_targets`, for one target. Return None if it has listed nothing."""
+        records, count = self._tables.data_backups, 0
+        stored, orphans = self._cache.snapshot(records), self._find_orphans()
+        known = tuple(key[2] for key in stored if key[0] == deployment.lower() and key not in orphans)
+        _, repository = await self.targets.open(target, deployment)
+        listed = await self._nodes.ask(self._nodes.own, ListBackups(repository=repository, known=known))
+        for backup in listed:
+            key = (*service_key(deployment, backup.service), backup.id)
+            orphan = orphans.get(key)
+            found = msgspec.structs.replace(orphan.value if orphan else backup, target=target)
+            # A record that was written meanwhile stays: it may have a proof
+            is_same = records.compare(orphan or Found(key, None, 0))
+            count += bool(await self._cache.write(self._tables, (is_same,), (records.op_put(key, found),)))
+        return count if listed else None
 
     async def search_orphans(self) -> None:
         """Look for the backups of removed targets at the present ones, which may be the same under another name.
@@ -167,7 +216,7 @@ class DataBackups:
         `is_scheduled`."""
         started_at, (first, *others) = self._clock.now(), self.targets_of(deployment, service)
         try:
-            backup = await self._make_in_turn(deployment, service, target or first)
+            backup = await self._make_in_turn(deployment, service, target or first, is_scheduled=is_scheduled)
         except ZlayerError as exc:
             if is_scheduled:
                 await self._note_result(deployment, service, started_at, exc.summary)
@@ -188,13 +237,19 @@ class DataBackups:
         made, problems = [], []
         for target in self.find_due(deployment, service):
             try:
-                made.append(await self._make_in_turn(deployment, service, target))
+                made.append(await self._make_in_turn(deployment, service, target, is_scheduled=True))
             except ZlayerError as exc:
-                if self.places.find_switch(deployment, service):  # the backup stays due
+                if self.find_switch(deployment, service):  # the backup stays due
                     return made
                 problems.append(f"target {target}: {exc.summary}" if has_several else exc.summary)
         await self._note_result(deployment, service, started_at, "; ".join(problems))
         return made
+
+    def find_switch(self, deployment: str, service: str) -> str:
+        """Like `DataPlaces.find_switch`. A volume has its next generation from the lock on, and its next data later."""
+        records = (stored.value for stored in self.generations.list_volumes(deployment, service))
+        locked = (one.busy for one in records if one.is_busy(self._clock.now()))
+        return self.places.find_switch(deployment, service) or next(locked, "")
 
     def targets_of(self, deployment: str, service: str) -> Sequence[str]:
         """Return the names of the service's targets; the only name is empty if there is no target."""
@@ -207,18 +262,18 @@ class DataBackups:
         return policy.to or list(dict.fromkeys((*first, *with_all))) or [""]
 
     def find_due(self, deployment: str, service: str) -> Sequence[str]:
-        """Return the targets that lack the service's last scheduled backup."""
+        """Return the targets that lack the service's last scheduled backup, or a backup of its present data."""
         plan = self._cache.find(self._tables.data_plans, *service_key(deployment, service)).value
         if plan is None:
             return ()
-        targets, backups = self.targets_of(deployment, service), self._stored(deployment, service)
-        return due_targets(plan.line, targets, backups, self._clock.now())
+        holdings = self.holdings(deployment, service).without_moments()
+        return [name for name in self.targets_of(deployment, service) if is_due(holdings.at_targets([name]), plan.line)]
 
-    async def _make_in_turn(self, deployment: str, service: str, target: str) -> DataBackup:
+    async def _make_in_turn(self, deployment: str, service: str, target: str, *, is_scheduled: bool) -> DataBackup:
         """Make a backup when the service's previous one has ended, and copy the cluster's state to its target."""
         try:
             async with self._turns.setdefault(service_key(deployment, service), asyncio.Lock()):
-                backup = await self._make(deployment, service, target, self._clock.now())
+                backup = await self._make(deployment, service, target, is_scheduled=is_scheduled)
             await self.copy_state(backup.target)
         except ZlayerError as exc:
             log.error("data not backed up", extra={"service": f"{deployment}/{service}", "why": str(exc)})
@@ -236,20 +291,26 @@ class DataBackups:
         """Return the dump whose failed proof makes zlayer copy the files of this backup's service instead."""
         return find_failed_dump(self._stored(backup.deployment, backup.service), backup.definition)
 
-    async def _make(self, deployment: str, service: str, target: str, now: float) -> DataBackup:
+    async def _make(self, deployment: str, service: str, target: str, *, is_scheduled: bool) -> DataBackup:
         self._check_service(deployment, service)
-        if activity := self.places.find_switch(deployment, service):
-            raise ConflictError(f"{deployment}/{service} {activity}", fix="wait until this has finished")
         if is_waiting(self._cache, self._tables, deployment, service):
             raise ConflictError(f"{deployment}/{service} waits for its data", fix="zlayer restore --all")
         places = self.places.find(deployment, service)
+        await self.generations.follow(deployment, service, asks_again=True)  # now it knows of these replicas' starts
+        if activity := self.find_switch(deployment, service):
+            raise ConflictError(f"{deployment}/{service} {activity}", fix="wait until this has finished")
         spec, is_running = places[0].spec, places[0].status is not None
-        target_name, repository = await self.targets.open(target, deployment)
+        holdings, plan = (
+            self.holdings(deployment, service),
+            self._cache.find(self._tables.data_plans, *service_key(deployment, service)).value,
+        )
+        now, used = holdings.now, {one.id for one in holdings.backups}
+        target_name, repository = await self.targets.open(target, deployment, holdings.generation)
         await self.create_repository(target_name, deployment, repository)
         method = spec.backup.method if spec.backup is not None else "auto"
         note = why_files(self._stored(deployment, service), definition_of(spec)) if method == "auto" else ""
-        done = DataBackup(
-            id=id_at(now),
+        done = begun = DataBackup(
+            id=next(name for at in itertools.count(now) if (name := id_at(at)) not in used),
             deployment=places[0].deployment,
             service=service,
             method=method if is_running and not note else "files",
@@ -259,11 +320,14 @@ class DataBackups:
             note=note,
             definition=definition_of(spec),
             node=places[0].node,
+            stamp=Stamp.read(repository.tags),
+            is_initial=is_scheduled and plan is not None and is_initial(holdings, plan.line),
         )
         for place in places:
             done = await self._save(place, repository, done, has_more=place is not places[-1])
             if done.content:  # a dump has the data of all replicas
                 break
+        done = msgspec.structs.replace(done, stamp=begun.stamp, is_initial=begun.is_initial)  # an older node drops them
         record_key = (*service_key(deployment, service), done.id)
         writes = [self._tables.data_backups.op_put(record_key, done)]
         if done.note and not any(earlier.note for earlier in self._stored(deployment, service)[:1]):

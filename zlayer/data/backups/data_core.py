@@ -135,16 +135,6 @@ def sort_backups(backups: Iterable[DataBackup], now: float) -> Sequence[DataBack
     return sorted(backups, key=lambda backup: (backup.made_at <= now + FUTURE_S, backup.made_at), reverse=True)
 
 
-def due_targets(line: str, targets: Sequence[str], backups: Iterable[DataBackup], now: float) -> Sequence[str]:
-    """Return the targets that have received no backup since the last time of the schedule `line`."""
-    newest = {backup.target: backup.made_at for backup in reversed(sort_backups(backups, now))}
-    return [
-        target
-        for target in targets
-        if not 0 < newest.get(target, 0.0) <= now + FUTURE_S or (next_time(line, "UTC", newest[target]) or 0.0) <= now
-    ]
-
-
 def is_abandoned(copy: Deployment, server: str, now: float) -> bool:
     """Return whether nothing works on a proof that no claim holds. `server`: this server."""
     if any(service.labels.get(PROOF_LABEL) in (CLAIMED, server) for service in copy.services.values()):

@@ -11,7 +11,7 @@ import msgspec
 from zlayer.data.backups.data_core import UNCLAIMED_S, id_at, restore_record
 from zlayer.data.backups.restore_switches import HEALTHY_S, RestoreSwitch, RestoreSwitchParts
 from zlayer.data.node_calls import check_orders
-from zlayer.data.volumes.former_copies import RunningTime, read_original
+from zlayer.data.volumes.former_copies import FormerCopies, RunningTime, read_original
 from zlayer.data.volumes.running_services import Expected
 from zlayer.errors import (
     ConflictError,
@@ -78,6 +78,7 @@ class DataExchanges:
         self._active.add(key)
         try:
             await self._claims.drop_abandoned()
+            await FormerCopies(self._tables, self._cache, self._clock, self._nodes).clear_foreign(volumes)
             async with self._claims.hold(volumes, activity):
                 named = [key for key in volumes if not is_host_folder(key)]
                 self._check_nodes(named)
@@ -139,6 +140,7 @@ class DataExchanges:
         prepare: Callable[[], Awaitable[None]],
         *,
         keeps_settings: bool,
+        origin: int | None = None,
     ) -> float:
         """Give a service the restored data, and return for how many seconds it was stopped. `prepare` runs meanwhile.
 
@@ -147,7 +149,7 @@ class DataExchanges:
         """
         name, started_at = f"{deployment}/{spec.name}", self._clock.now()
         switch = self._create_switch(deployment, spec.name, record)
-        switch.keeps_settings = keeps_settings
+        switch.keeps_settings, switch.origin = keeps_settings, origin
         if self._volumes.running.is_serving(deployment, spec.name):
             switch.trial_s = spec.update.healthy_deadline_s
             switch.had_no_error = not self._volumes.running.has_server_error(deployment, spec.name)

@@ -32,6 +32,7 @@ from zlayer.data.backups.in_place_restores import InPlaceRestore, RestoreParts
 from zlayer.data.backups.other_source_core import check_receiver
 from zlayer.data.backups.proof_core import Verdict, describe_failure
 from zlayer.data.backups.proof_start import ProofStart
+from zlayer.data.backups.recovery_core import choose_recovery, choose_restore
 from zlayer.data.backups.restore_switches import RestoreSwitchParts
 from zlayer.data.backups.restored_copies import RestoredCopies
 from zlayer.data.databases.keys import check_keys
@@ -151,18 +152,19 @@ class DataRestores:
         is_beside: bool,
         replica: int = 0,
         overwrites_folders: bool = False,
+        is_chosen: bool = False,
     ) -> DataRestored:
         """Restore a backup; empty `backup_id`: the newest one. Continues when the caller is cancelled.
 
         `replica`: replace only the volumes of this one; 0: those of all. `overwrites_folders`: also restore into
-        host folders that have files. Raises NotFoundError, ConflictError when data of an earlier restore is in the way,
-        InvalidError, DataBackupError, UnreachableError.
+        host folders that have files. `is_chosen`: by zlayer, not by the user. Raises NotFoundError, ConflictError when
+        data of an earlier restore is in the way, InvalidError, DataBackupError, UnreachableError.
         """
         if is_beside:
             return await self.complete(self._restore_beside(deployment, service, backup_id))
         backup = self._find_backup(deployment, service, backup_id)
         restore = InPlaceRestore(self.parts, deployment, self.find_service(deployment, service), backup, replica)
-        if not backup_id and not replica and is_waiting(self._cache, self._tables, deployment, service):
+        if (is_chosen or not backup_id) and not replica and is_waiting(self._cache, self._tables, deployment, service):
             await restore.spare_intact_replicas()
         return await self.complete(restore.run(overwrites_folders=overwrites_folders))
 
@@ -204,7 +206,7 @@ class DataRestores:
         `query` must return true in the restored database. Raises NotFoundError, BackupTargetError, StoreError, and
         ConflictError while the service's node waits for a confirmation.
         """
-        backup, now = self._find_backup(deployment, service, backup_id), self._clock.now()
+        backup, now = self._find_backup(deployment, service, backup_id, is_test=True), self._clock.now()
         await check_orders(self._nodes, [self._find_service_node(backup)])
         present = self._backups.places.find_service(deployment, service)  # a restore would run this definition
         try:
@@ -399,9 +401,11 @@ class DataRestores:
         """Restore a part with files into an empty volume that nothing uses. Raises as `restore`."""
         await self._nodes.ask(node, RestoreVolume(repository=await self._loads.open(backup), part=part, volume=volume))
 
-    def _find_backup(self, deployment: str, service: str, backup_id: str) -> DataBackup:
+    def _find_backup(self, deployment: str, service: str, backup_id: str, *, is_test: bool = False) -> DataBackup:
         backups = self._backups.list(deployment, service)
-        backup = next((backup for backup in backups if backup_id in ("", backup.id)), None)
+        holdings = self._backups.holdings(deployment, service).without_moments()
+        chosen = (choose_recovery if is_test else choose_restore)(holdings)
+        backup = next((one for one in backups if (one.id == backup_id if backup_id else one == chosen)), None)
         if not backups and is_waiting(self._cache, self._tables, deployment, service):  # it cannot be backed up either
             raise NotFoundError(
                 f"{deployment}/{service} has no backup",

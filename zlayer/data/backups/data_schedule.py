@@ -24,6 +24,7 @@ from zlayer.data.backups.data_core import (
 )
 from zlayer.data.backups.data_restores import DataRestores
 from zlayer.data.backups.leftover_backups import LeftoverBackups, find_leftovers
+from zlayer.data.backups.recovery_core import has_present_data
 from zlayer.data.backups.state_uploads import KEY as STATE_KEY
 from zlayer.errors import ZlayerError
 from zlayer.model.deployment import BackupPolicy, Deployment
@@ -52,7 +53,9 @@ class DataSchedule:
         self._restores = restores
         self._clock = clock
         self.leftovers = LeftoverBackups(tables, cache, backups)
-        self._changed = cache.changed(tables.deployments, tables.scale, tables.data_targets, tables.data_plans)
+        self._changed = cache.changed(
+            tables.deployments, tables.scale, tables.data_targets, tables.data_plans, tables.volumes
+        )
         self._next_test: dict[ServiceKey, float] = {}  # monotonic; after a test that ended without a result
 
     async def turn(self) -> None:
@@ -83,7 +86,7 @@ class DataSchedule:
     def _can_begin(self, key: ServiceKey, now: float) -> bool:
         """Return whether a due backup begins. Otherwise it waits, and does not count as failed."""
         places, (deployment, service) = self._backups.places, key
-        is_busy = places.find_switch(deployment, service) or places.is_starting(deployment, service, now)
+        is_busy = self._backups.find_switch(deployment, service) or places.is_starting(deployment, service, now)
         return places.is_settled(deployment, service) and not is_busy
 
     def _is_untested(self, key: ServiceKey, plan: DataPlan, policy: BackupPolicy) -> bool:
@@ -111,7 +114,11 @@ class DataSchedule:
         continuous = self._cache.snapshot(self._tables.data_continuous)
         bad = self.find_behind() | {(problem.deployment, problem.service) for problem in problems}
         services = {key: plan for key, plan in plans.items() if key != STATE_KEY}
-        good = {key: plan for key, plan in services.items() if plan.good_at > 0 and key not in bad}
+        good = {
+            key: plan
+            for key, plan in services.items()
+            if plan.good_at > 0 and key not in bad and self._is_recoverable(key)
+        }
         return DataSummary(
             good=len(good),
             proven=sum(
@@ -124,6 +131,19 @@ class DataSchedule:
             leftovers=self._cache.memoize("leftover backups", tables, self._name_leftovers),
             has_backups=bool(self._cache.snapshot(self._tables.data_backups) or continuous),
         )
+
+    def _is_recoverable(self, key: ServiceKey) -> bool:
+        """Return whether each of the service's targets alone would bring its present data back."""
+        holdings, changes = self._backups.holdings(*key), self._backups.find_changes(*key)
+        uploading = {one.target for one in changes.targets if one.is_active and self._backups.is_running(*key)}
+        for name in self._backups.targets_of(*key):
+            target, there = self._cache.find(self._tables.data_targets, name).value, holdings.at_targets([name])
+            if target is None or target.problem or target.is_unlisted or target.rivals or not has_present_data(there):
+                return False
+            own = there.only(one for one in there.moments if there.lineage.is_own(one.span) and not one.span.service)
+            if name in uploading and not has_present_data(own):
+                return False
+        return True
 
     def find_behind(self) -> Set[ServiceKey]:
         """Return the services whose continuous backup lacks changes. Raises StoreUnavailableError."""
@@ -199,7 +219,8 @@ class DataSchedule:
         ]
         present = [backup for backup in backups if not backup.is_expired]
         expired = [backup for backup in backups if backup.is_expired]
-        expired += expired_backups(present, policy.keep, self._clock.now())
+        now, lineage = self._clock.now(), self._backups.targets.lineage
+        expired += lineage.select_removable(expired_backups(present, policy.keep, now), present, now)
         if expired:
             try:
                 await self._backups.remove(expired)

@@ -35,9 +35,10 @@ from zlayer.link import Nodes
 from zlayer.link.work import FindDatabases, IdentifyVolume
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataRestored, DumpLoaded, ExchangedVolume
+from zlayer.model.storage.generations import UNSTAMPED
 from zlayer.model.storage.host_folders import FORMER_FILES, data_folders, folder_path, is_host_folder
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_name
-from zlayer.store import Tables, WatchCache
+from zlayer.store import CLUSTER, Tables, WatchCache
 
 
 class RestoreParts(msgspec.Struct, frozen=True, kw_only=True):
@@ -108,11 +109,13 @@ class InPlaceRestore:
 
     def _owns_folders(self) -> bool:
         """Return whether the restore can only mean the host folders. A service that waits for its data keeps the files
-        that it finds: they may be newer than the backup."""
+        that it finds: they may be newer than the backup, unless another branch has left them."""
         cache, tables = self._parts.cache, self._parts.tables
+        if is_waiting(cache, tables, self._deployment, self._spec.name):
+            lineage = cache.find(tables.lineage, CLUSTER).value
+            return lineage is not None and self._name.lower() in lineage.foreign_folders
         deployed = (stored.value.spec for stored in cache.snapshot(tables.deployments).values())
-        is_own = has_only_own_folders(self._deployment, self._spec, self._backup, deployed)
-        return is_own and not is_waiting(cache, tables, self._deployment, self._spec.name)
+        return has_only_own_folders(self._deployment, self._spec, self._backup, deployed)
 
     async def _replace(self) -> DataRestored:
         parts, backup, folders = self._parts, self._backup, self._folders
@@ -305,8 +308,10 @@ class InPlaceRestore:
         if not exchanges:
             return await parts.exchanges.restart(self._deployment, service, backup.id, fill_folders)
         record = restore_record(exchanges, backup.id, at)
+        is_own = self._source is None and bool(backup.target)  # else of another service, or a user's dump
+        origin = (backup.stamp or UNSTAMPED).origin if is_own else None
         return await parts.exchanges.replace(
-            self._deployment, self._spec, record, prepare, keeps_settings=backup.method == "postgres"
+            self._deployment, self._spec, record, prepare, keeps_settings=backup.method == "postgres", origin=origin
         )
 
     def _list_unchanged_folders(self) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ from zlayer.data.backups.state_uploads import KEY as STATE_KEY
 from zlayer.data.continuous.continuous_backups import ContinuousBackups
 from zlayer.errors import ConflictError, NotFoundError
 from zlayer.model.storage.data import DataBackup
+from zlayer.model.storage.lineage_core import Stamped
 from zlayer.store import Tables, WatchCache, service_key
 
 
@@ -39,6 +40,15 @@ class LeftoverBackups:
             fix = f"lower `backup.keep` in its file; or remove the service first, and then: zlayer backup rm {name}"
             raise ConflictError(f"{name} is deployed, so its backups stay", fix=fix)
         backups = find_leftovers(self._tables, self._cache).get(service_key(deployment, service), ())
+        holdings = self._backups.holdings(deployment, service)
+        lineage = holdings.lineage
+        stored: list[Stamped] = [*backups, *(one.span for one in holdings.moments)]
+        if lineage.is_rehearsal or not (lineage.is_heir(holdings.now) or all(map(lineage.is_own, stored))):
+            raise ConflictError(
+                f"the backups of {name} stay: the server whose state was restored here may still need them",
+                why="a restored server removes none of them for 7 days, during a fork, or in a rehearsal",
+                fix="repeat this later on production",
+            )
         histories = await continuous.remove_all(deployment, service) if continuous is not None else 0
         if not backups and not histories:
             raise NotFoundError(f"there is no backup of {name}", fix="zlayer backup ls")

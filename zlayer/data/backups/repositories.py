@@ -7,6 +7,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from zlayer.base.clock import Clock
+from zlayer.data.backups.branches_core import describe_branch
 from zlayer.errors import ConflictError, NotFoundError
 from zlayer.model.deployment import BackupPolicy
 from zlayer.model.security.certificate_records import place_of
@@ -20,10 +21,13 @@ from zlayer.model.storage.data import (
     check_target,
     repository_address,
 )
+from zlayer.model.storage.generations import Generation, Stamp
+from zlayer.model.storage.lineage_core import Branch, Lineage
 from zlayer.security.keys import SealingKey
-from zlayer.store import Record, Tables, WatchCache
+from zlayer.store import CLUSTER, Record, Tables, WatchCache
 
 PASSWORD_BYTES = 32
+_NO_DATA = Generation()
 ADD_TARGET = "zlayer backup target add NAME ADDRESS"
 
 
@@ -84,6 +88,44 @@ class DataTargets:
         records = self._cache.snapshot(self._tables.data_targets).values()
         return max((record.value.changed_at for record in records), default=0.0)
 
+    @property
+    def rivals(self) -> Sequence[Branch]:
+        """The other branches, by the last listing of each target."""
+        found = (one for record in self._sorted() for one in record.value.rivals)
+        return list({one.writer: one for one in sorted(found, key=lambda one: one.wrote_at)}.values())
+
+    @property
+    def lineage(self) -> Lineage:
+        """The cluster's writer and its ancestors."""
+        stored = self._cache.find(self._tables.lineage, CLUSTER).value or Lineage()
+        return msgspec.structs.replace(stored, is_forked=bool(self.rivals))
+
+    async def settle(self, branch: str) -> str:
+        """Declare this cluster's branch to be production, and return a description of the others. Their snapshots
+        stay. Raises ConflictError."""
+        tables, rivals, now = self._tables, self.rivals, self._clock.now()
+        stored = self._cache.find(tables.lineage, CLUSTER)
+        lineage = stored.value or Lineage()
+        if not rivals:
+            raise ConflictError("there is no fork to settle", why="the last listing of each target had no other branch")
+        if branch != lineage.writer:
+            fix = (
+                "type this on the server of that branch, or take its data: zlayer backup restore --from ADDRESS --at ID"
+            )
+            raise ConflictError(f"this server is of the branch {lineage.writer}, not {branch!r}", fix=fix)
+        ended = {one.writer: max(now, one.wrote_at) for one in rivals}
+        guards = [tables.lineage.compare(stored), *map(tables.data_targets.compare, self._sorted())]
+        writes = [
+            tables.lineage.op_put(CLUSTER, msgspec.structs.replace(lineage, supersedes=lineage.supersedes | ended)),
+            *(
+                tables.data_targets.op_put(one.key, msgspec.structs.replace(one.value, rivals=()))
+                for one in self._sorted()
+            ),
+        ]
+        if not await self._cache.write(tables, guards, writes):
+            raise ConflictError("a target is being changed", fix="try again")
+        return " and ".join(map(describe_branch, rivals))
+
     async def put(self, name: str, request: TargetRequest) -> BackupTarget:
         """Test a target, and store it only if the test passes. Raises InvalidError, DataBackupError,
         NotFoundError."""
@@ -111,6 +153,8 @@ class DataTargets:
             changed_at=now,
             has_all=has_all,
             has_images=has_images,
+            is_unlisted=True,
+            rivals=stored.value.rivals if stored.value is not None else (),
         )
         if not await self._cache.write(self._tables, (records.compare(stored),), (records.op_put(name, record),)):
             raise ConflictError(f"the target {name} is being changed", fix="try again")
@@ -129,13 +173,15 @@ class DataTargets:
         if not await self._cache.write(self._tables, (records.compare(record),), (records.op_delete(name),)):
             raise ConflictError(f"the target {name} is being changed", fix="try again")
 
-    async def open(self, name: str, deployment: str) -> tuple[str, Repository]:
+    async def open(self, name: str, deployment: str, generation: Generation = _NO_DATA) -> tuple[str, Repository]:
         """Return a target's name and the repository of a deployment there; empty `name`: the first target.
 
-        Raises NotFoundError, SealError.
+        `generation`: of the data that will be stored. Raises NotFoundError, SealError.
         """
         record = self._find(name)
-        return record.key[0], await self._repository(record.value.address, self._unseal(record), deployment.lower())
+        return record.key[0], await self._repository(
+            record.value.address, self._unseal(record), deployment.lower(), generation
+        )
 
     def images_choice(self, name: str) -> bool | None:
         """Return `TargetRecord.has_images`. Raises NotFoundError."""
@@ -147,13 +193,20 @@ class DataTargets:
         place = place_of(self._tables.data_targets.store_key(record.key), "credentials")
         return msgspec.json.decode(self._sealer.unseal(record.value.credentials, place), type=dict[str, str])
 
-    async def _repository(self, address: str, credentials: dict[str, str], name: str) -> Repository:
+    async def _repository(
+        self, address: str, credentials: dict[str, str], name: str, generation: Generation = _NO_DATA
+    ) -> Repository:
+        lineage = self.lineage
         password, *former = [repository_password(key, name) for key in await self._recovery_keys()]
         return Repository(
             address=repository_address(address, name),
             password=password,
             former_passwords=tuple(former),
             credentials=credentials,
+            tags=Stamp(lineage.writer, generation.id, generation.origin).tags,
+            # Only what nodes need: each change interrupts their uploads
+            lineage=Lineage(writers=lineage.writers, is_forked=lineage.is_forked and len(lineage.writers) > 1),
+            is_read_only=lineage.is_rehearsal,
         )
 
     def _find(self, name: str) -> Record[TargetRecord]:

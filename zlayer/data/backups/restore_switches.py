@@ -17,6 +17,7 @@ from zlayer.errors import ConflictError, InvalidError, NotFoundError, ZlayerErro
 from zlayer.model.edge.cache import PurgeRequest
 from zlayer.model.records import Decision, Level
 from zlayer.model.storage.data import RestoreRecord, restored_name
+from zlayer.model.storage.generations import GenerationReason
 from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import volume_name
 from zlayer.store import Operation, service_key
@@ -46,6 +47,7 @@ class RestoreSwitch(Switch[RestoreRecord]):
         self._service = service
         self.step = "preparing" if record.is_loading else "switching" if record.is_switching else "starting"
         self.keeps_settings = False  # see `NodeData.exchange`
+        self.origin: int | None = None  # of the restored data; None: it continues the present data
         self.trial_s = 0.0  # a service that does not run within this time gets its former data back; 0: it does not
         self.refused: Sequence[str] = ()  # secrets whose value the database refuses at the end
 
@@ -98,6 +100,10 @@ class RestoreSwitch(Switch[RestoreRecord]):
     def _is_deployed(self) -> bool:
         deployed = self._cache.find(self._tables.deployments, self._key[0]).value
         return deployed is not None and not deployed.deleting and self._service in deployed.spec.services
+
+    def _describe_generation(self) -> tuple[GenerationReason, int | None]:
+        is_undo = self.record.is_former or self.record.has_served or self.record.is_mixed
+        return ("undo", None) if is_undo else ("restore", self.origin)
 
     def _gives_identified(self) -> bool:
         return not self.record.is_former

@@ -9,9 +9,13 @@ secrets and deployments of that time. The uploaded images are copied before the 
 import asyncio
 import contextlib
 import logging
+import socket
 from collections.abc import Sequence
 
+import msgspec
+
 from zlayer.base.clock import Clock
+from zlayer.data.backups.branches_core import state_tags
 from zlayer.data.backups.data_core import next_attempt, note_result
 from zlayer.data.backups.repositories import DataTargets
 from zlayer.data.images.server_uploads import ServerUploads
@@ -26,7 +30,7 @@ from zlayer.model.image import Upload
 from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, is_temporary
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.node.agent import TargetImages
-from zlayer.store import Tables, WatchCache
+from zlayer.store import CLUSTER, Tables, WatchCache
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +64,12 @@ class StateUploads:
         self._clock = clock
         self._node = node
         self._changed = cache.changed(
-            tables.backups, tables.data_targets, tables.image_uploads, tables.deployments, tables.volumes
+            tables.backups,
+            tables.data_targets,
+            tables.image_uploads,
+            tables.deployments,
+            tables.volumes,
+            tables.lineage,
         )
         self._locks: dict[str, asyncio.Lock] = {}  # by target, like the next four
         self._occasions: dict[str, object] = {}  # `_occasion` at the last copy that this process made
@@ -118,6 +127,8 @@ class StateUploads:
                 self._occasions.pop(target, None)
                 try:
                     _, repository = await self._targets.open(target, CLUSTER_REPOSITORY)
+                    tags = state_tags(self._targets.lineage, target, socket.gethostname())
+                    repository = msgspec.structs.replace(repository, tags=(*repository.tags, *tags))
                     async with contextlib.aclosing(self._backups.read_current()) as chunks:
                         await self._nodes.ask(self._nodes.own, SaveState(repository=repository), chunks)
                 except ZlayerError as exc:
@@ -155,15 +166,20 @@ class StateUploads:
         }
 
     def _occasion(self) -> object:
-        """Return what changes with each backup of the state, and with each change of a target."""
-        return self._backups.last.name, self._targets.changed_at
+        """Return what changes with each backup of the state, and with each change of a target or of the lineage."""
+        targets = self._cache.snapshot(self._tables.data_targets).values()
+        due_at = {one.key: one.value.state_due_at for one in targets}
+        lineage = self._cache.find(self._tables.lineage, CLUSTER).mod_revision
+        return self._backups.last.name, self._targets.changed_at, due_at, lineage
 
     def _content(self) -> object:
         """Return what changes when a restore of data would need a newer state."""
         cache, tables = self._cache, self._tables
         deployments = cache.snapshot(tables.deployments).values()
+        saved = {key[0] for key in cache.snapshot(tables.data_plans)}
         return {
             *(record.mod_revision for record in deployments if not is_temporary(record.value.spec)),
+            *((key, one.value.generation.id) for key, one in cache.snapshot(tables.volumes).items() if key[0] in saved),
             *(record.mod_revision for record in cache.snapshot(tables.secrets).values()),
             *(record.mod_revision for record in cache.snapshot(tables.backup_keys).values()),
         }

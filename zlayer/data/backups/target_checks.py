@@ -1,36 +1,47 @@
-"""Checks that the targets of backups can still be read, so that a lost one is noticed before a restore needs it."""
+"""Lists the targets regularly, so that a lost backup or a fork is noticed before a recovery meets it."""
 
-import msgspec
+import asyncio
+import logging
 
 from zlayer.base.clock import Clock
-from zlayer.data.backups.data_backups import DataBackups
-from zlayer.errors import NotFoundError
+from zlayer.data.backups.target_listings import TargetListings
+from zlayer.errors import StoreError, ZlayerError
+from zlayer.model.storage.data import TargetRecord
 from zlayer.store import Tables, WatchCache
 
-RETRY_SHARE = 1 / 72  # of the interval: after the start, and while a target cannot be read. 5 minutes of 6 hours
+log = logging.getLogger(__name__)
+
+WORKERS_S = 5.0  # between two questions to a node that waits for `zlayer node confirm`
+RETRY_SHARE = 1 / 18  # of the interval: after the start, and while a target cannot be read. 5 minutes of 90
 
 
 class TargetChecks:
-    """The leader's loop that writes `TargetRecord.problem`."""
+    """The leader's loop that lists the targets."""
 
-    def __init__(self, tables: Tables, cache: WatchCache, backups: DataBackups, clock: Clock, every_s: float) -> None:
+    def __init__(
+        self, tables: Tables, cache: WatchCache, listings: TargetListings, clock: Clock, every_s: float
+    ) -> None:
         self._tables = tables
         self._cache = cache
-        self._backups = backups
+        self._listings = listings
         self._clock = clock
         self._every_s = every_s
-        self._changed = cache.changed(tables.data_targets, tables.data_plans)
+        self._changed = cache.changed(tables.data_targets, tables.data_plans, tables.volumes)
         self._due_at = clock.now() + every_s * RETRY_SHARE
         self._failures: frozenset[tuple[object, ...]] | None = None
 
     async def turn(self) -> None:
-        """Check all targets when that is due, and when backups start or stop to fail."""
+        """Check all targets when that is due, and when backups start or stop to fail; a changed one at once."""
         await self._cache.reached(1)
         before, self._failures = self._failures, self._read_failures()
-        if self._clock.now() >= self._due_at or before not in (None, self._failures):
-            results = [await self._check(name) for (name,) in self._cache.snapshot(self._tables.data_targets)]
+        is_waiting = await self._listings.follow_workers()
+        is_due = self._clock.now() >= self._due_at or before not in (None, self._failures)
+        targets = self._cache.snapshot(self._tables.data_targets).values()
+        due = [one for one in targets if is_due or (one.value.is_unlisted and not one.value.problem)]
+        results = await asyncio.gather(*(self._check(one.key[0], one.value) for one in due))
+        if is_due or not all(results):
             self._due_at = self._clock.now() + self._every_s * (1.0 if all(results) else RETRY_SHARE)
-        await self._changed.wait(max(0.0, self._due_at - self._clock.now()))
+        await self._changed.wait(WORKERS_S if is_waiting else max(0.0, self._due_at - self._clock.now()))
 
     def _read_failures(self) -> frozenset[tuple[object, ...]]:
         plans, targets = self._cache.snapshot(self._tables.data_plans), self._cache.snapshot(self._tables.data_targets)
@@ -38,17 +49,14 @@ class TargetChecks:
         asked = ((*key, service) for key, target in targets.items() for service in target.value.failed_backups)
         return frozenset((*scheduled, *asked))
 
-    async def _check(self, name: str) -> bool:
-        """Store whether the target can be read, and return that."""
+    async def _check(self, name: str, record: TargetRecord) -> bool:
+        """Return whether the target could be read."""
         try:
-            error = await self._backups.find_absence(name)
-        except NotFoundError:  # it was removed meanwhile
-            return True
-        problem = error.summary if error is not None else ""
-        await self._cache.update(
-            self._tables,
-            self._tables.data_targets,
-            (name,),
-            lambda record: msgspec.structs.replace(record, problem=problem) if record.problem != problem else None,
-        )
-        return not problem
+            await self._listings.check(name, record)
+        except StoreError:
+            raise
+        except ZlayerError as exc:
+            log.warning("backups not listed", extra={"target": name, "why": str(exc)})
+            await self._listings.note(name, record, problem=exc.summary)
+            return False
+        return True

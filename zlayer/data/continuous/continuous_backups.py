@@ -13,16 +13,17 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.data.backups.data_backups import DataBackups
+from zlayer.data.backups.recovery_core import choose_recovery, choose_restore, find_emptied_at
 from zlayer.data.continuous.records_core import (
     NO_TARGET,
     note_proof,
     note_report,
     note_spans,
-    with_release,
     with_targets,
 )
 from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
+from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import DataBackupError, NotFoundError, UnreachableError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import HoldChanges, SurveyChanges, UploadChanges
@@ -74,18 +75,25 @@ class ContinuousBackups:
 
     def find(self, deployment: str, service: str) -> ContinuousRecord:
         """Return what the service's targets can restore, as last reported."""
-        key = service_key(deployment, service)
-        record, spec = self._cache.find(self._tables.data_continuous, *key).value, self._all_services().get(key)
-        if record is None or spec is None or (database := find_database(spec)) is None:
-            return record or ContinuousRecord()
-        volume = self._cache.snapshot(self._tables.volumes).get((key[0], database.volume))
-        return with_release(record, volume.value if volume else None, self._clock.now())
+        holdings = self._backups.holdings(deployment, service)
+        lacks_data = is_waiting(self._cache, self._tables, deployment, service)
+        readable = [
+            name for (name,), one in self._cache.snapshot(self._tables.data_targets).items() if not one.value.problem
+        ]
+        chosen = choose_recovery(holdings.at_targets(readable)) if lacks_data else choose_restore(holdings)
+        return msgspec.structs.replace(
+            self._backups.find_changes(deployment, service),
+            emptied_at=0.0 if lacks_data else find_emptied_at(holdings),
+            default="now" if isinstance(chosen, Covering) else chosen.id if chosen else "",
+        )
 
     async def open(self, target: str, deployment: str, service: str) -> ChangeTarget:
         """Return the service's repositories at a target. Raises NotFoundError, SealError."""
-        name, bases = await self._backups.targets.open(target, deployment)
-        _, pieces = await self._backups.targets.open(target, pieces_repository(deployment, service))
-        return ChangeTarget(name=name, bases=bases, pieces=pieces)
+        generation = self._backups.generations.of_service(deployment, service)
+        name, bases = await self._backups.targets.open(target, deployment, generation)
+        _, pieces = await self._backups.targets.open(target, pieces_repository(deployment, service), generation)
+        record = self._cache.find(self._tables.data_targets, name).value
+        return ChangeTarget(name=name, bases=bases, pieces=pieces, changed_at=record.changed_at if record else 0.0)
 
     @contextlib.asynccontextmanager
     async def held(self, deployment: str, service: str) -> AsyncIterator[None]:
@@ -113,18 +121,20 @@ class ContinuousBackups:
 
         await self._change_targets(service_key(deployment, service), {target: change})
 
-    async def refresh(self, deployment: str, service: str = "") -> Sequence[ZlayerError]:
+    async def refresh(self, deployment: str, service: str = "", target: str = "") -> Sequence[ZlayerError]:
         """Read the targets of which no running database reports; empty `service`: for all of the deployment. Return an
-        error for each that was not read."""
+        error for each that was not read. `target`: only this one."""
         keys = {*self._services(), *self._cache.snapshot(self._tables.data_continuous)}
         existing, errors = [view.name for view in self._backups.targets.list()], []
-        for key in sorted(key for key in keys if key[0] == deployment.lower() and service in ("", key[1])):
-            spec, is_running = self._services().get(key), self._find_replica(key) is not None
+        names = {service, *(one.span.service for one in self._backups.holdings(deployment, service).moments)}
+        is_rehearsal = self._backups.targets.lineage.is_rehearsal  # its databases upload nothing
+        for key in sorted(key for key in keys if key[0] == deployment.lower() and (not service or key[1] in names)):
+            spec, is_running = self._services().get(key), not is_rehearsal and self._find_replica(key) is not None
             if spec is not None and not is_running:  # a restored state may be older than the service's first upload
                 wanted, policy = self._backups.targets_of(*key), continuous_policy(spec)
                 await self._change(key, partial(with_targets, wanted=wanted, existing=existing, policy=policy))
-            for known in self.find(*key).targets:
-                if known.target in existing and not (known.is_active and is_running):
+            for known in self._backups.find_changes(*key).targets:
+                if known.target in existing and target in ("", known.target) and not (known.is_active and is_running):
                     try:
                         await self.survey(key[0], key[1], known.target)
                     except ZlayerError as exc:
@@ -205,7 +215,7 @@ class ContinuousBackups:
             jobs["ask", key, state] = partial(self._ask, key, wanted, existing)
             views = replica_views(self._cache, self._tables).get((key[0], key[1]), ())
             is_stopped = all(one.allocation.desired == "stopped" and not _is_alive(one.status) for one in views)
-            for known in self.find(*key).targets:
+            for known in self._backups.find_changes(*key).targets:
                 if known.target not in existing:
                     continue
                 if known.is_active:
@@ -243,12 +253,20 @@ class ContinuousBackups:
         await self._change(key, lambda record: with_targets(record, wanted, existing, policy))
         if service is None:
             return None
+        if (database := find_database(service)) is not None:
+            await self._change(key, partial(msgspec.structs.replace, volume=database.volume))
         if (replica := self._find_replica(key)) is None:
             scale = self._cache.find(self._tables.scale, *key).value
             if scale is not None and scale.wanted == 0:  # its regular backup has the files
                 rest = partial(msgspec.structs.replace, waiting_since=0.0, problem="")
                 await self._change_targets(key, dict.fromkeys(wanted, rest))
             return ASK_S
+        try:
+            if not await self._backups.generations.follow(key[0], key[1]):
+                return 1.0
+        except UnreachableError:
+            return ASK_S
+        generation = self._backups.generations.of_service(*key)
         targets, problems = [], {}
         for name in wanted:
             try:
@@ -260,6 +278,8 @@ class ContinuousBackups:
             targets.append(msgspec.structs.replace(target, is_created=is_created))
             if not is_created and (problem := self._creation_problems.get((key, name))):
                 problems[name] = problem
+        if generation != self._backups.generations.of_service(*key):  # the replica has the data that is being replaced
+            return 1.0
         try:
             async with asyncio.timeout(ASK_S):
                 reports = await self._nodes.ask(replica.node, UploadChanges(allocation=replica.id, targets=(*targets,)))
@@ -311,7 +331,7 @@ class ContinuousBackups:
 
         def change(record: ContinuousRecord) -> ContinuousRecord:
             changed = (changes[one.target](one) if one.target in changes else one for one in record.targets)
-            return ContinuousRecord(targets=tuple(filter(None, changed)))
+            return msgspec.structs.replace(record, targets=tuple(filter(None, changed)))
 
         await self._change(key, change)
 

@@ -54,9 +54,13 @@ class MomentCopies:
 
     async def open(self, deployment: str, service: str, covering: Covering) -> Source:
         """Read the base of a moment."""
-        nodes, target = self._parts.nodes, await self.continuous.open(covering.target, deployment, service)
-        content = await nodes.ask(nodes.own, ReadBase(target=target, service=service, covering=covering))
-        backup = describe_moment(deployment, content.spec, covering, self.backups.list(deployment, service))
+        nodes, owner = self._parts.nodes, covering.span.service or service
+        target = await self.continuous.open(covering.target, deployment, owner)
+        content = await nodes.ask(nodes.own, ReadBase(target=target, service=owner, covering=covering))
+        content = msgspec.structs.replace(content, spec=msgspec.structs.replace(content.spec, name=service))
+        # The other targets may be lost
+        backups = sorted(self.backups.list(deployment, owner), key=lambda one: one.target != covering.target)
+        backup = describe_moment(deployment, content.spec, covering, backups)
         return Source(target=target, covering=covering, content=content, backup=backup)
 
     async def replay(self, source: Source, copy: Deployment, folder: str, *, is_copy: bool = True) -> float:

@@ -9,6 +9,7 @@ import msgspec
 from zlayer.data.backups.copies_core import started_deployment
 from zlayer.data.backups.data_core import CLAIMED, RETRY_S
 from zlayer.data.backups.proof_core import describe_failure
+from zlayer.data.backups.recovery_core import choose_recovery
 from zlayer.data.continuous.moment_copies import MomentCopies, Source
 from zlayer.data.continuous.replays_core import find_due_proofs
 from zlayer.data.node_calls import check_orders
@@ -18,7 +19,7 @@ from zlayer.model.deployment import Service
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import DataBackup, Proof
 from zlayer.model.storage.host_folders import data_volume_names
-from zlayer.model.storage.moments_core import find_covering, format_utc, refuse_moment
+from zlayer.model.storage.moments_core import Covering, format_utc, refuse_moment
 
 log = logging.getLogger(__name__)
 
@@ -62,7 +63,8 @@ class MomentProofs:
         await check_orders(parts.nodes, [parts.loads.find_service_node(deployment, service)])
         async with self._copies.restores.testing(deployment, service), continuous.held(deployment, service):
             targets = tuple(one for one in continuous.find(deployment, service).targets if target in ("", one.target))
-            if (covering := find_covering(ContinuousRecord(targets=targets), None)) is None:
+            holdings = self._copies.backups.holdings(deployment, service).at_targets([one.target for one in targets])
+            if not isinstance(covering := choose_recovery(holdings.without_backups()), Covering):
                 raise refuse_moment(f"{deployment}/{service}", ContinuousRecord(targets=targets), None)
             now, until = parts.clock.now(), covering.span.until
             try:

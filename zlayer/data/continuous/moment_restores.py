@@ -7,16 +7,17 @@ import msgspec
 
 from zlayer.data.backups.data_core import choose_database
 from zlayer.data.backups.in_place_restores import InPlaceRestore
+from zlayer.data.backups.recovery_core import choose_recovery, list_moments
 from zlayer.data.continuous.moment_copies import MomentCopies, Source
 from zlayer.data.continuous.replays_core import find_data_folder, name_unlogged
 from zlayer.data.databases.major_upgrades_core import find_server
 from zlayer.data.node_calls import NodeImages, check_orders, with_columns
-from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ZlayerError
 from zlayer.link.work import ContainerRef, CopyTable, ListTables, TransferDatabases
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
+from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import (
     DataRestored,
     DataRestoreRequest,
@@ -25,7 +26,7 @@ from zlayer.model.storage.data import (
     TableRestored,
     restored_name,
 )
-from zlayer.model.storage.moments_core import find_covering, format_utc, is_newer, refuse_moment
+from zlayer.model.storage.moments_core import Covering, find_covering, format_utc, refuse_moment
 from zlayer.model.storage.volumes import volume_name
 
 
@@ -39,19 +40,9 @@ class MomentRestores:
         self._parts = copies.restores.parts
         self._images = images
 
-    async def choose(self, deployment: str, service: str, request: DataRestoreRequest) -> Moment | None:
-        """Return the moment to restore; None: a backup. A service without data gets whichever is newest."""
-        lacks_data = is_waiting(self._parts.cache, self._parts.tables, deployment, service)
-        is_emptied = self._copies.continuous.find(deployment, service).emptied_at > 0
-        if request.at is not None or request.backup or not (lacks_data or is_emptied):
-            return request.at
-        errors = await self._copies.continuous.refresh(deployment, service)
-        record = self._copies.continuous.find(deployment, service)
-        if errors and len(errors) == len(record.targets):
-            raise errors[0]
-        return "newest" if is_newer(record, self._copies.backups.list(deployment, service)) else None
-
-    async def restore(self, deployment: str, service: str, at: Moment, request: DataRestoreRequest) -> DataRestored:
+    async def restore(
+        self, deployment: str, service: str, at: Moment | Covering, request: DataRestoreRequest
+    ) -> DataRestored:
         """Restore the service to a moment."""
         if request.is_beside:
             return await self._restores.complete(self._restore_beside(deployment, service, at))
@@ -62,13 +53,16 @@ class MomentRestores:
         return await self._restores.complete(self._restore_table(deployment, service, at, table))
 
     @contextlib.asynccontextmanager
-    async def _opened(self, deployment: str, service: str, at: Moment) -> AsyncIterator[Source]:
+    async def _opened(self, deployment: str, service: str, at: Moment | Covering) -> AsyncIterator[Source]:
         """Yield a moment after the last changes were uploaded. Its snapshots stay until the end."""
-        continuous, wanted = self._copies.continuous, None if at == "newest" else at
+        continuous, wanted = self._copies.continuous, None if isinstance(at, str | Covering) else at
         async with continuous.held(deployment, service):
+            if isinstance(at, Covering):
+                yield await self._copies.open(deployment, service, at)
+                return
             errors = await continuous.refresh(deployment, service)
             record = continuous.find(deployment, service)
-            while (covering := find_covering(record, wanted)) is not None:
+            while (covering := self._find_covering(deployment, service, record, wanted)) is not None:
                 try:
                     source = await self._copies.open(deployment, service, covering)
                 except ZlayerError as exc:  # another target may have it
@@ -82,8 +76,17 @@ class MomentRestores:
         earlier = (one.id for one in self._copies.backups.list(deployment, service) if one.made_at <= (wanted or 0.0))
         raise refuse_moment(f"{deployment}/{service}", record, wanted, next(earlier, ""))
 
+    def _find_covering(
+        self, deployment: str, service: str, record: ContinuousRecord, at: float | None
+    ) -> Covering | None:
+        if at is not None:
+            return find_covering(record, at)
+        moments = (one for one in list_moments(record) if not 0 < record.emptied_at <= one.span.since)
+        chosen = choose_recovery(self._copies.backups.holdings(deployment, service).only(moments))
+        return chosen if isinstance(chosen, Covering) else None
+
     async def _restore_in_place(
-        self, deployment: str, service: str, at: Moment, request: DataRestoreRequest
+        self, deployment: str, service: str, at: Moment | Covering, request: DataRestoreRequest
     ) -> DataRestored:
         parts, spec, committed_at = self._parts, self._restores.find_service(deployment, service), 0.0
         node, started_at = parts.loads.find_service_node(deployment, service), parts.clock.now()
@@ -121,7 +124,7 @@ class MomentRestores:
             committed_at = await self._copies.fill(source, copy)
             yield await self._copies.start(copy), committed_at
 
-    async def _restore_beside(self, deployment: str, service: str, at: Moment) -> DataRestored:
+    async def _restore_beside(self, deployment: str, service: str, at: Moment | Covering) -> DataRestored:
         parts, name, started_at = self._parts, restored_name(deployment), self._parts.clock.now()
         parts.copies.check_unused(name)
         await check_orders(parts.nodes, [parts.loads.find_service_node(deployment, service)])

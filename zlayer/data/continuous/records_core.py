@@ -1,17 +1,16 @@
 """Turns the reports of a database's node into the record of its continuous backup. Pure."""
 
-from collections.abc import Collection, Sequence
+import heapq
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
 from zlayer.model.deployment import ContinuousPolicy
 from zlayer.model.storage.continuous import ChangeReport, ContinuousRecord, Span, TargetChanges
 from zlayer.model.storage.data import Proof
-from zlayer.model.storage.volumes import VolumeRecord
 
 NO_TARGET = "there is no target for backups of data yet"
 SLACK_S = 30.0  # an upload may take so long before its changes count as waiting
-EMPTIED_S = 86400.0  # later, what the database has got since counts as its data
 
 
 def with_targets(
@@ -28,7 +27,7 @@ def with_targets(
         for one in record.targets
         if one.target not in wanted and one.target in existing
     ]
-    return ContinuousRecord(targets=(*active, *others))
+    return msgspec.structs.replace(record, targets=(*active, *others))
 
 
 def note_report(known: TargetChanges, report: ChangeReport, now: float) -> TargetChanges:
@@ -45,12 +44,19 @@ def note_report(known: TargetChanges, report: ChangeReport, now: float) -> Targe
     )
 
 
-def with_release(record: ContinuousRecord, volume: VolumeRecord | None, now: float) -> ContinuousRecord:
-    """Return the record with `emptied_at`, if the database's volume is new or was released, and nothing restored."""
-    at = volume.released_at or volume.at if volume is not None and volume.released_at == volume.replaced_at else 0.0
-    ends = [span.until for known in record.targets for span in known.spans if span.since < at]
-    is_emptied = ends and max(ends) <= at and now < at + EMPTIED_S  # a history that continues has kept its data
-    return msgspec.structs.replace(record, emptied_at=at) if is_emptied else record
+def with_former_names(record: ContinuousRecord, others: Mapping[str, ContinuousRecord]) -> ContinuousRecord:
+    """Return the record with the histories that its volume has under other names of the service."""
+
+    def merge(known: TargetChanges) -> TargetChanges:
+        former = (
+            [msgspec.structs.replace(span, service=name) for span in one.spans]
+            for name, other in others.items()
+            for one in other.targets
+            if one.target == known.target
+        )
+        return msgspec.structs.replace(known, spans=tuple(heapq.merge(*former, known.spans, key=lambda one: one.since)))
+
+    return msgspec.structs.replace(record, targets=tuple(map(merge, record.targets)))
 
 
 def note_proof(known: TargetChanges, history: str, proof: Proof) -> TargetChanges:

@@ -81,6 +81,7 @@ def describe_moment(
         image=spec.image.name,
         parts=(DataPart(name=volume, file=""),),
         files=files,
+        stamp=covering.span.stamp,
     )
 
 

@@ -361,7 +361,8 @@ class StandbyStep(Switchover):
         record = msgspec.structs.replace(
             self._record, state="interrupted", since=self._now(), lost_node=None, build="", problem="it is built again"
         )
-        free = VolumeRecord(node=lost, at=self._now(), replaced_at=self._record.replaced_at)
+        generation = (home.value or VolumeRecord(node=None)).generation
+        free = VolumeRecord(node=lost, at=self._now(), replaced_at=self._record.replaced_at, generation=generation)
         state = "is back and continues" if self._reports(lost) else "keeps the volume"
         writes = [
             self._tables.volumes.op_put(self._volume, free),
@@ -420,7 +421,7 @@ class StandbyStep(Switchover):
             tables.standbys.compare(self._stored),
         )
         writes = (
-            tables.volumes.op_put(self._volume, VolumeRecord(node=record.node, at=now, replaced_at=now)),
+            tables.volumes.op_put(self._volume, home.value.replaced_on(record.node, "takeover", now)),
             self._leave_behind(lost, "a takeover"),
             tables.volumes.op_delete(self._copy_volume),
             tables.volume_moves.op_put(self._volume, moved),

@@ -5,25 +5,34 @@ failure, so the next start creates them again. A service whose volumes were not 
 does not start with empty volumes.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
 
 from zlayer.base.clock import Clock
+from zlayer.base.mounts import find_mount, read_mounts
 from zlayer.config import Config
+from zlayer.data.databases.major_upgrades_core import READER
+from zlayer.data.state.rehearsal import leave_production
+from zlayer.data.state.succession import Succession
 from zlayer.data.volumes.lost_data import waiting_scale
 from zlayer.model.allocation import Allocation, AllocationStatus, ExitRecord
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
 from zlayer.model.storage.backups import BackupRecord
+from zlayer.model.storage.continuous import continuous_policy
 from zlayer.model.storage.data import is_temporary
-from zlayer.model.storage.host_folders import saved_folders
+from zlayer.model.storage.former_data import OTHER_BRANCH, FormerRecord, former_id
+from zlayer.model.storage.host_folders import is_host_folder, saved_folders
 from zlayer.model.storage.volumes import is_image_volume
+from zlayer.node.agent import list_formers
 from zlayer.store import CLUSTER, LAST_BACKUP, Operation, SqliteStore, Store, Tables, service_key
 
 GONE = "the state was restored on a machine where it did not run"
+
+Services = Mapping[tuple[str, str], Service]
 
 
 class MissingParts(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,6 +41,8 @@ class MissingParts(msgspec.Struct, frozen=True, kw_only=True):
     services_without_data: tuple[str, ...]  # DEPLOYMENT/SERVICE of each service with missing volumes
     servers: tuple[str, ...]  # names of the cluster's other servers
     workers: tuple[str, ...]
+    has_foreign_folders: bool = False  # the machine has the data of another branch, which is put aside
+    moved_target: str = ""  # got the address from which the state was fetched
 
 
 async def read_servers(store_path: Path, clock: Clock) -> Collection[NodeId]:
@@ -45,32 +56,46 @@ async def adapt_state(
     clock: Clock,
     node: NodeId,
     known: Collection[AllocationId],
-    volumes: Path,
+    succession: Succession,
     backup: BackupRecord,
     *,
     is_stopped: bool,
 ) -> MissingParts:
     """Adapt the store file to this machine.
 
-    `known`: allocations that this machine has or had. `volumes`: its folder of named volumes. `backup`: the record of
-    the backup. With `is_stopped`, services with missing volumes stay stopped.
+    `known`: allocations that this machine has or had. `backup`: the record of the backup. With `is_stopped`, services
+    with missing volumes stay stopped; those whose folders are of another branch always do.
     """
     limits = Config().store
     async with SqliteStore(store_path, clock, limits) as store:
         tables, now = Tables(store), clock.now()
-        affected = await _services_without_volumes(tables, node, volumes)
+        volumes, (lineage, is_foreign) = succession.present.volumes, await succession.start_writer(tables, now)
+        moved_target = await succession.adapt_targets(tables, now)
+        if succession.is_rehearsal:
+            await _write(store, await leave_production(tables, node), 1)  # a deployment may fill a transaction
+        services = await _read_services(tables)
+        affected = await _services_without_volumes(tables, services, node, None if is_foreign else volumes)
+        foreign = ("/".join(key) for key in sorted(affected) if is_foreign and _has_local_folders(services[key]))
+        apart = await _name_apart(tables, services, node, affected)
+        await tables.lineage.put(
+            CLUSTER, msgspec.structs.replace(lineage, node=node, apart=apart, foreign_folders=tuple(foreign))
+        )
         status_changes = [
             tables.status.op_put(record.key, _stopped_status(record.value, now))
             for record in await tables.status.all()
             if record.value.node == node and record.value.id not in known and record.value.phase != "stopped"
         ]
         await _write(store, status_changes, limits.batch_operations)
-        await _write(store, await _delete_missing_copies(tables, node, volumes), limits.batch_operations)
+        await _write(
+            store, await _delete_missing_copies(tables, node, volumes, is_foreign=is_foreign), limits.batch_operations
+        )
+        if is_foreign:
+            await _write(store, await _put_aside(tables, node, volumes, now), limits.batch_operations)
         await _write(store, await mark_survivors(tables), limits.batch_operations)
         nodes = [record.value for record in await tables.nodes.all()]
         await _write(store, await _delete_server_keys(tables, nodes), limits.batch_operations)
         await tables.backups.put(LAST_BACKUP, backup)
-        if is_stopped:
+        if is_stopped or is_foreign:
             stopped = [
                 tables.allocations.op_put(record.key, _stopped_allocation(record.value, now))
                 for record in await tables.allocations.all()
@@ -86,6 +111,8 @@ async def adapt_state(
         services_without_data=tuple("/".join(key) for key in sorted(affected)),
         servers=tuple(name for role, name in other_nodes if role == "server"),
         workers=tuple(name for role, name in other_nodes if role == "worker"),
+        has_foreign_folders=is_foreign,
+        moved_target=moved_target,
     )
 
 
@@ -104,43 +131,94 @@ async def _delete_server_keys(tables: Tables, nodes: Sequence[NodeRecord]) -> li
     ]
 
 
-async def _delete_missing_copies(tables: Tables, node: NodeId, volumes: Path) -> list[Operation]:
+async def _delete_missing_copies(tables: Tables, node: NodeId, volumes: Path, *, is_foreign: bool) -> list[Operation]:
     """Delete the records of the node's former copies whose deployments have no folder on this machine."""
     writes: list[Operation] = [
         tables.volume_formers.op_delete(record.key)
         for record in await tables.volume_formers.all()
-        if record.value.node == node and not (volumes / record.value.volume[0]).exists()
+        if record.value.node == node and (is_foreign or not (volumes / record.value.volume[0]).exists())
     ]
     for record in await tables.data_restores.all():
         exchanges = record.value.exchanges
+        if record.value.is_loading:  # the leader removes its temporary deployment, too
+            continue
         if all(one.node == node for one in exchanges) and not (volumes / record.value.kept[0]).exists():
             writes += [tables.data_restores.op_delete(record.key)]
             writes += [tables.volumes.op_delete(one.kept) for one in exchanges]
     return writes
 
 
-async def _services_without_volumes(tables: Tables, node: NodeId, volumes: Path) -> set[tuple[str, str]]:
-    """Return services whose named volume or host folder was on the node, and is missing on this machine."""
+async def _put_aside(tables: Tables, node: NodeId, volumes: Path, now: float) -> list[Operation]:
+    """Make former copies that never expire of the machine's folders. Earlier former copies are of that branch, too."""
+    formers = []
+    kept = {one.kept for stored in await tables.data_restores.all() for one in stored.value.exchanges}
+    for key in (one.key for one in await tables.volumes.all() if one.value.node == node and one.key not in kept):
+        if not (is_image_volume(key) or is_host_folder(key)):
+            former = FormerRecord(volume=key, node=node, id=former_id(now), at=now, why=OTHER_BRANCH, is_only_copy=True)
+            formers += [msgspec.structs.replace(former, id=name) for name in list_formers(volumes.joinpath(*key))]
+            if volumes.joinpath(*key).exists():
+                formers.append(msgspec.structs.replace(former, pending="keep volume", is_replaced=True))
+    return [tables.volume_formers.op_put(one.key, one) for one in formers]
+
+
+async def _read_services(tables: Tables) -> Services:
+    """Return the services that may need data. The leader removes the copies of interrupted operations."""
+    copies = {one.value.kept[0] for one in await tables.data_restores.all() if one.value.is_loading}
+    for upgrade in await tables.data_upgrades.all():
+        copies |= {upgrade.value.exchanges[0].kept[0] + end for end in ("", READER)}
+    return {
+        (record.key[0], name): service
+        for record in await tables.deployments.all()
+        if not (is_temporary(record.value.spec) or record.key[0] in copies or record.value.deleting)
+        for name, service in record.value.spec.services.items()
+        if service.rtype == "service"
+    }
+
+
+async def _name_apart(
+    tables: Tables, services: Services, node: NodeId, lost: Collection[tuple[str, str]]
+) -> tuple[str, ...]:
+    """Return `Lineage.apart`. `lost`: the services without their data."""
+    elsewhere = {one.key[:2] for one in await tables.volumes.all() if one.value.node != node}
+    return tuple(
+        separator.join(key)
+        for key, service in sorted(services.items())
+        if key in lost or any((key[0], volume.name) in elsewhere for volume in service.volumes)
+        for separator in ("/@" if continuous_policy(service) else "/")
+    )
+
+
+async def _services_without_volumes(
+    tables: Tables, services: Services, node: NodeId, volumes: Path | None
+) -> set[tuple[str, str]]:
+    """Return services whose named volume or host folder was on the node, and is missing on this machine. `volumes`: its
+    folder of named volumes; None: all its data is of another branch."""
     missing = {
         record.key[:2]
         for record in await tables.volumes.all()
-        if record.value.node == node and not is_image_volume(record.key) and not volumes.joinpath(*record.key).exists()
+        if record.value.node == node and not is_image_volume(record.key)
+        if volumes is None or not volumes.joinpath(*record.key).exists()
     }
     # The state may be older than the first backup of a host folder, which has no record either
     has_target = bool(await tables.data_targets.all())
     allocations = [record.value for record in await tables.allocations.all()]
     elsewhere = {(one.deployment.lower(), one.service) for one in allocations if one.node not in (None, node)}
     return {
-        (record.key[0], name)
-        for record in await tables.deployments.all()
-        for name, service in record.value.spec.services.items()
-        if service.rtype == "service"
-        and not is_temporary(record.value.spec)  # the server removes it
-        and (
-            any((record.key[0], volume.name) in missing for volume in service.volumes)
-            or (has_target and (record.key[0], name) not in elsewhere and _lacks_folders(service))
+        key
+        for key, service in services.items()
+        if any((key[0], volume.name) in missing for volume in service.volumes)
+        or (
+            has_target
+            and key not in elsewhere
+            and (_lacks_folders(service) or (volumes is None and _has_local_folders(service)))
         )
     }
+
+
+def _has_local_folders(service: Service) -> bool:
+    """Return whether the service has host folders, and none that it may share with the server of another branch."""
+    folders = [Path(volume.host or "").resolve() for volume in saved_folders(service)]
+    return bool(folders) and not any(find_mount(folder, read_mounts()).is_remote for folder in folders)
 
 
 def _lacks_folders(service: Service) -> bool:

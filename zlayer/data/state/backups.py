@@ -19,7 +19,7 @@ from zlayer.base.clock import Clock
 from zlayer.base.files import make_folder, remove_tree, sync_folder
 from zlayer.base.paths import Paths
 from zlayer.base.process import run
-from zlayer.config import Config
+from zlayer.config import BackupConfig, Config
 from zlayer.data.state.content import EntryWriter
 from zlayer.data.state.envelope import CHUNK_BYTES, Header
 from zlayer.data.state.recovery_key import write_key
@@ -181,7 +181,7 @@ class Backups:
             return
         ring = await in_thread(KeyringFile(self._paths.sealing_keys).load)
         damage = await in_thread(find_damage, Path(last.path), (await self.recovery_key(), *ring.keys))
-        if damage == GONE and self._config.backups.command:  # the command may have moved the file elsewhere
+        if damage == GONE and self._settings.command:  # the command may have moved the file elsewhere
             damage = ""
         if damage:
             log.error("the last backup is damaged", extra={"path": last.path, "why": damage})
@@ -195,7 +195,7 @@ class Backups:
         if await self._is_upgrade():
             with contextlib.suppress(ZlayerError, TimeoutError):  # the backup record has the error for `zlayer status`
                 async with asyncio.timeout(UPGRADE_S):
-                    await self._create_and_record(COPY_DELAYED if self._config.backups.command else "")
+                    await self._create_and_record(COPY_DELAYED if self._settings.command else "")
 
     async def _is_upgrade(self) -> bool:
         """Return whether another version ran here last, or the state will get an edition that older builds refuse."""
@@ -307,7 +307,7 @@ class Backups:
 
     async def _run_copy_command(self, path: Path) -> None:
         """Run the operator's `backup_command` on the file, and record the result."""
-        command = self._config.backups.command
+        command = self._settings.command
         problem = ""
         if command:
             try:
@@ -406,8 +406,13 @@ class Backups:
         ]
 
     @property
+    def _settings(self) -> BackupConfig:
+        """A rehearsal has the settings of production, whose command and folder lead to production's backups."""
+        return BackupConfig() if self._config.is_rehearsal else self._config.backups
+
+    @property
     def _storage(self) -> BackupStorage:
-        return BackupStorage(Path(self._config.backups.folder or self._paths.backups), self._name)
+        return BackupStorage(Path(self._settings.folder or self._paths.backups), self._name)
 
     @property
     def _every_s(self) -> float:

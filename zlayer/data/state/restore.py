@@ -21,6 +21,8 @@ from zlayer.data.state.envelope import BackupReader, Header
 from zlayer.data.state.install_state import DRAFT, KEPT, READY, finish_restore, remove_partial_restores
 from zlayer.data.state.later_keys import keep_later_keys
 from zlayer.data.state.sandbox import open_backup, paths_in
+from zlayer.data.state.succession import Succession
+from zlayer.data.state.succession_core import StateSource
 from zlayer.errors import ConflictError, HostError
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.storage.backups import BackupRecord, RestoredMark
@@ -45,6 +47,8 @@ class Restored(msgspec.Struct, frozen=True, kw_only=True):
     servers: tuple[str, ...]  # names of the cluster's other servers
     workers: tuple[str, ...]
     settings_left: tuple[str, ...]  # settings files that differ from the backup: existing ones are kept
+    has_foreign_folders: bool = False  # see `MissingParts`, also for the next field
+    moved_target: str = ""
 
 
 async def restore(
@@ -56,6 +60,8 @@ async def restore(
     *,
     is_stopped: bool = False,
     release_state: Callable[[], Awaitable[object]] = _nothing_to_release,
+    source: StateSource | None = None,
+    is_rehearsal: bool = False,
 ) -> Restored:
     """Replace this machine's state by that of the backup. The caller holds the instance's lock.
 
@@ -63,7 +69,8 @@ async def restore(
     created the backup.
 
     `known`: allocations that this machine has or had. `is_stopped`: services with missing volumes stay stopped.
-    `release_state`: stops what uses the present state; called once the new state is complete.
+    `release_state`: stops what uses the present state; called once the new state is complete. `source`: the
+    target that had the file.
 
     Raises as `open_backup`, and ConflictError when this machine is another node that has containers.
     """
@@ -86,9 +93,10 @@ async def restore(
         new = paths_in(draft)
         node = _choose_node(new, paths, await read_servers(new.store, clock), known)
         backup = BackupRecord(name=file.name, made_at=header.made_at, tried_at=header.made_at, version=header.zlayer)
-        missing = await adapt_state(
-            new.store, clock, node, frozenset(known), paths.volumes, backup, is_stopped=is_stopped
+        succession = Succession(
+            present=paths, new=new, epoch=epoch, header=header, source=source, is_rehearsal=is_rehearsal
         )
+        missing = await adapt_state(new.store, clock, node, frozenset(known), succession, backup, is_stopped=is_stopped)
         await keep_later_keys(paths, new, clock)
         mark = RestoredMark(made_at=header.made_at, restored_at=clock.now())
         make_folder(new.agent)
@@ -97,6 +105,8 @@ async def restore(
         differing_settings = tuple(
             entry.path for entry in opened.files if entry.folder == "config" and _differs(paths.config, entry)
         )
+        if missing.has_foreign_folders and paths.change_targets.exists():  # or the other branch would go on uploading
+            remove_tree(paths.change_targets)
         await in_thread(_finish_draft, draft, ready)
         await finish_restore(paths, release_state)
     except OSError as exc:
@@ -119,6 +129,8 @@ async def restore(
         servers=missing.servers,
         workers=missing.workers,
         settings_left=differing_settings,
+        has_foreign_folders=missing.has_foreign_folders,
+        moved_target=missing.moved_target,
     )
 
 

@@ -17,7 +17,7 @@ from zlayer.link.work import (
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision
 from zlayer.model.storage.deletion_core import Original
-from zlayer.model.storage.former_data import MAY_BE_NEWER, FormerRecord, FormerStep, rank_stray
+from zlayer.model.storage.former_data import MAY_BE_NEWER, OTHER_BRANCH, FormerRecord, FormerStep, rank_stray
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 from zlayer.store import Operation, Record, Tables, WatchCache
 
@@ -88,6 +88,12 @@ class FormerCopies:
         for stored in self._records():
             if stored.value.pending and stored.value.node == node and stored.value.volume in volumes:
                 await self._do(clearing_step(stored.value, self._observe(stored.value)), stored)
+
+    async def clear_foreign(self, volumes: Collection[VolumeKey]) -> None:
+        """Like `clear`, for the folders of another branch. Also raises ConflictError."""
+        for stored in self._records():
+            if stored.value.pending and stored.value.why == OTHER_BRANCH and stored.value.volume in volumes:
+                await self._put_aside(stored)
 
     async def tidy_up(self) -> bool:
         """Do what is due for each former copy. Return whether something has to be tried again soon."""

@@ -105,7 +105,7 @@ class FormerReturns:
         writes += starts
         found, emptied = {stored.value.volume: stored for stored in formers}, ""
         for key in plan.volumes:
-            home, bound = self._cache.find(tables.volumes, *key), VolumeRecord(node=node, at=now, replaced_at=now)
+            home, bound = self._cache.find(tables.volumes, *key), self._home(key).replaced_on(node, "return", now)
             guards.append(tables.volumes.compare(home))
             if (stored := found.get(key)) is not None:
                 bound = msgspec.structs.replace(bound, busy=RETURNING, claim=RETURN, busy_until=now + LOCKED_S)

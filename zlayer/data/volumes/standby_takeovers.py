@@ -128,11 +128,13 @@ class StandbyTakeovers:
             tables.op_put_decision(event),
         ]
         for key in copy.volumes:
-            guards.append(tables.volumes.compare(self._cache.find(tables.volumes, *key)))
+            home = self._cache.find(tables.volumes, *key)
+            guards.append(tables.volumes.compare(home))
             left = FormerRecord(
                 volume=key, node=plan.source, id=former_id(now), at=now, why="a takeover", pending="keep volume"
             )
-            writes.append(tables.volumes.op_put(key, VolumeRecord(node=copy.target, at=now, replaced_at=now)))
+            taken = (home.value or VolumeRecord(node=None)).replaced_on(copy.target, "takeover", now)
+            writes.append(tables.volumes.op_put(key, taken))
             writes.append(tables.volume_formers.op_put(left.key, left))
         more_guards, stops = stop_lost_users(self._cache, tables, self._volumes, copy.volumes, now)
         guards, writes = [*guards, *more_guards], [*writes, *stops]

@@ -21,6 +21,7 @@ from zlayer.link import Nodes
 from zlayer.link.work import ExchangeVolumes, IdentifyVolume
 from zlayer.model.records import Level
 from zlayer.model.storage.data import ExchangedVolume, RestoreRecord
+from zlayer.model.storage.generations import GenerationReason
 from zlayer.model.storage.major_upgrades import UpgradeRecord
 from zlayer.store import Compare, Operation, Records, Tables, WatchCache
 
@@ -151,9 +152,17 @@ class Switch(abc.ABC, Generic[Stored]):
     @contextlib.asynccontextmanager
     async def _locked(self, *, may_be_used: bool) -> AsyncIterator[None]:
         is_restore = not self.changes_image  # the kept volumes of an upgrade have a server until the exchange
+        reason, origin = self._describe_generation()
         async with contextlib.AsyncExitStack() as stack:
             for one in self.present():
-                locking = self._volumes.lock(one.volume, self.activity, may_be_used=may_be_used, replaces=is_restore)
+                locking = self._volumes.lock(
+                    one.volume,
+                    self.activity,
+                    may_be_used=may_be_used,
+                    replaces=is_restore,
+                    reason=reason,
+                    origin=origin,
+                )
                 await stack.enter_async_context(locking)
                 if is_restore:
                     await stack.enter_async_context(self._volumes.lock(one.kept, self.activity))
@@ -176,6 +185,10 @@ class Switch(abc.ABC, Generic[Stored]):
             return True
         has_identified = await self._nodes.ask(one.node, IdentifyVolume(volume=one.kept)) != one.restored_id
         return has_identified == self._gives_identified()
+
+    def _describe_generation(self) -> tuple[GenerationReason, int | None]:
+        """Return the reason and the origin of the generation that the volumes get."""
+        return "upgrade", None
 
     def _gives_identified(self) -> bool:
         """Return whether `restored_id` identifies the data that the service gets, and not the data that it loses."""

@@ -16,6 +16,7 @@ from zlayer.model.allocation import Allocation
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision, decided
 from zlayer.model.storage.former_data import FormerRecord, former_id
+from zlayer.model.storage.generations import GenerationReason
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.volumes import (
     LASTING,
@@ -76,24 +77,32 @@ class Volumes(VolumeViews):
         may_be_used: bool = False,
         replaces: bool = False,
         claim: str = "",
+        reason: GenerationReason = "",
+        origin: int | None = None,
     ) -> AsyncIterator[VolumeLock]:
         """Let no replica that uses the volume be placed until the context ends. `activity`: "is being removed".
 
         With a `node`, a volume that does not exist or was released is created there; it stays when the context ends
         without an error. `may_be_used`: replicas that use the volume now may stop later; call `rebind` at the end.
         `replaces`: the volume may get other data, so that its standby is outdated. `claim`: the lock's holder; empty:
-        the claim of this task.
+        the claim of this task. `reason`, `origin`: a new generation begins; see `Generation.next`.
         Raises NotFoundError, and ConflictError while a replica or another operation uses the volume.
         Also raises ConflictError at the end when a replica used the volume meanwhile: the lock lapses when the store
         does not answer for `LOCK_S`.
         """
-        before, record = await self._lock_record(
-            key, activity, node, may_be_used=may_be_used, replaces=replaces, claim=claim or current_claim()
-        )
+
+        def change(record: VolumeRecord, now: float) -> VolumeRecord:
+            generation = record.generation.next(reason, now, origin) if reason else record.generation
+            replaced_at = now if replaces else record.replaced_at
+            return msgspec.structs.replace(
+                record, busy=activity, claim=claim or current_claim(), replaced_at=replaced_at, generation=generation
+            )
+
+        before, record = await self._lock_record(key, node, change, may_be_used=may_be_used)
         assert record.node is not None  # noqa: S101 - narrowing
         lock = VolumeLock(record.node, key, record)
         renewing = asyncio.create_task(self._keep_renewing(lock), name=f"volume {volume_name(key)}")
-        final = before and msgspec.structs.replace(before, replaced_at=record.replaced_at)
+        final = before and msgspec.structs.replace(before, replaced_at=record.replaced_at, generation=record.generation)
         try:
             yield lock
             final = None if lock.is_removed else record.unlocked()
@@ -113,7 +122,8 @@ class Volumes(VolumeViews):
         self, key: VolumeKey, activity: str, node: NodeId | None = None, *, replaces: bool = False
     ) -> AsyncIterator[VolumeLock]:
         """Like `lock`, for an operation that consists of nothing else: it is refused while another one runs."""
-        async with self.claims.hold([key], activity), self.lock(key, activity, node, replaces=replaces) as lock:
+        locking = self.lock(key, activity, node, replaces=replaces, reason="restore" if replaces else "")
+        async with self.claims.hold([key], activity), locking as lock:
             yield lock
 
     async def rebind(self, locks: Sequence[VolumeLock], node: NodeId, *writes: Operation) -> None:
@@ -197,7 +207,12 @@ class Volumes(VolumeViews):
         await self._cache.write(self._tables, (self._tables.allocations.compare(record),), writes)
 
     async def _lock_record(
-        self, key: VolumeKey, activity: str, node: NodeId | None, *, may_be_used: bool, replaces: bool, claim: str
+        self,
+        key: VolumeKey,
+        node: NodeId | None,
+        change: Callable[[VolumeRecord, float], VolumeRecord],
+        *,
+        may_be_used: bool,
     ) -> tuple[VolumeRecord | None, VolumeRecord]:
         """Lock the volume's record; return the record as it was, and as it is now."""
         volumes = self._tables.volumes
@@ -213,15 +228,8 @@ class Volumes(VolumeViews):
             if home is None:
                 raise ConflictError(f"volume {volume_name(key)} is bound to no node", fix="name the node: --node NAME")
             now = self._clock.now()
-            record = msgspec.structs.replace(
-                before or VolumeRecord(node=home, at=now),
-                node=home,
-                busy=activity,
-                busy_until=now + LOCK_S,
-                claim=claim,
-            )
-            if replaces:
-                record = msgspec.structs.replace(record, replaced_at=now)
+            record = change(before or VolumeRecord(node=home, at=now), now)
+            record = msgspec.structs.replace(record, node=home, busy_until=now + LOCK_S)
             revision = await self._cache.write(self._tables, (volumes.compare(stored),), (volumes.op_put(key, record),))
             if not revision:
                 continue
@@ -348,7 +356,9 @@ class Volumes(VolumeViews):
                     f"{view.node}; if its node is lost, too: zlayer node rm {self._name_of(standby.node)} --force",
                 )
             now = self._clock.now()
-            released = VolumeRecord(node=None, at=now, replaced_at=now, released_at=now)
+            released = VolumeRecord(
+                node=None, at=now, replaced_at=now, released_at=now, generation=record.value.generation
+            )
             event = Decision(
                 at=now,
                 kind="volume-released",

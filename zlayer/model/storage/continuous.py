@@ -7,6 +7,7 @@ import msgspec
 
 from zlayer.model.deployment import ContinuousPolicy, Service
 from zlayer.model.storage.data import UNPROVEN_S, Proof, Repository
+from zlayer.model.storage.generations import Stamp
 
 LATE_S = 300.0
 LAST_UPLOAD_S = 20.0  # how long a stop or a sleep waits for the targets
@@ -20,6 +21,13 @@ class Span(msgspec.Struct, frozen=True, kw_only=True):
     since: float
     until: float  # later than the last piece if the database was found unchanged since
     end: int  # the LSN that the history's last piece reaches
+    stamp: Stamp | None = None
+    service: str = ""  # not stored: the name that the service had then; empty: its present one
+
+    @property
+    def at(self) -> float:
+        """`until`, as other stored data names it."""
+        return self.until
 
 
 class ChangeTarget(msgspec.Struct, frozen=True, kw_only=True):
@@ -29,6 +37,7 @@ class ChangeTarget(msgspec.Struct, frozen=True, kw_only=True):
     bases: Repository
     pieces: Repository
     is_created: bool = True  # False: the leader has not created them yet
+    changed_at: float = 0.0  # of the target; after a change, the node reads its lists again
 
 
 class ChangeReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -81,6 +90,8 @@ class ContinuousRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     targets: tuple[TargetChanges, ...] = ()
     emptied_at: float = 0.0  # not stored: since then the service runs without the data of its earlier histories
+    volume: str = ""  # of the database, by which a renamed service finds this record
+    default: str = ""  # not stored: the ID of the backup that a restore takes if it names none, or `now`
 
     def is_behind(self, now: float) -> bool:
         """Return whether a target lacks changes that it should have by now, or may be unable to restore them."""

@@ -15,6 +15,8 @@ from zlayer.errors import InvalidError
 from zlayer.model.deployment import BackupMethod, Deployment, Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.security.sealed import Sealed
+from zlayer.model.storage.generations import Stamp
+from zlayer.model.storage.lineage_core import Branch, Lineage
 from zlayer.model.storage.volumes import VolumeKey
 
 CLUSTER_REPOSITORY = "@cluster"  # no deployment can have this name
@@ -62,6 +64,10 @@ class TargetRecord(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""  # why it could not be read at the last check
     # by DEPLOYMENT/SERVICE: when a backup that a user asked for failed, and why, until a later one is good
     failed_backups: dict[str, tuple[float, str]] = {}
+    listed_at: float = 0.0  # when the records of backups were last compared with its snapshots
+    is_unlisted: bool = False  # it was changed or the state was restored since, so it may lack those backups
+    state_due_at: float = 0.0  # when a listing last showed that a recovery would miss this cluster's branch
+    rivals: tuple[Branch, ...] = ()  # the other branches there
 
 
 class RepositoryRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -104,6 +110,9 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
     password: str
     former_passwords: tuple[str, ...] = ()  # of earlier recovery keys; replaced when the repository is next used
     credentials: dict[str, str] = {}
+    tags: tuple[str, ...] = ()  # of each new snapshot; they include its stamp
+    lineage: Lineage = Lineage()
+    is_read_only: bool = False  # not even a lock is written
 
     def __repr__(self) -> str:
         return "Repository(…)"
@@ -165,6 +174,13 @@ class DataBackup(msgspec.Struct, frozen=True, kw_only=True):
     definition: str = ""  # identifies the image, command, variables and secrets that the service had
     node: NodeId = NodeId("")  # which had the data; empty before 0.2.0
     keys: int = 0  # of Redis, without those that expire; 0: none, or not counted
+    stamp: Stamp | None = None
+    is_initial: bool = False  # made only because the service had got other data, before its schedule asked for one
+
+    @property
+    def at(self) -> float:
+        """`made_at`, as other stored data names it."""
+        return self.made_at
 
     @property
     def read_bytes(self) -> int:
@@ -282,6 +298,7 @@ class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
     later_releases: tuple[str, ...] = ()  # DEPLOYMENT/JOB of each `release` that has run since the backup
     committed_at: float = 0.0  # after a restore to a moment: the time of the last commit; 0: it preceded the base
     emptied_tables: tuple[str, ...] = ()  # after a restore to a moment: the unlogged tables
+    earlier_data: str = ""  # a value for `--at`: the last data from before the restored data began on an empty volume
 
 
 class DatabaseCommands(msgspec.Struct, frozen=True, kw_only=True):

@@ -4,6 +4,8 @@ from typing import Literal
 
 import msgspec
 
+REHEARSAL = "rehearsal: no backups, crons or messages; containers cannot connect to the outside"
+
 
 class DataProblem(msgspec.Struct, frozen=True, kw_only=True):
     """A problem with a service's backups that an operator must solve."""

@@ -17,6 +17,7 @@ import msgspec
 from zlayer.base.formats import FileFormat
 from zlayer.model.deployment import Service
 from zlayer.model.storage.continuous import Span
+from zlayer.model.storage.generations import Stamp
 
 PIECE_FILE = "wal"  # the bytes from `Piece.start` to `Piece.end`
 BASE_FILE = "base.tar"  # the output of pg_basebackup, with backup_manifest and without WAL
@@ -49,6 +50,7 @@ class Piece(msgspec.Struct, frozen=True, kw_only=True):
     at: float  # the piece and those before it have all commits up to this time
     hash: str = ""  # SHA-256 of the bytes from `last_segment` to `end`
     snapshot: str = ""
+    stamp: Stamp | None = None
 
     @property
     def last_segment(self) -> int:
@@ -74,6 +76,7 @@ class Base(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int  # of BASE_FILE
     snapshot: str = ""  # with BASE_FILE
     content: str = ""  # the snapshot with CONTENT_FILE
+    stamp: Stamp | None = None
 
 
 class TableFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,7 +117,14 @@ class Run(msgspec.Struct, frozen=True):
         if not self.bases:
             return None
         last, since = self.pieces[-1], self.bases[0].at
-        return Span(history=last.history, number=last.number, since=since, until=max(since, last.at), end=last.end)
+        return Span(
+            history=last.history,
+            number=last.number,
+            since=since,
+            until=max(since, last.at),
+            end=last.end,
+            stamp=last.stamp,
+        )
 
 
 def pieces_repository(deployment: str, service: str) -> str:
@@ -176,6 +186,7 @@ def read_pieces(snapshots: Iterable[Tagged]) -> list[Piece]:
                 at=float(tags["at"]),
                 hash=tags["hash"],
                 snapshot=snapshot.id,
+                stamp=Stamp.read(snapshot.tags),
             )
         except (KeyError, ValueError):
             continue
@@ -204,6 +215,7 @@ def read_bases(snapshots: Iterable[Tagged], service: str) -> list[Base]:
                 size_bytes=int(tags["size"]),
                 snapshot=files[tags["base"]],
                 content=snapshot,
+                stamp=Stamp.read(map(":".join, tags.items())),
             )
         except (KeyError, ValueError):
             continue

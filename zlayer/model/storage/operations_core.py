@@ -25,6 +25,7 @@ class VolumeFacts(msgspec.Struct, frozen=True, kw_only=True):
     upgrade: UpgradeRecord | None = None
     upgraded_on: str = ""  # the node on which that upgrade has the volume
     is_upgrade_reached: bool = False  # that node reports
+    is_foreign: bool = False  # its folder has the data of another branch, and is not put aside yet
 
 
 class VolumeOperation(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +70,10 @@ def _find_operations(volume: VolumeFacts, now: float, own: str) -> Iterator[Volu
         yield VolumeOperation(
             kind="restore", activity=RESTORING, closed_by=RESTORING if volume.restore.is_mixed else ""
         )
+    if volume.is_foreign:
+        activity = "has the data of another branch, which is being put aside"
+        fix = f"{_WAIT}; its node may wait for: zlayer node confirm"
+        yield VolumeOperation(kind="lock", activity=activity, fix=fix, refuses_others=True, closed_by=activity)
     if record is not None and record.is_busy(now):
         yield VolumeOperation(
             kind="lock",

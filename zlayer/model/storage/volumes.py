@@ -7,6 +7,7 @@ import msgspec
 
 from zlayer.model.deployment import Service, Volume
 from zlayer.model.ids import NodeId
+from zlayer.model.storage.generations import Generation, GenerationReason
 from zlayer.model.storage.host_folders import folder_keys
 
 # deployment in lower case, volume, and the replica's number if each replica has its own
@@ -66,6 +67,7 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
     released_at: float = 0.0  # equals `replaced_at` while it has only what was written since a release
     seed: SeedMark | None = None
     claim: str = ""  # ID of the claim whose operation has the lock, or MOVE, or one of LASTING; `busy` is only shown
+    generation: Generation = Generation()
 
     @property
     def holder(self) -> str:
@@ -74,7 +76,17 @@ class VolumeRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     def bound_to(self, node: NodeId, now: float) -> "VolumeRecord":
         """Return the record of a new or released volume whose first replica runs on this node."""
-        return VolumeRecord(node=node, at=now, replaced_at=self.replaced_at, released_at=self.released_at)
+        return VolumeRecord(
+            node=node,
+            at=now,
+            replaced_at=self.replaced_at,
+            released_at=self.released_at,
+            generation=self.generation.next("bound", now),
+        )
+
+    def replaced_on(self, node: NodeId, reason: GenerationReason, now: float) -> "VolumeRecord":
+        """Return the record of a volume that continues with a copy on this node."""
+        return VolumeRecord(node=node, at=now, replaced_at=now, generation=self.generation.next(reason, now))
 
     def unlocked(self) -> "VolumeRecord":
         """Return the record without its lock."""

@@ -5,8 +5,10 @@ from zlayer.node.agent.agent import Agent
 from zlayer.node.agent.continuous.replica_uploads import ReplicaUploads
 from zlayer.node.agent.data.client_commands_core import open_prompt, print_dump, print_login
 from zlayer.node.agent.data.dumps_core import count_keys, describe_table, find_method
-from zlayer.node.agent.data.node_data import NodeData, fetch_state
+from zlayer.node.agent.data.node_data import NodeData, fetch_state, list_snapshots
 from zlayer.node.agent.data.node_upgrades import NodeUpgrades
+from zlayer.node.agent.data.restic_core import WRONG_PASSWORD
+from zlayer.node.agent.data.snapshots_core import Snapshot, select_visible
 from zlayer.node.agent.data.target_images import TargetImages
 from zlayer.node.agent.data_plane import Proxy
 from zlayer.node.agent.events import NodeEvents
@@ -15,12 +17,13 @@ from zlayer.node.agent.node_room import NodeRoom
 from zlayer.node.agent.replica.state import KEPT_LOGS, StateFolder
 from zlayer.node.agent.volumes.disk_notes import doubt_departures
 from zlayer.node.agent.volumes.node_volumes import NodeVolumes
-from zlayer.node.agent.volumes.volume_copies import VolumeCopies
+from zlayer.node.agent.volumes.volume_copies import VolumeCopies, list_formers
 from zlayer.node.agent.volumes.volume_mounts import find_unknown_volumes
 from zlayer.node.images import ImageUse
 
 __all__ = [
     "KEPT_LOGS",
+    "WRONG_PASSWORD",
     "Agent",
     "ImageUse",
     "NodeData",
@@ -30,6 +33,7 @@ __all__ = [
     "NodeVolumes",
     "Proxy",
     "ReplicaUploads",
+    "Snapshot",
     "StateFolder",
     "TargetImages",
     "VolumeCopies",
@@ -39,8 +43,11 @@ __all__ = [
     "fetch_state",
     "find_method",
     "find_unknown_volumes",
+    "list_formers",
+    "list_snapshots",
     "open_prompt",
     "print_dump",
     "print_login",
     "read_memory",
+    "select_visible",
 ]

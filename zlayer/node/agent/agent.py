@@ -149,6 +149,7 @@ class Agent:
             SignInGate(paths.run / "sign-in.msgpack", paths.sign_ins),
             config.policy,
         )
+        self._routing.is_rehearsal = config.is_rehearsal
         self._stats.has_direct = self._routing.connections.has_open
         self._repair = NetworkRepair(network, self._replicas, events, clock, config.network)
         self._services = NodeServices(

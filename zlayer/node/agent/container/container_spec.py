@@ -16,7 +16,13 @@ from zlayer.model.network import Attachment
 from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.host_folders import data_volume_names
 from zlayer.node.agent.container.file_server import as_file_server, serves_files, without_program
-from zlayer.node.agent.container.host_access import build_devices, build_mounts, check_policy, first_user_id
+from zlayer.node.agent.container.host_access import (
+    build_devices,
+    build_mounts,
+    check_policy,
+    check_rehearsal,
+    first_user_id,
+)
 from zlayer.node.agent.services import NodeServices
 from zlayer.node.agent.volumes.image_volumes import image_volume_mounts
 from zlayer.node.images import StoredImage, look_up
@@ -88,6 +94,8 @@ def build_container_spec(
         if volume.host is not None:  # first, because any other access to a dead file server would block forever
             check_file_server(Path(volume.host), read_mounts())
     check_policy(service, services.config.policy, services.paths, where=where, replica=allocation.replica)
+    if services.config.is_rehearsal:
+        check_rehearsal(service, where)
     file_targets = [*(file.target for file in files), *(file.target for file in service.files)]
     image_mounts = image_volume_mounts(
         config.volumes, mounts, file_targets, image.layers, services.states.volumes_of(allocation.id)

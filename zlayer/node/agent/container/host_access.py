@@ -7,6 +7,7 @@ folder that contains one can be mounted read-only; an empty tmpfs hides the own 
 from collections.abc import Iterator
 from pathlib import Path
 
+from zlayer.base.mounts import find_mount, read_mounts
 from zlayer.base.paths import Paths
 from zlayer.config import Config, NodePolicy
 from zlayer.errors import ForbiddenError
@@ -89,6 +90,23 @@ def volume_folder(volume: Volume, paths: Paths, deployment: str, replica: int) -
     if volume.name is not None:
         return paths.volumes / deployment.lower() / volume.name / subfolder
     return None
+
+
+def check_rehearsal(service: Service, where: str) -> None:
+    """Raise ForbiddenError for a service that the firewall cannot keep away from production."""
+    if service.network.host:
+        raise ForbiddenError("a rehearsal starts no service in the host's network", where=where)
+    for volume in service.volumes:
+        if volume.host is not None and not volume.read_only:
+            check_local_folder(Path(volume.host), where)
+
+
+def check_local_folder(path: Path, where: str) -> None:
+    """In a rehearsal, raise ForbiddenError for a folder that is on a file server, or contains such a mount."""
+    real, mounts = path.resolve(), read_mounts()
+    if any(one.is_remote for one in (find_mount(real, mounts), *(one for one in mounts if real in one.place.parents))):
+        why = "production may use the same files"
+        raise ForbiddenError(f"a rehearsal writes to no network mount, such as {path}", where=where, why=why)
 
 
 def check_host_path(path: Path, policy: NodePolicy, paths: Paths, where: str, *, read_only: bool) -> None:

@@ -3,8 +3,6 @@
 import time
 from pathlib import Path
 
-import msgspec
-
 from zlayer.errors import DataBackupError
 from zlayer.model.storage.continuous import ChangeTarget, Span
 from zlayer.model.storage.data import NO_REPOSITORY
@@ -18,9 +16,9 @@ from zlayer.model.storage.histories_core import (
     read_bases,
     read_pieces,
 )
+from zlayer.model.storage.lineage_core import Stamped
 from zlayer.node.agent.continuous.uploads_core import DAY_S, expired_bases, spare_pieces
 from zlayer.node.agent.data.restic import Restic
-from zlayer.node.agent.data.restic_core import WRONG_PASSWORD
 from zlayer.node.agent.data.snapshots_core import Snapshot
 
 PIECE_STALL_S = 60.0  # another attempt costs little, and may get a connection that works
@@ -31,13 +29,14 @@ class StoredChanges:
 
     def __init__(self, target: ChangeTarget, service: str, cache: Path) -> None:
         self._service = service
+        self._lineage = target.pieces.lineage
         self.base_restic = Restic(target.bases, cache)
         self.piece_restic = Restic(target.pieces, cache, stall_s=PIECE_STALL_S)
         self._pruning_restic = Restic(target.pieces, cache)
         self.pieces: list[Piece] = []
         self.bases: list[Base] = []
         self.runs: list[Run] = []
-        self._halves: list[str] = []
+        self._halves: dict[str, Stamped] = {}
 
     @property
     def last(self) -> Piece | None:
@@ -50,29 +49,47 @@ class StoredChanges:
             self.pieces.append(stored)
         else:
             self.bases.append(stored)
-        self.runs = find_runs(self.pieces, self.bases)
+        self._find_runs()
 
     async def read_pieces(self) -> None:
         """Read the list of pieces from the target."""
-        self.pieces = read_pieces(await _list(self.piece_restic))
-        self.runs = find_runs(self.pieces, self.bases)
+        self.pieces = read_pieces(await self._list(self.piece_restic))
+        self._find_runs()
 
     async def read_bases(self) -> None:
         """Read the list of bases from the target."""
-        snapshots = await _list(self.base_restic, "--tag", f"service:{self._service}")
+        snapshots = await self._list(self.base_restic, "--tag", f"service:{self._service}")
         self.bases = read_bases(snapshots, self._service)
-        self._halves = incomplete_bases(snapshots, self._service, time.time() - DAY_S)
-        self.runs = find_runs(self.pieces, self.bases)
+        halves = incomplete_bases(snapshots, self._service, time.time() - DAY_S)
+        self._halves = {one.id: one for one in snapshots if one.id in halves}
+        self._find_runs()
+
+    async def _list(self, restic: Restic, *options: str) -> list[Snapshot]:
+        return [one for one in await restic.list(*options) if self._lineage.depth_of(one) >= 0]
+
+    def _find_runs(self) -> None:
+        # An ancestor that still runs counts its own histories
+        self.runs = sorted(find_runs(self.pieces, self.bases), key=lambda run: self._lineage.depth_of(run.pieces[-1]))
+
+    def find_expired(self, keep_s: float, now: float) -> list[Base]:
+        """Return the bases to remove."""
+        usable = [base for run in self.runs for base in run.bases]
+        return self._lineage.select_removable(expired_bases(self.runs, self.bases, keep_s, now), usable, now)
+
+    def find_spare(self, keep_s: float, now: float) -> list[Piece]:
+        """Return the pieces to remove. Those of a base that stays are needed."""
+        spare = spare_pieces(self.pieces, self.bases, keep_s, now)
+        return [piece for piece in spare if piece != self.last and self._lineage.may_remove(piece, now)]
 
     async def expire_bases(self, keep_s: float, now: float) -> None:
         """Remove the bases that are no longer needed. No base of the service may be in the making."""
         await self.read_bases()
-        await self._remove_bases(expired_bases(self.runs, self.bases, keep_s, now))
+        await self._remove_bases(self.find_expired(keep_s, now))
 
     async def compact(self, keep_s: float, now: float) -> None:
         """Remove the pieces that are no longer needed. No piece may be in the making."""
         await self.read_pieces()
-        await self._remove_pieces(spare_pieces(self.pieces, self.bases, keep_s, now))
+        await self._remove_pieces(self.find_spare(keep_s, now))
 
     async def remove_all(self) -> None:
         """Remove all listed bases and pieces."""
@@ -80,17 +97,17 @@ class StoredChanges:
         await self._remove_pieces(self.pieces)
 
     async def _remove_bases(self, bases: list[Base]) -> None:
-        if snapshots := [*self._halves, *(one for base in bases for one in (base.content, base.snapshot))]:
-            self.bases, self._halves = [base for base in self.bases if base not in bases], []
-            self.runs = find_runs(self.pieces, self.bases)
-            await self.base_restic.run("forget", "--prune", *snapshots)
+        if snapshots := self._halves | {one: base for base in bases for one in (base.content, base.snapshot)}:
+            self.bases, self._halves = [base for base in self.bases if base not in bases], {}
+            self._find_runs()
+            await self.base_restic.forget(snapshots)
 
     async def _remove_pieces(self, pieces: list[Piece]) -> None:
-        if snapshots := {piece.snapshot for piece in pieces}:
+        if snapshots := {piece.snapshot: piece for piece in pieces}:
             # Uploads wait meanwhile, so a reader's lock is waited for only until a dead process's lock is removed
-            await self._pruning_restic.run("forget", "--prune", *sorted(snapshots), locked_s=1.0)
+            await self._pruning_restic.forget(snapshots, locked_s=1.0)
             self.pieces = [piece for piece in self.pieces if piece.snapshot not in snapshots]
-            self.runs = find_runs(self.pieces, self.bases)
+            self._find_runs()
 
 
 async def survey_changes(
@@ -111,18 +128,3 @@ async def survey_changes(
         await stored.expire_bases(keep_s, time.time())
         await stored.compact(keep_s, time.time())
     return find_spans(stored.runs)
-
-
-async def _list(restic: Restic, *options: str) -> list[Snapshot]:
-    argv = ("snapshots", "--json", "--no-lock", *options)  # a machine that died during `prune` has left its lock
-    try:
-        listed = await restic.run(*argv)
-    except DataBackupError as exc:
-        if WRONG_PASSWORD not in exc.why:
-            raise
-        await restic.prepare()  # the recovery key was replaced
-        listed = await restic.run(*argv)
-    try:
-        return msgspec.json.decode(listed, type=list[Snapshot] | None) or []
-    except ValueError as exc:  # restic 0.14 prints its retries among the list
-        raise DataBackupError("restic's list of snapshots cannot be read", why=listed[:300]) from exc

@@ -18,6 +18,7 @@ from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.mounts import find_mount, read_mounts
 from zlayer.errors import BackupTargetError, DataBackupError, ZlayerError
 from zlayer.model.storage.continuous import ChangeReport, ChangeTarget
+from zlayer.model.storage.generations import UNSTAMPED, Stamp
 from zlayer.model.storage.histories_core import (
     BASE_FILE,
     CONTENT_FILE,
@@ -49,6 +50,7 @@ class TargetUploads:
 
     def __init__(self, target: ChangeTarget, database: Database) -> None:
         self.target = target
+        self._stamp = Stamp.read(target.pieces.tags)  # None: the server is older
         self._database = database
         self._now = database.services.clock.now
         self._stored = StoredChanges(target, database.service, database.services.paths.backup_cache)
@@ -195,6 +197,8 @@ class TargetUploads:
 
     async def _continue_history(self, server: Server) -> bool:
         """Upload the WAL up to the server's position. Return False if it does not continue the last piece."""
+        if (last := self._stored.last) and self._stamp not in (None, last.stamp or UNSTAMPED):
+            return False  # two machines with copies of the same files must not continue one history
         while (last := self._stored.last) and (piece := core.next_piece(last, server, self.target.name)):
             if piece.end == last.end:
                 return True
@@ -213,7 +217,7 @@ class TargetUploads:
             async for chunk in command.read():
                 own.update(chunk)
             await command.finish("the WAL cannot be read")
-        piece = msgspec.structs.replace(piece, hash=own.result)
+        piece = msgspec.structs.replace(piece, hash=own.result, stamp=self._stamp)
         former, size = core.RangeHash(last or piece, piece.start), 0
         async with (
             self._guarding(),
@@ -237,7 +241,7 @@ class TargetUploads:
         stored, keep_s, now = self._stored, self._database.policy.keep_s, self._unchanged_at
         if self._holds or self._waiters or self._removing.locked() or self._now() < self._compact_at:
             return
-        if core.is_compaction_due(core.spare_pieces(stored.pieces, stored.bases, keep_s, now), keep_s, now):
+        if core.is_compaction_due(stored.find_spare(keep_s, now), keep_s, now):
             try:
                 async with self._removing:
                     await stored.compact(keep_s, now)
@@ -267,7 +271,7 @@ class TargetUploads:
                 self._base_problem, failures = f"no base was stored: {exc.summary}", failures + 1
                 await self._database.services.clock.sleep(min(BASE_RETRY_S * 2 ** min(failures - 1, 8), TIDY_S))
                 continue
-            if core.expired_bases(stored.runs, stored.bases, policy.keep_s, now) and self._now() >= expire_at:
+            if stored.find_expired(policy.keep_s, now) and self._now() >= expire_at:
                 expire_at = await self._expire_bases(policy.keep_s, now)
 
     async def _save_base(self, last: Piece) -> None:
@@ -293,6 +297,7 @@ class TargetUploads:
             at=server.at,
             size_bytes=size,
             snapshot=snapshot,
+            stamp=self._stamp,
         )
         content = msgspec.json.encode(await database.describe_base(base, server))
         async with restic.save(CONTENT_FILE, base_content_tags(database.service, base)) as saving:

@@ -7,6 +7,7 @@ import re
 import secrets
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
@@ -44,7 +45,14 @@ from zlayer.node.agent.data.foreign_load import ForeignLoad
 from zlayer.node.agent.data.local_copy import COPY, copy_to_new_volume, find_secret, survey_volume
 from zlayer.node.agent.data.replica_save import NOT_SAVED, ReplicaSave
 from zlayer.node.agent.data.restic import Restic
-from zlayer.node.agent.data.snapshots_core import CONTENT_TAG, Snapshot, backup_tags, incomplete_snapshots
+from zlayer.node.agent.data.snapshots_core import (
+    CONTENT_TAG,
+    Snapshot,
+    backup_tags,
+    expired_states,
+    incomplete_snapshots,
+    select_visible,
+)
 from zlayer.node.agent.data.storage_core import path_patterns, select_storage
 from zlayer.node.agent.data.volume_files import (
     VolumeLayout,
@@ -66,7 +74,6 @@ from zlayer.node.runtime import Runtime
 CONTENT_FILE = "backup.json"
 ABANDONED_S = 86400.0  # a backup without its last part for so long was interrupted
 STATE_FILE = "state.zlbackup"
-STATE_KEPT = ("--keep-daily", "7", "--keep-weekly", "4", "--keep-monthly", "6")
 TEST_FILE = "zlayer-test"
 
 
@@ -80,10 +87,12 @@ class NodeData:
         held: PauseReplicas,
         policy: Callable[[], NodePolicy] = NodePolicy,
         guard: DiskGuard | None = None,
+        *,
+        is_rehearsal: bool = False,
     ) -> None:
         """`held` pauses replicas. `policy` returns which host folders the node allows."""
         self._paths = paths
-        self._folders = DataFolders(paths, policy)
+        self._folders = DataFolders(paths, policy, is_rehearsal=is_rehearsal)
         self._held = held
         self._guard = guard or DiskGuard(paths.data)
         self._runtime = runtime
@@ -319,37 +328,40 @@ class NodeData:
         DataBackupError."""
         restic = self._restic(repository)
         await restic.prepare()
-        stored = msgspec.json.decode(await restic.run("snapshots", "--json"), type=list[Snapshot])
+        stored = await restic.list()
         unwanted = {*incomplete_snapshots(stored, time.time() - ABANDONED_S)}
         named = [snapshot for snapshot in stored if snapshot.id.startswith(tuple(snapshots))]
         removed = {snapshot.owner for snapshot in named if CONTENT_TAG in snapshot.tags}
         unwanted |= {snapshot.id for snapshot in (*named, *(one for one in stored if one.owner in removed))}
-        if unwanted:
-            await restic.run("forget", "--prune", *sorted(unwanted))
+        await restic.forget({one.id: one for one in stored if one.id in unwanted})
 
     async def save_state(self, repository: Repository, chunks: AsyncIterator[bytes]) -> None:
         """Store a backup of the cluster's state, and remove old ones. Raises DataBackupError, MissingToolError."""
         restic = self._restic(repository)
-        await restic.prepare()
+        listed = await restic.list()
         async with restic.save(STATE_FILE, (STATE,)) as saving:
             async for chunk in chunks:
                 await saving.write(chunk)
-            await saving.finish_saving()
-        await restic.run("forget", "--prune", "--tag", STATE, "--group-by", "host", *STATE_KEPT)
+            stored, now = await saving.finish_saving(), time.time()
+        new = Snapshot(id=stored.snapshot, time=datetime.fromtimestamp(now, UTC), tags=(STATE, *repository.tags))
+        expired = expired_states((*listed, new), repository.lineage, now)
+        await restic.forget({one.id: one for one in expired if one is not new})
+
+    async def list_snapshots(self, repository: Repository) -> Sequence[Snapshot]:
+        """See the function of this name."""
+        return await list_snapshots(repository, self._paths.backup_cache)
 
     async def list_contents(self, repository: Repository, known: Sequence[str]) -> Sequence[DataBackup]:
-        """Return the complete backups in a repository whose IDs are not `known`. Raises DataBackupError."""
-        restic = self._restic(repository)
+        """Return the lineage's complete backups whose IDs are not `known`. Raises DataBackupError."""
         try:
-            await restic.prepare()
+            listed = await self._restic(repository).list()
         except DataBackupError as exc:
             if NO_REPOSITORY in exc.why:  # nothing was backed up to this target yet
                 return ()
             raise
-        snapshots = msgspec.json.decode(await restic.run("snapshots", "--json"), type=list[Snapshot])
         found = []
-        for snapshot in snapshots:
-            if CONTENT_TAG in snapshot.tags and snapshot.backup not in known:
+        for snapshot in select_visible(listed, repository.lineage):
+            if snapshot.backup not in known:
                 content = await self.read_content(repository, snapshot.id)
                 backup = msgspec.json.decode(content, type=BackupContent).backup
                 found.append(msgspec.structs.replace(backup, content=snapshot.id))
@@ -362,7 +374,8 @@ class NodeData:
 
     async def open_repository(self, repository: Repository) -> None:
         """Raise DataBackupError or MissingToolError unless the repository can be opened."""
-        await self._restic(repository).prepare()
+        restic = self._restic(repository)
+        await (restic.list() if repository.is_read_only else restic.prepare())
 
     async def check_snapshots(self, repository: Repository, snapshots: Sequence[str]) -> None:
         """Read the index, a backup's description in the first snapshot, and the folders of all snapshots with an empty
@@ -415,14 +428,19 @@ def _access(repository: Repository) -> tuple[str, str]:
     return (repository.address, repository.password)
 
 
-async def fetch_state(repository: Repository, folder: Path) -> Path:
-    """Write the newest backup of a cluster's state to the folder, and return its path. Needs no running node.
+async def list_snapshots(repository: Repository, cache: Path) -> Sequence[Snapshot]:
+    """Return all snapshots, and change nothing. Needs no running node. Raises DataBackupError, MissingToolError."""
+    return await Restic(msgspec.structs.replace(repository, is_read_only=True), cache).list()
+
+
+async def fetch_state(repository: Repository, folder: Path, snapshot: str = "latest") -> Path:
+    """Write a backup of a cluster's state to the folder, and return its path. Needs no running node.
 
     Raises DataBackupError, also when the recovery key is wrong, MissingToolError.
     """
     restic = Restic(repository, folder / "cache")
     try:
-        await restic.run("restore", "latest", "--tag", STATE, "--target", str(folder))
+        await restic.run("restore", snapshot, "--tag", STATE, "--target", str(folder))
     except DataBackupError as exc:
         if "no snapshot found" not in exc.why:
             raise

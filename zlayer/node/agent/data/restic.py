@@ -15,15 +15,17 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 from urllib.parse import quote
+from weakref import WeakValueDictionary
 
 import msgspec
 
 from zlayer.base.aio import cancel_and_wait, read_pipe, write_pipe
 from zlayer.base.process import Child, run
-from zlayer.errors import BackupTargetError, DataBackupError, MissingToolError, ProcessFailedError
+from zlayer.errors import BackupTargetError, ConflictError, DataBackupError, MissingToolError, ProcessFailedError
 from zlayer.model.storage.data import NO_REPOSITORY, Repository
+from zlayer.model.storage.lineage_core import Stamped
 from zlayer.node.agent.data.restic_core import (
     LOCKED,
     WRONG_PASSWORD,
@@ -32,6 +34,7 @@ from zlayer.node.agent.data.restic_core import (
     find_lost_file,
     find_reason,
 )
+from zlayer.node.agent.data.snapshots_core import Snapshot
 from zlayer.node.agent.data.storage_core import escape
 
 STALL_S = 300.0  # restic waits without limit for a target that accepts connections and does not answer
@@ -54,6 +57,7 @@ HOST = "zlayer"  # one host name for all nodes, so that restic finds the previou
 PREFIX = ("setpriv", "--pdeathsig", "INT", "nice", "-n", "10", "ionice", "-c", "2", "-n", "7")
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 DIG_S = 3600.0
+_READING = ("snapshots", "dump", "restore", "stats", "cat")
 _NO_SPARSE = "unknown flag: --sparse"  # before restic 0.15
 # Arguments of find(1). A new hole changes a file's time, and would remove the privileges of a program.
 _DIG_HOLES = (
@@ -75,6 +79,9 @@ _FULL = re.compile(
 _UNITS = {"B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
 _SAVED = re.compile(r"^snapshot ([0-9a-f]+) saved$", re.MULTILINE)
 _STORED = re.compile(r"\(([\d.]+) ([KMGT]?i?B) +stored\)")  # missing before restic 0.14
+
+# By address. Two tasks that replace a password at the same time would remove each other's keys
+_replacing: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
 
 class Stored(msgspec.Struct, frozen=True):
@@ -108,13 +115,19 @@ class Restic:
         `may_create`: create the repository if it does not exist. Nothing else may create it at the same time, which
         would damage it. Raises DataBackupError, MissingToolError.
         """
+        if self._repository.is_read_only and not may_create:
+            return
         try:
             await self.run("unlock")
         except DataBackupError as exc:
             if NO_REPOSITORY in exc.why and may_create:
                 await self.run("init")
-            elif WRONG_PASSWORD not in exc.why or not await self._replace_password():
+            elif WRONG_PASSWORD not in exc.why or not self._repository.former_passwords:
                 raise
+            else:
+                async with _replacing.setdefault(self._repository.address, asyncio.Lock()):
+                    if not await self._replace_password():
+                        await self.run("unlock")  # another task or node may have replaced it meanwhile
 
     async def _replace_password(self) -> bool:
         """Try the passwords of earlier recovery keys, and replace the one that opens the repository. Return whether one
@@ -139,8 +152,37 @@ class Restic:
     async def run(self, *argv: str, locked_s: float = LOCKED_S) -> str:
         """Run a command and return its output. Waits at most `locked_s` while the repository is locked. Raises
         DataBackupError, MissingToolError."""
-        async with ResticProcess(argv, self._environment, self._stall_s, locked_s=locked_s) as process:
+        async with self._process(argv, locked_s=locked_s) as process:
             return await process.finish()
+
+    def _process(self, argv: Sequence[str], env: Mapping[str, str] | None = None, **options: Any) -> "ResticProcess":
+        """Raises ConflictError for a command that would change a read-only repository."""
+        if self._repository.is_read_only:
+            if argv[0] not in _READING:
+                raise ConflictError("a rehearsal changes nothing at a backup target", fix="do this on production")
+            argv, options["former_passwords"] = (*argv, "--no-lock"), self._repository.former_passwords
+        return ResticProcess(argv, {**self._environment, **(env or {})}, self._stall_s, **options)
+
+    async def list(self, *options: str) -> Sequence[Snapshot]:
+        """Return the snapshots of all writers. Raises DataBackupError, MissingToolError."""
+        argv = ("snapshots", "--json", "--no-lock", *options)  # a machine that died during `prune` has left its lock
+        try:
+            listed = await self.run(*argv)
+        except DataBackupError as exc:
+            if WRONG_PASSWORD not in exc.why or self._repository.is_read_only:
+                raise
+            await self.prepare()  # the recovery key was replaced
+            listed = await self.run(*argv)
+        try:
+            return msgspec.json.decode(listed, type=list[Snapshot] | None) or []
+        except ValueError as exc:  # restic 0.14 prints its retries among the list
+            raise DataBackupError("restic's list of snapshots cannot be read", why=listed[:300]) from exc
+
+    async def forget(self, listed: Mapping[str, Stamped], *, locked_s: float = LOCKED_S) -> None:
+        """Remove the snapshots with these IDs as far as the lineage allows, and the data that only they use."""
+        lineage, now = self._repository.lineage, time.time()
+        if allowed := sorted(name for name, one in listed.items() if lineage.may_remove(one, now)):
+            await self.run("forget", "--prune", *allowed, locked_s=locked_s)
 
     async def restore(self, snapshot: str, folder: Path) -> None:
         """Write a snapshot's files to a folder that nothing else uses, with holes in place of zeros. Raises
@@ -156,11 +198,10 @@ class Restic:
 
     def save(self, file: str, tags: Sequence[str]) -> "ResticProcess":
         """Return a process that stores what is written to it as a snapshot with one file."""
-        tag_words = [word for tag in tags for word in ("--tag", tag)]
+        tag_words = [word for tag in (*tags, *self._repository.tags) for word in ("--tag", tag)]
         argv = ("backup", "--stdin", "--stdin-filename", file, "--host", HOST, *tag_words)
         # One dump is hardly faster with several threads, which cost 5 to 11 % more CPU, and more memory
-        environment = {**self._environment, "GOMAXPROCS": "1"}
-        return ResticProcess(argv, environment, self._stall_s, has_input=True)
+        return self._process(argv, {"GOMAXPROCS": "1"}, has_input=True)
 
     async def save_folder(
         self, folder: Path, tags: Sequence[str], *, leave_out: Sequence[str], is_live: bool
@@ -174,19 +215,19 @@ class Restic:
 
     def folder_process(self, folder: Path, tags: Sequence[str], *, leave_out: Sequence[str]) -> "ResticProcess":
         """Return a process that stores a folder under its name. `leave_out`: patterns of paths in the folder."""
-        words = [word for tag in tags for word in ("--tag", tag)]
+        words = [word for tag in (*tags, *self._repository.tags) for word in ("--tag", tag)]
         words += [word for name in leave_out for word in ("--exclude", f"{escape(str(folder))}/{name}")]
         argv = ("backup", "--host", HOST, *words, folder.name)
-        return ResticProcess(argv, self._environment, self._stall_s, folder=folder.parent)
+        return self._process(argv, folder=folder.parent)
 
     def read(self, snapshot: str, file: str) -> "ResticProcess":
         """Return a process from which the file in a snapshot can be read."""
-        return ResticProcess(("dump", snapshot, f"/{file}"), self._environment, self._stall_s, has_output=True)
+        return self._process(("dump", snapshot, f"/{file}"), has_output=True)
 
     async def stream(self, snapshot: str, file: str, *, locks: bool = True) -> AsyncGenerator[bytes, None]:
         """Yield the file in a snapshot. Raises DataBackupError, also after the last piece, MissingToolError."""
         argv = ("dump", *(() if locks else ("--no-lock",)), snapshot, f"/{file}")
-        async with ResticProcess(argv, self._environment, self._stall_s, has_output=True) as reading:
+        async with self._process(argv, has_output=True) as reading:
             async for piece in reading.read():
                 yield piece
             await reading.finish()
@@ -209,7 +250,10 @@ class ResticProcess:
         has_output: bool = False,
         folder: Path | None = None,
         locked_s: float = LOCKED_S,
+        former_passwords: Sequence[str] = (),
     ) -> None:
+        """`former_passwords` are tried in turn if the password is wrong; only for a command without input."""
+        self._passwords = list(former_passwords)
         self._argv = ("restic", *argv)
         self._environment = environment
         self._stall_s = stall_s
@@ -252,8 +296,19 @@ class ResticProcess:
                 cwd=self._folder,
             )
 
+    def _restart(self) -> None:
+        self._close_pipes()
+        for printed in (self._text, self._result):
+            os.ftruncate(printed, 0)
+            os.lseek(printed, 0, os.SEEK_SET)
+        self._start()
+
     async def _start_again(self) -> bool:
         """Wait for the exit. If the repository was locked, start restic again with the same input, and return True."""
+        if self._passwords and await self._child.wait() != 0 and WRONG_PASSWORD in self._printed():
+            self._environment = {**self._environment, "RESTIC_PASSWORD": self._passwords.pop(0)}
+            self._restart()
+            return True
         while (
             await self._child.wait() != 0
             and LOCKED in self._printed()
@@ -266,11 +321,7 @@ class ResticProcess:
             with contextlib.suppress(DataBackupError):  # a killed process may have left the lock
                 async with ResticProcess(("unlock",), self._environment, self._stall_s) as unlocking:
                     await unlocking.finish()
-            self._close_pipes()
-            for printed in (self._text, self._result):
-                os.ftruncate(printed, 0)
-                os.lseek(printed, 0, os.SEEK_SET)
-            self._start()
+            self._restart()
             with contextlib.suppress(BrokenPipeError):
                 if self._unread:
                     await write_pipe(self._input, bytes(self._unread))

@@ -19,7 +19,7 @@ from zlayer.errors import HostError
 from zlayer.model.image import Upload
 from zlayer.model.storage.data import Repository
 from zlayer.node.agent.data.restic import Restic
-from zlayer.node.agent.data.snapshots_core import IMAGES_TAG, Snapshot, expired_images, images_of_state
+from zlayer.node.agent.data.snapshots_core import IMAGES_TAG, expired_images, images_of_state
 from zlayer.node.images import Images
 
 LAYOUT = "images"  # the folder in each snapshot
@@ -39,21 +39,23 @@ class TargetImages:
     async def save(self, repository: Repository, uploads: Sequence[Upload]) -> None:
         """Store these images, unless the last snapshot has them, and remove snapshots that no state needs."""
         restic = Restic(repository, self._cache)
-        await restic.prepare()
-        snapshots = await _list(restic)
+        snapshots = await restic.list()
         content = f"content:{hashlib.sha256(msgspec.json.encode(uploads)).hexdigest()[:32]}"
-        last = max((one for one in snapshots if IMAGES_TAG in one.tags), key=lambda one: one.time, default=None)
+        own = (one for one in snapshots if IMAGES_TAG in one.tags and repository.lineage.is_own(one))
+        last = max(own, key=lambda one: one.time, default=None)
         if content not in last.tags if last is not None else uploads:
             async with self._staged():
                 await self._images.uploaded.write_layout(uploads, self._staging / LAYOUT)
                 await restic.save_folder(self._staging / LAYOUT, (IMAGES_TAG, content), leave_out=(), is_live=False)
-        if expired := expired_images(snapshots):
-            await restic.run("forget", "--prune", *expired)
+        expired = expired_images(snapshots)
+        await restic.forget({one.id: one for one in snapshots if one.id in expired})
 
-    async def restore(self, repository: Repository) -> dict[Upload, str]:
-        """Store the images of the newest state on this node. Return for each why it was not stored; empty: it was."""
+    async def restore(self, repository: Repository, state: str = "") -> dict[Upload, str]:
+        """Store the images of the snapshot `state`, by default the newest one, on this node. Return for each why it
+        was not stored; empty: it was."""
         restic = Restic(repository, self._cache)
-        if (snapshot := images_of_state(await _list(restic))) is None:
+        listed = await restic.list()
+        if (snapshot := images_of_state(listed, next((one for one in listed if one.id == state), None))) is None:
             return {}
         async with self._staged():
             await restic.run("restore", snapshot.id, "--target", str(self._staging))
@@ -71,10 +73,6 @@ class TargetImages:
             except OSError as exc:
                 where = str(exc.filename or self._staging)
                 raise HostError("images cannot be copied", where=where, why=exc.strerror or str(exc)) from exc
-
-
-async def _list(restic: Restic) -> list[Snapshot]:
-    return msgspec.json.decode(await restic.run("snapshots", "--json"), type=list[Snapshot])
 
 
 def _empty_folder(folder: Path) -> None:

@@ -93,6 +93,7 @@ class NodeRouting:
         self._logins = logins
         self._gate = gate
         self._allowed = allowed
+        self.is_rehearsal = False  # containers reach only each other
         self._machine_listen: dict[int, int] = {}  # see `machine_ports`
         self._machine: tuple[Listener, ...] = ()  # applied listeners for programs of the machine
         self._ports = PrivatePorts()
@@ -319,7 +320,7 @@ class NodeRouting:
                 self._open_ports(public_ports(self._routing.listeners, unbound, self.applied.left_out))
 
     def _machine_ports(self) -> tuple[MachinePort, ...]:
-        return machine_ports(self._attached(), self._allowed, self._machine_listen)
+        return () if self.is_rehearsal else machine_ports(self._attached(), self._allowed, self._machine_listen)
 
     def _open_ports(self, ports: frozenset[PublicPort]) -> None:
         if ports != self._public:
@@ -351,7 +352,7 @@ class NodeRouting:
                 address6=attachment.address6,
                 networks=assignment.networks,
                 is_offline=assignment.service.is_offline,
-                is_enclosed=not assignment.service.network.internet,
+                is_enclosed=self.is_rehearsal or not assignment.service.network.internet,
                 closed_to=closed_networks(assignment.allocation.deployment, assignment.service),
                 is_preview=assignment.environment == PREVIEW,
                 direct_ports=() if assignment.allocation.run else direct_ports(assignment.service),

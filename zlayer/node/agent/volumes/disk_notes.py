@@ -9,6 +9,7 @@ note counts again from then on, until the leader has said which volumes belong h
 
 import hashlib
 import os
+import secrets
 from collections.abc import Collection
 from pathlib import Path
 
@@ -27,6 +28,7 @@ from zlayer.errors import RecordUnreadableError
 from zlayer.model.storage.disks import DiskRecord
 
 LEFT = ".left"  # suffix of a note that was put aside
+EMPTY = ".empty"  # suffix of the note that a replica has started on the empty volume
 
 
 def check_disk(folder: Path, notes: Path, *, read_only: bool, is_volume: bool = False) -> DiskRecord:
@@ -74,12 +76,32 @@ def note_volume(folder: Path, notes: Path, *, has_image: bool) -> None:
 
 def forget_disk(folder: Path, notes: Path) -> None:
     """Delete the note: the folder's data was removed."""
+    forget_empty_start(folder, notes)
     remove_quietly(_path(folder, notes))
     remove_quietly(_path(folder, notes).with_suffix(LEFT))
 
 
+def note_empty_start(folder: Path, notes: Path) -> None:
+    """Save that a replica starts on an empty volume, unless that has been empty before. Raises OSError."""
+    if not read_empty_start(folder, notes):
+        make_folder(notes)
+        write_atomically(_path(folder, notes).with_suffix(EMPTY), secrets.token_hex(4).encode())
+
+
+def read_empty_start(folder: Path, notes: Path) -> str:
+    """Return the random ID of the noted start; empty: there is none. Raises OSError."""
+    note = _path(folder, notes).with_suffix(EMPTY)
+    return note.read_text(errors="replace") if note.exists() else ""
+
+
+def forget_empty_start(folder: Path, notes: Path) -> None:
+    """Delete the note of an empty start."""
+    remove_quietly(_path(folder, notes).with_suffix(EMPTY))
+
+
 def note_departure(folder: Path, notes: Path) -> None:
     """Put the note aside: the folder's data has another name now. Raises OSError."""
+    forget_empty_start(folder, notes)
     if (note_path := _path(folder, notes)).exists():
         remove_quietly(note_path.with_suffix(LEFT))
         note_path.rename(note_path.with_suffix(LEFT))

@@ -27,7 +27,7 @@ from zlayer.node.agent.volumes.volume_content import (
     open_volume,
     remove_volume,
 )
-from zlayer.node.agent.volumes.volume_mounts import remember_volume, run_in_volume_thread
+from zlayer.node.agent.volumes.volume_mounts import find_empty_start, remember_volume, run_in_volume_thread
 from zlayer.node.images import StoredImage
 
 FindFolder = Callable[[VolumeKey], Awaitable[Path]]
@@ -57,6 +57,10 @@ class NodeVolumes:
         folders = [await find_folder(self._paths, key, self._find_image_volume) for key in keys]
         uses = dict(zip(keys, await run_in_volume_thread(measure_volumes, folders), strict=True))
         return tuple(uses[key] if key in uses else VolumeUse(folder=folder_path(key)) for key in volumes)
+
+    async def find_empty_start(self, volume: VolumeKey, known: str) -> str:
+        """See `FindEmptyStart`. Raises OSError."""
+        return await run_in_volume_thread(find_empty_start, volume_folder(self._paths, volume), self._paths, known)
 
     async def read(self, volume: VolumeKey, still: Sequence[AllocationId]) -> AsyncGenerator[bytes, None]:
         """Yield the volume's content as a compressed archive; the replicas `still` are paused meanwhile.

@@ -172,7 +172,7 @@ class VolumeCopies:
         folders = {volume_folder(self._paths, key): key for key in own}
         with volume_lock:
             left = [one for one in settle_departures(folders, self._paths.disks) if not one.exists()]
-        formers = [(key, name) for key in volumes for name in _list_formers(volume_folder(self._paths, key))]
+        formers = [(key, name) for key in volumes for name in list_formers(volume_folder(self._paths, key))]
         return NodeSurvey(formers=tuple(formers), left=tuple(sorted(folders[one] for one in left)))
 
     async def shift_former(self, volume: VolumeKey, former: str, step: FormerStep, standby: VolumeKey | None) -> bool:
@@ -361,7 +361,7 @@ def _end_standby(volume: Path) -> bool:
     return is_complete
 
 
-def _list_formers(volume: Path) -> list[str]:
+def list_formers(volume: Path) -> list[str]:
     """Return the IDs of the volume's former copies that have data."""
     start = sibling_folder(volume, "former-")
     names = (one.name for one in start.parent.glob(".*.former-*"))

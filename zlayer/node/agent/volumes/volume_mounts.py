@@ -21,7 +21,14 @@ from zlayer.base.volume_paths import list_volume
 from zlayer.errors import ContainerStartError, HostError, VolumeRefusedError
 from zlayer.model.storage.disks import DiskRecord
 from zlayer.model.storage.volumes import VolumeKey
-from zlayer.node.agent.volumes.disk_notes import check_disk, note_disk, note_volume
+from zlayer.node.agent.volumes.disk_notes import (
+    check_disk,
+    forget_empty_start,
+    note_disk,
+    note_empty_start,
+    note_volume,
+    read_empty_start,
+)
 from zlayer.node.agent.volumes.initial_content import fill_volume, is_fill_unfinished, mark_unfilled
 from zlayer.node.images import ImageEntry, look_up, read_text
 from zlayer.node.runtime import MAX_ACCOUNTS_BYTES, ContainerSpec, Mount, resolve_account
@@ -98,6 +105,8 @@ def make_volumes(
                 make_folder(mount.source, mode=0o755)
                 with volume_lock:
                     mount_disk(mount.source, mount.size_bytes)
+                    if not (mount.read_only or list_volume(mount.source)):
+                        note_empty_start(mount.source, paths.disks)
                     is_wanted = mount.is_filled or (find_former is not None and mount.source in left_for)
                     if is_wanted and (is_fill_unfinished(mount.source) or not list_volume(mount.source)):
                         _fill_from_image(mount, spec, find_former)
@@ -116,13 +125,31 @@ def make_volumes(
             note_disk(note, paths.disks)
     for mount in spec.mounts:
         if mount.source is not None and mount.size_bytes is not None:
-            remember_volume(mount.source, paths)
+            _note_volume(mount.source, paths)
     return tuple(new_targets)
 
 
+def find_empty_start(folder: Path, paths: Paths, known: str) -> str:
+    """See `FindEmptyStart`. Raises OSError."""
+    with volume_lock:
+        is_open = folder.is_mount() if disk_image_path(folder).exists() else folder.is_dir()
+        has_files = is_open and bool(list_volume(folder))
+        if is_open and not has_files:  # they were deleted since the last start
+            note_empty_start(folder, paths.disks)
+        start = read_empty_start(folder, paths.disks)
+        if has_files and start == known:
+            forget_empty_start(folder, paths.disks)
+        return start
+
+
 def remember_volume(folder: Path, paths: Paths) -> None:
-    """Note that a named volume has data, so that no replica starts without it. Does nothing if there is no such volume.
-    Raises OSError."""
+    """Note that a named volume has got data, so that no replica starts without it. Does nothing if there is no such
+    volume. Raises OSError."""
+    forget_empty_start(folder, paths.disks)
+    _note_volume(folder, paths)
+
+
+def _note_volume(folder: Path, paths: Paths) -> None:
     with volume_lock:
         has_image = disk_image_path(folder).exists()
         if folder.is_relative_to(paths.volumes) and (has_image or folder.exists()):

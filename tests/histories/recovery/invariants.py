@@ -1,0 +1,174 @@
+"""Plays a history, and checks after each step:
+
+1. Each target that `status` calls good would alone recover the rows, except those of the last interval.
+2. After the next listing, `status` calls the backups good, or reports a fork that exists.
+3. No server deletes a snapshot of another branch, or one of its ancestor within 7 days.
+4. A rehearsal changes nothing at a target.
+5. The last backup from before a volume was emptied stays.
+"""
+
+import asyncio
+import itertools
+import logging
+import random
+import tempfile
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from histories.recovery.buckets import Buckets, Repository
+from histories.recovery.machine import Machine
+from histories.recovery.site import Site, simulated_programs
+from histories.recovery.story import CATCH_UP_S, DAY_S, STEPS, SkippedError, Story, read_rows, require, restore_all
+from histories.rules import ViolationError
+from histories.simulated import Crashes
+from histories.simulated_nodes import Folder
+from histories.simulated_server import SERVER
+from histories.virtual_time import VirtualLoop
+from zlayer.errors import ConflictError, ZlayerError
+from zlayer.security.keys import SealingKey
+
+LISTING_S = 2 * 3600.0
+MEMORY = "/dev/shm"  # each backup of the state syncs its files
+_DEPENDENT = ("undo", "remove_target", "old_server_returns", "settle", "move_to_used_machine")  # drawn twice as often
+_REPLACING = ("restore", "restore_moment", "undo", "load", "upgrade", "recreate", "wipe", "move_target", "empty_target")
+
+
+class History(NamedTuple):
+    steps: tuple[str, ...]
+    is_continuous: bool
+    first_checked: int = 0  # the recoveries after earlier steps belong to a shorter history
+
+
+class Loss(NamedTuple):
+    """All machines and all other targets are lost at this moment."""
+
+    when: str
+    loop_s: float
+    address: str
+    repositories: dict[str, Repository]
+    key: SealingKey
+    branch: str  # see `Story.branch`
+    is_reported: bool  # the server has reported a fork at this target
+    least: set[int]
+    most: set[int]
+
+
+def list_pairs() -> list[History]:
+    """Return each step alone, and all ordered pairs, with and without a continuous backup."""
+    orders = (steps for length in (1, 2) for steps in itertools.product(STEPS, repeat=length))
+    return [History(steps, is_continuous, len(steps) - 1) for steps in orders for is_continuous in (False, True)]
+
+
+def make_history(seed: int) -> History:
+    chance = random.Random(seed)
+    return History(tuple(chance.choices([*STEPS, *_DEPENDENT], k=chance.randint(3, 6))), bool(seed % 2), 2)
+
+
+def simulate(history: History) -> tuple[str, Sequence[str]]:
+    """Return the violation (empty: none), and the steps that have succeeded."""
+    buckets, crashes, logger, done = Buckets(), Crashes(), logging.getLogger("zlayer"), []
+    logger.addHandler(crashes)
+    when = ""
+    try:
+        with simulated_programs(buckets), tempfile.TemporaryDirectory(prefix="zlayer-history-", dir=MEMORY) as folder:
+            for number, loss in enumerate(run(_play(history, buckets, Path(folder), done))):
+                when, buckets.repositories = f"1: a loss {loss.when}: ", loss.repositories
+                run(_recover(loss, buckets, Path(folder, f"loss-{number}")))
+    except (ViolationError, ZlayerError) as exc:
+        return "\n".join((f"{when}{exc}", *crashes.found[:1])), done
+    finally:
+        logger.removeHandler(crashes)
+    return f"a loop has crashed: {crashes.found[0]}" if crashes.found else "", done
+
+
+def run(work):
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        runner.get_loop().set_exception_handler(lambda *_: None)  # tasks of killed processes end with errors
+        return runner.run(work)
+
+
+async def _play(history: History, buckets: Buckets, folder: Path, done: list[str]) -> list[Loss]:
+    story, losses = Story(buckets, folder, is_continuous=history.is_continuous), []
+    await story.begin()
+    for number, name in enumerate(history.steps):
+        try:
+            await STEPS[name](story)
+        except SkippedError:
+            continue
+        done.append(name)
+        is_checked = number >= history.first_checked
+        await asyncio.sleep(1.0)
+        if is_checked and name in _REPLACING and _is_good(story):
+            losses += _list_losses(story, f"right after {name}", await read_rows(story.site))
+        await read_rows(story.site)
+        story.site.write()
+        await asyncio.sleep(CATCH_UP_S)
+        rows = await read_rows(story.site)
+        story.saved = rows if story.is_continuous else story.saved
+        if is_checked and name == "drill" and story.is_continuous:
+            losses += _list_losses(story, "before the listing after a drill", rows)
+        await story.pass_time(LISTING_S)
+        _check_status(story)
+        _check_targets(story)
+        if is_checked:
+            losses += _list_losses(story, f"after {name}", rows)
+    await story.site.stop()
+    return losses
+
+
+def _is_good(story: Story) -> bool:
+    return story.site.control.data.schedule.summary().good == 1
+
+
+def _check_status(story: Story) -> None:
+    is_reported = story.site.control.backups.targets.lineage.is_forked
+    require(story.is_forked or not is_reported, "2: a fork is reported, and there is none")
+    require(_is_good(story) != is_reported, f"2: {story.site.control.data.schedule.summary()}")
+    story.is_forked = is_reported  # a fork ends with its target; otherwise the next recovery is refused
+
+
+def _check_targets(story: Story) -> None:
+    buckets, sites = story.buckets, {site.name: site for site in story.sites}
+    for name, at, saved in buckets.deletions:
+        if name != saved.author:
+            line = (*sites[name].ancestors, name)
+            require(saved.author in line, f"3: a snapshot of another branch was deleted: {saved.tags}")
+            child = sites[line[line.index(saved.author) + 1]]
+            is_shared = saved.at < child.since + 60
+            require(is_shared and at > sites[name].since + 7 * DAY_S, f"3: an ancestor lost a snapshot: {saved.tags}")
+    require(not buckets.changers & story.rehearsals, "4: a rehearsal has changed a target")
+    snapshots = [one for repository in buckets.repositories.values() for one in repository.snapshots.values()]
+    for rows in story.emptied:
+        copies = (one.content for one in snapshots if one.file in ("data", "base.tar"))
+        logs = b"".join(one.content for one in snapshots if one.file == "wal")
+        unlogged = {row for row in rows if row.to_bytes(32) not in logs}
+        is_kept = any(unlogged <= msgspec.json.decode(copy, type=Folder).rows for copy in copies)
+        require(is_kept, "5: an emptied volume has pushed its backups out")
+
+
+def _list_losses(story: Story, when: str, rows: set[int]) -> Iterator[Loss]:
+    site, now = story.site, asyncio.get_running_loop().time()
+    for stored in site.cache.snapshot(site.tables.data_targets).values():
+        address, is_reported = stored.value.address, bool(stored.value.rivals)
+        yield Loss(
+            when, now, address, story.buckets.copy(address), story.key, story.branch, is_reported, story.saved, rows
+        )
+
+
+async def _recover(loss: Loss, buckets: Buckets, folder: Path) -> None:
+    asyncio.get_running_loop()._now = loss.loop_s + 60.0
+    site = Site(buckets, Machine(SERVER, folder))
+    try:
+        await site.restore_state(loss.address, loss.key)
+        require(not loss.is_reported, "the recovery has guessed at a fork")
+    except ConflictError as exc:
+        require(loss.branch and f"--at {loss.branch}" in str(exc), str(exc))
+        await site.restore_state(loss.address, loss.key, loss.branch)
+    await site.start()
+    await restore_all(site)
+    rows = await read_rows(site)
+    require(loss.least <= rows <= loss.most, f"{len(loss.least - rows)} rows missing, {len(rows - loss.most)} wrong")
+    await site.stop()

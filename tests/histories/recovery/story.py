@@ -1,0 +1,421 @@
+"""The steps of an operator. Each raises SkippedError if the earlier steps leave nothing to do it with."""
+
+import asyncio
+import functools
+import itertools
+import shutil
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+
+from histories.recovery.buckets import Buckets
+from histories.recovery.machine import PGDATA, Machine
+from histories.recovery.site import Site
+from histories.rules import ViolationError
+from histories.simulated_nodes import Folder
+from histories.simulated_server import DATA, SERVER
+from histories.virtual_time import VirtualClock
+from zlayer.api.routes.major_upgrades import undo_last_upgrade, upgrade_data
+from zlayer.config import SpecLimits
+from zlayer.control import CallerLimits
+from zlayer.data import Author
+from zlayer.data.volumes.lost_data import is_waiting
+from zlayer.errors import ConflictError, NotFoundError
+from zlayer.link.work import RemoveVolume
+from zlayer.model.deployment import Deployment
+from zlayer.model.storage.data import DataRestored, DataRestoreRequest, TargetRequest
+from zlayer.security.keys import SealingKey
+from zlayer.spec import parse
+
+DAY_S = 86400.0
+EVERY_S = 10.0
+CATCH_UP_S = 25.0  # an interval of the continuous backup, and an upload
+
+
+class SkippedError(Exception):
+    """The step is not possible now."""
+
+
+@functools.cache
+def shop(service: str, image: str, more: str, *, is_continuous: bool) -> Deployment:
+    continuous = f", continuous: {{every: {EVERY_S:.0f}s, keep: 1d}}" * is_continuous
+    text = f"""\
+version: v1
+deployment: shop
+services:
+  {service}:
+    image: {{name: "{image}"}}
+    endpoints: [{{name: sql, protocol: tcp, port: 5432}}]
+    env: {{POSTGRES_PASSWORD: word}}
+    volumes: [{{name: data, target: {PGDATA}}}]
+    update: {{min_healthy_time: 0s}}
+    backup: {{keep: {{daily: 1, weekly: 0, monthly: 0}}, proof: {{every: never}}{continuous}}}
+    {more}
+"""
+    return parse(text, source="shop.yaml", limits=SpecLimits()).require()
+
+
+async def until(condition: Callable[[], object], what: str) -> None:
+    for _ in range(300):
+        if condition():
+            return
+        await asyncio.sleep(1.0)
+    raise ViolationError(f"waited in vain for {what}")
+
+
+def require(condition: object, what: str) -> None:
+    if not condition:
+        raise ViolationError(what)
+
+
+def service_of(site: Site) -> str:
+    deployed = site.cache.find(site.tables.deployments, "shop").value
+    require(deployed, "the deployment is missing")
+    return next(iter(deployed.spec.services))
+
+
+async def read_rows(site: Site) -> set[int]:
+    await until(site._find_serving, "the database")
+    return await site.read_service()
+
+
+async def restore_all(site: Site) -> DataRestored | None:
+    """Do what `zlayer restore --all` does, and what it advises for a volume whose worker is lost."""
+    control, service, home = site.control, service_of(site), site.control.data.volumes.node_of(DATA)
+    is_lost = not site._nodes[home].is_on
+    for node in [node for node in site._nodes.values() if not node.is_on]:
+        await control.cluster.remove(node.name, is_forced=True)
+    if is_lost:
+        await control.data.volumes.release("shop/data")
+        await read_rows(site)
+        await asyncio.sleep(CATCH_UP_S)
+    if not (is_lost or is_waiting(site.cache, site.tables, "shop", service)):
+        return None
+    await control.call("refresh_data_backups", "shop")
+    return await control.call("restore_data", "shop", service, DataRestoreRequest(is_beside=False))
+
+
+class Story:
+    """What has happened, and what the operator may expect of it."""
+
+    def __init__(self, buckets: Buckets, folder: Path, *, is_continuous: bool) -> None:
+        self.buckets, self.is_continuous, self._folder = buckets, is_continuous, folder
+        self._numbers, self.clock = itertools.count(2), VirtualClock()
+        self.sites: list[Site] = []
+        self.rehearsals: set[str] = set()
+        self.spare: Site | None = None  # the machine of the last drill or rehearsal
+        self.replaced: Site | None = None  # the server before the last recovery
+        self.is_forked = False
+        self.saved: set[int] = set()  # rows that each good target must have
+        self.emptied: list[set[int]] = []  # the same of data that was lost by accident
+        self.moment: tuple[float, set[int]] | None = None
+        self.state_file: tuple[Path, SealingKey, object] | None = None
+
+    def new_machine(self, name: str = SERVER) -> Machine:
+        return Machine(name, self._folder / str(next(self._numbers)))
+
+    async def begin(self) -> None:
+        self.site = Site(self.buckets, self.new_machine())
+        self.sites.append(self.site)
+        await self.site.start()
+        await self.deploy("db", "postgres:17-format0")
+        await self._note_replaced()
+        self.site.write()
+        await self.add_target()
+        await asyncio.sleep(CATCH_UP_S)
+        self.key = await self.site.control.data.state_backups.recovery_key()
+        await self.backup()
+
+    @property
+    def service(self) -> str:
+        return service_of(self.site)
+
+    @property
+    def targets(self) -> dict[str, str]:
+        return {view.name: view.address for view in self.site.control.backups.targets.list()}
+
+    @property
+    def branch(self) -> str:
+        """What the operator names at a fork; empty: there is none."""
+        return self.site.control.backups.targets.lineage.writer if self.is_forked else ""
+
+    @property
+    def _image(self) -> str:
+        return self.site.control.restores.find_service("shop", self.service).image.name
+
+    async def pass_time(self, seconds_s: float) -> None:
+        """Let time pass at once, as for machines that were suspended, and let the loops catch up."""
+        asyncio.get_running_loop()._now += seconds_s
+        await asyncio.sleep(CATCH_UP_S)
+
+    async def deploy(self, service: str, image: str, more: str = "") -> None:
+        control, spec = self.site.control, shop(service, image, more, is_continuous=self.is_continuous)
+        await upgrade_data(control, spec, Author())
+        await control.admission.admit(spec)
+        await until(lambda: control.deployments.get("shop").is_settled, "the deploy")
+
+    async def _note_replaced(self) -> None:
+        self.saved = await read_rows(self.site)
+
+    def _describe_setup(self) -> object:
+        site = self.site
+        return self.service, self._image, self.targets, site.workers, site.machine
+
+    # -- the data ------------------------------------------------------------------------------------------------------
+
+    async def backup(self) -> None:
+        self.site.write()
+        self.saved = await read_rows(self.site)
+        await asyncio.sleep(1.0)
+        self.moment = self.clock.now(), self.saved
+        await asyncio.sleep(1.0)
+        self.site.write()
+        self.saved = await read_rows(self.site)
+        await asyncio.sleep(CATCH_UP_S if self.is_continuous else 0.0)
+        for target in self.targets:
+            await self.site.control.backups.create("shop", self.service, target)
+        file = shutil.copy((await self.site.control.data.state_backups.create()).path, self._folder)
+        self.state_file = Path(file), self.key, self._describe_setup()
+
+    async def _restore(self, **request: object) -> None:
+        asked = DataRestoreRequest(is_beside=False, **request)
+        await self.site.control.call("restore_data", "shop", self.service, asked)
+        await self._note_replaced()
+
+    async def restore(self) -> None:
+        await self._restore()
+        self.emptied.clear()
+
+    async def restore_moment(self) -> None:
+        if not self.is_continuous or self.moment is None:
+            raise SkippedError
+        try:
+            await self._restore(at=self.moment[0])
+        except ConflictError as exc:
+            require("cannot read its data of that moment" in exc.what, str(exc))  # an upgrade was undone
+            raise SkippedError from exc
+        require(self.saved == self.moment[1], "the moment has other rows")
+        self.emptied.clear()
+
+    async def undo(self) -> None:
+        control = self.site.control
+        try:
+            if not await undo_last_upgrade(control, "shop", self.service, "", limits=CallerLimits(())):
+                await control.restores.undo("shop", self.service)
+        except (NotFoundError, ConflictError) as exc:
+            raise SkippedError from exc
+        await self._note_replaced()
+        self.emptied.clear()
+
+    async def load(self) -> None:
+        async def dump() -> AsyncIterator[bytes]:
+            yield str(next(self._numbers)).encode()
+
+        await self.site.control.restores.load("shop", self.service, dump())
+        await self._note_replaced()
+
+    async def upgrade(self) -> None:
+        self.saved = await read_rows(self.site)
+        await self.deploy(self.service, f"postgres:17-format{next(self._numbers)}")
+        require(await read_rows(self.site) == self.saved, "the upgrade has lost rows")
+
+    async def rename(self) -> None:
+        await self.deploy("main" if self.service == "db" else "db", self._image)
+
+    async def recreate(self) -> None:
+        site, service, image = self.site, self.service, self._image
+        await site.control.restores.copies.stop("shop")
+        async with site.control.data.volumes.claim(DATA, "is being removed") as lock:
+            await site.control.calls.ask(lock.node, RemoveVolume(volume=DATA))
+            lock.is_removed = True
+        await self.deploy(service, image)
+        self.emptied.append(self.saved)
+        await self._note_replaced()
+
+    async def wipe(self) -> None:
+        """Delete the volume's files by hand."""
+        node = self.site._nodes[self.site.control.data.volumes.node_of(DATA)]
+        self.site._stop_processes(node)
+        node.folders[DATA, ""] = Folder()
+        self.site._wakeups[node.name].notify()
+        self.emptied.append(self.saved)
+        await self._note_replaced()
+
+    async def move_to_worker(self) -> None:
+        await self.site.join(worker := self.new_machine(f"node-{next(self._numbers)}"))
+        await asyncio.sleep(1.0)
+        await self.site.control._move(worker.name)
+
+    async def takeover(self) -> None:
+        await self.move_to_worker()
+        site, data, worker = self.site, self.site.control.data, self.site.workers[-1]
+        await self.deploy(self.service, self._image, "standby: {}")
+        await until(lambda: any(one.state == "streaming" for one in data.standbys.list()), "a standby")
+        await site.cause("power off", worker.name)
+        await until(lambda: (worker.name,) not in site.cache.snapshot(site.tables.stats), "the node's silence")
+        await site.control.admission.give_up_node(worker.name)
+        await self._note_replaced()
+        await self.deploy(self.service, self._image)
+        await site.control.cluster.remove(worker.name, is_forced=True)
+
+    async def days_pass(self) -> None:
+        self.moment, self.saved = None, await read_rows(self.site)
+        for days in (2, 6):
+            await self.pass_time(days * DAY_S)
+
+    # -- the targets ---------------------------------------------------------------------------------------------------
+
+    async def put_target(self, name: str, address: str = "") -> None:
+        request = TargetRequest(address=address or f"/bucket-{next(self._numbers)}", has_all=True)
+        await self.site.control.call("put_target", name, request)
+
+    def _lose(self, start: str) -> None:
+        self.buckets.delete(start)
+        self.moment, self.emptied = None, []
+
+    async def add_target(self) -> None:
+        if len(self.targets) > 1:
+            raise SkippedError
+        await self.put_target(f"nas-{next(self._numbers)}")
+
+    async def remove_target(self) -> None:
+        (name, address), *others = self.targets.items()
+        if not others:
+            raise SkippedError
+        await self.site.control.call("remove_target", name)
+        self._lose(f"{address}/")
+
+    async def move_target(self) -> None:
+        name, address = next(iter(self.targets.items()))
+        await self.put_target(name)
+        self._lose(f"{address}/")
+
+    async def empty_target(self) -> None:
+        name, address = next(iter(self.targets.items()))
+        self._lose(f"{address}/")
+        await self.put_target(name, address)
+
+    async def lose_repository(self) -> None:
+        """Delete the deployment's backups at a target, and tell zlayer nothing."""
+        self._lose(f"{next(iter(self.targets.values()))}/shop")
+        await self.pass_time(DAY_S)
+        await self.pass_time(600.0)
+
+    async def new_key(self) -> None:
+        await self.site.control.data.state_backups.show_key(is_new=True)
+        self.key = await self.site.control.data.state_backups.recovery_key()
+
+    # -- the servers ---------------------------------------------------------------------------------------------------
+
+    async def restore_state(self, machine: Machine, source: Path | None = None, **options: bool) -> Site:
+        site = Site(self.buckets, machine, (*self.site.ancestors, self.site.name))
+        self.sites.append(site)
+        if source is None:
+            await site.restore_state(next(iter(self.targets.values())), self.key, self.branch, **options)
+        else:
+            await site.restore_state(source, self.state_file[1])
+        await site.start()
+        return site
+
+    async def _practise(self, **options: bool) -> None:
+        self.spare = site = await self.restore_state(self.new_machine(), **options)
+        await restore_all(site)
+        require(self.saved <= await read_rows(site) <= await read_rows(self.site), "the drill has other rows")
+        site.write()
+        await asyncio.sleep(CATCH_UP_S)
+
+    async def drill(self) -> None:
+        """Rehearse without the option, and clean up."""
+        await self._practise()
+        self.is_forked = True
+        await self.spare.control.backups.create("shop", self.service)
+        await self.spare.control.restores.copies.stop("shop")
+        await self.spare.control.data.state_backups.create()
+        await asyncio.sleep(5.0)
+        await self.spare.stop()
+
+    async def forgotten_drill(self) -> None:
+        await self._practise()
+        self.is_forked = True
+        await self.days_pass()
+        await self._end_fork(self.spare)
+
+    async def rehearsal(self) -> None:
+        await self._practise(is_rehearsal=True)
+        self.rehearsals.add(self.spare.name)
+        await self.days_pass()
+        await self.spare.stop()
+
+    async def _end_fork(self, other: Site) -> None:
+        await self.pass_time(2 * 3600.0)
+        await self.pass_time(2 * 3600.0)
+        for site in (self.site, other):
+            require(site.control.backups.targets.lineage.is_forked, "a server does not report the fork")
+            await site.control.backups.create("shop", service_of(site))
+        await other.stop()
+
+    async def old_server_returns(self) -> None:
+        if self.replaced is None or self._replaced_access != (self.key, self.targets):
+            raise SkippedError
+        await self.replaced.start()
+        await read_rows(self.replaced)
+        self.replaced.write()
+        self.is_forked, self.moment = True, None
+        await self.pass_time(DAY_S)
+        await self._end_fork(self.replaced)
+
+    async def settle(self) -> None:
+        targets = self.site.control.backups.targets
+        if not targets.lineage.is_forked:
+            raise SkippedError
+        await targets.settle(self.branch)
+        self.is_forked = False
+
+    async def recovery(self, machine: Machine | None = None) -> None:
+        """Lose the server. Its workers survive, and write until they are confirmed."""
+        lost, rows, workers = self.site, await read_rows(self.site), self.site.workers
+        is_on_worker = lost.control.data.volumes.node_of(DATA) != SERVER
+        await lost.stop(survivors=workers)
+        site = await self.restore_state(machine or self.new_machine())
+        if is_on_worker:
+            lost.write()
+            self.saved = rows = await read_rows(lost)
+            await self.pass_time(600.0)
+        for worker in workers:
+            await site.join(worker)
+        self.replaced, self._replaced_access = None if is_on_worker else lost, (self.key, self.targets)
+        self.site, self.is_forked, self.state_file = site, False, None
+        await restore_all(site)
+        require(self.saved <= await read_rows(site) <= rows, "the recovery has returned other rows")
+        self.saved = set() if is_on_worker else await read_rows(site)
+
+    async def move_to_used_machine(self) -> None:
+        if (used := self.spare or self.replaced) is None:
+            raise SkippedError
+        await self.backup()
+        self.spare, present = None, used.machine.folders.get((DATA, ""))
+        await self.recovery(used.machine)
+        await self.days_pass()
+        require(present is None or present in used.machine.folders.values(), "another branch's folder was deleted")
+
+    async def older_state(self) -> None:
+        if self.state_file is None or self.state_file[2] != self._describe_setup():
+            raise SkippedError
+        former, rows, workers = self.site, await read_rows(self.site), self.site.workers
+        await former.stop(survivors=(former.machine, *workers))
+        self.site = await self.restore_state(former.machine, self.state_file[0])
+        for worker in workers:
+            await self.site.join(worker)
+        await asyncio.sleep(CATCH_UP_S)
+        require(await read_rows(self.site) == rows, "the branch's own folder has left the service")
+
+
+STEPS: dict[str, Callable[[Story], Awaitable[None]]] = {
+    step.__name__: step
+    for step in (
+        *(Story.backup, Story.restore, Story.restore_moment, Story.undo, Story.load, Story.upgrade, Story.rename),
+        *(Story.recreate, Story.wipe, Story.move_to_worker, Story.takeover, Story.days_pass),
+        *(Story.add_target, Story.remove_target, Story.move_target, Story.empty_target, Story.lose_repository),
+        *(Story.new_key, Story.drill, Story.forgotten_drill, Story.rehearsal, Story.old_server_returns, Story.settle),
+        *(Story.recovery, Story.move_to_used_machine, Story.older_state),
+    )
+}

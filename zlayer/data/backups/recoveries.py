@@ -1,0 +1,94 @@
+"""Restores a service from what the request names, or from what `recovery_core` chooses."""
+
+import contextlib
+import logging
+from collections.abc import Sequence
+
+import msgspec
+
+from zlayer.data.backups.branches_core import describe_branch
+from zlayer.data.backups.recovery_core import (
+    Source,
+    choose_recovery,
+    choose_restore,
+    find_earlier_data,
+    find_emptied_at,
+)
+from zlayer.data.backups.target_listings import TargetListings
+from zlayer.data.continuous.moment_copies import MomentCopies
+from zlayer.data.continuous.moment_restores import MomentRestores
+from zlayer.data.volumes.lost_data import is_waiting
+from zlayer.errors import ConflictError, DataBackupError
+from zlayer.model.storage.data import DataBackup, DataRestored, DataRestoreRequest
+from zlayer.model.storage.moments_core import Covering
+
+log = logging.getLogger(__name__)
+
+
+class Recoveries:
+    """The restores of services from their own backups."""
+
+    def __init__(self, copies: MomentCopies, moments: MomentRestores, listings: TargetListings) -> None:
+        self._copies = copies
+        self._backups = copies.backups
+        self._moments = moments
+        self._listings = listings
+
+    async def restore(self, deployment: str, service: str, request: DataRestoreRequest) -> DataRestored:
+        """Raises as `MomentRestores`, and ConflictError if the data may be that of another branch."""
+        is_open = request.at is None and not request.backup
+        parts = self._copies.restores.parts
+        if (lacks_data := is_waiting(parts.cache, parts.tables, deployment, service)) and not request.is_beside:
+            await self._refuse_strangers(f"{deployment}/{service}")
+        source = await self._choose(deployment, service, lacks_data=lacks_data) if is_open else None
+        if at := (source if isinstance(source, Covering) else request.at):
+            restored = await self._moments.restore(deployment, service, at, request)
+        else:
+            restored = await self._copies.restores.restore(
+                deployment,
+                service,
+                source.id if isinstance(source, DataBackup) else request.backup,
+                is_beside=request.is_beside,
+                replica=request.replica,
+                overwrites_folders=request.overwrites_folders,
+                is_chosen=is_open,
+            )
+        earlier = find_earlier_data(self._backups.holdings(deployment, service), restored.backup)
+        return msgspec.structs.replace(restored, earlier_data=earlier)
+
+    async def _refuse_strangers(self, name: str) -> None:
+        """A state from a file may be older than a recovery, whose server has the newer data."""
+        targets = self._backups.targets
+        for view in targets.list():
+            with contextlib.suppress(DataBackupError):  # another target may be enough
+                if strangers := await self._listings.find_strangers(view.name):
+                    raise ConflictError(
+                        f"{name} was not restored: {view.name} has another branch of this cluster",
+                        why=f"{' and '.join(map(describe_branch, strangers))} may have newer data",
+                        fix=f"to take that branch: zlayer backup restore --from {view.address} --at "
+                        f"{strangers[-1].writer}; to keep this one: "
+                        f"zlayer node confirm --branch {targets.lineage.writer}",
+                    )
+
+    async def _choose(self, deployment: str, service: str, *, lacks_data: bool) -> Source | None:
+        holdings = self._backups.holdings(deployment, service)
+        if lacks_data or find_emptied_at(holdings):
+            readable = await self._read_targets(deployment, service)
+            holdings = self._backups.holdings(deployment, service).at_targets(readable)
+        return choose_recovery(holdings) if lacks_data else choose_restore(holdings)
+
+    async def _read_targets(self, deployment: str, service: str) -> Sequence[str]:
+        """Bring the records up to date, and return the targets that could be read: one of them is enough."""
+        readable, errors = [], []
+        for view in self._backups.targets.list():
+            try:
+                await self._listings.compare(view.name, deployment.lower())
+                for error in await self._copies.continuous.refresh(deployment, service, view.name):
+                    raise error
+                readable.append(view.name)
+            except DataBackupError as exc:
+                log.warning("backups not listed", extra={"target": view.name, "why": str(exc)})
+                errors.append(exc)
+        if errors and not self._backups.holdings(deployment, service).at_targets(readable).sources:
+            raise errors[0]
+        return readable

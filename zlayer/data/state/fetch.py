@@ -1,0 +1,63 @@
+"""Fetches the cluster's state from a target. Needs no running node, and changes nothing there."""
+
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+
+from zlayer.data.backups.branches_core import describe_branch, find_branches, find_watched, newest_states
+from zlayer.data.backups.repositories import repository_password
+from zlayer.data.backups.target_listings import read_witnesses
+from zlayer.data.state.succession_core import StateSource
+from zlayer.errors import ConflictError, DataBackupError, NotFoundError
+from zlayer.model.storage.data import CLUSTER_REPOSITORY, Repository, repository_address
+from zlayer.node.agent import Snapshot, fetch_state, list_snapshots
+from zlayer.security.keys import SealingKey
+
+
+def open_for_reading(
+    address: str, credentials: dict[str, str], key: SealingKey, name: str = CLUSTER_REPOSITORY
+) -> Repository:
+    """Return a repository at the target with this address."""
+    password = repository_password(key, name)
+    return Repository(
+        address=repository_address(address, name), password=password, credentials=credentials, is_read_only=True
+    )
+
+
+async def fetch_branch(
+    address: str, credentials: dict[str, str], key: SealingKey, folder: Path, branch: str = "", options: str = ""
+) -> tuple[Path, StateSource]:
+    """Write the newest state of a branch to the folder; empty `branch`: of the only one. `options`: for the commands in
+    messages. Raises ConflictError at a fork, NotFoundError, DataBackupError, MissingToolError."""
+
+    async def list_repository(name: str) -> Sequence[Snapshot]:
+        return await list_snapshots(open_for_reading(address, credentials, key, name), folder / "cache")
+
+    listed = await list_repository(CLUSTER_REPOSITORY)
+    states, command = newest_states(listed), f"zlayer backup restore --from {shlex.quote(address)}{options} --at"
+    try:
+        witnesses = () if branch else await read_witnesses(find_watched(listed), list_repository)
+    except DataBackupError as exc:
+        exc.fix = f"repeat this; to skip the search for a fork: {command} {find_branches(listed)[-1].writer}"
+        raise
+    branches = find_branches(listed, witnesses)
+    if branch and branch not in states:
+        known = (describe_branch(one) for state in states.values() for one in find_branches([state]))
+        raise NotFoundError(f"the target has no branch {branch!r}", why=f"it has {' and '.join(known) or 'none'}")
+    if not branch and len(branches) > 1:
+        raise ConflictError(
+            "the backups have a fork: several servers have continued this cluster, and nothing was restored",
+            why="one may be a drill, or a replaced server that has started again",
+            fix="take the branch that was production:"
+            + "".join(f"\n    {describe_branch(one)}\n      {command} {one.writer}" for one in branches),
+        )
+    state = states[branch or branches[0].writer] if states else None  # without one, `fetch_state` explains
+    source = StateSource(
+        address=address,
+        credentials=credentials,
+        target="".join(state.values("target")) if state else "",
+        snapshot=state.id if state else "latest",
+        wrote_at={writer: one.at for writer, one in states.items()} | {one.writer: one.wrote_at for one in branches},
+        branch=describe_branch(find_branches([state])[0]) if state and len(states) > 1 else "",
+    )
+    return await fetch_state(open_for_reading(address, credentials, key), folder, source.snapshot), source
