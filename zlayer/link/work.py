@@ -328,6 +328,7 @@ class LoadDump(Call[DumpLoaded], frozen=True, kw_only=True):
     new: ContainerRef
     engine: Engine
     command: tuple[str, ...] = ()  # the service's command line, which may contain the password
+    hold_s: float = 0.0  # after the answer, the other databases take no writes until the call is closed, or so long
 
 
 class RestoreTable(Call[int], frozen=True, kw_only=True):

@@ -171,9 +171,12 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self._data.restore(ref.container, request))
             case w.RestoreOtherData(place=ref, request=request, source=login):
                 yield msgspec.json.encode(await self._data.restore(ref.container, request, login))
-            case w.LoadDump(present=old, new=new, engine=engine, command=command):
+            case w.LoadDump(present=old, new=new, engine=engine, command=command, hold_s=hold_s):
                 await self.wake_and_wait(old.allocation)
-                yield msgspec.json.encode(await self._data.load(engine, old.container, new.container, command, chunks))
+                async with contextlib.AsyncExitStack() as locks:
+                    loaded = await self._data.load(engine, old.container, new.container, command, chunks, locks)
+                    yield msgspec.json.encode(loaded)
+                    await asyncio.sleep(hold_s)
             case w.RestoreVolume(repository=repository, part=part, volume=volume, size_bytes=size_bytes):
                 await self._data.restore_volume(repository, part, volume, size_bytes)
             case w.AddFiles(repository=repository, part=part, volume=volume, method=method):

@@ -39,7 +39,7 @@ def _user(name: str, number: int, home: str) -> str:
     return f"groupadd -g {number} {name}; useradd -u {number} -g {name} -d {home} -s /bin/bash {name}"
 
 
-def _postgres(major: int) -> Image:
+def _postgres(major: int, *, has_postgis: bool = False) -> Image:
     data = "/var/lib/postgresql/data" if major < 18 else f"/var/lib/postgresql/{major}/docker"
     volume = data if major < 18 else "/var/lib/postgresql"
     # conda-forge's clients look for the socket in /tmp, Debian's in /var/run/postgresql.
@@ -50,8 +50,12 @@ def _postgres(major: int) -> Image:
         echo "listen_addresses = '*'" >>$sample
         sed -i "s|^#unix_socket_directories.*|&\\nunix_socket_directories = '/var/run/postgresql,/tmp'|" $sample
     """
+    program = (programs.POSTGIS if has_postgis else programs.POSTGRES)[major]
+    if has_postgis:  # as postgis/postgis: the application's database and a template get the extension
+        script += r"""printf '%s\n' 'create extension postgis; create database template_postgis is_template true;' \
+            '\connect template_postgis' 'create extension postgis;' >/docker-entrypoint-initdb.d/postgis.sql"""
     return Image(
-        _with_setup(f"postgres-{major}", programs.POSTGRES[major], COMMON, files="postgres", script=script),
+        _with_setup(program.name, program, COMMON, files="postgres", script=script),
         ENTRYPOINT,
         ("postgres",),
         {"PATH": f"{PATH}:/usr/lib/postgresql/{major}/bin", "LANG": "C.UTF-8", "PG_MAJOR": str(major), "PGDATA": data},
@@ -120,6 +124,8 @@ IMAGES = {
     "postgres:17": _postgres(17),
     "postgres:16": _postgres(16),
     "postgres:18": _postgres(18),
+    "postgis:16": _postgres(16, has_postgis=True),
+    "postgis:18": _postgres(18, has_postgis=True),
     "redis:7": Image(
         _with_setup("redis", programs.REDIS, COMMON, files="redis", script="install -d -o redis -g redis /data"),
         ENTRYPOINT,

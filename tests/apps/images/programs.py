@@ -7,6 +7,12 @@ POSTGRES = {
     major: Layer(f"postgres-{major}", conda=(f"postgresql={major}",), prefix=f"/usr/lib/postgresql/{major}")
     for major in (16, 17, 18)
 }
+POSTGIS = {
+    major: Layer(
+        f"postgis-{major}", conda=(*POSTGRES[major].conda, "postgis", "pgvector"), prefix=POSTGRES[major].prefix
+    )
+    for major in (16, 18)
+}
 MARIADB = Layer(
     "mariadb",
     (BASE,),

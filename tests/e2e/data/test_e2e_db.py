@@ -71,6 +71,19 @@ class Database:
                 tunnel.send_signal(signal.SIGTERM)
 
 
+def load_under_writes(db: Database, statements: str, *options: str) -> int:
+    """Load a dump while a client commits and prints numbers, and return the last number that it has printed."""
+    (script := db.node.base / "writes.sql").write_text("".join(map(statements.format, range(1, 20_000))))
+    argv = [*db.node.command(), "db", "shell", db.name, "--", *options]
+    with script.open() as file, subprocess.Popen(argv, stdin=file, stdout=subprocess.PIPE) as writer:
+        try:
+            writer.stdout.readline()
+            db.load(b"create table one (n int);")
+            return int(writer.communicate(timeout=60)[0].split()[-1])
+        finally:
+            writer.kill()
+
+
 @pytest.fixture
 def start(module_node: Instance, tmp_path: Path) -> Iterator[Callable[..., Database]]:
     def deploy(name: str, image: str, **fields: object) -> Database:
@@ -113,9 +126,10 @@ def test_postgres_takes_the_dumps_of_another_host(start: Callable[..., Database]
     facts = """select count(*), min(name) from orders; select tableowner from pg_tables where tablename = 'orders';
     select has_table_privilege('reporting', 'orders', 'select'), to_regclass('mine') is null;
     select string_agg(rolname, ',') from pg_roles where rolname in ('analyst', 'intruder')"""
-    for dump in (custom, gzip.compress(export("pg_dump", "--clean", "--create", "old")), export("pg_dumpall")):
+    created = gzip.compress(export("pg_dump", "--clean", "--create", "old"))
+    for dump, owner in ((custom, "shop"), (created, "shop"), (export("pg_dumpall"), "Old Owner")):
         assert "2 tables, 50001 rows\nother databases, as they were just before: queue" in db.load(dump)
-        assert db.ask(facts, "-At").splitlines() == ["50000|é1", "Old Owner", "t|t", "analyst"]
+        assert db.ask(facts, "-At").splitlines() == ["50000|é1", owner, "t|t", "analyst"]
         assert db.ask("select n from jobs", "-At", "-d", "queue") == "7"
         db.succeed("restore", db.name, "--undo", "--yes")
         assert db.ask("select count(*) from mine", "-At") == "0"
@@ -161,6 +175,14 @@ def test_mysql_takes_the_dump_of_another_database(start: Callable[..., Database]
     client = program.removesuffix("dump").rstrip("-")
     login = (client, "-h127.0.0.1", f"-u{user}", f"-p{password}", "-Ne", "select count(*) from names", f"{engine}-shop")
     assert db.succeed("exec", db.name, "--", *login) == b"1\n"
+
+
+def test_mysql_keeps_each_commit_of_another_database(start: Callable[..., Database]) -> None:
+    db = start("busy", "mariadb:10.11", mariadb="10.11")
+    db.ask("create database queue; create table queue.jobs (n int primary key)")
+    statements = "insert into queue.jobs values ({0}); select {0}; do sleep(0.02);\n"
+    last = load_under_writes(db, statements, "-N", "--unbuffered")
+    assert int(db.ask("select count(*) from queue.jobs", "-N")) >= last > 0
 
 
 def test_mysql_with_a_generated_root_password(start: Callable[..., Database]) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 from litestar import Request, get, post, put
 from litestar.exceptions import InternalServerException
-from litestar.params import FromPath
+from litestar.params import FromPath, FromQuery
 
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import Deps
@@ -46,13 +46,21 @@ async def read_database_login(
     responses=problems(400, 404, 409),
     opt=OPERATOR,
 )
-async def load_dump(deployment: FromPath[str], service: FromPath[str], deps: Deps, request: Caller) -> DumpLoaded:
+async def load_dump(
+    deployment: FromPath[str],
+    service: FromPath[str],
+    deps: Deps,
+    request: Caller,
+    accepts_losses: FromQuery[bool] = True,
+) -> DumpLoaded:
     """Replace the application's database by a dump (the body), as a restore does. If that fails, nothing changes.
 
-    The dump may be compressed by gzip. The server's accounts and other databases stay.
+    The dump may be compressed by gzip. The server's accounts and other databases stay. `row_security` in the answer
+    names policies that the service's superuser bypasses. With `accepts_losses=false`, such a dump is refused until
+    a restricted role can log in.
     """
     log_write(request, "load-dump", deployment, service=service)
-    return await deps.data.restores.load(deployment, service, _read_body(request))
+    return await deps.data.restores.load(deployment, service, _read_body(request), accepts_exposure=accepts_losses)
 
 
 async def _read_body(request: Caller) -> AsyncIterator[bytes]:

@@ -17,6 +17,7 @@ from zlayer.cli.connection import connect, read_response
 from zlayer.cli.families import see_also
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.lazy import AliasGroup
+from zlayer.cli.output import printable
 from zlayer.cli.parameters import SERVICE
 from zlayer.cli.replica.port_forward import MAX_PORT, forward_forever, listen
 from zlayer.cli.replica.session import run_session, write_output
@@ -28,6 +29,7 @@ from zlayer.errors import DataBackupError
 from zlayer.model.api import SessionRequest
 from zlayer.model.storage.data import DatabaseCommands, DatabaseLogin, DumpLoaded
 from zlayer.model.storage.dump_formats_core import HEAD_BYTES, find_format
+from zlayer.model.storage.row_security_core import advise_login, describe_exposure
 
 CHUNK_BYTES = 256 * 1024
 LOOPBACK = "127.0.0.1"
@@ -113,10 +115,11 @@ def load(service: Target, file: BinaryIO, yes: bool) -> None:
 
     The dump is loaded into a new server, and the service is then stopped for seconds. Its former data is kept for 7
     days: `zlayer restore --undo`. The server's accounts, settings and other databases are copied before the stop.
+    Writes to those databases wait meanwhile; stop the writers of MongoDB yourself.
 
     A dump is SQL, an archive of pg_dump or mongodump, or an RDB file, each also compressed by gzip. It may have another
-    database's name. PostgreSQL creates its owners and grantees, which cannot log in; in MySQL, the
-    application's user becomes the definer.
+    database's name. The application's user gets the objects of unknown owners. In PostgreSQL, roles with grants or
+    policies are created without a login, and a dump with row security needs --yes until such a role has one.
 
     \b
     Examples:
@@ -135,7 +138,7 @@ def load(service: Target, file: BinaryIO, yes: bool) -> None:
             yield from _read_with_progress(file, head, name, status)
             sent.enter_context(continuing(name))  # until then, Ctrl-C changes nothing
 
-        answer = connect().upload(_path(service, "/dump"), read())
+        answer = connect().upload(_path(service, "/dump"), read(), accepts_losses="true" if yes else "false")
     loaded = read_response(answer, DumpLoaded)
     click.echo(f"{name} has the data of the dump: {loaded.found}")
     if loaded.kept:
@@ -143,6 +146,8 @@ def load(service: Target, file: BinaryIO, yes: bool) -> None:
     click.echo(f"it was stopped for {loaded.stopped_s:.0f} s. To undo this: zlayer restore {name} --undo")
     for job in loaded.releases:
         click.echo(f"if the dump lacks a migration: zlayer job run {job}")
+    if security := loaded.row_security:
+        click.echo(printable(f"warning: {describe_exposure(security)}; {advise_login(security, name)}"), err=True)
 
 
 @db.command()

@@ -179,9 +179,12 @@ class DataRestores:
         restore = InPlaceRestore(self.parts, deployment, spec, backup, request.replica, source)
         return await self.complete(restore.run(overwrites_folders=request.overwrites_folders))
 
-    async def load(self, deployment: str, service: str, chunks: AsyncIterator[bytes]) -> DumpLoaded:
+    async def load(
+        self, deployment: str, service: str, chunks: AsyncIterator[bytes], *, accepts_exposure: bool = True
+    ) -> DumpLoaded:
         """Replace the application's database by a user's dump. Raises as `restore`."""
-        load = DumpRestore(self.parts, self._backups, deployment, self.find_service(deployment, service), chunks)
+        spec = self.find_service(deployment, service)
+        load = DumpRestore(self.parts, self._backups, deployment, spec, chunks, accepts_exposure=accepts_exposure)
         return await self.complete(load.run())
 
     async def undo(self, deployment: str, service: str, replica: int = 0, former: str = "") -> RestoreRecord:

@@ -1,5 +1,6 @@
 """Replaces the application's database by a user's dump, as a restore in place whose data comes from the client."""
 
+import contextlib
 from collections.abc import AsyncIterator
 
 import msgspec
@@ -7,19 +8,31 @@ import msgspec
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.in_place_restores import InPlaceRestore, RestoreParts
 from zlayer.data.databases.access import require_database
-from zlayer.errors import InvalidError
+from zlayer.errors import InvalidError, LossNotConfirmedError
 from zlayer.link.work import ContainerRef, LoadDump
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.storage.data import DataBackup, DataPart, DumpLoaded
+from zlayer.model.storage.row_security_core import advise_login, describe_exposure
+
+HOLD_S = 3600.0  # from the end of the load until the present server has stopped
 
 
 class DumpRestore:
     """One load."""
 
     def __init__(
-        self, parts: RestoreParts, backups: DataBackups, deployment: str, spec: Service, chunks: AsyncIterator[bytes]
+        self,
+        parts: RestoreParts,
+        backups: DataBackups,
+        deployment: str,
+        spec: Service,
+        chunks: AsyncIterator[bytes],
+        *,
+        accepts_exposure: bool,
     ) -> None:
-        """Raises InvalidError."""
+        """`accepts_exposure`: also load a dump whose row security would restrict no login. Raises InvalidError."""
+        self._accepts_exposure = accepts_exposure
+        self._open_calls = contextlib.AsyncExitStack()
         self._parts = parts
         self._backups = backups
         self._deployment = deployment
@@ -47,7 +60,8 @@ class DumpRestore:
             parts=(DataPart(name=database.volume, file=""),),
         )
         restore = InPlaceRestore(self._parts, self._deployment, database.service, backup, 0, load=self._load)
-        restored = await restore.run(overwrites_folders=False)
+        async with self._open_calls:
+            restored = await restore.run(overwrites_folders=False)
         return msgspec.structs.replace(self._loaded, stopped_s=restored.stopped_s, releases=restored.later_releases)
 
     async def _load(self, copy: Deployment) -> DumpLoaded:
@@ -59,6 +73,13 @@ class DumpRestore:
             new=ContainerRef.of(new),
             engine=self._database.engine,
             command=service.command.words,
+            hold_s=HOLD_S,
         )
-        self._loaded = await self._parts.nodes.ask(new.node, call, self._chunks)
+        answer = self._parts.nodes.stream(new.node, call, self._chunks)
+        self._open_calls.push_async_callback(answer.aclose)
+        self._loaded = msgspec.json.decode(await anext(answer), type=DumpLoaded)
+        if (security := self._loaded.row_security) and not (security.has_login or self._accepts_exposure):
+            advice = advise_login(security, f"{self._deployment}/{service.name}")
+            fix = f"add --yes if the app filters its rows itself. Otherwise, first {advice}"
+            raise LossNotConfirmedError("the dump was not loaded", why=describe_exposure(security), fix=fix)
         return self._loaded

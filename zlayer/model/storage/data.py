@@ -17,6 +17,7 @@ from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.security.sealed import Sealed
 from zlayer.model.storage.generations import Stamp
 from zlayer.model.storage.lineage_core import Branch, Lineage
+from zlayer.model.storage.row_security_core import RowSecurity
 from zlayer.model.storage.volumes import VolumeKey
 
 CLUSTER_REPOSITORY = "@cluster"  # no deployment can have this name
@@ -329,6 +330,7 @@ class DumpLoaded(msgspec.Struct, frozen=True, kw_only=True):
     lasting_keys: int = 0  # of Redis, without those that expire
     stopped_s: float = 0.0  # how long the service was stopped for the exchange of its data
     releases: tuple[str, ...] = ()  # DEPLOYMENT/JOB of each `release` that may have to migrate the data
+    row_security: RowSecurity | None = None  # of PostgreSQL, if the dump has policies
 
 
 class TableRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -8,7 +8,8 @@ import pytest
 
 from zlayer.errors import InvalidError
 from zlayer.model.storage.dump_formats_core import Gunzip, check_complete, find_format
-from zlayer.node.agent.data.foreign_sql_core import Lines, MysqlDump, PostgresDump, PsqlErrors
+from zlayer.node.agent.data.foreign_sql_core import Lines, MysqlDump, PostgresDump
+from zlayer.node.agent.data.psql_errors_core import PsqlErrors
 
 POSTGRES = b"""--
 -- PostgreSQL database dump
@@ -113,4 +114,31 @@ psql:<stdin>:20: STATEMENT:  ALTER TABLE ONLY public.a DROP CONSTRAINT a_pkey;
     assert errors.problem == ""
     errors.feed(b'psql:<stdin>:30: FEHLER:  0A000: extension "vector" is not available\npsql:<stdin>:30: STATE')
     errors.feed(b"MENT:  CREATE EXTENSION vector;\n")
-    assert errors.problem == 'line 30: extension "vector" is not available'
+    assert errors.problem == 'line 30: extension "vector" is not available, in `CREATE EXTENSION vector`'
+
+
+def fail(errors, code, statement):
+    errors.feed(f"psql:<stdin>:7: ERROR:  {code}: refused\npsql:<stdin>:7: STATEMENT:  {statement}\n".encode())
+    return errors
+
+
+def test_one_refusal_names_all_missing_extensions():
+    errors = PsqlErrors()
+    for name in ("supabase_vault", '"pg-x"'):
+        fail(errors, "0A000", f"CREATE EXTENSION IF NOT EXISTS {name} WITH SCHEMA vault;")
+    assert "--exclude-extension=supabase_vault --exclude-extension=pg-x`" in errors.advise(())
+
+
+def test_an_error_in_an_archive_names_the_object_without_a_line_or_a_value():
+    errors = fail(PsqlErrors(has_lines=False), "42704", "CREATE USER MAPPING FOR a SERVER b OPTIONS (password 'x');")
+    assert errors.problem == "refused, in `CREATE USER MAPPING FOR a SERVER b OPTIONS`"
+
+
+def test_an_error_in_a_dump_of_timescaledb_names_the_extension():
+    pass_through(dump := PostgresDump(), b"CREATE EXTENSION IF NOT EXISTS timescaledb WITH SCHEMA public;\n", 9)
+    assert "timescaledb needs" in fail(PsqlErrors(), "0A000", "ALTER TABLE ONLY public.a").advise(dump.extensions)
+
+
+def test_roles_that_the_dump_creates_are_known_as_defined():
+    text = b"CREATE ROLE \"A b\";\ncreate user app password 'x';\nCREATE USER MAPPING FOR other SERVER s;\n"
+    assert (pass_through(dump := PostgresDump(), text, 9)[1], dump.defined_roles) == (["other"], {"A b", "app"})

@@ -8,9 +8,11 @@ from zlayer.node.agent.data.dumps_core import (
     LOCK_WAIT,
     MAX_PACKET,
     MONGODB_PROMPT,
+    NOT_DUMPED,
     OWN_DATABASE,
     REDIS_LOGIN,
     REDIS_SAVE,
+    find_extension_obstacle,
     redis_script,
     with_mongodb,
 )
@@ -33,6 +35,11 @@ REDIS_FILE = """\
 read_config() { "$cli" --raw config get "$1" | sed -n 2p; }
 cd "$(read_config dir)" && file=$(read_config dbfilename) && [ -n "$file" ] || { echo "CONFIG is refused" >&2; exit 1; }
 """
+_WARN_OF_EXTENSIONS = " union all ".join(
+    f"select 'warning: {find_extension_obstacle([name])}; `zlayer backup create` saves everything' "  # noqa: S608
+    f"from pg_extension where extname = '{name}'"
+    for name in NOT_DUMPED
+)
 _PRINT = r"printf '%s\0'"
 
 
@@ -65,7 +72,7 @@ def print_dump(engine: Engine, command: Sequence[str]) -> tuple[str, ...]:
     """Return the command that prints the application's data: as SQL, else in the engine's own format."""
     match engine:
         case "postgres":
-            return with_postgres(f"exec pg_dump {LOCK_WAIT}")
+            return with_postgres(f'psql -XqAtw -c "$1" >&2; exec pg_dump {LOCK_WAIT}', _WARN_OF_EXTENSIONS)
         case "mysql":
             return with_mysql(f'{NEEDS_DATABASE}set -- -- "$database"\n{MYSQL_DUMP}')
         case "mongodb":

@@ -41,7 +41,7 @@ _DATABASE_FILE = re.compile(
 )
 # TimescaleDB loads a dump only between two calls of its own, into exactly the same version. Citus keeps its shards in
 # catalog tables.
-_NOT_DUMPED = ("timescaledb", "citus")
+NOT_DUMPED = ("timescaledb", "citus")
 LOCK_WAIT = "--lock-wait-timeout=5min"  # a migration may lock a table for long
 TOOL_MISSING = 127  # exit code of a shell that does not find a command
 
@@ -152,7 +152,7 @@ _USER_TABLES = """\
 from pg_class join pg_namespace on pg_namespace.oid = relnamespace where relkind = 'r' and relpersistence <> 't'
 and nspname not in ('pg_catalog', 'information_schema') and nspname !~ '^pg_'"""
 _COUNT_TABLES = f"select count(*) {_USER_TABLES}"
-_COUNT_ROWS = f"""\
+COUNT_POSTGRES = f"""\
 select count(*), coalesce(sum((xpath('/row/n/text()', query_to_xml(
 format('select count(*) as n from %I.%I', nspname, relname), false, true, '')))[1]::text::bigint), 0) {_USER_TABLES}"""  # noqa: S608
 # `table_rows` is only an estimate, and 0 for a new small table
@@ -202,7 +202,7 @@ def find_dump_obstacle(method: BackupMethod, command: Sequence[str]) -> str:
 
 def find_extension_obstacle(extensions: Iterable[str]) -> str:
     """Return why the dump of a PostgreSQL database with these extensions would not bring it back; empty: it would."""
-    name = next((name for name in extensions if name in _NOT_DUMPED), "")
+    name = next((name for name in extensions if name in NOT_DUMPED), "")
     return name and f"a dump does not contain all that the extension {name} needs"
 
 
@@ -353,7 +353,7 @@ def count_rows(method: BackupMethod, part: DataPart, password: str = "") -> tupl
     """Return the command that prints the numbers of tables and rows that were loaded from a part; empty: there is
     none."""
     if method == "postgres" and part.file != GLOBALS:
-        return _postgres("psql", "--no-psqlrc", "-qAt", "-d", connection_of(part.name), "-c", _COUNT_ROWS)
+        return _postgres("psql", "--no-psqlrc", "-qAt", "-d", connection_of(part.name), "-c", COUNT_POSTGRES)
     options = ("--default-character-set=utf8mb4", "--skip-column-names", "--batch")  # names of tables in any script
     return _mysql("", *options, "--execute", COUNT_MYSQL, password=password) if method == "mysql" else ()
 

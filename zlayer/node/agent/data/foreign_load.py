@@ -6,11 +6,13 @@ The dump has only the application's data. The accounts and all other databases c
 import asyncio
 import contextlib
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Sequence
+
+import msgspec
 
 from zlayer.base.aio import cancel_and_wait
 from zlayer.errors import DataBackupError, InvalidError
-from zlayer.model.storage.data import DataPart, DumpLoaded
+from zlayer.model.storage.data import DumpLoaded
 from zlayer.model.storage.dump_formats_core import (
     GZIP,
     HEAD_BYTES,
@@ -20,8 +22,10 @@ from zlayer.model.storage.dump_formats_core import (
     check_complete,
     find_format,
 )
+from zlayer.model.storage.row_security_core import RowSecurity
 from zlayer.model.storage.written_data import Engine
 from zlayer.node.agent.data import foreign_load_core as commands
+from zlayer.node.agent.data import foreign_roles_core as roles
 from zlayer.node.agent.data.client_commands_core import print_login
 from zlayer.node.agent.data.container_command import CommandFailedError, ContainerCommand, run_command
 from zlayer.node.agent.data.dump_load import READY_S, wait_for_server
@@ -29,21 +33,33 @@ from zlayer.node.agent.data.dumps_core import (
     Dump,
     Load,
     count_keys,
-    count_rows,
+    count_tables,
     describe_size,
     list_databases,
     update_statistics,
 )
-from zlayer.node.agent.data.foreign_sql_core import Lines, MysqlDump, PostgresDump, PsqlErrors
+from zlayer.node.agent.data.foreign_sql_core import Lines, MysqlDump, PostgresDump
+from zlayer.node.agent.data.psql_errors_core import PsqlErrors
 from zlayer.node.runtime import Runtime
 
 NOT_LOADED = "the dump was not loaded"
+EXTENSIONS_BYTES = 1 << 20  # a dump creates its extensions first, so one refusal can name all missing ones
 
 
 class ForeignLoad:
-    """One load. `present` and `new`: the containers of both servers. `command`: that of the service."""
+    """One load. `present` and `new`: the containers of both servers. `command`: that of the service. `locks`: the other
+    databases of the present server take no writes from their copy until the caller closes this stack."""
 
-    def __init__(self, runtime: Runtime, engine: Engine, present: str, new: str, command: Sequence[str]) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        engine: Engine,
+        present: str,
+        new: str,
+        command: Sequence[str],
+        locks: contextlib.AsyncExitStack,
+    ) -> None:
+        self._locks = locks
         self._runtime = runtime
         self._engine = engine
         self._present = present
@@ -64,8 +80,13 @@ class ForeignLoad:
                 return await self._load_collections(pieces)
             await self._copy_accounts()
             await self._run(commands.empty_database(self._engine), "the new database server refused a command")
+            templates = (
+                await self._with_tables(self._new, await self._list_postgres(self._new))
+                if self._engine == "postgres"
+                else []
+            )
             await self._load_sql(kind, pieces)
-        return await (self._finish_postgres() if self._engine == "postgres" else self._finish_mysql())
+        return await (self._finish_postgres(templates) if self._engine == "postgres" else self._finish_mysql())
 
     async def _load_keys(self, pieces: AsyncIterator[bytes]) -> DumpLoaded:
         await self._run(count_keys(self._command), "the new database server did not start")
@@ -89,7 +110,7 @@ class ForeignLoad:
         return DumpLoaded(found=", ".join(loaded), kept=kept)
 
     async def _load_sql(self, kind: DumpFormat, pieces: AsyncIterator[bytes]) -> None:
-        argv, errors = commands.read_dump(self._engine, kind, ()), PsqlErrors()
+        argv, errors = commands.read_dump(self._engine, kind, ()), PsqlErrors(has_lines=kind == "sql")
         dump = PostgresDump() if self._engine == "postgres" else MysqlDump((await self._read_login())[0])
         text = self._read_archive(pieces) if kind == "pg_restore" else _check_ends(pieces)
         async with (
@@ -97,17 +118,25 @@ class ForeignLoad:
             contextlib.aclosing(text),
             contextlib.aclosing(_cut_at_lines(text)) as blocks,
         ):
+            sent_bytes = 0
             async for block in blocks:
-                statements, roles = dump.read(block)
-                if roles:
-                    await self._run(commands.create_roles(roles), NOT_LOADED)
+                statements, named = dump.read(block)
+                if isinstance(dump, PostgresDump):
+                    await self._create_roles(named, dump.defined_roles)
                 await client.write(statements)
-                if errors.problem or client.has_failed:
+                sent_bytes += len(statements)
+                may_find_more = errors.missing_extensions and sent_bytes < EXTENSIONS_BYTES
+                if client.has_failed or (errors.problem and not may_find_more):
                     break
             with contextlib.suppress(*([CommandFailedError] if errors.problem else [])):
                 await client.finish(NOT_LOADED)
-        if errors.problem:
-            raise DataBackupError(NOT_LOADED, why=errors.problem)
+        if errors.problem and isinstance(dump, PostgresDump):
+            raise DataBackupError(NOT_LOADED, why=errors.problem, fix=errors.advise(dump.extensions))
+
+    async def _create_roles(self, named: Sequence[str], defined: Collection[str]) -> None:
+        for is_defined in (True, False):
+            if group := [role for role in named if (role in defined) == is_defined]:
+                await self._run(roles.create_roles(group, is_defined=is_defined), NOT_LOADED)
 
     async def _read_archive(self, pieces: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
         """Yield an archive of pg_dump as SQL."""
@@ -140,28 +169,67 @@ class ForeignLoad:
                     )
                 raise
 
-    async def _finish_postgres(self) -> DumpLoaded:
-        own = (await self._read_login())[2]
-        sizes = {name: await self._count(name) for name in await self._list_postgres(self._new)}
+    async def _finish_postgres(self, templates: Collection[str]) -> DumpLoaded:
+        """`templates`: the databases that the image had filled before the load."""
+        own, databases = (await self._read_login())[2], await self._list_postgres(self._new)
+        for name in databases:
+            await self._run(roles.hand_over_objects(name), NOT_LOADED)
+        await self._run(roles.demote_placeholders(), NOT_LOADED)
+        sizes = {name: await self._count(name) for name in databases if name not in templates}
         loaded = [name for name, (tables, _) in sizes.items() if tables]
         if not loaded:
-            raise InvalidError("the dump has no tables")
+            raise InvalidError("the dump has no tables", fix="export the application's database: pg_dump DATABASE")
         if own not in loaded:  # the dump has created its own database
             if len(loaded) > 1:
                 why = f"it has {', '.join(loaded)}, and the application uses {own}"
                 raise InvalidError("the dump has several databases", why=why, fix="export only one: pg_dump DATABASE")
             await self._run(commands.rename_to_application(loaded[0]), NOT_LOADED)
             sizes[own], loaded = sizes[loaded[0]], [own]
-        others = [name for name in await self._list_postgres(self._present) if name not in loaded]
+        await self._analyze(update_statistics("postgres"))
+        others = [name for name in await self._list_postgres(self._present) if name not in (*loaded, *templates)]
+        await self._block_writes(in_use := await self._with_tables(self._present, others))
         kept = await self._copy_databases(others)
-        with contextlib.suppress(CommandFailedError):  # autovacuum does it later
-            await self._run(update_statistics("postgres"), "the tables were not analyzed")
+        for name in in_use:
+            await self._analyze(commands.run_in_database(name, "analyze"))
         await self._copy(*commands.copy_settings())
         if self._archive_head:
             await self._run(commands.apply_settings(await self._read_definitions()), NOT_LOADED)
+        await self._run(roles.drop_unused_placeholders(), NOT_LOADED)
+        security = await self._run(roles.print_row_security(own), NOT_LOADED)
         await self._copy_accounts(is_last=True)
         tables, rows = (sum(sizes[name][place] for name in loaded) for place in (0, 1))
-        return DumpLoaded(found=describe_size(tables, rows), kept=tuple(name for name in kept if name != "postgres"))
+        return DumpLoaded(
+            found=describe_size(tables, rows),
+            kept=tuple(name for name in kept if name != "postgres"),
+            row_security=msgspec.json.decode(security, type=RowSecurity) if security else None,
+        )
+
+    async def _analyze(self, argv: tuple[str, ...]) -> None:
+        with contextlib.suppress(CommandFailedError):  # autovacuum does it later
+            await self._run(argv, "the tables were not analyzed")
+
+    async def _with_tables(self, container: str, databases: Sequence[str]) -> list[str]:
+        return [
+            name
+            for name in databases
+            if int(await run_command(self._runtime, container, count_tables(name), NOT_LOADED))
+        ]
+
+    async def _block_writes(self, databases: Sequence[str]) -> None:
+        """Make writers of the present server wait: a commit after the copy would stay behind in the former data."""
+        for name in databases:
+            argv, statements = commands.block_writes(self._engine, name)
+            client = ContainerCommand(self._runtime, self._present, argv, has_input=True, has_output=True)
+            await self._locks.enter_async_context(client)
+            await client.write(statements)
+            printed, output = b"", client.read()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(2 * commands.LOCK_WAIT_S):
+                    while commands.LOCKED.encode() not in printed and (piece := await anext(output, b"")):
+                        printed += piece
+            if commands.LOCKED.encode() not in printed:
+                why = f"the writes to {name} cannot be paused for its copy: {client.messages}"
+                raise DataBackupError(NOT_LOADED, why=why, fix="stop the services that use it, and repeat this")
 
     async def _read_definitions(self) -> str:
         """Return the archive's definitions as SQL; nothing if they exceed the head that was kept."""
@@ -182,14 +250,16 @@ class ForeignLoad:
         tables, rows = map(int, re.findall(r"\d+", await self._run(commands.count_mysql_rows(), NOT_LOADED)))
         if not tables:
             raise InvalidError("the dump has no tables")
-        kept = await self._copy_databases(await self._list_others(self._present))
+        others = await self._list_others(self._present)
+        await self._block_writes(others[:1])
+        kept = await self._copy_databases(others)
         return DumpLoaded(found=describe_size(tables, rows), kept=kept)
 
     async def _read_login(self) -> list[str]:
         return (await self._run(print_login(self._engine, ()), NOT_LOADED)).split("\0")
 
     async def _count(self, database: str) -> tuple[int, int]:
-        printed = await self._run(count_rows("postgres", DataPart(name=database, file="")), NOT_LOADED)
+        printed = await self._run(commands.count_own_rows(database), NOT_LOADED)
         tables, rows = map(int, re.findall(r"\d+", printed))
         return tables, rows
 

@@ -5,6 +5,7 @@ import re
 from collections.abc import Sequence
 
 from zlayer.model.storage.data import DataPart
+from zlayer.model.storage.database_logins import connection_of
 from zlayer.model.storage.dump_formats_core import DumpFormat
 from zlayer.model.storage.written_data import Engine
 from zlayer.node.agent.data.client_commands_core import (
@@ -17,6 +18,7 @@ from zlayer.node.agent.data.client_commands_core import (
 )
 from zlayer.node.agent.data.dumps_core import (
     COUNT_MYSQL,
+    COUNT_POSTGRES,
     KEEP_HEALTH_CHECK,
     MAX_PACKET,
     REDIS_LOGIN,
@@ -30,20 +32,15 @@ from zlayer.node.agent.data.dumps_core import (
     with_mongodb,
 )
 
-_PSQL = 'psql -XqAtw -v ON_ERROR_STOP=1 -v app="$PGDATABASE"'
+PSQL = 'psql -XqAtw -v ON_ERROR_STOP=1 -v app="$PGDATABASE"'
 # The image's scripts may have created tables and further databases
-_EMPTY_POSTGRES = f"""exec {_PSQL} -d template1 <<'end'
+_EMPTY_POSTGRES = f"""exec {PSQL} -d template1 <<'end'
 select format('drop database %I', datname) from pg_database where not datistemplate \\gexec
 select distinct format('create database %I template template0', name)
 from unnest(array[:'app', 'postgres']) name \\gexec
 end
 """  # noqa: S608 - only constants
-# An option reaches the server as text, also with quotes in it
-_CREATE_ROLES = f"""for role; do {_PSQL} -d postgres -v role="$role" <<'end' || exit
-select format('create role %I', :'role') where not exists (select from pg_roles where rolname = :'role') \\gexec
-end
-done"""  # noqa: S608
-_RENAME_POSTGRES = f"""exec {_PSQL} -d template1 -v loaded="$1" <<'end'
+_RENAME_POSTGRES = f"""exec {PSQL} -d template1 -v loaded="$1" <<'end'
 drop database :"app";
 alter database :"loaded" rename to :"app";
 select 'create database postgres template template0'
@@ -82,7 +79,36 @@ select format('insert into pg_db_role_setting select d.oid, r.oid, %L from pg_da
     setconfig, rolname, setrole = 0)
 from pg_db_role_setting left join pg_roles on pg_roles.oid = setrole
 where setdatabase = (select oid from pg_database where datname = current_database())"""
-_WRITING = "export PGOPTIONS='-c default_transaction_read_only=off -c role=none' PGCLIENTENCODING=UTF8\n"
+WRITING = """\
+export PGOPTIONS='-c default_transaction_read_only=off -c role=none -c statement_timeout=0' PGCLIENTENCODING=UTF8
+"""
+_NOT_OF_EXTENSIONS = (
+    "and pg_class.oid not in (select objid from pg_depend where classid = 'pg_class'::regclass and deptype = 'e')"
+)
+LOCKED = "locked"
+LOCK_WAIT_S = 30
+_LOCK_MYSQL = f"""set lock_wait_timeout = {LOCK_WAIT_S}, wait_timeout = 86400;
+flush tables with read lock;
+select '{LOCKED}';
+"""
+# Writers take their locks in another order. An attempt gives up before a writer's check for deadlocks, which comes
+# after a second. The catalogs stand for new tables and for large objects.
+_LOCK_POSTGRES = f"""\
+select set_config(name, '0', false) from pg_settings where name ~ 'transaction_(session_)?timeout';
+begin;
+set lock_timeout = '500ms';
+do $$ begin loop
+    begin
+        execute (select format('lock %s in share mode', string_agg(oid::regclass::text, ', ' order by random()))
+            from pg_class where relkind = 'r' and relpersistence <> 't'
+            and (oid >= 16384 or relname in ('pg_attribute', 'pg_largeobject', 'pg_largeobject_metadata')));
+        return;
+    exception when lock_not_available or deadlock_detected then
+        if clock_timestamp() > now() + '{LOCK_WAIT_S}s' then raise; end if;
+    end;
+end loop; end $$;
+select '{LOCKED}';
+"""  # noqa: S608
 
 
 def empty_database(engine: Engine) -> tuple[str, ...]:
@@ -105,20 +131,34 @@ def copy_settings() -> tuple[Dump, Load]:
     """Return the commands that print the settings of PostgreSQL's application database, and that give them to another
     server's, unless its dump had some."""
     part = DataPart(name="the settings", file="")
-    printing = with_postgres(f'{_WRITING}exec {_PSQL} -c "$1"', _PRINT_SETTINGS)
-    return Dump(part, printing), Load(part, with_postgres(f"{_WRITING}exec {_PSQL} -f -"))
+    printing = with_postgres(f'{WRITING}exec {PSQL} -c "$1"', _PRINT_SETTINGS)
+    return Dump(part, printing), Load(part, with_postgres(f"{WRITING}exec {PSQL} -f -"))
 
 
 def apply_settings(definitions: str) -> tuple[str, ...]:
     """Return the command that gives the application's database the settings in the output of ARCHIVE_DEFINITIONS. One
     that this server does not know is left out."""
     script = "".join(f'alter database :"app" {setting}\n' for setting in _SETTING.findall(definitions))
-    return with_postgres(f'{_WRITING}printf %s "$1" | {_PSQL} -v ON_ERROR_STOP=0 -d postgres -f -', script)
+    return with_postgres(f'{WRITING}printf %s "$1" | {PSQL} -v ON_ERROR_STOP=0 -d postgres -f -', script)
 
 
-def create_roles(roles: Sequence[str]) -> tuple[str, ...]:
-    """Return the command that creates those roles of PostgreSQL that are missing. They cannot log in."""
-    return with_postgres(_CREATE_ROLES, *roles)
+def run_in_database(database: str, statements: str) -> tuple[str, ...]:
+    """Return the command that runs a script of psql, whatever settings the dump has given the database."""
+    return with_postgres(f'{WRITING}printf %s "$2" | {PSQL} -d "$1" -f -', connection_of(database), statements)
+
+
+def count_own_rows(database: str) -> tuple[str, ...]:
+    """Return the command that prints the numbers of tables and rows in PostgreSQL, without those of extensions."""
+    return run_in_database(database, f"{COUNT_POSTGRES} {_NOT_OF_EXTENSIONS}")
+
+
+def block_writes(engine: Engine, database: str) -> tuple[tuple[str, ...], bytes]:
+    """Return a client, and its input after which it prints LOCKED. Writes then wait until the client exits, so a crash
+    leaves no lock behind. MySQL's lock covers all databases."""
+    if engine == "mysql":
+        only_root = f'[ "$user" = root ] || exec echo {LOCKED}\n'  # no other user may take the lock
+        return with_mysql(f"{only_root}exec {_MYSQL} -NB --unbuffered"), _LOCK_MYSQL.encode()
+    return with_postgres(f'{WRITING}exec {PSQL} -d "$1"', connection_of(database)), _LOCK_POSTGRES.encode()
 
 
 def rename_to_application(loaded: str) -> tuple[str, ...]:

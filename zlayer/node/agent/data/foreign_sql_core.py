@@ -1,9 +1,10 @@
-"""Reads the SQL dumps of other servers as they pass, and the errors that loading them causes. Pure."""
+"""Reads the SQL dumps of other servers as they pass. Pure."""
 
 import re
 from collections.abc import Iterator
 
 from zlayer.errors import InvalidError
+from zlayer.node.agent.data.dumps_core import NOT_DUMPED
 
 MAX_ROLES = 1000
 _MAX_LINE_BYTES = 64 * 1024  # a longer line has rows, and is not read
@@ -14,26 +15,17 @@ _POSTGRES_LINE = re.compile(
     rb"\n(COPY [^\n]* FROM stdin;(?=\r?\n)|"
     + re.escape(_EMPTY_SEARCH_PATH)
     + rb"|(?:ALTER [^\n]* OWNER TO|GRANT|REVOKE|ALTER DEFAULT PRIVILEGES|SET SESSION AUTHORIZATION"
-    rb"|CREATE (?:POLICY|USER MAPPING|SCHEMA)) [^\n]*)"
+    rb"|CREATE (?:POLICY|USER MAPPING|SCHEMA|EXTENSION)|(?i:CREATE (?:ROLE|USER))) [^\n]*)"
 )
 _END_OF_ROWS = re.compile(rb"\n\\\.(?=\r?\n)")
 _ROLES = re.compile(rb" (?:TO|FROM|FOR ROLE|MAPPING FOR|AUTHORIZATION|GRANTED BY) (%b(?:, %b)*)" % (_NAME, _NAME))
+_DEFINED_ROLE = re.compile(rb"(?i:CREATE (?:ROLE|USER)) (%b)" % _NAME)
+EXTENSION = re.compile(r'CREATE EXTENSION (?:IF NOT EXISTS )?"?([\w-]+)', re.IGNORECASE)
 _RESERVED_ROLE = re.compile(r"pg_.*|public|none")
 _QUOTED = rb"`(?:[^`\n]|``)*`"
 _MYSQL_LINE = re.compile(
     rb"\n(?:(?P<dropped>(?:CREATE DATABASE|/\*!40000 DROP DATABASE) [^\n]*;|USE (?P<used>%b|\w+);)|ALTER DATABASE %b"
     rb"|(?P<created>(?:CREATE|/\*!5)[\w /*!=]{0,80} DEFINER=)%b(?:@%b)?)" % ((_QUOTED,) * 4)
-)
-_SERVER_ERROR = re.compile(r"psql:[^ ]*:(\d+): \S+: +([0-9A-Z]{5}): (.*)")
-_STATEMENT = re.compile(r"psql:[^ ]*:\d+: STATEMENT: +(.*)")
-_CLIENT_ERROR = re.compile(r"psql:[^ ]*:(\d+): (?:error: )?(invalid command .*)|psql:[^ ]*:(\d+): error: (.*)")
-# The start of a statement, and the SQLSTATEs that mean no loss in a new server; empty: all
-_HARMLESS = (
-    (re.compile(r"DROP |ALTER ROLE |GRANT (?!.* ON )", re.IGNORECASE), ()),
-    (re.compile(r"ALTER .* DROP ", re.IGNORECASE), ("42P01", "42704", "3F000")),  # `--clean` without `--if-exists`
-    (re.compile(r"SELECT pg_catalog\.lo_unlink"), ("42704",)),
-    (re.compile(r"CREATE (ROLE|SCHEMA|DATABASE|EXTENSION) ", re.IGNORECASE), ("42710", "42P06", "42P04")),
-    (re.compile(r"SET "), ("42704",)),  # a setting of a later version
 )
 
 
@@ -61,6 +53,8 @@ class PostgresDump:
     """Finds the roles that a dump names, so that they can be created before the server reads the statement."""
 
     def __init__(self) -> None:
+        self.defined_roles: set[str] = set()  # the dump creates these itself
+        self.extensions: set[str] = set()  # only those for which a dump is not enough
         self._roles: set[str] = set()
         self._is_in_rows = False
 
@@ -71,6 +65,10 @@ class PostgresDump:
             if found[1] == _EMPTY_SEARCH_PATH:
                 pieces += [block[at : found.start(1)], b"RESET search_path;"]
                 at = found.end(1)
+            elif (defined := _DEFINED_ROLE.match(found[1])) and len(self.defined_roles) < MAX_ROLES:
+                self.defined_roles.add(_unquote(defined[1]))
+            elif (extension := EXTENSION.match(found[1].decode(errors="replace"))) and extension[1] in NOT_DUMPED:
+                self.extensions.add(extension[1])
             for role in _find_roles(found[1]):
                 if role not in self._roles and len(self._roles) < MAX_ROLES:
                     self._roles.add(role)
@@ -89,10 +87,14 @@ class PostgresDump:
 
 def _find_roles(statement: bytes) -> Iterator[str]:
     for listed in _ROLES.findall(re.split(rb" (?:USING|WITH CHECK) \(", statement)[0]):
-        for name in (word.decode(errors="replace") for word in re.findall(_NAME, listed)):
-            role = name[1:-1].replace(name[0] * 2, name[0]) if name[0] in "\"'" else name
+        for role in map(_unquote, re.findall(_NAME, listed)):
             if not _RESERVED_ROLE.fullmatch(role) and role.isprintable():
                 yield role
+
+
+def _unquote(word: bytes) -> str:
+    name = word.decode(errors="replace")
+    return name[1:-1].replace(name[0] * 2, name[0]) if name[0] in "\"'" else name
 
 
 class MysqlDump:
@@ -121,30 +123,3 @@ class MysqlDump:
                 )
             self._database = name
         return b"\n" if found["dropped"] else b"\nALTER DATABASE"
-
-
-class PsqlErrors:
-    """Finds the first error that means a loss in the output of `psql --echo-errors -v VERBOSITY=verbose`."""
-
-    def __init__(self) -> None:
-        self.problem = ""
-        self._rest = b""
-        self._last = ("", "", "")  # line in the dump, SQLSTATE, text
-
-    def feed(self, output: bytes) -> None:
-        """Read the next part of psql's standard error."""
-        *lines, rest = (self._rest + output).split(b"\n")
-        self._rest = rest[:_MAX_LINE_BYTES]
-        for line in lines:
-            self.problem = self.problem or self._read_line(line[:1000].decode(errors="replace"))
-
-    def _read_line(self, line: str) -> str:
-        if found := _SERVER_ERROR.match(line):  # also a notice, which no statement follows
-            self._last = (found[1], found[2], found[3])
-        elif found := _STATEMENT.match(line):
-            number, code, text = self._last
-            if not any(start.match(found[1]) and (not codes or code in codes) for start, codes in _HARMLESS):
-                return f"line {number}: {text[:300]}"
-        elif (found := _CLIENT_ERROR.match(line)) and "restrict" not in line:  # a guard that only a later psql knows
-            return f"line {found[1] or found[3]}: {(found[2] or found[4])[:300]}"
-        return ""

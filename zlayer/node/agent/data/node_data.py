@@ -159,11 +159,17 @@ class NodeData:
         return DumpLoad(self._runtime, lambda part: restic.stream(part.snapshot, part.file), container)
 
     async def load(
-        self, engine: Engine, present: str, new: str, command: Sequence[str], chunks: AsyncIterator[bytes]
+        self,
+        engine: Engine,
+        present: str,
+        new: str,
+        command: Sequence[str],
+        chunks: AsyncIterator[bytes],
+        locks: contextlib.AsyncExitStack | None = None,
     ) -> DumpLoaded:
         """See `ForeignLoad`. Raises InvalidError, DataBackupError, ConflictError without space."""
-        async with self._restoring(0):
-            return await ForeignLoad(self._runtime, engine, present, new, command).run(chunks)
+        async with self._restoring(0), contextlib.AsyncExitStack() as own:
+            return await ForeignLoad(self._runtime, engine, present, new, command, locks or own).run(chunks)
 
     def _restoring(self, size_bytes: int) -> contextlib.AbstractAsyncContextManager[None]:
         """Guard a step of a restore. It may use the reserve: for a proof or a seed, `NodeRoom` stops it earlier."""

@@ -1,0 +1,39 @@
+"""Describes the row security of a PostgreSQL dump, which the application's user bypasses as a superuser. Pure."""
+
+import shlex
+
+import msgspec
+
+_NEW_LOGIN = "app_limited"
+_SHOWN_TABLES = 3
+
+
+class RowSecurity(msgspec.Struct, frozen=True, kw_only=True):
+    """The tables with policies in the application's database."""
+
+    user: str  # the superuser of the service's variables
+    tables: tuple[str, ...]
+    roles: tuple[str, ...] = ()  # that the policies restrict, quoted for SQL; the app's most likely login first
+    has_login: bool = False  # the first of `roles` can log in
+
+
+def describe_exposure(security: RowSecurity) -> str:
+    """Return what an application with the service's own login would see."""
+    tables = ", ".join(security.tables[:_SHOWN_TABLES]) + (" and others" if security.tables[_SHOWN_TABLES:] else "")
+    return f"the dump has row security for {tables}, but {security.user} is a superuser and sees all rows"
+
+
+def advise_login(security: RowSecurity, name: str) -> str:
+    """Return how to get a login that the policies restrict, before or after the load. `name`: DEPLOYMENT/SERVICE."""
+    role = security.roles[0] if security.roles else _NEW_LOGIN
+    if security.has_login:
+        return f"let the app connect as {role}"
+    body = f"begin create role {role}; exception when duplicate_object then end".replace("'", "''")
+    statements = [f"do '{body}'" if "$" in body or "'" in body else f"do $${body}$$", f"alter role {role} login"]
+    if security.roles:
+        remark = f" (or another of {', '.join(security.roles)})" if security.roles[1:] else ""
+    else:  # the dump has no owners and grants
+        statements.append(f"grant pg_read_all_data, pg_write_all_data to {role}")
+        remark = f" (views of {security.user} still show all rows)"
+    command = shlex.join(("zlayer", "db", "shell", name, "-c", "; ".join(statements), "-c", f"\\password {role}"))
+    return f"let the app connect as {role}{remark}. To give that role a login: {command}"
