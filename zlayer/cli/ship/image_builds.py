@@ -99,7 +99,7 @@ class ImageBuilds:
 
         `selectors`: the node selectors of the services that run the image.
         """
-        with self._client.read_ahead("GET", ("/api/v1/images/platforms", "/api/v1/nodes")):
+        with self._client.read_ahead("GET", ("/api/v1/node", "/api/v1/images/platforms", "/api/v1/nodes")):
             platforms, nodes = node_platforms(self._client), self._client.nodes()
         found = {parse_platform(platform).architecture: platform for platform in platforms}
         for node in nodes:
