@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from litestar.testing import RequestFactory
 
-from zlayer.api.routes.preconditions import etag, if_match
+from zlayer.api.preconditions import etag, if_match
 from zlayer.control import ANY_REVISION
 from zlayer.errors import InvalidError
 

@@ -10,13 +10,14 @@ from zlayer.api.auth.authorization import (
     check_image,
     check_may_consent,
     check_may_deploy,
+    environments_of,
+    is_own_preview,
     is_remote,
     limits_of,
     may_store_secrets,
 )
 from zlayer.api.deps import ServerDeps
-from zlayer.api.routes.caller_limits import check_caller
-from zlayer.api.routes.image_digests import resolve_images
+from zlayer.api.routes.image_digests import ask_without_node_logins, resolve_images
 from zlayer.api.routes.losses import (
     find_losses,
     with_strict_upgrades,
@@ -24,7 +25,7 @@ from zlayer.api.routes.losses import (
 from zlayer.api.routes.promotions import find_promotion, name_images
 from zlayer.api.sent_files import keep_conflicting_files, require_sent, resolve_sent_files
 from zlayer.config import ApiLimits
-from zlayer.control import CallerLimits, Promotion, describe_consent, policy_warnings, with_consent
+from zlayer.control import CallerLimits, Promotion, describe_consent, policy_warnings, repository_of, with_consent
 from zlayer.control.admission.senders import Submission
 from zlayer.errors import ForbiddenError
 from zlayer.model.api import DeployRequest
@@ -141,3 +142,28 @@ def parse_file(data: DeployRequest, deps: ServerDeps, preview_host: str = "") ->
     warnings = require_served(parsed)
     deployment, unsent = use_sent_files(use_built_images(parsed, data.built), data.sent)
     return deployment, tuple(str(warning) for warning in (*parsed.warnings, *warnings, *unsent))
+
+
+async def check_caller(
+    request: Request[Any, Any, Any], spec: Deployment, deps: ServerDeps, timeout_s: float
+) -> CallerLimits:
+    """Return the limits, which admission checks again in its transaction. Raises ForbiddenError.
+
+    `timeout_s`: for the answers of registries.
+    """
+    limits = CallerLimits(limits_of(request), inherited=environments_of(request))
+    if not limits.deployments:
+        return limits
+    if is_own_preview(request, spec):  # it may keep the images of production; admission refuses all else of it
+        named = {spec.base.lower(), spec.key}
+        inherited = tuple(name for name in limits.inherited if name not in named)
+        limits = CallerLimits(tuple(sorted({*limits.deployments, *named})), inherited=inherited)
+    deps.admission.check_limits(spec, limits)  # before a pull secret is sent anywhere
+    known = deps.admission.repositories_of(limits.deployments)
+    new = (service.image for service in spec.services.values() if repository_of(service.image.name) not in known)
+    images = {(image.name, image.pull_secret, image.pull_policy): image for image in new}.values()
+    answers = await asyncio.gather(*(ask_without_node_logins(image, deps, timeout_s) for image in images))
+    private = {repository_of(image.name): why for image, why in zip(images, answers, strict=True) if why}
+    if private:
+        deps.admission.check_limits(spec, CallerLimits(limits.deployments, private, limits.inherited))
+    return limits

@@ -20,6 +20,7 @@ from zlayer.api.auth.authorization import (
 )
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, Limits, ServerDeps
+from zlayer.api.preconditions import etag, if_match
 from zlayer.api.problems import problems
 from zlayer.api.response_cache import ResponseCache
 from zlayer.api.routes.deploy_checks import CheckedDeploy, check_deploy
@@ -30,7 +31,6 @@ from zlayer.api.routes.losses import (
     require_confirmation,
 )
 from zlayer.api.routes.major_upgrades import choose_restart_images, upgrade_data
-from zlayer.api.routes.preconditions import etag, if_match
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.config import ApiLimits

@@ -7,10 +7,10 @@ from litestar import Request, post
 from litestar.params import JSONBody
 
 from zlayer.api.deps import Deps, Limits
+from zlayer.api.preconditions import if_match
 from zlayer.api.problems import problems
 from zlayer.api.routes.deploy_checks import check_deploy
 from zlayer.api.routes.losses import is_upgrade
-from zlayer.api.routes.preconditions import if_match
 from zlayer.model.api import DeployRequest
 from zlayer.model.plan import PlanView
 

@@ -11,10 +11,10 @@ from litestar.params import FromPath, FromQuery, JSONBody, QueryParameter
 from zlayer.api.auth.authorization import limits_of
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, ServerDeps
+from zlayer.api.preconditions import if_match
 from zlayer.api.problems import problems
 from zlayer.api.routes.losses import describe_as_warnings, find_losses, needs_upgrade, require_confirmation
 from zlayer.api.routes.major_upgrades import check_passwords, undo_upgrades
-from zlayer.api.routes.preconditions import if_match
 from zlayer.control import CallerLimits, before_current, describe_revisions, describe_undo
 from zlayer.data import Author
 from zlayer.errors import ConflictError

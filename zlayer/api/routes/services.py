@@ -12,10 +12,10 @@ from litestar.params import FromPath, FromQuery, JSONBody, QueryParameter
 
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps, Limits, ServerDeps, container_ref
+from zlayer.api.preconditions import if_match
 from zlayer.api.problems import problems
 from zlayer.api.routes.image_digests import resolve_current_images
 from zlayer.api.routes.major_upgrades import choose_restart_images
-from zlayer.api.routes.preconditions import if_match
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, while_connected
 from zlayer.config import ApiLimits
