@@ -28,7 +28,14 @@ OS_WITH_FOLDER = frozenset(
     {"mkdir", "rmdir", "unlink", "remove", "rename", "replace", "link", "symlink", "mknod", "mkfifo", "chmod", "chown"}
 )
 OUTSIDE = {
-    "disk_notes": ("_read", "read_empty_start", "note_departure", "doubt_departures", "settle_departures"),
+    "disk_notes": (
+        "_read",
+        "read_empty_start",
+        "note_filled",
+        "note_departure",
+        "doubt_departures",
+        "settle_departures",
+    ),
     "initial_content": ("_read_marker", "copy_content"),  # the latter reads a file of the image
     "own_files": ("leave", "give_back", "remove", "_read_note", "_is_sqlite"),  # the last one follows no link
     "restic": ("local_work_s", "_transferred_bytes"),

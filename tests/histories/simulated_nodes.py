@@ -184,6 +184,7 @@ class Node:
         self.is_nearly_full = False  # there is space for rows, but for no copy
         self.outages = 0
         self.empty_starts: dict[VolumeKey, int] = {}  # the inode of the folder that was empty
+        self.filled: dict[VolumeKey, int] = {}  # the same, once the server knows it
         self._target = target
         self._find_standbys = find_standbys
 
@@ -386,9 +387,9 @@ class Node:
                 return [[VolumeUse(folder="", used_bytes=1, is_empty=not folder.system_id) for folder in folders]]
             case "FindEmptyStart":
                 inode, folder = self.empty_starts.get(work.volume), self.folders.get((work.volume, ""), Folder())
-                if inode != folder.inode or work.known == str(inode):
-                    self.empty_starts.pop(work.volume, None)
-                return [str(self.empty_starts.get(work.volume, ""))]
+                if work.known == str(inode):
+                    self.filled[work.volume] = inode
+                return [str(inode if inode == folder.inode else self.filled.get(work.volume, ""))]
             case "SurveyVolumes":
                 kept = [
                     (key, name) for (key, name), one in self.folders.items() if one.system_id and key in work.volumes
@@ -398,6 +399,7 @@ class Node:
             case "RemoveVolume":
                 self.folders.pop((work.volume, ""), None)
                 self.noted.discard(work.volume)
+                self.filled.pop(work.volume, None)
             case "CopyVolume":
                 source = self._find(work.source)
                 self._check_space()
@@ -451,6 +453,8 @@ class Node:
             self.folders[new] = self.folders.pop(old)
             if not old[1]:
                 self.noted.discard(old[0])
+                self.filled.pop(old[0], None)
+                self.empty_starts.pop(old[0], None)
             if not new[1]:
                 self.noted.add(new[0])
 

@@ -174,8 +174,8 @@ class MeasureVolumes(Call[tuple[VolumeUse, ...]], frozen=True, kw_only=True):
 
 
 class FindEmptyStart(Call[str], frozen=True, kw_only=True):
-    """Answered by an ID if the volume is empty, or was at the start of a replica and has got no other data since. The
-    node forgets a `known` start once the volume has files."""
+    """Answered by a random ID for the last time that the volume was empty on this node, if there was one. Once that is
+    `known` and the volume has files, the next time gets another ID."""
 
     volume: VolumeKey
     known: str = ""

@@ -22,7 +22,7 @@ SAMPLE = [
     History(("recovery", "old_server_returns"), True, 1),
     History(("move_to_worker", "recovery"), True),
     History(("recreate", "backup"), True, 1),
-    History(("wipe", "days_pass"), True, 1),
+    History(("wipe", "older_state", "days_pass"), True, 2),
     History(("load", "older_state"), False),
     History(("upgrade", "undo"), True, 1),
     History(("rename", "restore_moment"), True, 1),

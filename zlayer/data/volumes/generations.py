@@ -85,7 +85,7 @@ class Generations:
         try:
             start = await self._nodes.ask(record.node, FindEmptyStart(volume=stored.key, known=known))
         except NotServedError:  # the node is older. A new or released volume is almost always empty
-            start = "assumed" if record.generation.reason == "bound" else ""
+            start = f"assumed-{record.generation.id}" if record.generation.reason == "bound" else ""
         if start in ("", known):
             return True
         generation = record.generation
@@ -95,7 +95,7 @@ class Generations:
         write = volumes.op_put(stored.key, msgspec.structs.replace(record, generation=generation))
         await self._cache.write(self._tables, (volumes.compare(stored),), (write,))
         present = self._cache.snapshot(volumes).get(stored.key)
-        # The second question lets the node forget this start
+        # The second question tells the node that this start is recorded
         return (
             present is not None
             and present.value.generation.empty_start == start

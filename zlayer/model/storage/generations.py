@@ -19,7 +19,7 @@ class Generation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     reason: GenerationReason = ""
     origin: int = 0  # the ID of the last empty generation from which the data descends
     parent_origin: int = 0  # which an undo brings back
-    empty_start: str = ""  # see `FindEmptyStart`
+    empty_start: str = ""  # the last answer to `FindEmptyStart`
 
     @property
     def at(self) -> float:
@@ -31,7 +31,9 @@ class Generation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         number = max(self.id + 1, int(now * 1000))
         if origin is None:
             origin = {"empty": number, "undo": self.parent_origin}.get(reason, self.origin)
-        return Generation(id=number, reason=reason, origin=origin, parent_origin=self.origin)
+        return Generation(
+            id=number, reason=reason, origin=origin, parent_origin=self.origin, empty_start=self.empty_start
+        )
 
 
 class Stamp(msgspec.Struct, frozen=True):

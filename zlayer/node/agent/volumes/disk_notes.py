@@ -29,6 +29,7 @@ from zlayer.model.storage.disks import DiskRecord
 
 LEFT = ".left"  # suffix of a note that was put aside
 EMPTY = ".empty"  # suffix of the note that a replica has started on the empty volume
+FILLED = ".filled"  # the same once the servers know that, and the volume has files. An older state may not know it
 
 
 def check_disk(folder: Path, notes: Path, *, read_only: bool, is_volume: bool = False) -> DiskRecord:
@@ -77,31 +78,40 @@ def note_volume(folder: Path, notes: Path, *, has_image: bool) -> None:
 def forget_disk(folder: Path, notes: Path) -> None:
     """Delete the note: the folder's data was removed."""
     forget_empty_start(folder, notes)
+    remove_quietly(_path(folder, notes).with_suffix(FILLED))
     remove_quietly(_path(folder, notes))
     remove_quietly(_path(folder, notes).with_suffix(LEFT))
 
 
 def note_empty_start(folder: Path, notes: Path) -> None:
     """Save that a replica starts on an empty volume, unless that has been empty before. Raises OSError."""
-    if not read_empty_start(folder, notes):
+    if not _path(folder, notes).with_suffix(EMPTY).exists():
         make_folder(notes)
         write_atomically(_path(folder, notes).with_suffix(EMPTY), secrets.token_hex(4).encode())
+        remove_quietly(_path(folder, notes).with_suffix(FILLED))
 
 
 def read_empty_start(folder: Path, notes: Path) -> str:
     """Return the random ID of the noted start; empty: there is none. Raises OSError."""
-    note = _path(folder, notes).with_suffix(EMPTY)
-    return note.read_text(errors="replace") if note.exists() else ""
+    found = (_path(folder, notes).with_suffix(suffix) for suffix in (EMPTY, FILLED))
+    return next((note.read_text(errors="replace") for note in found if note.exists()), "")
+
+
+def note_filled(folder: Path, notes: Path) -> None:
+    """Let the next empty start get another ID. Raises OSError."""
+    if (note := _path(folder, notes).with_suffix(EMPTY)).exists():
+        note.rename(note.with_suffix(FILLED))
 
 
 def forget_empty_start(folder: Path, notes: Path) -> None:
-    """Delete the note of an empty start."""
+    """Delete the note of an empty start after which no files were seen."""
     remove_quietly(_path(folder, notes).with_suffix(EMPTY))
 
 
 def note_departure(folder: Path, notes: Path) -> None:
     """Put the note aside: the folder's data has another name now. Raises OSError."""
     forget_empty_start(folder, notes)
+    remove_quietly(_path(folder, notes).with_suffix(FILLED))
     if (note_path := _path(folder, notes)).exists():
         remove_quietly(note_path.with_suffix(LEFT))
         note_path.rename(note_path.with_suffix(LEFT))

@@ -26,6 +26,7 @@ from zlayer.node.agent.volumes.disk_notes import (
     forget_empty_start,
     note_disk,
     note_empty_start,
+    note_filled,
     note_volume,
     read_empty_start,
 )
@@ -138,7 +139,7 @@ def find_empty_start(folder: Path, paths: Paths, known: str) -> str:
             note_empty_start(folder, paths.disks)
         start = read_empty_start(folder, paths.disks)
         if has_files and start == known:
-            forget_empty_start(folder, paths.disks)
+            note_filled(folder, paths.disks)
         return start
 
 
