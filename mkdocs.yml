@@ -33,7 +33,7 @@ extra:
     http2.md: proxy.md
     layer4.md: proxy.md
     long-runs.md: ../tests/LONG-RUNS.md
-    names.md: network.md#names
+    names.md: network.md#service-discovery
     nodes.md: cluster.md
     observability.md: monitor.md
     operations.md: operate.md

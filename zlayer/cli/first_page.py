@@ -4,16 +4,16 @@ WIDTH = 80  # columns
 TEXT = """\
 Usage: zlayer [OPTIONS] COMMAND [ARGS]...
 
-  Containers from one YAML file: healthy, load-balanced services without
-  Kubernetes.
+  Deploy containers to your own Linux servers, without Kubernetes.
 
   Examples:
-    zlayer serve                run the node on this machine
-    zlayer deploy shop.yaml     deploy, and wait until it is ready
-    zlayer status               show problems, services and their addresses
-    zlayer why shop             show why it failed
-    zlayer restart shop/web     restart a service without interruption
-    zlayer rollout undo shop    roll back to the last good revision
+    zlayer machine add root@HOST   install zlayer on a server
+    zlayer ship                    build and deploy this folder
+    zlayer deploy shop.yaml        deploy, and wait until it is ready
+    zlayer status                  show problems, services and addresses
+    zlayer why shop                show why it failed
+    zlayer restart shop/web        restart a service without downtime
+    zlayer rollout undo shop       roll back to the last good revision
 
 Options:
   -V, --version   Show the version and exit.

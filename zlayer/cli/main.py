@@ -167,16 +167,17 @@ class ZlayerGroup(LazyGroup):
 @click.option("--debug", is_flag=True, envvar="ZLAYER_DEBUG", help="Show tracebacks.")
 @click.pass_context
 def cli(ctx: click.Context, /, verbose: bool, debug: bool, **api: str | None) -> None:
-    """Containers from one YAML file: healthy, load-balanced services without Kubernetes.
+    """Deploy containers to your own Linux servers, without Kubernetes.
 
     \b
     Examples:
-      zlayer serve                run the node on this machine
-      zlayer deploy shop.yaml     deploy, and wait until it is ready
-      zlayer status               show problems, services and their addresses
-      zlayer why shop             show why it failed
-      zlayer restart shop/web     restart a service without interruption
-      zlayer rollout undo shop    roll back to the last good revision
+      zlayer machine add root@HOST   install zlayer on a server
+      zlayer ship                    build and deploy this folder
+      zlayer deploy shop.yaml        deploy, and wait until it is ready
+      zlayer status                  show problems, services and addresses
+      zlayer why shop                show why it failed
+      zlayer restart shop/web        restart a service without downtime
+      zlayer rollout undo shop       roll back to the last good revision
     """
     ctx.obj.update(api, verbose=verbose, debug=debug)
     if verbose:

@@ -52,21 +52,20 @@ def agents_row(nodes):
 
 
 MEMORY = f"{median('api', 'idle-20-services'):.0f} MB"
-DEPLOY = case("lifecycle-compose", "stack-deploy")
-STACK_MEMORY = case("lifecycle-compose", "stack-idle-memory")
-BESIDE_IMAGES = medians("visitors", "chromium-images", "caddy", "nginx")
-SMALL_REQUEST = medians("proxy", "tls13-128", "nginx", "caddy")
+DEPLOY = medians("lifecycle-docker", "stack-deploy", "compose")
+STACK_MEMORY = medians("lifecycle-docker", "stack-idle-memory", "compose")
+BESIDE_IMAGES = medians("visitors", "chromium-images", "haproxy", "caddy", "nginx")
+SMALL_REQUEST = medians("proxy", "tls13-128", "nginx-1.26")
 SCHEDULER, NODES = SchedulerLimits(), NodeLimits()
 ADDRESSES, SERVICES = (IPv4Network(text) for text in (NetworkConfig().overlay_prefix4, NetworkConfig().service_prefix4))
 MAX_NODES = (ADDRESSES.num_addresses - SERVICES.num_addresses) // 256 - 1  # a /24 for each, except the first
 QUOTES = [
-    ("README.md", f"20 services answer {DEPLOY['zlayer']['median']:.1f} s after"),
-    ("README.md", f"with Docker Compose and Traefik, after {DEPLOY['peers']['compose']['median']:.0f} s"),
-    ("README.md", f"need {STACK_MEMORY['zlayer']['median']:.0f} MB of memory"),
-    ("README.md", f"with Docker Compose and Traefik, {STACK_MEMORY['peers']['compose']['median']:.0f} MB"),
+    ("README.md", "| {:.1f} s | Docker Compose with Traefik: {:.1f} s |".format(*DEPLOY)),
+    ("README.md", "| {:.0f} MB | Docker Compose with Traefik: {:.0f} MB |".format(*STACK_MEMORY)),
     ("README.md", quoted_faults()),
-    ("README.md", "takes {:.2f} s; behind Caddy {:.1f} s, behind nginx {:.1f} s".format(*BESIDE_IMAGES)),
-    ("README.md", "takes {:.0f} µs of CPU time; in nginx {:.0f}, in Caddy {:.0f}".format(*SMALL_REQUEST)),
+    ("README.md", "| {:.2f} s | haproxy: {:.1f} s; Caddy: {:.1f} s; nginx: {:.1f} s |".format(*BESIDE_IMAGES)),
+    ("README.md", "| {:.0f} µs | nginx 1.26: {:.0f} µs |".format(*SMALL_REQUEST)),
+    ("docs/operate.md", f"{median('lifecycle-compose', 'stack-idle-cpu'):.1f} % for a Compose project"),
     ("README.md", f"{MAX_NODES} nodes; {SCHEDULER.addresses_of_node} containers on each node"),
     ("docs/comparison.md", f"it uses {MEMORY} |"),
     ("docs/operate.md", f"{MEMORY} of memory and {median('api', 'idle-20-services-cpu'):.1f} % of a core"),

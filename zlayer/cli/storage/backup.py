@@ -84,7 +84,7 @@ backup.add_command(target)
     "--to", default="", metavar="TARGET", help="For a service: where to store it.  [default: the first target]"
 )
 def create(service: str | None, output: str | None, to: str) -> None:
-    """Back up the state, which contains no volumes, or the data of one service. Services keep running.
+    """Back up the cluster's state, or a service's data. The state contains no volumes. Services keep running.
 
     \b
     Examples:
@@ -120,7 +120,7 @@ def create(service: str | None, output: str | None, to: str) -> None:
 )
 @output_option
 def list_backups(service: str | None, changes: str | None, output: str) -> None:
-    """List the backups of the state on the server, or those of a service's data.
+    """List the backups of the state, or of a service's data.
 
     \b
     Examples:
@@ -202,7 +202,7 @@ def key(is_new: bool, deployment: str | None, key_file: str | None) -> None:
 @click.argument("file", required=False)
 @KEY_FILE
 def verify(file: str | None, key_file: str | None) -> None:
-    """Open a backup in a temporary folder, and check that it is complete. Nothing is changed.
+    """Check that a backup is complete. It is opened in a temporary folder, and nothing is changed.
 
     FILE is a path or a name from `zlayer backup ls`; by default this machine's newest backup. Needs no running node.
     With DEPLOYMENT/SERVICE instead of a file, the newest backup of that service is restored as a test.

@@ -178,8 +178,7 @@ def restore(
       zlayer restore shop/uploads --file img/a.png
 
     To give a restored database its present passwords, zlayer needs the earlier values, which are kept while a revision
-    uses them. PostgreSQL keeps its present configuration files. A dump by zlayer 0.1.0 contains no other files, so the
-    present ones stay.
+    uses them. PostgreSQL keeps its present configuration files.
     """
     if (source or overwrite_folders) and (beside or undo or table or file or is_all):
         raise click.UsageError(
