@@ -154,7 +154,7 @@ def test_the_guides_commands_work_on_one_node(server: Systemd, laptop: Laptop, t
 @pytest.mark.long
 def test_a_node_is_upgraded_backed_up_removed_and_restored(server: Systemd, laptop: Laptop, tmp_path: Path) -> None:
     [look] = pasted("operate.md")
-    back_up, _, restore, _, _ = pasted("recovery.md")
+    restore, _, back_up = pasted("recovery.md")
     _, back_up_data, restore_data = pasted("volumes.md")
     laptop.paste(INSTALL, "/root")
     laptop.has_built("shop:v1", 8080, tmp_path)
