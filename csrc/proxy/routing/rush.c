@@ -24,6 +24,9 @@
 #define OPEN_GROWTH    8u   /* beside a quarter more */
 #define LOST_MIN       15.0 /* clients that have left, beyond the answers since */
 #define UNSERVED_MIN   20u  /* clients in a row */
+#define UNSERVED_S     5.0  /* before the first probe */
+#define PROBES_MAX     3u   /* without an answer */
+#define LONG_WAIT_S    7.0  /* of a client */
 #define MISSED_MIN     6.0  /* answers that the app could have given meanwhile */
 #define TARGET_S       0.5  /* long enough to keep an app busy, and short enough for a visitor */
 #define TARGET_MAX_S   3.0  /* for clients that wait long */
@@ -57,8 +60,8 @@ static void start_window(struct zl_rush *r, uint64_t now_ns) {
 static void start_watching(struct zl_rush *r, uint64_t now_ns) {
     r->stage = ZL_RUSH_WATCHING;
     r->window = r->last = (struct zl_rush_window){.start_ns = now_ns};
-    r->base_s = r->peak_s = r->capacity = r->lost = r->left_after_s = 0;
-    r->rises = r->unserved = r->probes = 0;
+    r->base_s = r->peak_s = r->capacity = r->lost = r->left_after_s = r->wasted_s = 0;
+    r->rises = r->unserved = r->probes = r->late = 0;
     r->is_behind = r->is_wasting = false;
 }
 
@@ -82,7 +85,9 @@ void zl_rush_resume(struct zl_rush *r, struct zl_rush_terms terms, uint64_t now_
 
 /* --- clients --- */
 
-static void count_lost(struct zl_rush *r, double waited_s) {
+static void count_lost(struct zl_rush *r, double waited_s, uint64_t now_ns) {
+    if (r->lost < LOST_MIN)
+        r->losing_ns = now_ns;
     r->lost = fmin(2 * LOST_MIN, r->lost + 1);
     r->left_after_s += (waited_s - r->left_after_s) / fmin(r->lost, 8);
 }
@@ -92,6 +97,13 @@ static double demand_at(const struct zl_rush *r, uint64_t now_ns) {
 }
 
 static bool are_clients_leaving(const struct zl_rush *r) { return r->lost >= LOST_MIN; }
+
+/* Clients that wait long outlast most troubles, and an app may drop the work of the others. So their leaving counts
+ * only if the app answers well after they have left, or if it lasts. */
+static bool is_loss_certain(const struct zl_rush *r, uint64_t now_ns) {
+    return are_clients_leaving(r) && (r->left_after_s < LONG_WAIT_S || r->wasted_s > 1.25 * r->left_after_s ||
+                                      seconds_between(r->losing_ns, now_ns) > 2 * r->left_after_s);
+}
 
 static bool is_nobody_served(const struct zl_rush *r) { return r->unserved >= UNSERVED_MIN; }
 
@@ -168,9 +180,12 @@ void zl_rush_note_head(struct zl_rush *r, struct zl_rush_request request, uint64
     struct zl_rush_window *w = &r->window;
     double wait_s = seconds_between(request.sent_ns, now_ns);
     if (!request.has_left) {
-        r->unserved = r->probes = 0;
+        r->unserved = r->probes = r->late = 0;
         r->served_ns = now_ns;
         w->served++;
+    } else {
+        r->wasted_s = wait_s;
+        r->late++;
     }
     if (r->stage == ZL_RUSH_LIMITING) {
         note_limited_head(r, request, now_ns);
@@ -190,8 +205,8 @@ static void note_limited_left(struct zl_rush *r, struct zl_rush_request request,
     r->window.left += request.sent_ns >= r->settled_ns;
     if (!zl_rush_is_patient(r, request.came_ns, request.sent_ns))
         return;
-    count_lost(r, seconds_between(request.came_ns, now_ns));
-    if (are_clients_leaving(r) && demand_at(r, now_ns) > r->capacity) { /* the patient clients alone are too many */
+    count_lost(r, seconds_between(request.came_ns, now_ns), now_ns);
+    if (is_loss_certain(r, now_ns) && demand_at(r, now_ns) > r->capacity) { /* the patient clients alone are too many */
         start_limiting(r, (struct zl_rush_terms){r->terms.limit, least_target_s(r), choose_patient_s(r), 0}, now_ns);
     }
 }
@@ -207,14 +222,17 @@ void zl_rush_note_left(struct zl_rush *r, struct zl_rush_request request, uint64
         start_watching(r, now_ns);
     r->window.left++;
     r->unserved++;
-    count_lost(r, seconds_between(request.came_ns, now_ns));
+    count_lost(r, seconds_between(request.came_ns, now_ns), now_ns);
 }
 
 /* --- watching --- */
 
 bool zl_rush_take_probe(struct zl_rush *r, uint64_t now_ns) {
-    /* Each probe may occupy a worker in vain, so the pauses between them grow. */
-    if (r->stage != ZL_RUSH_WATCHING || !is_nobody_served(r) || seconds_between(r->probe_ns, now_ns) < r->probes / 2.0)
+    if (r->stage != ZL_RUSH_WATCHING || !is_nobody_served(r) ||
+        seconds_between(r->served_ns, now_ns) < fmax(UNSERVED_S, r->left_after_s))
+        return false;
+    /* Each probe may occupy a worker in vain, so they are few, and the pauses between them grow. */
+    if (r->probes >= r->late + PROBES_MAX || seconds_between(r->probe_ns, now_ns) < r->probes / 2.0)
         return false;
     r->probes++;
     r->probe_ns = now_ns;
@@ -252,7 +270,7 @@ static void follow_rise(struct zl_rush *r, uint64_t open, double elapsed_s, uint
  */
 static bool needs_limit(const struct zl_rush *r, uint64_t now_ns) {
     bool has_collapsed = is_nobody_served(r) && seconds_between(r->served_ns, now_ns) * r->capacity >= MISSED_MIN;
-    return r->is_behind && are_clients_leaving(r) && (has_collapsed || r->is_wasting) &&
+    return r->is_behind && is_loss_certain(r, now_ns) && (has_collapsed || r->is_wasting) &&
            demand_at(r, now_ns) > r->capacity;
 }
 

@@ -66,6 +66,8 @@ struct zl_rush {
     /* Of all clients; while limiting, of the patient ones. */
     double lost;         /* rises with each client that leaves, and falls with each answer */
     double left_after_s; /* moving average of how long they waited before they left */
+    double wasted_s;     /* the wait of the last answer whose client had left */
+    uint64_t losing_ns;  /* since when `lost` is high */
     /* Watching: the start of the present rise, and its course. */
     double base_s, peak_s;
     uint64_t base_open, peak_ns;
@@ -74,6 +76,7 @@ struct zl_rush {
     bool is_wasting;           /* in the last window, the app served far fewer clients than it can */
     uint64_t served_ns;        /* when a client was last served */
     uint32_t unserved, probes; /* since then: clients that have left, and those whose requests became probes */
+    uint32_t late;             /* since then: answers whose clients had left */
     uint64_t probe_ns;         /* of the last probe */
     /* Limiting. */
     struct zl_rush_terms terms;

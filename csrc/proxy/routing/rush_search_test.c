@@ -151,7 +151,8 @@ ZL_TEST(shedding_harms_no_healthy_app_and_always_ends) {
         limited += with.first_limit_s > 0;
         gain += share_served(&with, false) - share_served(&without, false);
     }
-    bool is_harmless = patient.above_aim * 200 <= patient.count && refusals.worst <= 60 && shed.worst <= 60;
+    /* At most 0.5 % of the healthy apps; a small sample may contain two by chance. */
+    bool is_harmless = patient.above_aim <= fmax(2, patient.count / 200) && refusals.worst <= 60 && shed.worst <= 60;
     if (chosen != NULL || !is_harmless) {
         print_harm(&patient);
         print_harm(&all);
