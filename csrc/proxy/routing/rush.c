@@ -171,6 +171,7 @@ static void note_limited_head(struct zl_rush *r, struct zl_rush_request request,
     if (zl_rush_is_patient(r, request.came_ns, request.sent_ns))
         r->lost = fmax(0, r->lost - 0.25); /* so `lost` rises if more than a fifth leave */
     r->window.heads++;
+    r->window.old += request.has_left && request.sent_ns < r->settled_ns;
     double wait_s = seconds_between(request.sent_ns, now_ns);
     if (request.sent_ns >= r->settled_ns && wait_s <= fmax(ZL_RUSH_SLOT_AGE_S, OUTLIER * r->terms.target_s))
         add_sample(r, wait_s);
@@ -362,6 +363,8 @@ static double cut_limit(struct zl_rush *r, struct zl_rush_point now, double leas
 static double choose_limit(struct zl_rush *r, double least, uint64_t now_ns) {
     double elapsed_s = seconds_between(r->window.start_ns, now_ns);
     const struct zl_rush_window *w = &r->window;
+    if (w->old * 4 > w->heads) /* some backends still work off their queues, so the waits say nothing of the limit */
+        return r->terms.limit;
     if (w->samples == 0) /* all slots are taken by requests that take long anyway */
         return r->terms.limit * (w->has_queued && w->left == 0 ? LEAP : 1);
     const struct zl_rush_point now = {r->terms.limit, estimate_wait_s(r), w->heads / elapsed_s};

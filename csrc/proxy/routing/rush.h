@@ -37,6 +37,7 @@ struct zl_rush_window {
     uint32_t served;  /* watching: heads whose clients were still there */
     uint32_t fast;    /* watching */
     uint32_t left;    /* clients that gave up, and timeouts */
+    uint32_t old;     /* limiting: heads of requests from before settled_ns whose clients have left */
     uint32_t samples; /* limiting: waits of requests that were sent since settled_ns */
     uint32_t prompt;  /* of `samples`, within the target */
     double fastest_s; /* of `heads`; while limiting, of `samples` */

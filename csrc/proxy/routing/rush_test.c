@@ -39,6 +39,13 @@ ZL_TEST(at_ten_times_its_capacity_an_app_serves_once_it_has_worked_off_its_queue
     ZL_REQUIRE(o.groups[0].served > 38 * 15 && are_most_prompt(o.groups[0]) && are_all_served(o.groups[1]));
 }
 
+ZL_TEST(a_replica_that_has_worked_off_its_queue_first_does_not_raise_the_limit) {
+    EACH_SEED(o, .workers = {0, 2, 2}, .judged_from_s = 60,
+              .groups = {{.pool = MAIN_POOL, .work_s = 0.102, .timeout_s = 5, .rate = 200, .to_s = 75},
+                         {.pool = OTHER_POOL, .work_s = 0.102, .timeout_s = 5, .rate = 200, .to_s = 75}})
+    ZL_REQUIRE(o.groups[0].served + o.groups[1].served > 38 * 15);
+}
+
 ZL_TEST(the_wait_does_not_drift_in_a_long_rush) {
     EACH_SEED(o, SHOP, .groups = {PAGES(.rate = 80, .to_s = 400, .work_max_s = 9)}, .judged_from_s = 300)
     ZL_REQUIRE(o.groups[0].served > 36 * 100 && are_most_prompt(o.groups[0]));

@@ -47,11 +47,11 @@ class Clients:
     async def upload_slowly(self, kind: str) -> None:
         async def parts() -> AsyncIterator[bytes]:
             for _ in range(10):
-                yield PART
+                yield PART[:3000]  # an upload that seems to end within a second would be streamed
                 await asyncio.sleep(0.2)
                 await asyncio.wait_for(self.get_page(), 20)  # hangs if the upload occupies the only worker
 
-        size = 10 * len(PART)
+        size = 30_000
         headers = FORM if kind == "chunked" else FORM | {"Content-Length": str(size)}
         response = await self._session.post(f"/?post-{kind}", data=parts(), headers=headers, expect100=kind == "expect")
         await self._judge("upload", response, size)
