@@ -24,8 +24,8 @@
 #define OPEN_GROWTH    8u   /* beside a quarter more */
 #define LOST_MIN       15.0 /* clients that have left, beyond the answers since */
 #define UNSERVED_MIN   20u  /* clients in a row */
-#define UNSERVED_S     5.0  /* before the first probe */
-#define PROBES_MAX     3u   /* without an answer */
+#define UNSERVED_S     1.5  /* before the first probe */
+#define PROBES_MAX     5u   /* without an answer */
 #define LONG_WAIT_S    7.0  /* of a client */
 #define MISSED_MIN     6.0  /* answers that the app could have given meanwhile */
 #define TARGET_S       0.5  /* long enough to keep an app busy, and short enough for a visitor */
@@ -230,10 +230,10 @@ void zl_rush_note_left(struct zl_rush *r, struct zl_rush_request request, uint64
 
 bool zl_rush_take_probe(struct zl_rush *r, uint64_t now_ns) {
     if (r->stage != ZL_RUSH_WATCHING || !is_nobody_served(r) ||
-        seconds_between(r->served_ns, now_ns) < fmax(UNSERVED_S, r->left_after_s))
+        seconds_between(r->served_ns, now_ns) < (r->left_after_s < LONG_WAIT_S ? UNSERVED_S : r->left_after_s))
         return false;
     /* Each probe may occupy a worker in vain, so they are few, and the pauses between them grow. */
-    if (r->probes >= r->late + PROBES_MAX || seconds_between(r->probe_ns, now_ns) < r->probes / 2.0)
+    if (r->probes >= r->late + PROBES_MAX || seconds_between(r->probe_ns, now_ns) < (r->probes + 1) / 2.0)
         return false;
     r->probes++;
     r->probe_ns = now_ns;

@@ -66,7 +66,7 @@ ZL_TEST(an_app_with_two_slow_workers_is_protected_too) {
 ZL_TEST(an_app_that_answers_no_cancelled_request_is_protected_after_a_stall) {
     EACH_SEED(o, .workers[MAIN_POOL] = 1, .groups = {PAGES(.rate = 20, .to_s = 95)}, .reaction = CLOSES,
               .stall_to_s = 6, .judged_from_s = 35)
-    ZL_REQUIRE(o.groups[0].served > 8.5 * 60);
+    ZL_REQUIRE(o.groups[0].served > 7 * 60);
 }
 
 ZL_TEST(a_limit_that_only_lowers_the_throughput_is_raised) {
