@@ -29,7 +29,7 @@ class _Flooded(msgspec.Struct, frozen=True):
     plan: Plan
 
     def measure(self) -> Sample:
-        quiet_us = half_load.Measured(self.proxy, RATE, 1.0).measure().cost
+        quiet_us = half_load.Measured(self.proxy, RATE, 1.0).measure().figure
         argv = ["chrt", "--idle", "0", "taskset", "-c", str(LOAD_CPU), sys.executable, "-P", str(_ATTACKERS)]
         argv += [self.kind, str(self.proxy.flooded_port), str(WINDOW_S)]
         before_s = cpu_s(self.proxy.pids)
@@ -50,7 +50,7 @@ class _Flooded(msgspec.Struct, frozen=True):
 
     def _measure_p99_us(self) -> float:
         try:
-            return half_load.Measured(self.proxy, RATE, WINDOW_S - 0.5).measure().cost
+            return half_load.Measured(self.proxy, RATE, WINDOW_S - 0.5).measure().figure
         except MeasureError:
             if self.name == "zlayer":
                 raise

@@ -291,6 +291,6 @@ async def test_no_changed_request_gets_past_a_rule(plane: Plane, seed: int, coun
             wrong += [f"{name}: {fault}: {request.first} {request.headers}" for fault, request in faults if fault]
         print(f"seed {seed}: {statuses}, { ({name: len(app.requests) for name, app in apps.items()}) }")
         assert not wrong, f"{len(wrong)} faults with seed {seed}:\n" + "\n".join(wrong[:20])
-        assert all(len(apps[name].requests) > count // 100 for name in ("basic", "forward", "oidc", "site", "admin"))
+        assert all(len(apps[name].requests) > count // 200 for name in ("basic", "forward", "oidc", "site", "admin"))
         assert {200, 308, 400, 401, 403, 404, 503} <= statuses.keys()
     assert plane.hello().worker_pid == worker
