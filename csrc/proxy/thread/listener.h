@@ -17,11 +17,11 @@ struct zl_listener {
     uint32_t id;           /* index in thread->listeners->all */
     uint32_t index;        /* index in the current snapshot, or ZL_LISTENER_NONE */
     uint32_t refs;
-    uint8_t kind;            /* enum zl_listener_kind */
-    struct zl_udp_port *udp; /* state of a UDP listener; NULL: it is not served */
-    struct zl_dns_port *dns; /* state of a DNS listener over UDP */
-    bool needs_preread : 1;  /* result of zl_preread_is_needed */
-    bool is_public : 1;      /* at the node's own addresses, not at a virtual one */
+    uint8_t kind;              /* enum zl_listener_kind */
+    struct zl_udp_port *udp;   /* state of a UDP listener; NULL: it is not served */
+    struct zl_dns_port *dns;   /* state of a DNS listener over UDP */
+    bool needs_preread : 1;    /* result of zl_preread_is_needed */
+    bool is_public : 1;        /* at the node's own addresses, not at a virtual one */
     uint64_t flooded_until_ns; /* an HTTP/2 client has flooded shortly before */
 };
 
