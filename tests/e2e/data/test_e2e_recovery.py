@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from e2e.data.test_e2e_continuous import use_newest_restic
-from histories.recovery.real import WAIT_S, RealStory
+from rig.data.recovery_steps import WAIT_S, RealStory
 from rig.data.s3_gateway import S3Gateway
 from rig.data.s3_target import KEY, SECRET, S3Server
 from rig.earlier_release import ROOT, earlier_release

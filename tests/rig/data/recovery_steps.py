@@ -1,4 +1,4 @@
-"""Some steps of `story.py` on real nodes, with PostgreSQL, restic and MinIO."""
+"""Some steps of `tests/histories/recovery/story.py` on real nodes, with PostgreSQL, restic and MinIO."""
 
 import contextlib
 import itertools
