@@ -187,12 +187,15 @@ def _check_headers(endpoint: Draft, report: Report) -> None:
         elif len(names) > _MAX_HEADERS or size > _MAX_HEADER_BYTES:
             text = f"found {len(names)} headers with {size} characters"
             fix = f"write at most {_MAX_HEADERS} headers with {_MAX_HEADER_BYTES} characters together"
-        elif any(name.lower() == "connection" and value.lower() != "close" for name, value in found.items()):
-            text, fix = "Connection is a header that the proxy sets itself", "remove it, or write `Connection: close`"
         elif field == "headers" and "strict-transport-security" in names and endpoint.child("tls_options").get("hsts"):
             text, fix = "Strict-Transport-Security is also set by hsts in tls_options", "remove one of them"
         if text:
             report.error(endpoint.index(field), (*endpoint.path, field), text, fix)
+        for name, value in found.items() if field == "request_headers" else ():
+            if name.lower() == "connection" and value.lower() != "close":
+                # The path names the header, so that `convert` leaves out only this one
+                text, fix = f"{name} is a header that the proxy sets itself", "remove it, or write `Connection: close`"
+                report.error(endpoint.index(field), (*endpoint.path, field, name), text, fix)
 
 
 def _check_replies(endpoint: Draft, report: Report) -> None:

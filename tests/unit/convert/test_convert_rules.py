@@ -135,6 +135,12 @@ def test_a_header_option_without_an_equivalent_has_a_remark(option: str, value: 
     assert any(lost in one.text for one in found.remarks)
 
 
+def test_a_refused_value_of_connection_leaves_the_other_request_headers() -> None:
+    ware = {f"{WARE}x.headers.customrequestheaders.{name}": "1" for name in ("Connection", "X-Own")}
+    found = behind_traefik({**HOST, f"{ROUTER}middlewares": "x", **ware})
+    assert [one.request_headers for one in public(found)] == [{"X-Own": "1"}]
+
+
 def test_a_header_that_the_proxy_sets_itself_does_not_close_the_endpoint() -> None:
     ware = {f"{WARE}x.headers.customresponseheaders.{name}": "1" for name in ("Connection", "X-Own")}
     found = behind_traefik({**HOST, f"{ROUTER}middlewares": "x", **ware})
