@@ -83,6 +83,7 @@ class History:
                     edit()
                 self._random.choice(ships)()
             self._ship_clone()
+            self._ship_copy_and_undo()
         except AssertionError as exc:
             raise AssertionError("\n".join((str(exc), *self._log))) from exc
         finally:
@@ -166,6 +167,18 @@ class History:
         before, is_same = self._observe(), self._is_head_deployed
         result = self._ship(self._clone(), self._random.choice(({}, {"API_TOKEN": "", "DB_PASSWORD": ""})))
         assert not is_same or (result.code, self._observe()) == (0, before), "rule 1: the same commit"
+
+    def _ship_copy_and_undo(self) -> None:
+        """Copy production's data to a machine, as `zlayer cp` does, ship it, and go back."""
+        self._write_as_app()
+        self._open[None].execute("pragma wal_checkpoint(truncate)")
+        sender, before, server = self._clone(), self._observe(), self._server
+        for name in ("app.db", *self._uploads):
+            (sender.path / "data" / name).write_bytes((server.volume(self._name, "data") / name).read_bytes())
+        self._ship(sender)
+        if self._observe().revision != before.revision:
+            server.call(server.plane.admission.undo(self._name, to=before.revision))
+            self._observe()
 
     def _ship_killed(self) -> None:
         left = itertools.count(self._random.randrange(1, 8), -1)

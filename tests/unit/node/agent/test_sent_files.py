@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from zlayer.model.deployment import Volume
+from zlayer.node.agent.volumes import sent_files
 from zlayer.node.agent.volumes.sent_files import LIST, find_subpath, update_files
 from zlayer.node.agent.volumes.sent_files_core import Changes
 from zlayer.node.images import ImageEntry
@@ -199,3 +200,37 @@ def test_a_database_that_the_app_only_reads_is_replaced_without_its_old_journal(
     (volume / "a-shm").write_text("of a reader")
     send(volume, {"a": SQLITE + "new"})
     assert content(volume) == {"a": SQLITE + "new"}
+
+
+@pytest.mark.parametrize("tracked", [None, {}, {"a": True}])
+@pytest.mark.parametrize("kind", [SQLITE, "text"])
+@pytest.mark.parametrize("is_seeded", [True, False])
+def test_what_the_app_wrote_stays_after_a_copy_of_it_was_sent(volume: Path, tracked, kind, is_seeded) -> None:
+    first = {"page": "1"} | ({"a": kind} if is_seeded else {})
+    send(volume, first, tracked)
+    (volume / "a").write_text(kind + "rows")
+    assert not send(volume, {"page": "2", "a": kind + "rows"}, tracked).conflicts
+    send(volume, first, tracked)  # a rollback
+    assert content(volume) == {"page": "2" if tracked and is_seeded else "1", "a": kind + "rows"}
+    send(volume, {"page": "2", "a": kind + "rows"}, tracked)
+    send(volume, {"page": "2", "a": kind + "new"}, tracked)
+    assert content(volume)["a"] == kind + ("new" if tracked and kind != SQLITE else "rows")
+
+
+def test_a_database_that_the_app_created_is_replaced_only_after_its_removal(volume: Path) -> None:
+    (volume / "a").write_text(SQLITE + "rows")
+    send(volume, {"a": SQLITE + "rows"})
+    assert send(volume, {"a": SQLITE}).conflicts == ["a"]
+    (volume / "a").unlink()
+    for text in "12":
+        assert send(volume, {"a": SQLITE + text}).written == ["a"]
+
+
+def test_the_files_of_a_killed_update_do_not_count_as_the_apps(volume: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for text in "123":
+        with monkeypatch.context() as patch:
+            patch.setattr(sent_files, "sync_file_system", lambda _: os.close(-1))
+            with pytest.raises(OSError, match="Bad file"):
+                send(volume, {"a": SQLITE + text})
+        send(volume, {"a": SQLITE + text})
+        assert content(volume) == {"a": SQLITE + text}

@@ -14,7 +14,7 @@ import hashlib
 import os
 import stat
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import cache, partial
 from pathlib import Path, PurePosixPath
 
@@ -37,10 +37,12 @@ from zlayer.node.agent.data.dumps_core import MARKERS
 from zlayer.node.agent.volumes.initial_content import Owner, copy_content
 from zlayer.node.agent.volumes.sent_files_core import (
     BLOCKED,
+    EMPTY,
     FOLDER,
     JOURNALS,
     Changes,
     Sent,
+    guard_copies,
     guard_database,
     plan_changes,
 )
@@ -62,6 +64,8 @@ class _List(msgspec.Struct, frozen=True):
     version: int = 1
     images: dict[str, str] = {}  # by subpath: the image whose files are there
     files: dict[str, Sent] = {}
+    copied: dict[str, list[str]] = {}  # see `guard_copies`
+    writing: dict[str, str] = {}  # the contents that an unfinished update writes, which are thus not a container's
 
 
 def find_sent(image: StoredImage) -> ImageEntry | None:
@@ -111,7 +115,7 @@ def find_conflicts(folder: Path, volume: Volume, sent: ImageEntry, tracked: Mapp
     """Return the files that both the sender and a container have changed."""
     subpath = find_subpath(folder, volume, sent)
     with _lock, open_folder(folder) as root:
-        return _plan(root, _read_list(root), subpath, _describe(dict(walk_sent(sent, subpath))), tracked).conflicts
+        return _plan(root, _read_list(root), subpath, _describe(dict(walk_sent(sent, subpath))), tracked)[0].conflicts
 
 
 def update_files(
@@ -128,7 +132,7 @@ def update_files(
             return None
         entries = dict(walk_sent(sent, subpath))
         now = _describe(entries)
-        changes = _plan(root, last, subpath, now, tracked)
+        changes, copied = _plan(root, last, subpath, now, tracked)
         if changes.conflicts:
             return changes
         # A service that mounts a path inside this one may have started first
@@ -139,6 +143,9 @@ def update_files(
                 remove_entry(name, parent)
         for path in changes.written:
             make_subfolder(root, path.rpartition("/")[0], owner)
+            if path == changes.written[0]:  # not earlier: `make_subfolder` looks for an empty volume
+                writing = last.writing | {one: now[one].content for one in changes.written}
+                _write_list(root, msgspec.structs.replace(last, writing=writing))
             with _open_parent(root, path) as (parent, name):
                 _write(entries[path], name, parent, owner)
         for path in changes.new_modes:
@@ -147,7 +154,9 @@ def update_files(
         sync_file_system(root)
         images = {at: one for at, one in last.images.items() if not (_is_in(at, subpath) or _is_in(subpath, at))}
         files = {path: one for path, one in last.files.items() if not _is_in(path, subpath)}
-        _write_list(root, _List(images=images | {subpath: volume.image or ""}, files=files | changes.known))
+        images[subpath] = volume.image or ""
+        writing = {path: one for path, one in last.writing.items() if not _is_in(path, subpath)}
+        _write_list(root, _List(images=images, files=files | changes.known, copied=copied, writing=writing))
         return changes
 
 
@@ -187,7 +196,10 @@ def _describe(entries: Mapping[str, ImageEntry]) -> dict[str, Sent]:
     return described
 
 
-def _plan(root: int, last: _List, subpath: str, now: Mapping[str, Sent], tracked: Mapping[str, bool] | None) -> Changes:
+def _plan(
+    root: int, last: _List, subpath: str, now: Mapping[str, Sent], tracked: Mapping[str, bool] | None
+) -> tuple[Changes, dict[str, list[str]]]:
+    """Return the changes, and `_List.copied` after them."""
     before = {path: sent for path, sent in last.files.items() if _is_in(path, subpath)}
 
     @cache
@@ -199,14 +211,28 @@ def _plan(root: int, last: _List, subpath: str, now: Mapping[str, Sent], tracked
     in_volume = None if tracked is None else {_join(subpath, path): tracked[path] for path in tracked}
     read_content = cache(partial(_read_content, root))
     changes = plan_changes(before, now, in_volume, read_content, has_other_files)
-    for parts in _find_databases(root, now, changes):
-        guard_database(changes, {path for path in parts if _is_in(path, subpath)}, before, now, read_content)
-    return changes
+    written = set(changes.written)
+    equal = {
+        path
+        for path, sent in now.items()
+        if sent.content not in (FOLDER, EMPTY, before.get(path, Sent("")).content, last.writing.get(path))
+        if path not in written and not path.endswith("-shm") and read_content(path) == sent.content
+    }
+    if not before:  # an import or a restore has filled the volume, also with the project's source
+        equal &= {path for parts in _find_databases(root, now, changes, equal) for path in parts}
+    copied = {path: older for path, older in last.copied.items() if path not in written or read_content(path)}
+    copied |= {path: sorted({*copied.get(path, ()), before.get(path, Sent("")).content}) for path in equal}
+    guard_copies(changes, before, copied)
+    for parts in _find_databases(root, now, changes, (*changes.written, *changes.removed)):
+        guard_database(changes, {path for path in parts if _is_in(path, subpath)}, before, now, read_content, copied)
+    replaced = (path for path in changes.written if path in copied)
+    return changes, {path: copied[path] for path in copied.keys() - replaced}
 
 
-def _find_databases(root: int, now: Mapping[str, Sent], changes: Changes) -> Iterator[set[str]]:
-    """Yield the paths that belong to each database in the volume that the changes may concern."""
-    touched = (*changes.written, *changes.removed)
+def _find_databases(
+    root: int, now: Mapping[str, Sent], changes: Changes, touched: Collection[str]
+) -> Iterator[set[str]]:
+    """Yield the paths that belong to each database in the volume that the `touched` paths may concern."""
     for path in sorted({path.rpartition("-")[0] if path.endswith(JOURNALS) else path for path in touched}):
         if _is_sqlite(root, path):
             yield {path, *(path + end for end in JOURNALS)}

@@ -11,7 +11,7 @@ from typing import NamedTuple
 FOLDER = "folder"
 BLOCKED = "blocked"  # a device or pipe, or a path below something that is no folder
 JOURNALS = ("-wal", "-shm", "-journal")  # SQLite appends them to the name of the database
-_EMPTY = "e3b0c44298fc1c149afbf4c8996fb924"  # the hash of an empty file
+EMPTY = "e3b0c44298fc1c149afbf4c8996fb924"  # the hash of an empty file
 
 
 class Sent(NamedTuple):
@@ -83,25 +83,50 @@ def plan_changes(
     return changes
 
 
+def guard_copies(changes: Changes, before: Mapping[str, Sent], copied: Mapping[str, Collection[str]]) -> None:
+    """Adapt `changes` so that what a container wrote stays, also after a sender has sent a copy of it.
+
+    `copied`: such files in the volume, each with the contents that were sent before, which a rollback sends again.
+    Only a new version of a file of git replaces one.
+    """
+    outdated = set()
+    for path in copied.keys() & changes.written:
+        sent = changes.known[path]
+        is_older = sent.content in copied[path]
+        if is_older and not sent.is_tracked:
+            outdated.add(path)
+        elif is_older or not sent.is_tracked:
+            changes.conflicts.append(path)
+    changes.written[:] = [path for path in changes.written if path not in outdated]
+    files = copied.keys() & changes.removed
+    staying = (files | _list_parents(files)).intersection(changes.removed)
+    changes.removed[:] = [path for path in changes.removed if path not in staying]
+    changes.kept[:] = sorted({*changes.kept, *(path for path in files if not before[path].was_kept)})
+    changes.known.update({path: before[path]._replace(was_kept=True) for path in staying})
+    changes.conflicts[:] = sorted({*changes.conflicts, *_list_parents(files).intersection(changes.written)})
+
+
 def guard_database(
     changes: Changes,
     parts: Collection[str],
     before: Mapping[str, Sent],
     now: Mapping[str, Sent],
     read_content: Callable[[str], str | None],
+    copied: Collection[str],
 ) -> None:
     """Adapt `changes` so that a database is replaced as a whole, and only if no container has changed any of its files.
 
-    `parts`: the paths of its files and journals, on either side.
+    `parts`: the paths of its files and journals, on either side. `copied`: see `guard_copies`.
     """
     touched = {*changes.written, *changes.removed}.intersection(parts)
     if not touched or changes.conflicts:
         return
     present = {path: content for path in sorted(parts) if (content := read_content(path)) not in (None, FOLDER)}
     for path, content in present.items():
-        is_of_reader = path.endswith("-shm") or (path.endswith(JOURNALS) and content == _EMPTY)
-        # A killed update has written some files already. A file that the sender has copied from the node is equal, too
-        if not is_of_reader and content not in (before.get(path, Sent("")).content, now.get(path, Sent("")).content):
+        is_of_reader = path.endswith("-shm") or (path.endswith(JOURNALS) and content == EMPTY)
+        # A killed update has written some files already
+        is_sent = content in (before.get(path, Sent("")).content, now.get(path, Sent("")).content)
+        if not is_of_reader and (path in copied or not is_sent):
             changes.conflicts.append(path)
             return
     stale = present.keys() - now.keys()  # an old journal would be applied to the new database
