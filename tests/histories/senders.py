@@ -221,7 +221,9 @@ class History:
         elif result.code != 0:
             self.counts["killed" if result.code == 137 else "refused"] += 1
             assert new == old, f"rule 2: {old} became {new}"
-            assert result.code == 137 or re.search("no change of ./data|without your consent", result.said), "rule 1"
+            assert result.code == 137 or re.search(
+                "no change of ./data|without your consent|another checkout", result.said
+            ), "rule 1"
         else:
             self.counts["changed" if new != old else "unchanged"] += 1
             self._check_values(sender, old, new)

@@ -369,3 +369,18 @@ def test_a_deploy_of_the_stored_file_does_not_let_a_clone_empty_values(laptop: S
     ci = laptop.clone("ci")
     ci.write({".env": ""})
     assert "would lose the value" in ci.ship(code=1)
+
+
+def test_a_colleagues_database_replaces_a_seeded_one_only_after_a_yes(laptop: Sender, server: Server) -> None:
+    seed, newer, own = ("SQLite format 3\0".ljust(512, one) for one in "123")
+    start(laptop, "volumes: ['./data:/data']", {"data/db.local": seed})
+    colleague = laptop.clone("colleague")
+    colleague.write({"data/page": "1"})
+    colleague.ship()
+    laptop.write({"data/db.local": newer})
+    laptop.ship()
+    colleague.write({"data/db.local": own})
+    assert "data/db.local from another checkout" in colleague.ship(code=2)
+    assert server.files(laptop.name, "/data")["db.local"] == newer
+    colleague.ship("--yes")
+    assert server.files(laptop.name, "/data")["db.local"] == own

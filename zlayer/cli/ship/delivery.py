@@ -115,6 +115,11 @@ class Delivery:
                 # Only what the plan has shown is stored, also if another value has changed by the end of the build
                 shown = {name: self._secrets[name] for name, change in plan.secrets.items() if change != "superseded"}
                 self._request = replace(self._request, secrets=shown)
+            if self._files is not None and (names := ", ".join(self._files.foreign_databases)):
+                self._dialog.confirm(
+                    f"The server got {names} from another checkout; to keep that, write it into .zlayerignore. "
+                    "Replace it by your database, unless the app has changed it?"
+                )
             request = replace(self.send(plan), upgrades_data=upgrades_data)
             self.submitted_at, stored = time.monotonic(), self._store_separately()
             consent.revision = None if stored else consent.revision  # a changed secret has made a revision

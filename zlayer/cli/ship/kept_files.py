@@ -33,6 +33,11 @@ class KeptFiles:
         record = origins.paths.get(source) if origins is not None else None
         return record if record is not None and record.image == self.find_image(source) else None
 
+    def find_databases(self, source: str) -> dict[str, tuple[str, str]]:
+        """Return `SentPath.databases`, which describes the volume whichever image runs."""
+        origins = self._deployed.view.origins
+        return origins.paths[source].databases if origins is not None and source in origins.paths else {}
+
     def find_layers(self, source: str, select: Callable[[Iterable[str]], set[str]]) -> KeptLayers | None:
         """Return the layers with the files that `select` keeps; None: it keeps none. Raises ApiError."""
         path = deployment_path(self._deployment, "/sent-files")

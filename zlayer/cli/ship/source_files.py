@@ -87,7 +87,8 @@ class _Sent(msgspec.Struct, frozen=True):
 class SourceFiles:
     """The mounted paths of a deployment. `names`: those of their images by `source`; empty: it has no files here.
 
-    `kept`: the paths of which the server keeps files. `records`: for `Origins.paths`.
+    `kept`: the paths of which the server keeps files. `records`: for `Origins.paths`. `foreign_databases`: local
+    ones that would replace those of another sender.
     """
 
     def __init__(
@@ -100,6 +101,7 @@ class SourceFiles:
         self._ignored = _read_ignored(folder)
         self.names: dict[str, str] = {}
         self.kept: list[str] = []
+        self.foreign_databases: list[str] = []
         self.records: dict[str, SentPath] = {}
         self._paths: dict[str, tuple[Path, dict[str, _File]]] = {}
         self._tracked: dict[str, TrackedFiles] = {}
@@ -132,15 +134,34 @@ class SourceFiles:
             _drop_empty_dotenv(files, source, tracked)
         inner = [one for one in sources if one.startswith(f"{source}/")]
         record, is_plain = _describe_path(files, tracked, self._folder, inner)
+        checkout = record.checkout
         _add_mount_points(files, source, inner, is_read=all(v.read_only for v in self._mounts if v.source == source))
         if self._running is not None and self._running.find_image(source) and not self._names_image(source):
             record = self._keep(source, files, record, self._running, is_plain=is_plain)
         if not record.image and (source in self._bases or not _is_empty(files)):
             files = files or {"": _new_folder()}
             record = msgspec.structs.replace(record, image=self._name_image(source, files))
+        if self._running is not None and source in self._written:
+            databases = self._compare_databases(source, path, files, checkout, self._running)
+            record = msgspec.structs.replace(record, databases=databases)
         if record.image:
             self.records[source], self._paths[source] = record, (path, files)
         return record.image
+
+    def _compare_databases(
+        self, source: str, top: Path, files: Mapping[str, _File], checkout: str, running: KeptFiles
+    ) -> dict[str, tuple[str, str]]:
+        """Return `SentPath.databases`, and note the foreign ones."""
+        known = dict(running.find_databases(source))
+        for name in sorted(
+            self._tracked[source].find_ignored(one for one in files if _is_sqlite(top, one, files[one]))
+        ):
+            key, own = short_hash(name), (short_hash(files[name].content), checkout)
+            content, sender = known.setdefault(key, own)
+            if content != own[0]:
+                known[key] = own
+                self.foreign_databases += [str(PurePosixPath(source, name))] * (sender != checkout)
+        return known
 
     def _keep(
         self, source: str, files: Mapping[str, _File], own: SentPath, running: KeptFiles, *, is_plain: bool
@@ -286,6 +307,13 @@ def _stack_on(base: KeptLayers, own: Mapping[str, _File]) -> tuple[_Sent, dict[s
     before = dict.fromkeys(names, _File(stat.S_IFREG, (0, 0))) | dict.fromkeys(list_parents(names), _new_folder())
     kept = {name: before[name] for name in base.names | list_parents(base.names)}
     return _Sent(before, [(layer.digest, layer.size_bytes) for layer in base.layers]), {**kept, **own}
+
+
+def _is_sqlite(top: Path, name: str, file: _File) -> bool:
+    if not file.size_bytes or file.size_bytes % 512:  # the smallest size of a page
+        return False
+    with _place_of(top, name, file).open("rb") as opened:
+        return opened.read(16) == b"SQLite format 3\0"
 
 
 def _new_folder() -> _File:
