@@ -130,7 +130,8 @@ class History:
         sender.write({file: self._random.choice((text, text, text, text, "", None))})
 
     def _build(self) -> None:
-        self._person().write({f"www/build/{self._random.choice('ab')}.js": self._new("script")})
+        names = self._random.choice((("app.js", "a.js"), ("app.js", "b.js"), ("build.log",)))
+        self._person().write({f"www/build/{name}": self._new("script") for name in names})
 
     def _run_locally(self) -> None:
         """Start or stop the app on a developer's machine. While it runs, its changes are in the journal."""
@@ -247,8 +248,8 @@ class History:
         assert new.env == wanted, f"rule 1: {new.env}, not {wanted}"
         top = sender.path / "www"
         files = {str(path.relative_to(top)): path.read_text() for path in top.rglob("*") if path.is_file()}
-        if not (top / "build").exists():
-            files |= {name: text for name, text in old.www.items() if name.startswith("build/")}
+        if not (top / "build/app.js").exists():
+            files = {name: text for name, text in old.www.items() if name.startswith("build/")} | files
         assert new.www == files, f"rule 1: {new.www}, not {files}"
 
     def _check_plan(self, said: str, old: State, new: State) -> None:

@@ -17,6 +17,7 @@ class SentPath(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ignored: str = ""
     empty_folders: str = ""
     checkout: str = ""  # the sender's folder
+    added: tuple[str, ...] | None = None  # names of ignored files that joined kept ones; None: nothing was kept
     databases: dict[str, tuple[str, str]] = {}  # ignored SQLite files of a writable path: content, and its `checkout`
 
 

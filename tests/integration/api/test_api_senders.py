@@ -384,3 +384,18 @@ def test_a_colleagues_database_replaces_a_seeded_one_only_after_a_yes(laptop: Se
     assert server.files(laptop.name, "/data")["db.local"] == newer
     colleague.ship("--yes")
     assert server.files(laptop.name, "/data")["db.local"] == own
+
+
+@pytest.mark.parametrize("stray", ["build.log", "notes"])
+def test_a_stray_file_removes_nothing_and_a_new_build_replaces_the_old(laptop: Sender, server: Server, stray) -> None:
+    start(laptop, "volumes: ['./dist:/www:ro']", {"dist/app.3f2a91c0.js": "1", "dist/old": "1"})
+    ci = laptop.clone("ci")
+    for text in "122":
+        ci.write({f"dist/{stray}": text})
+        ci.ship()
+        assert server.files(ci.name, "/www") == {"app.3f2a91c0.js": "1", "old": "1", stray: text}
+    assert server.revision(ci.name) == 3
+    for old, new in ((stray, "app.77b0e1d4.js"), ("app.77b0e1d4.js", "renamed")):
+        ci.write({f"dist/{old}": None, f"dist/{new}": "2"})
+        ci.ship()
+        assert server.files(ci.name, "/www") == {new: "2"}

@@ -1,11 +1,18 @@
 """Finds what the server keeps of a mounted path for a sender who lacks all of its files that git ignores."""
 
-from collections.abc import Callable, Iterable, Sequence
+import re
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.client.api_client import ApiClient, deployment_path
-from zlayer.model.origins import SentLayer, SentPath
+from zlayer.model.origins import SentLayer, SentPath, short_hash
+
+_STRAY = re.compile(r"(?:~|\.(?:log|sw[op]|bak|orig|tmp))$")  # editors and tools leave them in any checkout
+# As bundlers write it: app.3f2a91c0.js, index-BxK2_a9z.css
+_CONTENT_HASH = re.compile(
+    r"(?:(?<=[.-])(?=[a-z_-]*[A-Z0-9])[\w-]{6,}|\b[0-9a-f]{8,})(?=\.(?:chunk\.|min\.)?(?:m?js|css)$)"
+)
 
 
 class KeptLayers(NamedTuple):
@@ -47,3 +54,20 @@ class KeptFiles:
             return None
         depth = max(number for number, layer in enumerate(layers, 1) if not names.isdisjoint(layer.files))
         return KeptLayers(layers[:depth], names, names == files)
+
+
+def select_lacking(running: set[str], own: Collection[str], added: Collection[str]) -> set[str]:
+    """Return those of the server's ignored files that stay. A sender who has a version of one replaces them all.
+
+    `own`: the sender's ignored files. `added`: see `SentPath`; a version of one of these replaces only these.
+    """
+    versions = {_CONTENT_HASH.sub("", name) for name in own if not _STRAY.search(name)}
+    shared = {name for name in running if _CONTENT_HASH.sub("", name) in versions}
+    first = {name for name in running if short_hash(name) not in added}
+    return set() if shared & first else first if shared else running
+
+
+def is_own_update(last: SentPath | None, own: SentPath, ignored: Iterable[str]) -> bool:
+    """Return whether the checkout that gave all running files has `ignored` ones in their place."""
+    is_sender = last is not None and last.added is None and last.checkout == own.checkout
+    return is_sender and not all(map(_STRAY.search, ignored))

@@ -8,7 +8,7 @@ only those and the files of git.
 A node removes only files of git from a volume. So a last layer lists them, and the tag of a writable folder also
 depends on which of its files git tracks.
 
-A sender who lacks all files of a path that git ignores, as a fresh clone does, keeps those of the running image.
+A sender who lacks all files of the running image that git ignores, as a fresh clone does, keeps them.
 """
 
 import contextlib
@@ -35,7 +35,7 @@ from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.output import printable
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.ignore_core import IgnoreRules
-from zlayer.cli.ship.kept_files import KeptFiles, KeptLayers
+from zlayer.cli.ship.kept_files import KeptFiles, KeptLayers, is_own_update, select_lacking
 from zlayer.cli.ship.known_layers import cache_file
 from zlayer.cli.ship.tracked_files import TrackedFiles, is_utf8, list_parents
 from zlayer.cli.spec.files import read_if_exists
@@ -178,17 +178,20 @@ class SourceFiles:
         leaves = {name for name, file in files.items() if not stat.S_ISDIR(file.mode)}
         if "" in leaves or _is_excluded(self._ignored, source, ""):
             return own
+        local = tracked.find_ignored(one for one in leaves if not _LITTER.search(one)) if own.ignored else set()
+        added = set(last.added or ()) if last is not None else set()
+        may_lack = (last is None or last.ignored not in ("", own.ignored)) and not is_own_update(last, own, local)
 
         def select(names: Iterable[str]) -> set[str]:
-            missing = (one for one in names if one not in files and leaves.isdisjoint(list_parents([one])))
-            wanted = (one for one in missing if not (_is_excluded(self._ignored, source, one) or _LITTER.search(one)))
-            return tracked.find_ignored(wanted)
+            possible = (one for one in names if leaves.isdisjoint(list_parents([one])))
+            wanted = (one for one in possible if not (_is_excluded(self._ignored, source, one) or _LITTER.search(one)))
+            return select_lacking(tracked.find_ignored(wanted), local, added) - files.keys()
 
         if not tracked.has_git:
             is_whole = not files
         elif not running.can_list:  # an older server keeps all or nothing
             is_whole = lacks and all(name.startswith(".git") for name in leaves) and bool(select(["", "any"]))
-        elif lacks and (base := running.find_layers(source, select)) is not None:
+        elif may_lack and (base := running.find_layers(source, select)) is not None:
             is_whole, self._bases[source] = base.is_whole and not leaves, base
         else:
             return own
@@ -196,7 +199,10 @@ class SourceFiles:
             return own
         self.kept.append(source)
         image, ignored = running.find_image(source) * is_whole, last.ignored if last is not None else "unknown"
-        return msgspec.structs.replace(own, image=image, ignored=ignored)
+        if local and (base := self._bases.get(source)) is not None:
+            ignored = short_hash(own.ignored, [layer.digest for layer in base.layers])
+            added = added.intersection(map(short_hash, base.names)).union(map(short_hash, local))
+        return msgspec.structs.replace(own, image=image, ignored=ignored, added=tuple(sorted(added)))
 
     def _name_image(self, source: str, files: Mapping[str, _File]) -> str:
         tag = hashlib.sha256()
