@@ -25,8 +25,9 @@ def add_environment(draft: ServiceDraft, disk: Disk) -> None:
         is_required = item.map.get("required", Item(True)).text != "false"
         scope = None if item.map.get("format", Item("")).text == "raw" else draft.project.variables.overriding(written)
         replaced: list[Substitution] = []
+        defaults = [key for key, entry in draft.entries.items() if entry.file in sources.tracked and key not in given]
         values = sources.read_file(
-            path, None if raw is None else decode_text(raw, errors="replace"), scope, replaced.append
+            path, None if raw is None else decode_text(raw, errors="replace"), scope, replaced.append, defaults
         )
         draft.lacking_files += [file] * (file in sources.lacking)
         if values is None:

@@ -33,6 +33,7 @@ class ValueOrigins(msgspec.Struct, frozen=True, kw_only=True):
     sources: dict[str, str] = {}  # for users: by a secret's name, or by a field such as `services.web.env.LEVEL`
     kept_files: tuple[str, ...] = ()
     kept_secrets: tuple[str, ...] = ()  # variables
+    incomplete: tuple[str, ...] = ()  # files that lack a kept secret, and so must not replace a mounted copy
     shared: dict[str, str] = {}  # secrets for which the sender has a value, each with a kept variable that uses it, too
     gaps: tuple[Gap, ...] = ()
     lacks_dotenv: bool = False
@@ -60,7 +61,10 @@ def trace_values(project: Project, drafts: Sequence[ServiceDraft], secrets: Mapp
         if sources.source_of[name] not in sources.tracked
     }
     arguments = {name for draft in drafts for name in draft.arguments if sources.source_of.get(name, SHELL) == SHELL}
+    given = {name for name, one in sources.origins.files.get(sources.dotenv, {}).items() if one}
+    omitted = [one for one in secret if sources.source_of[one] == SERVER and one in (*given, *sources.origins.omitted)]
     origins = Origins(
+        omitted=tuple(omitted),
         files=files,
         tracked=tuple(sorted(sources.tracked)),
         secrets=secret,
@@ -75,6 +79,7 @@ def trace_values(project: Project, drafts: Sequence[ServiceDraft], secrets: Mapp
         sources=_name_sources(project, drafts),
         kept_files=tuple(sorted(name for name in sources.lacking if files.get(name))),
         kept_secrets=tuple(sorted(kept.keys() | sources.emptied)),
+        incomplete=tuple(sorted(sources.incomplete.union([sources.dotenv] if omitted else []))),
         shared={
             name_in(match): variable
             for values in (*sources.files.values(), kept)

@@ -6,7 +6,7 @@ The sender never gets a secret. The conversion runs with a placeholder, which be
 
 import posixpath
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from zlayer.base.redact import is_secret_name
@@ -40,6 +40,7 @@ class ValueSources:
         self.tracked: set[str] = set()
         self.lacking: set[str] = set()  # files that are absent or empty, and not because of a commit
         self.emptied: set[str] = set()  # secret variables of files that have got the server's value
+        self.incomplete: set[str] = set()  # the files of these variables
         self.values: dict[str, str] = {}  # the variables of the compose files
         self.source_of: dict[str, str] = {}  # of each of `values`: a file, SHELL or SERVER
         self.dotenv = ""
@@ -71,10 +72,12 @@ class ValueSources:
         text: str | None,
         scope: Variables | None,
         on_substitution: Callable[[Substitution], None] = lambda _: None,
+        defaults: Collection[str] = (),
     ) -> Values | None:
         """Return the variables of a file; None: neither the sender nor the server has it.
 
-        `text`: None if the file is absent. `scope`: None for `format: raw`. Raises SpecError.
+        `text`: None if the file is absent. `scope`: None for `format: raw`. `defaults`: variables that an earlier file
+        of git defines, whose values must not take the place of this file's secrets. Raises SpecError.
         """
         name = self.name_of(path)
         if text is None:
@@ -88,6 +91,7 @@ class ValueSources:
             if not (find_references(template) or (is_secret_name(variable) and is_secret_value(template))):
                 return ""
             self.emptied.add(variable)
+            self.incomplete.add(name)
             return with_placeholders(variable, template)
 
         if scope is None:
@@ -99,7 +103,8 @@ class ValueSources:
             values = {key: template and with_placeholders(key, template) for key, template in recorded.items()}
         if text is None and (is_source or name not in self.origins.files):
             return None
-        self.files[name] = values
+        values |= {key: kept for key in defaults if key not in values and (kept := keep_secret(key))}
+        self.files[name] = self.files.get(name, {}) | values
         return values
 
 

@@ -28,6 +28,7 @@ class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     tracked: tuple[str, ...] = ()  # those of `files` that git tracks
     secrets: dict[str, str] = {}  # templates of the secret variables that the compose files insert, also the shell's
     texts: dict[str, str] = {}  # the entries of `env` that have secrets, by a hash of their input without secrets
+    omitted: tuple[str, ...] = ()  # those of `secrets` that an earlier `.env` gave, and the last one lacked
     unset: tuple[str, ...] = ()  # variables that had neither a value nor a default
     arguments: tuple[str, ...] = ()  # variables of the shell that gave build arguments
     paths: dict[str, SentPath] = {}  # by `source`

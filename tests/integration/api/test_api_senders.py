@@ -399,3 +399,25 @@ def test_a_stray_file_removes_nothing_and_a_new_build_replaces_the_old(laptop: S
         ci.write({f"dist/{old}": None, f"dist/{new}": "2"})
         ci.ship()
         assert server.files(ci.name, "/www") == {new: "2"}
+
+
+@pytest.mark.parametrize("example", ["TOKEN=\nPASSWORD=\nLEVEL=high", "LEVEL=high"])
+@pytest.mark.parametrize("mount", ["./.env", "."])
+def test_a_dotenv_without_its_secrets_does_not_replace_a_mounted_one(laptop: Sender, mount: str, example: str) -> None:
+    start(laptop, f"{PASSWORDS}, volumes: ['{mount}:/app:ro']", {".zlayerignore": ".git", "dist/a": "1"})
+    colleague = laptop.clone("colleague")
+    for text in "23":
+        colleague.write({".env": example, "dist/a": text})
+        colleague.ship()
+        assert DOTENV in laptop.server.files(laptop.name, "/app").values()
+    laptop.write({".env": f"{DOTENV}A=1"})
+    laptop.ship()
+    assert f"{DOTENV}A=1" in laptop.server.files(laptop.name, "/app").values()
+
+
+def test_a_default_in_git_does_not_replace_the_secret_of_a_later_env_file(laptop: Sender, server: Server) -> None:
+    start(laptop, "env_file: [base, web.env]", {"base": "PASSWORD=changeme\nA=0", "web.env": "PASSWORD=moss-7120\nA=1"})
+    laptop.write({"web.env": "B=2"})
+    for sender in (laptop, laptop, laptop.clone("ci")):
+        sender.ship()
+        assert server.env(laptop.name) == {"PASSWORD": "moss-7120", "A": "0", "B": "2"}

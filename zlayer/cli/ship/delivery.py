@@ -198,8 +198,9 @@ class Delivery:
         if not self._request.images_from:
             self.sites = Sites(spec, self.source.folder, self.source.path, self._dialog)
             built |= self.sites.names
+        incomplete = self.source.values.incomplete if self.source.values is not None else ()
         self._files = SourceFiles(
-            spec, self.source.folder, self._dialog, KeptFiles(self._client, spec.name, self._deployed)
+            spec, self.source.folder, self._dialog, KeptFiles(self._client, spec.name, self._deployed, incomplete)
         )
         self._request = replace(self._request, built=built, sent=self._files.names)
 

@@ -24,9 +24,12 @@ class KeptLayers(NamedTuple):
 
 
 class KeptFiles:
-    """The mounted paths of the running revision."""
+    """The mounted paths of the running revision. `incomplete`: see `ValueOrigins`."""
 
-    def __init__(self, client: ApiClient, deployment: str, deployed: Deployed) -> None:
+    def __init__(
+        self, client: ApiClient, deployment: str, deployed: Deployed, incomplete: Collection[str] = ()
+    ) -> None:
+        self.incomplete = incomplete
         self._client, self._deployment, self._deployed = client, deployment, deployed
         self.can_list = deployed.keeps_origins
 

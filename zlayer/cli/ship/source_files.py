@@ -132,6 +132,9 @@ class SourceFiles:
         _add_hashes(files, path, self._read_cache(path).files, source, self._dialog)
         if self._running is not None and self._running.find_image(source):
             _drop_empty_dotenv(files, source, tracked)
+            for name in sorted(self._find_incomplete(source, self._running) & files.keys()):
+                own = f"{PurePosixPath(source, name)}{files.pop(name).suffix}"
+                self._dialog.say(f"kept      the server's mounted copy of {own}: yours lacks a secret")
         inner = [one for one in sources if one.startswith(f"{source}/")]
         record, is_plain = _describe_path(files, tracked, self._folder, inner)
         checkout = record.checkout
@@ -147,6 +150,12 @@ class SourceFiles:
         if record.image:
             self.records[source], self._paths[source] = record, (path, files)
         return record.image
+
+    def _find_incomplete(self, source: str, running: KeptFiles) -> set[str]:
+        """Return the files of a path that lack a secret here, as far as the server can keep its own."""
+        paths = (path for path in map(PurePosixPath, running.incomplete) if path.is_relative_to(source))
+        names, tracked = {"/".join(path.relative_to(source).parts) for path in paths}, self._tracked[source]
+        return tracked.find_ignored(names) if tracked.has_git else names & {""}
 
     def _compare_databases(
         self, source: str, top: Path, files: Mapping[str, _File], checkout: str, running: KeptFiles
@@ -181,17 +190,20 @@ class SourceFiles:
         local = tracked.find_ignored(one for one in leaves if not _LITTER.search(one)) if own.ignored else set()
         added = set(last.added or ()) if last is not None else set()
         may_lack = (last is None or last.ignored not in ("", own.ignored)) and not is_own_update(last, own, local)
+        incomplete = self._find_incomplete(source, running)
 
         def select(names: Iterable[str]) -> set[str]:
             possible = (one for one in names if leaves.isdisjoint(list_parents([one])))
             wanted = (one for one in possible if not (_is_excluded(self._ignored, source, one) or _LITTER.search(one)))
-            return select_lacking(tracked.find_ignored(wanted), local, added) - files.keys()
+            found = tracked.find_ignored(wanted)
+            lacking = select_lacking(found, local, added) if may_lack else set()
+            return (lacking | (found & incomplete)) - files.keys()
 
         if not tracked.has_git:
             is_whole = not files
         elif not running.can_list:  # an older server keeps all or nothing
             is_whole = lacks and all(name.startswith(".git") for name in leaves) and bool(select(["", "any"]))
-        elif may_lack and (base := running.find_layers(source, select)) is not None:
+        elif (may_lack or incomplete) and (base := running.find_layers(source, select)) is not None:
             is_whole, self._bases[source] = base.is_whole and not leaves, base
         else:
             return own
