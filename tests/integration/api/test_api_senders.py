@@ -421,3 +421,19 @@ def test_a_default_in_git_does_not_replace_the_secret_of_a_later_env_file(laptop
     for sender in (laptop, laptop, laptop.clone("ci")):
         sender.ship()
         assert server.env(laptop.name) == {"PASSWORD": "moss-7120", "A": "0", "B": "2"}
+
+
+def test_an_environment_warns_of_productions_files_and_names_its_own(laptop: Sender) -> None:
+    files = {"conf/a.local": "1", "c.local": "1", ".env.staging": DOTENV, ".gitignore": ".env*\n*.local*"}
+    start(laptop, f"{PASSWORDS}, configs: [c], volumes: ['./conf:/conf:ro']", files, "configs: {c: {file: c.local}}")
+    laptop.write({"zlayer.yaml": (laptop.path / "zlayer.yaml").read_text() + "environments: {staging: {}}"})
+    commit_all(laptop.path)
+    laptop.ship()
+    said = laptop.ship("--env", "staging")
+    for text in ("create conf/a.local.staging", "create c.local.staging", ".env.staging has production's value"):
+        assert text in said
+    laptop.write({"conf/a.local.staging": "2", "c.local.staging": "2", ".env.staging": "TOKEN=own-1\nPASSWORD=own-2"})
+    said = laptop.ship("--env", "staging")
+    assert "production's" not in said
+    assert "api-token (.env.staging)" in said
+    assert "values of .env.staging" in laptop.clone("ci").ship("--env", "staging")

@@ -15,6 +15,7 @@ from zlayer.cli.ship.deployed import Deployed, read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.environment_files import (
+    describe_copied_passwords,
     find_own_file,
     read_values_text,
     refuse_production_passwords,
@@ -151,7 +152,7 @@ class _ProjectReader:
         )
         source, dotenv = _complete(short, converted, self.deployed), Path(project.files[0]).with_name(".env")
         if (name := os.path.relpath(dotenv, folder)) in missing:
-            refuse_new_variables(converted.values, self.deployed, name)
+            refuse_new_variables(converted.values, self.deployed, source.name_own_file(name))
         if copies_files:
             _refuse_database_urls(source)
         texts = require_own_files(converted.needs, folder, self._environment) if self._environment else ()
@@ -160,6 +161,9 @@ class _ProjectReader:
             disk = Disk(read_if_exists, list_names)
             production = convert_files(disk, os.environ, moves_passwords=True, direct=of_production)
             refuse_production_passwords(source, _with_secret_files(production, read_if_exists).secrets, texts)
+        elif self._environment:
+            warnings = describe_copied_passwords(source, converted.needs)
+            source = msgspec.structs.replace(source, remarks=(*source.remarks, *warnings))
         is_unrecorded = name not in origins.files and bool(self.deployed.view.spec)
         expects_dotenv = is_unrecorded and (dotenv.exists() or is_ignored(folder, str(dotenv)))
         return msgspec.structs.replace(

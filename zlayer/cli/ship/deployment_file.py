@@ -75,6 +75,10 @@ class Source(msgspec.Struct, frozen=True, dict=True):
             branch=self.branch,
         )
 
+    def name_own_file(self, name: str) -> str:
+        """Return the name of the file that the environment reads in place of one with variables or a secret."""
+        return f"{name}.{self.environment}" if self.environment else name
+
     def without_kept_files(self) -> "Source":
         """Return a new file without the field KEEP_FILES."""
         return msgspec.structs.replace(self, text=self.text.replace(f"\n    {KEEP_FILES}: true\n", "\n"))

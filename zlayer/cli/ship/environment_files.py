@@ -5,11 +5,12 @@ Production's values must not reach an environment, whose keys and branches are t
 
 import os
 import shlex
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 
 from zlayer.base.files import decode_text
 from zlayer.cli.ship.deployment_file import Source
+from zlayer.cli.ship.repository import is_tracked
 from zlayer.cli.ship.source_files import find_sent_text, has_own_file
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.convert.dotenv import read_env_file
@@ -44,6 +45,17 @@ def require_own_files(needs: Needs, folder: Path, environment: str) -> list[str]
             fix=f"{copies}; then replace production's passwords there",
         )
     return list(texts.values())
+
+
+def describe_copied_passwords(source: Source, needs: Needs) -> Iterator[str]:
+    """Yield a warning for each of an environment's own files that shares a password with production's."""
+    values = {name: value.strip() for name, value in source.secrets.items() if is_distinctive(value.strip())}
+    for path in dict.fromkeys((*needs.env_files, *needs.optional_env_files, *needs.secret_files.values())):
+        own = find_own_file(path, source.environment)
+        texts = read_values_text(path), read_values_text(own)
+        names = ", ".join(name for name, value in values.items() if all(value in text for text in texts))
+        if names and not is_tracked(source.folder, path):
+            yield f"warning: {os.path.relpath(own, source.folder)} has production's value of {names}. Replace it there"
 
 
 def refuse_production_passwords(preview: Source, secrets: Mapping[str, str], texts: Collection[str]) -> None:

@@ -14,7 +14,8 @@ from zlayer.cli.output import printable
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.environment_files import find_own_file
 from zlayer.cli.ship.known_layers import cache_file
-from zlayer.cli.ship.repository import find_root, is_untracked
+from zlayer.cli.ship.repository import find_root, is_ignored, is_untracked
+from zlayer.cli.ship.source_files import describe_shared
 from zlayer.errors import InvalidError
 from zlayer.model.previews import PREVIEW
 
@@ -39,6 +40,9 @@ class OutsideFiles:
                 return True
             self._dialog.say(f"warning: {real} is not sent: previews get only files that git tracks")
         elif self._is_allowed(real, "Every key of the server can read its texts, except private keys. "):
+            is_shared = self._environment and find_own_file(path, self._environment) == path
+            if is_shared and real.is_file() and is_ignored(self._root, str(real)):
+                self._dialog.say(describe_shared([os.path.relpath(path)], self._environment))
             return True
         elif is_deployed:
             self._dialog.say(f"kept      the server's copy of {real}, which is outside of the project; --yes sends it")

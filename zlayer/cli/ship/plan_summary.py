@@ -17,7 +17,7 @@ def describe_changes(
     """Yield a line for each kind. `sent`: images by path. `kept_paths`: those whose ignored files the sender lacks."""
     files = (*source.values.kept_files, *source.needs.kept) if source.values and source.needs else ()
     if files:
-        yield f"kept      the server's values of {', '.join(files)}: missing or empty here"
+        yield f"kept      the server's values of {', '.join(map(source.name_own_file, files))}: missing or empty here"
     if source.values is not None and (names := ", ".join(source.values.kept_secrets)):
         yield f"kept      the server's {names}: no value here. To remove one, delete it in the compose file or env_file"
     if paths := ", ".join(kept_paths):
@@ -37,7 +37,14 @@ def name_secrets(plan: PlanView, source: Source, *kinds: SecretChange) -> list[s
     """Return the secrets with these changes, each with the source of its value."""
     sources = source.values.sources if source.values is not None else {}
     names = (name for name, change in plan.secrets.items() if change in kinds)
-    return [f"{name} ({sources[name]})" if name in sources else name for name in names]
+    return [f"{name} ({_name_origin(sources[name], source)})" if name in sources else name for name in names]
+
+
+def _name_origin(origin: str, source: Source) -> str:
+    """Return an entry of `ValueOrigins.sources` with the names of the environment's own files."""
+    files = source.values.origins.files if source.values is not None else {}
+    own = {name: source.name_own_file(name) for name in origin.split(" and ")}
+    return " and ".join(own[name] if name in files or (source.folder / own[name]).is_file() else name for name in own)
 
 
 def _describe(change: FieldChange, source: Source, plan: PlanView, sent: Mapping[str, str]) -> tuple[str, str] | None:
@@ -52,7 +59,7 @@ def _describe(change: FieldChange, source: Source, plan: PlanView, sent: Mapping
     if top == "env":
         origin = source.values.sources.get(change.field) if source.values is not None else None
         is_gone = spec is None or name not in spec.env
-        return "variables", f"{name} ({'removed' if is_gone else origin or source.path.name})"
+        return "variables", f"{name} ({'removed' if is_gone else _name_origin(origin or source.path.name, source)})"
     if top == "secrets":
         return None if plan.secrets.get(name) == "changed" else ("secrets", name)
     if mount := _SENT_IMAGE.fullmatch(field):

@@ -129,6 +129,8 @@ class SourceFiles:
         tracked = self._tracked[source] = TrackedFiles(self._folder, path)
         if self._deployment.branch and files:
             files = _select_for_preview(files, source, tracked.list_checkout(), self._written, self._dialog)
+        elif suffix := _suffix_of(self._deployment):
+            _warn_of_shared(files, source, tracked, suffix, self._dialog)
         _add_hashes(files, path, self._read_cache(path).files, source, self._dialog)
         if self._running is not None and self._running.find_image(source):
             _drop_empty_dotenv(files, source, tracked)
@@ -441,6 +443,22 @@ def _select_for_preview(
         dialog.say(f"warning: {source} is sent without {list_some(left)}: {why}. {fix}")
     given |= {"", *list_parents(given)}
     return {name: file for name, file in files.items() if name in given}
+
+
+def _warn_of_shared(
+    files: Mapping[str, _File], source: str, tracked: TrackedFiles, suffix: str, dialog: Dialog
+) -> None:
+    """Warn of the ignored files for which an environment has no version of its own."""
+    names = (name for name, file in files.items() if file.size_bytes and not file.suffix and not _LITTER.search(name))
+    paths = sorted(str(PurePosixPath(source, name)) for name in tracked.find_ignored(names))
+    if shared := [path for path in paths if not path.endswith(suffix)]:
+        dialog.say(describe_shared(shared, suffix[1:]))
+
+
+def describe_shared(paths: Sequence[str], environment: str) -> str:
+    """Return the warning for ignored files that both production and an environment get."""
+    fix = f"If it has production's keys or data, create {paths[0]}.{environment}, which is sent in its place"
+    return f"warning: {environment} gets {list_some(paths)}, which git ignores. {fix}"
 
 
 def _add_mount_points(files: dict[str, _File], source: str, sources: Sequence[str], *, is_read: bool) -> None:
