@@ -437,3 +437,11 @@ def test_an_environment_warns_of_productions_files_and_names_its_own(laptop: Sen
     assert "production's" not in said
     assert "api-token (.env.staging)" in said
     assert "values of .env.staging" in laptop.clone("ci").ship("--env", "staging")
+
+
+def test_a_key_that_readers_see_causes_a_warning(laptop: Sender) -> None:
+    dotenv = f"PAY=sk_live_{'a' * 20}\nHOOK=https://hooks.slack.com/services/T0/B0/a\nA_KEY=sk_live_{'b' * 20}\nB=1"
+    files = {".env": dotenv, "c.local": "password: moss-7120"}
+    said = start(laptop, "env_file: .env, configs: [c]", files, "configs: {c: {file: c.local}}")
+    assert sorted(re.findall("every reader sees (.*) of web", said)) == ["HOOK", "PAY", "the file /c"]
+    assert "sk_live" not in said

@@ -27,6 +27,7 @@ from zlayer.cli.ship.older_servers import lacks_compose_fields
 from zlayer.cli.ship.outside_files import OutsideFiles
 from zlayer.cli.ship.repository import find_root, is_ignored, is_tracked
 from zlayer.cli.ship.source import check_is_new, is_compose, read_text
+from zlayer.cli.ship.visible_secrets import describe_visible_secrets
 from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.config import SpecLimits
@@ -340,6 +341,7 @@ def _list_remarks(source: Source, converted: Converted, services: Collection[Ser
     ]  # on a laptop, they are often meant for the developer
     if ports and not source.environment:
         texts.append(f"these ports of the server become public: {', '.join(ports)}")
+    texts += describe_visible_secrets(services)
     return remarks | {short_hash(text): text for text in texts}
 
 
