@@ -445,3 +445,12 @@ def test_a_key_that_readers_see_causes_a_warning(laptop: Sender) -> None:
     said = start(laptop, "env_file: .env, configs: [c]", files, "configs: {c: {file: c.local}}")
     assert sorted(re.findall("every reader sees (.*) of web", said)) == ["HOOK", "PAY", "the file /c"]
     assert "sk_live" not in said
+
+
+def test_ci_learns_what_the_server_keeps_and_that_down_ends_it(laptop: Sender, server: Server) -> None:
+    start(laptop, "environment: {TOKEN: '${TOKEN:-for-tests}', A: $A}", {".env": "A=1"})
+    ci = laptop.clone("ci", is_deployer=True)
+    assert "warning" not in ci.ship()
+    server.call(server.plane.request("DELETE", f"/api/v1/deployments/{ci.name}"))
+    server.call(server.plane.until(lambda: server.plane.admission.find_record(ci.name) is None))
+    assert "`zlayer down` has removed it" in ci.ship(code=1)

@@ -187,9 +187,12 @@ class _ProjectReader:
         required = map(os.path.normpath, project.compose.requires)
         missing = [name for name in required if self._read(os.path.normpath(project.folder / name)) is None]
         if unknown := [name for name in missing if name not in origins.files]:
+            why = f"{project.path.name} requires it: without its variables, passwords would be empty"
+            if self.deployed.keeps_origins and not self.deployed.view.spec:
+                why += ". The server keeps no values: the deployment is new, or `zlayer down` has removed it"
             raise NotFoundError(
                 f"there is no file {project.folder / unknown[0]}{self._environment and '.'}{self._environment}",
-                why=f"{project.path.name} requires it: without its variables, passwords would be empty",
+                why=why,
                 fix="copy it here, or deploy once from a machine that has it: the server then keeps its values",
             )
         return missing

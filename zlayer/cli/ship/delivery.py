@@ -163,7 +163,8 @@ class Delivery:
         if may_store:
             return source, source.secrets
         if not missing:
-            self._dialog.say(f"{_NOT_ALLOWED}changed passwords are not deployed")
+            why = "this key can neither compare nor store secrets, so any changed passwords are not deployed"
+            self._dialog.say(f"kept      the server's {', '.join(source.secrets)}: {why}")
             return source, {}
         recorded = str(source.values.origins) if source.values is not None else ""
         if any(map(self._deployed.uses_secret, (*source.secrets, *(one for one in view.secrets if one in recorded)))):
