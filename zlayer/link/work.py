@@ -450,6 +450,7 @@ class FinishFolder(Call[bool], frozen=True, kw_only=True):
 
     volume: VolumeKey
     former: str = ""  # the subfolder that gets the replaced files; empty: remove the staged files instead
+    is_exact: bool = False  # files that the backup lacks move to `former`, too
 
 
 class CheckOrders(Call[None], frozen=True, kw_only=True):

@@ -193,8 +193,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._data.fills.stage_part(volume, repository, part)
             case w.StageLoaded(volume=volume, source=source):
                 await self._data.fills.stage_volume(volume, source)
-            case w.FinishFolder(volume=volume, former=former):
-                yield msgspec.json.encode(await self._data.fills.finish(volume, former))
+            case w.FinishFolder(volume=volume, former=former, is_exact=is_exact):
+                yield msgspec.json.encode(await self._data.fills.finish(volume, former, is_exact=is_exact))
             case w.CheckFolder(volume=volume):
                 await self._data.check_folder(volume)
             case w.CheckOrders():

@@ -181,6 +181,8 @@ def test_a_rehearsal_reaches_nothing_until_a_real_restore_ends_it(tmp_path: Path
         spare.start()
         first_run = last_run()
         spare.zlayer("restore", "--all")
+        (uploads / "practice").touch()
+        assert "no new recovery key" in spare.zlayer("backup", "key", "--new", check=False).stderr
         spare.stop_server()
         spare.start()
         print(status := spare.zlayer("status", check=False).stdout)
@@ -204,3 +206,4 @@ def test_a_rehearsal_reaches_nothing_until_a_real_restore_ends_it(tmp_path: Path
         assert ([note.read_text() for note in notes], count_refused()) == (["production"] * 2, 0)
         assert [one.read_text() for one in spare.data.glob("volumes/shop/.data.former-*/note")] == ["rehearsal"]
         spare.wait(lambda: last_run() > first_run, "a run of the cron")
+        assert [path.parent.name[:14] for path in uploads.rglob("practice")] == [".zlayer-former"]

@@ -30,6 +30,7 @@ class FolderRestore:
         self._staged: list[VolumeKey] = []
         self.homes = homes
         self.fillable: list[VolumeKey] = []
+        self.is_exact = False  # the folders keep no file that the backup lacks
         self.filled: list[VolumeKey] = []
         self.former_files: list[str] = []  # paths of the subfolders with replaced files
         self.failures: dict[VolumeKey, ZlayerError] = {}
@@ -74,7 +75,8 @@ class FolderRestore:
                 (await stack.enter_async_context(locking)).is_removed = key not in bound
             await self._volumes.stop_users(self._staged, "its host folder gets files from `zlayer restore`")
             for key in list(self._staged):
-                if await self._nodes.ask(self.homes[key], FinishFolder(volume=key, former=former)):
+                finish = FinishFolder(volume=key, former=former, is_exact=self.is_exact)
+                if await self._nodes.ask(self.homes[key], finish):
                     self.former_files.append(f"{folder_path(key)}/{former}")
                 self._staged.remove(key)
                 self.filled.append(key)

@@ -7,6 +7,7 @@ seconds, and the former data is still there for an undo.
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
+from pathlib import PurePosixPath
 
 import msgspec
 
@@ -102,6 +103,7 @@ class InPlaceRestore:
             self._deployment, self._spec.name, [*self._present, *self._folder_ends]
         ):
             await self._folders.find_fillable(overwrites=overwrites_folders or self._owns_folders())
+            self._folders.is_exact = self._has_only_foreign_files()
             try:
                 return await self._replace()
             finally:
@@ -116,6 +118,21 @@ class InPlaceRestore:
             return lineage is not None and self._name.lower() in lineage.foreign_folders
         deployed = (stored.value.spec for stored in cache.snapshot(tables.deployments).values())
         return has_only_own_folders(self._deployment, self._spec, self._backup, deployed)
+
+    def _has_only_foreign_files(self) -> bool:
+        """Return whether another branch has left the host folders, and no service of this one has written there."""
+        cache, tables = self._parts.cache, self._parts.tables
+        if not (is_waiting(cache, tables, self._deployment, self._spec.name) and self._owns_folders()):
+            return False
+        own = [PurePosixPath(folder_path(key)) for key in self._folder_ends]
+        in_use = (
+            PurePosixPath(volume.host)
+            for stored in cache.snapshot(tables.deployments).values()
+            for name, service in stored.value.spec.services.items()
+            for volume in service.volumes
+            if volume.host and not volume.read_only and not is_waiting(cache, tables, stored.value.spec.name, name)
+        )
+        return not any(used.is_relative_to(path) or path.is_relative_to(used) for used in in_use for path in own)
 
     async def _replace(self) -> DataRestored:
         parts, backup, folders = self._parts, self._backup, self._folders

@@ -355,7 +355,10 @@ class Backups:
 
     async def show_key(self, *, is_new: bool = False) -> BackupKey:
         """Return the recovery key and record that it was shown. `is_new` replaces it first, and makes a backup
-        that it opens. Raises SealError, StoreError."""
+        that it opens. Raises SealError, StoreError, ConflictError."""
+        if is_new and self._config.is_rehearsal:
+            why = "a later restore on this machine would make it production's key"
+            raise ConflictError("a rehearsal makes no new recovery key", why=why, fix="do this on production")
         key = await self.recovery_key(is_new=is_new)
         records = self._tables.backup_keys
         try:

@@ -101,10 +101,16 @@ def check_rehearsal(service: Service, where: str) -> None:
             check_local_folder(Path(volume.host), where)
 
 
-def check_local_folder(path: Path, where: str) -> None:
-    """In a rehearsal, raise ForbiddenError for a folder that is on a file server, or contains such a mount."""
+def has_network_mount(path: Path) -> bool:
+    """Return whether a folder is on a file server, or contains such a mount."""
     real, mounts = path.resolve(), read_mounts()
-    if any(one.is_remote for one in (find_mount(real, mounts), *(one for one in mounts if real in one.place.parents))):
+    inner = (mount for mount in mounts if real in mount.place.parents)
+    return any(mount.is_remote for mount in (find_mount(real, mounts), *inner))
+
+
+def check_local_folder(path: Path, where: str) -> None:
+    """In a rehearsal, raise ForbiddenError for a folder with a network mount."""
+    if has_network_mount(path):
         why = "production may use the same files"
         raise ForbiddenError(f"a rehearsal writes to no network mount, such as {path}", where=where, why=why)
 

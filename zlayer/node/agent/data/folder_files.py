@@ -76,14 +76,14 @@ def drop_staged(folder: Path) -> None:
         remove_entry(TEMPORARY, root)
 
 
-def place_staged(folder: Path, former: str) -> bool:
+def place_staged(folder: Path, former: str, *, is_exact: bool = False) -> bool:
     """Move the restored files to their places. Return whether the subfolder `former` has got replaced files.
 
-    Other files stay, except in the folder of a database, which must not have files of two different times.
+    Other files stay, except with `is_exact`, and in the folder of a database, which must not mix two points in time.
     """
     with open_folder(folder) as root:
         with open_path(root, (TEMPORARY, STAGED)) as staged:
-            _merge(staged, root, root, (former,), is_exact=False)
+            _merge(staged, root, root, (former,), is_exact=is_exact)
         remove_entry(TEMPORARY, root)
         return former in scan_folder(root)
 

@@ -15,6 +15,7 @@ from zlayer.base.volume_paths import mount_without_links
 from zlayer.errors import ForbiddenError, NotFoundError
 from zlayer.model.storage.data import DataPart, Repository
 from zlayer.model.storage.volumes import VolumeKey
+from zlayer.node.agent.container.host_access import has_network_mount
 from zlayer.node.agent.data.data_folders import DataFolders
 from zlayer.node.agent.data.folder_files import (
     drop_staged,
@@ -108,7 +109,7 @@ class FolderFills:
             finally:
                 os.close(staging)
 
-    async def finish(self, key: VolumeKey, former: str) -> bool:
+    async def finish(self, key: VolumeKey, former: str, *, is_exact: bool = False) -> bool:
         """Move the staged files to their places; with an empty `former`, remove them. Return whether the subfolder
         `former` has got replaced files."""
         with disk_errors(key):
@@ -116,7 +117,10 @@ class FolderFills:
             if not former:
                 await run_in_volume_thread(drop_staged, folder)
                 return False
-            has_former = await asyncio.shield(run_in_volume_thread(place_staged, folder, former))
+            # Newer files on a file server may be production's
+            is_exact = is_exact and not await run_in_volume_thread(has_network_mount, folder)
+            placing = partial(place_staged, folder, former, is_exact=is_exact)
+            has_former = await asyncio.shield(run_in_volume_thread(placing))
             await run_in_volume_thread(sync_content, folder)
         return has_former
 
