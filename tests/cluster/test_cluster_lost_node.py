@@ -40,3 +40,15 @@ def test_replicas_of_a_lost_node_are_replaced_and_a_singleton_only_after_it_stop
         worker.start()
         worker.wait(lambda: not list((worker.run / "containers").iterdir()), "the replaced ones to end")
         assert replica_nodes(server, "shop/web") == ["1"] * 4
+
+
+def test_the_watcher_of_the_fence_learns_of_a_new_singleton_without_waiting_for_the_timer() -> None:
+    with cluster_of(2) as cluster:
+        server, (worker,) = cluster.server, cluster.workers
+        worker.preparation = "from zlayer.node.agent.fence import Fence\n"
+        worker.preparation += "Fence.check_interval_s = property(lambda _: 3600.0, lambda *_: None)"
+        cluster.start()
+        server.zlayer("node", "cordon")
+        server.deploy(deployment("only", one=service(endpoints=[], health={}, placement={"singleton": True})))
+        pid, watched = server.replicas("only/one")[0]["pid"], worker.run / "fence.json"
+        worker.wait(lambda: watched.exists() and f"[{pid}," in watched.read_text(), "the watcher's list", 5)

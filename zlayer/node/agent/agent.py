@@ -114,6 +114,7 @@ class Agent:
         self._config = config
         has_fence = node.role == "worker" or node.is_fenced
         self._fence = Fence(paths.run / "fence.json", config.nodes, self._recheck_replicas) if has_fence else None
+        self._singleton_changed = Wakeup()
         self._replicas: dict[AllocationId, Replica] = {}
         self._strays: dict[AllocationId, str] = {}  # deployments of replicas that still ran when the orders lacked them
         self.machine = MachineMeter(paths.data, clock)
@@ -356,7 +357,7 @@ class Agent:
             if self._may_start_elsewhere(replica.state.assignment.service)
         )
         await asyncio.to_thread(self._fence.guard, [pid for replica in singletons if (pid := replica.status().pid)])
-        await self._clock.sleep(self._fence.check_interval_s)
+        await self._singleton_changed.wait(self._fence.check_interval_s)
 
     # -- adoption --------------------------------------------------------------------------------------------------
 
@@ -481,6 +482,9 @@ class Agent:
     def _note_status(self, status: AllocationStatus) -> None:
         self._statuses.note(msgspec.structs.replace(status, boot=self._node.boot_id[:8]))
         self._stats.note(status)
+        replica = self._replicas.get(status.id)
+        if status.pid and replica is not None and self._may_start_elsewhere(replica.state.assignment.service):
+            self._singleton_changed.notify()  # the fence's watcher must know the process before this one can die
 
     def wake_replica(self, allocation: AllocationId) -> bool:
         """Wake a sleeping replica: a data plane has a request for it. Return False when it is not a replica of this
