@@ -18,7 +18,7 @@ from benchmarks.proxy.peers import FLOODS, Kind, Proxy, running_proxies
 
 RATE = 1000.0  # requests per second of the regular clients
 WINDOW_S = 3.0
-STARVED_US = 1e6  # the figure of a peer that does not answer them all
+STARVED_US = 1e6  # the latency that is reported for a proxy that leaves regular requests unanswered
 _ATTACKERS = ROOT / "tests/rig/node/dataplane/attackers.py"
 
 

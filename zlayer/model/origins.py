@@ -6,7 +6,7 @@ variable's value with `${S:name}` in the place of each secret, or UNKNOWN.
 
 import msgspec
 
-UNKNOWN = "${E:_}"  # the template of a confidential value that is no secret of its own, such as a part of one
+UNKNOWN = "${E:_}"  # the template of a confidential value without its own secret, such as a part of a password
 
 
 class SentPath(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

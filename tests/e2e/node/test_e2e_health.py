@@ -107,7 +107,7 @@ asyncio.run(main())
 def test_maintenance_and_commands_keep_the_only_replica_reachable_and_running(node: Instance) -> None:
     def wait_for_problem(cause: str) -> None:
         node.wait(lambda: cause in node.zlayer("status", "-o", "json", check=False).stdout, f"a problem with '{cause}'")
-        time.sleep(3)  # beyond the time of the restart
+        time.sleep(3)  # no event marks a restart that does not happen, so wait until after its due time
         assert [(one["restarts"], one["is_ready"]) for one in node.replicas("lab/echo")] == [(0, False)]
 
     node.stop_server()

@@ -95,7 +95,7 @@ async def restore_all(site: Site) -> DataRestored | None:
 
 
 class Story:
-    """What has happened, and what the operator may expect of it."""
+    """The steps of one history, and the rows that a recovery must return after these steps."""
 
     def __init__(self, buckets: Buckets, folder: Path, *, is_continuous: bool) -> None:
         self.buckets, self.is_continuous, self._folder = buckets, is_continuous, folder

@@ -24,7 +24,7 @@ class Holdings(msgspec.Struct, frozen=True, kw_only=True):
     generation: Generation  # of the service's present data
     is_released: bool = False  # an operator has given up its volume, which has got no data back since
     backups: Sequence[DataBackup] = ()
-    moments: Sequence[Covering] = ()  # those of each target in the order of their histories
+    moments: Sequence[Covering] = ()  # the continuous backups of each target, ordered by history
     now: float
 
     def at_targets(self, names: Collection[str]) -> "Holdings":

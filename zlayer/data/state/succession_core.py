@@ -17,7 +17,7 @@ class MachineLineage(msgspec.Struct, frozen=True, kw_only=True):
 
     cluster: str
     lineage: Lineage
-    writers: tuple[str, ...]  # each has continued with the folders of the one before
+    writers: tuple[str, ...]  # IDs; each writer has continued with the previous writer's volumes
     version: int = 1
 
 
