@@ -54,6 +54,7 @@ def reference() -> str:
             parts.append("| field | value | default | meaning |\n|---|---|---|---|\n")
             parts += [_row(table, field) for field in table.fields]
             parts.append("\n")
+        parts += [f"### Details of `{one.name}`\n\n{one.doc}\n\n" for one in table.fields if one.summary != one.doc]
     return "".join(parts).rstrip() + "\n"
 
 
@@ -67,7 +68,8 @@ def _row(table: Table, field: Field) -> str:
         value = f"map, see {', '.join(ACTIONS)}"
     default = default_text(table, field)
     default = default if field.required or field.default_text or default == "see below" else f"`{default}`"
-    meaning = field.doc + (" *Not yet.*" if field.served is False else "")
+    details = f" [Details](#details-of-{field.name})." if field.summary != field.doc else ""
+    meaning = field.summary + details + (" *Not yet.*" if field.served is False else "")
     cells = (f"`{field.name}`", value, default, meaning)
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |\n"
 

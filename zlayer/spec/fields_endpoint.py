@@ -351,14 +351,16 @@ ENDPOINT = _EndpointTable(
         Field(
             "buffering",
             Flag(),
-            "Keep slow clients from occupying the app. The proxy reads a response ahead of its client: its last 64 MiB "
-            "if the length is known, else 1 MiB; never with `X-Accel-Buffering: no`. On a public endpoint, it also "
-            "collects a request body with a Content-Length of up to 64 MiB before the app gets the request, unless the "
-            "body arrives within a second, or the request has Upgrade, Content-Range, Tus-Resumable or "
-            "Upload-... A form without a length is collected too, and gets one. With Expect, only forms and requests "
-            "to an app without keep-alive are collected. "
-            "The app's refusal of such an upload therefore comes after its last byte. Nothing is buffered "
-            "for tunnels, gRPC and `upstream: h2c`.",
+            "Keep slow clients from occupying the app. Nothing is buffered for tunnels, gRPC and `upstream: h2c`.\n\n"
+            "The proxy reads a response ahead of its client: the last 64 MiB if the length is known, else 1 MiB. "
+            "`X-Accel-Buffering: no` turns that off for one response.\n\n"
+            "On a public endpoint, the proxy also collects a request body of up to 64 MiB before the app gets the "
+            "request. So the app can refuse such an upload only after its last byte. These bodies are not "
+            "collected:\n\n"
+            "- one that arrives within a second;\n"
+            "- one with Upgrade, Content-Range, Tus-Resumable or an `Upload-` header;\n"
+            "- one without Content-Length, unless it is a form, which then gets that header;\n"
+            "- one with Expect, unless it is a form or the app has no keep-alive.",
         ),
         Field(
             "load_shedding",

@@ -328,11 +328,11 @@ HTTP_RULE_FIELDS = (
         "headers",
         MapOf(RESPONSE_HEADER, HEADER_VALUE),
         'Headers of responses, for example `{X-Frame-Options: DENY, Server: ""}`. Each replaces the app\'s header of '
-        'this name; "" removes it. The proxy\'s own responses get them too, but keep their Location and Cache-Control, '
-        "and errors get no header that lets clients cache them. Every answer of a sign-in or an auth service, and "
-        "every response with one of their cookies, has `Cache-Control: no-store` and no other header for caches. The "
-        "app's Alt-Svc is removed if it names a port of the node, unless the service has a public udp endpoint there. "
-        "Only for public endpoints.",
+        'this name; "" removes it. Only for public endpoints.\n\n'
+        "The proxy's own responses get these headers too, but keep their Location and Cache-Control, and errors get "
+        "no header that lets clients cache them. Every answer of a sign-in or an auth service, and every response "
+        "with one of their cookies, has `Cache-Control: no-store` and no other header for caches. The app's Alt-Svc "
+        "is removed if it names a port of the node, unless the service has a public udp endpoint there.",
         default_text="none",
     ),
     Field(

@@ -268,40 +268,46 @@ HEALTH = _HealthTable(
         Field(
             "first_request",
             Flag(),
-            "Before a replica is healthy, after each start of its container, it must also answer a GET request for "
-            "the path and host of the first public HTTP endpoint, or else at the checked port. Servers such as "
-            "gunicorn open their port before they load the app, and a command such as `curl localhost` passes "
-            "although no visitor reaches the server. The request is repeated until its answer counts. A status below "
-            "500 counts; `deploy` warns of a 403 or 404 if the revision before answered below 400. After redirects "
-            "within the endpoint, the last answer counts, and a circle is a 5xx; a redirect to another place is an "
-            "answer. So is the handshake of a WebSocket server, and that of HTTP/2 or TLS with `upstream: h2c` or "
-            "`tls: passthrough`. The replica gets no requests if it closes the connection, sends nothing of an "
-            "announced body, or does not answer within 60 s (or a longer `timeouts.request`); nor if it answers 400 "
-            "while a serving replica answers below 400, or 5xx while one answers below 500. If no replica does "
-            "better, a 502, 503 or 504 gets 30 s (`start_grace` + `interval` * `retries`). After that, and with "
-            "another 5xx at once, the replica is ready, because other pages may work, and `deploy` warns; it exits "
-            "with 1 and rolls nothing back if the earlier revision did better but had stopped first, for its volume "
-            "or in its sleep. In the first revision, a 5xx of a public endpoint gets three times as long, at most "
-            "half of `update.healthy_deadline`, since its database may still be created. Then the replica serves, but "
-            "`deploy` exits with 1, as it does for later revisions with a 5xx; a 501, or a 503 with Retry-After, only "
-            "gives a warning. While the last answer is an error other than 501, the node asks again at each "
-            "`interval`, also after its own restart. If that answer has failed a deploy, `deploy` of the same file, "
-            "`ship` and `rollout status` exit with 1 until the app recovers. The second request is described at "
-            "`update.min_healthy_time`.",
+            "A replica is healthy only after it has also answered a real GET request.\n\n"
+            "Servers such as gunicorn open their port before they load the app, and a check such as `curl "
+            "localhost` passes although no visitor reaches the server. So after each start of a container, the node "
+            "requests the path and host of the first public HTTP endpoint, or else the checked port. It follows "
+            "redirects within the endpoint; a loop counts as a 5xx. It repeats the request until one of these cases "
+            "applies:\n\n"
+            "- A status below 500 passes; `deploy` warns of a 403 or 404 if the previous revision answered below "
+            "400. The handshake of a WebSocket server passes too, and that of HTTP/2 or TLS with `upstream: h2c` or "
+            "`tls: passthrough`.\n"
+            "- The replica gets no traffic while it closes the connection, sends nothing of an announced body, or "
+            "is silent for 60 s (or a longer `timeouts.request`).\n"
+            "- Nor does it get traffic while it does worse than a serving replica: 400 against a status below 400, "
+            "or 5xx against one below 500.\n"
+            "- If no replica does better, one with a 5xx becomes ready, because other pages may work, and `deploy` "
+            "warns. For 502, 503 and 504, the node first waits 30 s (`start_grace` + `interval` * `retries`). If "
+            "the previous revision did better, but had stopped for its volume or was asleep, `deploy` exits with 1 "
+            "and rolls nothing back.\n"
+            "- In a first deploy, the database may not exist yet. So a public endpoint's 5xx gets three times as "
+            "long, at most half of `update.healthy_deadline`. Then the replica serves, but `deploy` exits with 1, "
+            "also for later revisions with a 5xx. A 501, or a 503 with Retry-After, only gives a warning.\n\n"
+            "While the last answer is an error other than 501, the node asks again at each `interval`. If that "
+            "answer has failed a deploy, `deploy` of the same file, `ship` and `rollout status` exit with 1 until "
+            "the app recovers. `update.min_healthy_time` describes the second request.",
             default_text="`true` without `check`, or with a command and a public endpoint; else `false`",
         ),
         Field(
             "on_unhealthy",
             OrNull(Choice("eject", "restart")),
-            "eject: send the replica no requests until it is healthy again, and never restart it; restart: restart it "
-            "at once. By default or with null, the replica is ejected, and restarted if it was healthy and stays "
-            "unhealthy for 5 minutes. That time doubles, up to an hour, while it keeps happening within an hour of the "
-            "start. A service with a writable volume and no HTTP endpoint is not restarted by default: a database may "
-            "be recovering. By default, a replica whose check times out, or gets status 503 with Retry-After, keeps "
-            "its requests while no replica is healthy. Such a 503, or a running `zlayer exec`, postpones its restart "
-            "by up to 6 hours. "
-            "In every case, a replica whose check only times out while it answers other requests slowly "
-            "is overloaded: it is not restarted, and gets requests while no replica is healthy.",
+            "eject: send the replica no requests until it is healthy again, and never restart it; restart: restart "
+            "it at once.\n\n"
+            "By default or with null, the replica is ejected, and restarted if it was healthy and stays unhealthy "
+            "for 5 minutes. That time doubles, up to an hour, while the replica keeps failing within an hour of its "
+            "start. The default has these exceptions:\n\n"
+            "- A service with a writable volume and no HTTP endpoint is not restarted: a database may be "
+            "recovering.\n"
+            "- A replica whose check times out, or gets status 503 with Retry-After, keeps its requests while no "
+            "replica is healthy.\n"
+            "- Such a 503, or a running `zlayer exec`, postpones the restart by up to 6 hours.\n\n"
+            "With any value, a replica whose check only times out while it answers other requests slowly counts as "
+            "overloaded. It is not restarted, and gets requests while no replica is healthy.",
             default_text="eject, and restart after 5 minutes",
         ),
     ),
@@ -608,13 +614,15 @@ UPDATE = Table(
             "min_healthy_time",
             duration(or_zero=True),
             "How long a new replica must be healthy before the next old one is replaced. Without a health check, or "
-            "with `health.first_request`, the deploy waits this long as well. That field's request is then sent "
-            "again, and the old replica stops only after the answer. If the request fails, or takes longer than "
-            "`health.timeout`, the new replica gets no more requests until it answers again. Without an old replica, "
-            "as in a first deploy or with a named volume, the replica serves from its first answer on. `deploy` then "
-            "exits with 1 if the replica has exited by the second request, or if a public endpoint answers it with a "
-            "5xx, closes the connection, or does not answer within 60 s (or `timeouts.request`). If `--timeout` ends "
-            "the wait, `deploy` exits with 124 when that request has been open for `health.timeout`, and else with 0.",
+            "with `health.first_request`, the deploy waits this long as well.\n\n"
+            "After this time, the node repeats the request of `health.first_request`, and the old replica stops "
+            "only after the answer. If this second request fails, or takes longer than `health.timeout`, the new "
+            "replica gets no more traffic until it answers again.\n\n"
+            "Without an old replica, as in a first deploy or with a named volume, the new one serves from its first "
+            "answer on. `deploy` then exits with 1 if the replica has exited by the second request, or if a public "
+            "endpoint answers with a 5xx, closes the connection, or is silent for 60 s (or `timeouts.request`). If "
+            "`--timeout` ends the wait, `deploy` exits with 124 when that request has been open for "
+            "`health.timeout`, and else with 0.",
             "min_healthy_time_s",
         ),
         Field(
@@ -721,12 +729,14 @@ BACKUP = Table(
         Field(
             "method",
             Choice("auto", "postgres", "mysql", "mongodb", "redis", "files"),
-            "auto: found by the service's files and image. postgres, mysql, mongodb: a dump by the server's own tool. "
-            "files: a copy of the volumes; for the last changes, the replicas are paused and requests wait. redis: "
-            "the same, after the server has written its data. The tools log in by the variables of the official "
-            "images, also in their _FILE form; for Redis also by --requirepass. auto uses files if the dump cannot be "
-            "made, as with a random root password, or has failed the proof; also for MongoDB with --replSet, MariaDB "
-            "with system-versioned tables, and PostgreSQL with TimescaleDB or Citus. It tries a dump again after the "
+            "auto: found by the service's files and image. postgres, mysql, mongodb: a dump by the server's own "
+            "tool. files: a copy of the volumes; for the last changes, the replicas are paused and requests wait. "
+            "redis: the same, after the server has written its data.\n\n"
+            "The tools log in by the variables of the official images, also in their `_FILE` form; for Redis also "
+            "by `--requirepass`.\n\n"
+            "`auto` copies the files if no dump can be made, as with a random root password, or if the dump has "
+            "failed its restore test. It also copies them for MongoDB with `--replSet`, MariaDB with "
+            "system-versioned tables, and PostgreSQL with TimescaleDB or Citus. It tries a dump again after the "
             "service has changed, or after `zlayer restart`.",
         ),
         Field(

@@ -248,12 +248,13 @@ NETWORK = Table(
         Field(
             "share",
             SERVICE_NAME,
-            "Use the network of another service, for example of a VPN client: replica N runs beside replica N of that "
-            "service, and has its addresses and its way to the internet. `scale` comes from there, too. Each service "
-            "declares the endpoints on which it listens. When the other service is updated or restarted, new requests "
-            "wait, and open ones are cut. Public tcp and udp clients appear as 192.0.0.8, because answers to their "
-            "own addresses would go into the tunnel. Containers see that address and `address_range` as local "
-            "networks, which VPN clients keep outside of their tunnel.",
+            "Use the network of another service, for example of a VPN client.\n\n"
+            "Replica N runs beside replica N of that service, and has its addresses and its route to the internet. "
+            "`scale` comes from that service, too. Each service declares the endpoints on which it listens. When "
+            "the other service is updated or restarted, new requests wait, and open ones are cut.\n\n"
+            "Public tcp and udp clients appear as 192.0.0.8, because answers to their own addresses would go into "
+            "the tunnel. Containers see that address and `address_range` as local networks, which VPN clients keep "
+            "outside of their tunnel.",
             default_text="none",
         ),
         Field(
@@ -320,19 +321,19 @@ VOLUME = Table(
             "source",
             PROJECT_PATH,
             "A file or folder beside this file, which `zlayer ship` and `zlayer deploy` send with its modes "
-            "([from-compose.md](from-compose.md#mounted-files-and-folders)). A missing one is an empty folder. "
-            "Nothing is sent from outside of this file's folder. An environment gets its own version of a file where "
-            "there is one, such as `app.ini.staging`. A preview gets only such versions and the files that git "
-            "tracks; without a repository, also all of a path that no service may write. It refuses any other file "
-            "that is mounted by itself. A path that a service may write gets the volume "
-            "`name`, or one that is named after it, such as `db--data`; paths below it are in the same volume, except "
-            "that of a database. A path keeps the volume that it has in a stored revision, or that the service had at "
-            "`target`. The files belong to the container's user; with root, they keep their owners. At a terminal, "
-            "more than 100 MiB need a confirmation. A machine sends only changed files, but all of them the first time "
-            "and every 32nd time. A file that the sender lacks is removed from the volume only if the sender has a git "
-            "repository, and git tracked the file when it was last sent or has its deletion in the history. Other "
-            "files stay, with one warning. So the deploy after a `git add` in a writable folder replaces its "
-            "containers.",
+            "([from-compose.md](from-compose.md#mounted-files-and-folders)). A missing one is an empty folder.\n\n"
+            "- Nothing is sent from outside of this file's folder. At a terminal, more than 100 MiB need a "
+            "confirmation. A machine sends only changed files, but all of them the first time and every 32nd time.\n"
+            "- An environment gets its own version of a file where there is one, such as `app.ini.staging`. A "
+            "preview gets only such versions and the files that git tracks; without a repository, also all of a "
+            "path that no service may write. It refuses any other file that is mounted by itself.\n"
+            "- A path that a service may write gets the volume `name`, or one that is named after it, such as "
+            "`db--data`. Paths below it are in the same volume, except that of a database. A path keeps the volume "
+            "that it has in a stored revision, or that the service had at `target`.\n"
+            "- The files belong to the container's user; with root, they keep their owners.\n"
+            "- A file that the sender lacks is removed from the volume only if the sender has a git repository, and "
+            "git tracked the file when it was last sent or has its deletion in the history. Other files stay, with "
+            "one warning. So the deploy after a `git add` in a writable folder replaces its containers.",
             default_text="none",
         ),
         Field(
@@ -540,19 +541,20 @@ SERVICE = ServiceTable(
         Field(
             "env",
             MapOf(ENV_NAME, ENV_VALUE),
-            "Environment variables. `$E:NAME` is replaced at each start by a variable of the node: a line "
-            "`NAME=value` in /etc/zlayer/workload.env, or a variable that the setting `pass_env` names. The file is "
-            "read like an `EnvironmentFile` of systemd, except that `export NAME=value` works too and a backslash "
-            "outside quotes stays. `$S:name` is replaced by a secret, see `zlayer secret set`. Inside a longer text, "
-            "write `${E:NAME}` and `${S:name}`. With `expand`, `$R:name` and `${R:name}` are a secret that zlayer "
-            "generates, `${URL:service}` is a service's URL, and `${HOST:service}` its public host. A database "
-            "also has `${URL:service:SCHEME}`, and `${URL:service.PART}` for host, port, user, password and database. "
-            "Databases are services with a line such as `postgres`, and servers of PostgreSQL, MySQL, MariaDB, Redis "
-            "or MongoDB with `like_docker`, as those of compose files, whose login is in the official image's "
-            "variables. A second `$` "
-            "before any of them keeps the text as it is. Values keep the text that is written: `1.10` stays `1.10`. "
-            "Names contain neither spaces nor =. In the user or password of a URL, special characters of a secret are "
-            "percent-encoded.",
+            "Environment variables. A value can refer to a secret, such as `$S:name`, or to another service.\n\n"
+            "- `$S:name` is a secret, see `zlayer secret set`. In the user or password of a URL, its special "
+            "characters are percent-encoded.\n"
+            "- `$E:NAME` is a variable of the node, read at each start: a line `NAME=value` in "
+            "/etc/zlayer/workload.env, or a variable that the setting `pass_env` names. That file is read like an "
+            "`EnvironmentFile` of systemd, except that `export NAME=value` works too and a backslash outside quotes "
+            "stays.\n"
+            "- With `expand`, `$R:name` is a secret that zlayer generates, `${URL:service}` is a service's URL, and "
+            "`${HOST:service}` its public host.\n"
+            "- A database also has `${URL:service:SCHEME}`, and `${URL:service.PART}` for host, port, user, "
+            "password and database. That holds for services with a line such as `postgres`, and for database "
+            "servers with `like_docker` whose login is in the official image's variables.\n\n"
+            "Inside a longer text, write `${S:name}`, `${E:NAME}` and `${R:name}`. A second `$` before a reference "
+            "keeps it as text. Values stay as written: `1.10` stays `1.10`. Names contain neither spaces nor =.",
         ),
         Field(
             "files",
@@ -686,17 +688,19 @@ SERVICE = ServiceTable(
         Field(
             "like_docker",
             Flag(),
-            "Use Docker's defaults; compose files get this field. Ports: the service's name leads to every TCP and UDP "
-            "port of a replica, over IPv4, and containers reach the ports of public endpoints without the proxy. "
-            "Several replicas share these connections, without retries or draining. DEPLOYMENT-SERVICE-NUMBER is a "
-            "name of each replica, and DNS also answers at 127.0.0.11. Container: setuid programs, file capabilities "
-            "and ping work, the limit of open files is the node's, and /.dockerenv and /etc/mtab exist (not with "
-            "containerd). Health, "
-            "without `health.check`: the image's HEALTHCHECK, else the port of the first public HTTP endpoint, else "
-            "the running process; with a tcp endpoint, that has up to 60 s to listen on any port. While no replica is "
-            "healthy, the running ones get the requests; by default, none is restarted for it. Defaults: one replica, "
-            "and `update.strategy: recreate` without a public HTTP endpoint. `stop` and `down` stop its dependents "
-            "first.",
+            "Use Docker's defaults; compose files get this field.\n\n"
+            "- Ports: the service's name leads to every TCP and UDP port of a replica, over IPv4, and containers "
+            "reach the ports of public endpoints without the proxy. Several replicas share these connections, "
+            "without retries or draining.\n"
+            "- Names: each replica is also called DEPLOYMENT-SERVICE-NUMBER, and DNS also answers at 127.0.0.11.\n"
+            "- Container: setuid programs, file capabilities and ping work, the limit of open files is the node's, "
+            "and /.dockerenv and /etc/mtab exist (not with containerd).\n"
+            "- Health, without `health.check`: the image's HEALTHCHECK, else the port of the first public HTTP "
+            "endpoint, else the running process. With a tcp endpoint, the process has 60 s to listen on any port. "
+            "While no replica is healthy, the running ones get the requests; by default, none is restarted for "
+            "being unhealthy.\n"
+            "- Defaults: one replica, and `update.strategy: recreate` without a public HTTP endpoint. `stop` and "
+            "`down` stop the service's dependents first.",
         ),
         Field("no_new_privileges", Flag(), "With `like_docker`: setuid programs and file capabilities give nothing."),
         Field("read_only", Flag(), "Mount the root file system read-only."),

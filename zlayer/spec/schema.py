@@ -1,6 +1,7 @@
 """Describes the fields for editors (JSON Schema) and for people (`zlayer spec explain`)."""
 
 import json
+import textwrap
 
 from zlayer.errors import NotFoundError
 from zlayer.spec.fields_run import ACTIONS, CHECK, SCALE, STEP
@@ -110,7 +111,7 @@ def _find(shape: Shape, name: str) -> Field | None:
 
 
 def _describe_field(path: str, field: Field) -> list[str]:
-    lines = [path, f"  {field.doc}", f"  allowed: {kind_text(field.shape)}"]
+    lines = [path, textwrap.indent(field.doc, "  "), f"  allowed: {kind_text(field.shape)}"]
     owner = next((table for table in _all_tables() if field in table.fields), None)
     if owner is not None:
         lines.append(f"  default: {default_text(owner, field)}")
@@ -124,7 +125,7 @@ def _describe_table(table: Table) -> list[str]:
     lines = [f"{table.title}{f' ({form})' if form else ''}: {table.doc}"]
     width = max((len(field.name) for field in table.fields), default=0)
     for field in table.fields:
-        lines.append(f"  {field.name.ljust(width)}  {field.doc} Default: {default_text(table, field)}.")
+        lines.append(f"  {field.name.ljust(width)}  {field.summary} Default: {default_text(table, field)}.")
     return lines
 
 

@@ -38,6 +38,11 @@ class Field(msgspec.Struct, frozen=True):
         """The record's attribute."""
         return self.attribute or self.name
 
+    @property
+    def summary(self) -> str:
+        """The first paragraph of `doc`, for tables of fields."""
+        return self.doc.partition("\n\n")[0]
+
 
 def is_unused_new_field(record: msgspec.Struct, field: Field) -> bool:
     """Return whether the field has its default and is unknown to earlier command lines, which read dumps."""

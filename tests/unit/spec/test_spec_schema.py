@@ -89,6 +89,7 @@ def test_declarations_and_records_have_the_same_fields(path: str, table: Table) 
     assert declared == recorded
     for field in table.fields:
         assert field.doc.endswith("."), f"{path}.{field.name} needs a sentence"
+        assert len(field.summary.split()) <= 100, f"{path}.{field.name} is too long for a table: start a new paragraph"
         if not field.required and not field.default_text:
             assert field.target in table.defaults
 
