@@ -10,11 +10,12 @@ from typing import Any
 import msgspec
 
 from histories.virtual_time import VirtualClock
-from zlayer.data.databases.logins_core import ADOPT_POSTGRES, LIST_NAMES, LOG_IN, PRINT_VARIABLE
-from zlayer.data.databases.passwords_core import NEW_VALUE, WANTED_VALUE
+from zlayer.data.databases.logins_core import PRINT_VARIABLE
 from zlayer.data.standby.standby_core import prepare_command, promote_command, watch_command
 from zlayer.errors import BackupTargetError, ConflictError, HostError, NotFoundError, NotServedError, UnreachableError
 from zlayer.model.allocation import Allocation, AllocationStatus
+from zlayer.model.databases.postgres import ADOPT_POSTGRES, TRAITS
+from zlayer.model.databases.traits import NEW_VALUE, WANTED_VALUE
 from zlayer.model.deployment import Service
 from zlayer.model.image import ImageConfig
 from zlayer.model.storage.continuous import ChangeReport, Span
@@ -103,7 +104,7 @@ class Replica:
         folder, output, error = self.folder, "", ""
         if script == PRINT_VARIABLE:
             output = self.password
-        elif script == LIST_NAMES["postgres"]:
+        elif script == TRAITS.list_names:
             names = (*(f"user {user}" for user in folder.passwords), "database postgres", f"database {folder.database}")
             output = "\n".join(names)
         elif script == ADOPT_POSTGRES:
@@ -115,7 +116,7 @@ class Replica:
             else:
                 error = f'FATAL: role "{self.user}" does not exist'
         elif NEW_VALUE in env:
-            error = self.log_in(env[NEW_VALUE], self.database if script == LOG_IN["postgres"] else "postgres")
+            error = self.log_in(env[NEW_VALUE], self.database if script == TRAITS.log_in else "postgres")
         elif "postgres -V" in script:
             output = "postgres (PostgreSQL) 17.2\nC"
         else:

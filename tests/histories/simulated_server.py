@@ -163,7 +163,7 @@ class Server:
             JobController(*state).turn,
             *(loops[name] for name in ("moves of volumes", "copies of volumes", "standbys", "restores of data")),
             *(loops[name] for name in ("ends of previews", "seeds of previews")),
-            *(loops[f"{name} of databases"] for name in ("passwords", "logins", "records")),
+            *(loops[f"{name} of databases"] for name in ("logins", "records")),
             *(loops[name] for name in ("continuous backups", "proofs of moments") if style.is_continuous),
         )
         self._tasks = {asyncio.create_task(supervise(turn.__qualname__, turn, clock, CONFIG.loop)) for turn in turns}

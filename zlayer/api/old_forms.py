@@ -55,6 +55,7 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             passwords=_NoPasswords(),
             uploads=None,
             logins=None,
+            discover_databases=None,
             sqlite=None,
             continuous=None,
             moments=None,

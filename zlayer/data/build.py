@@ -1,6 +1,7 @@
 """Creates all parts of the data package, and names the loops that the leader runs."""
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -22,6 +23,7 @@ from zlayer.data.continuous.continuous_backups import ContinuousBackups
 from zlayer.data.continuous.moment_copies import MomentCopies
 from zlayer.data.continuous.moment_proofs import MomentProofs
 from zlayer.data.continuous.moment_restores import MomentRestores
+from zlayer.data.databases.discovery import discover_databases
 from zlayer.data.databases.logins import Logins
 from zlayer.data.databases.major_upgrades import MajorUpgrades
 from zlayer.data.databases.passwords import Passwords
@@ -42,6 +44,7 @@ from zlayer.data.volumes.volume_moves import VolumeMoves
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.link import Nodes
 from zlayer.link.work import CheckTarget
+from zlayer.model.deployment import Deployment
 from zlayer.model.security.sealed import Sealer
 from zlayer.node.agent import TargetImages
 from zlayer.store import Store, Tables, WatchCache
@@ -89,6 +92,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     parts: DataParts
     uploads: ServerUploads | None = None  # None only in programs for earlier releases
     logins: Logins | None = None  # the same
+    discover_databases: Callable[[Deployment], Awaitable[Deployment]] | None = None  # the same
     sqlite: SqliteLosses | None = None  # the same
     continuous: ContinuousBackups | None = None  # the same
     moments: Moments | None = None  # the same
@@ -105,7 +109,6 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
         state = (tables, parts.cache, parts.clock, parts.config)
         volumes, moves, standbys = _build_volumes(tables, Admission(store, *state), parts)
         previews = Previews(tables, parts.cache, parts.clock, Admission(store, *state), volumes, parts.nodes)
-        passwords = Passwords(tables, parts.cache, parts.clock, parts.nodes, Admission(store, *state), parts.secrets)
         logins = Logins(*state[:3], parts.nodes, Admission(store, *state), parts.secrets.read_values)
         images = parts.images
         updates = ImageUpdates(
@@ -113,7 +116,6 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
         )
         loops = {
             **({"later backups of data": self.later_backups.turn} if parts.later_backups_mark else {}),
-            "passwords of databases": passwords.watch,
             "logins of databases": logins.watch,
             "records of databases": WrittenData(*state[:3], parts.nodes, parts.secrets.read_values).watch,
             "ends of previews": previews.watch_ends,
@@ -197,7 +199,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         upgrades=MajorUpgrades(upgrade_parts, backups, restores.exchanges),
         seeds=Seeds(seed_parts),
         previews=Previews(tables, cache, parts.clock, admission, volumes, nodes),
-        passwords=Passwords(tables, cache, parts.clock, nodes, admission, parts.secrets),
+        passwords=Passwords(tables, cache, nodes, parts.secrets.read_values),
         state_backups=state_backups,
         state_uploads=state_uploads,
         parts=parts,
@@ -207,6 +209,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         recoveries=Recoveries(copies, moments, listings),
         moments=Moments(moments, MomentProofs(copies), ChangeSearch(copies)),
         sqlite=SqliteLosses(tables, cache, nodes),
+        discover_databases=partial(discover_databases, tables, cache, nodes, parts.images),
         logins=Logins(tables, cache, parts.clock, nodes, admission, parts.secrets.read_values),
     )
 

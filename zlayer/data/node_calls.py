@@ -107,10 +107,14 @@ class NodeImages:
 
     async def read_config(self, node: NodeId, image: ImageSpec) -> ImageConfig:
         """Return an image's configuration. The node pulls the image only if this server cannot read that."""
+        return await self.find_config(image) or await self.pull_config(node, image)
+
+    async def find_config(self, image: ImageSpec) -> ImageConfig | None:
+        """Return an image's configuration, if this server can read it without a pull."""
         with contextlib.suppress(ZlayerError, OSError):  # for example, it was sent to another server
             if image.digest:
                 return await self.own.read_config(image.name, image.digest, await self.credential_of(image))
-        return await self.pull_config(node, image)
+        return None
 
     async def credential_of(self, image: ImageSpec) -> Credential | None:
         """Return the login of the image's pull secret, if it has one. Raises ZlayerError."""

@@ -392,6 +392,7 @@ class FindDatabases(Call[tuple[VolumeKey, ...]], frozen=True, kw_only=True):
     """Find the volumes that have files of a database server."""
 
     volumes: tuple[VolumeKey, ...]
+    marker: str = ""  # only those with a file of this name; nodes of zlayer 0.3.0 ignore it
 
 
 class FindSqlite(Call[tuple[str, ...]], frozen=True, kw_only=True):

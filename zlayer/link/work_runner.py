@@ -207,8 +207,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 yield msgspec.json.encode(await self.room.admit(work.work, work.disk_bytes, work.memory_bytes))
             case w.WatchRoom() if self.room is not None:
                 await self.room.watch(work.work, work.deployments)
-            case w.FindDatabases(volumes=volumes):
-                yield msgspec.json.encode(await self._data.find_databases(volumes))
+            case w.FindDatabases(volumes=volumes, marker=marker):
+                yield msgspec.json.encode(await self._data.find_databases(volumes, marker))
             case w.FindSqlite(volume=volume):
                 yield msgspec.json.encode(await self._data.find_sqlite(volume))
             case w.FindSecret(volume=volume, values=values):

@@ -84,6 +84,17 @@ class ImageSpec(msgspec.Struct, frozen=True, kw_only=True):
     architectures: tuple[str, ...] = ()  # not in the file: the processors that `digest` is for; empty: unknown
 
 
+Engine = Literal["postgres", "mysql", "mongodb", "redis"]  # MariaDB counts as MySQL, Valkey as Redis
+
+
+class DataPlace(msgspec.Struct, frozen=True):
+    """Which database server a service runs, and where that keeps its data."""
+
+    engine: Engine | None  # None: it is no database
+    folder: str  # in the container; empty: not known
+    by: Literal["file", "image", "volume"] = "file"  # the evidence; file: it follows the official image's conventions
+
+
 class Command(msgspec.Struct, frozen=True, kw_only=True):
     """The command of the container. None keeps the image's value, an empty tuple removes it."""
 
@@ -785,6 +796,7 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     restarts: int = 0  # not in the file: how often `zlayer restart` replaced the containers
     secrets: dict[str, int] = {}  # not in the file: the version of each secret in use
     live_passwords: tuple[str, ...] = ()  # not in the file: secrets whose new value its database gets without a restart
+    data_place: DataPlace | None = None  # not in the file: set if its image or volume shows more than the file
 
     @property
     def initial_replicas(self) -> int:

@@ -66,6 +66,9 @@ def preview_deployment(base: str, branch: str) -> str:
 
 def is_postgres(service: "Service") -> bool:
     """Return whether the service is a PostgreSQL server that previews can get data for."""
+    from zlayer.model.storage.written_data import find_database_mount, runs_postgres  # it imports this module
+
     has_password = not {"POSTGRES_PASSWORD", "POSTGRES_PASSWORD_FILE"}.isdisjoint(service.env)
-    has_volume = any(one.name and one.target.startswith("/var/lib/postgresql") for one in service.volumes)
-    return service.rtype == "service" and has_password and has_volume
+    has_pgdata = service.data_place is None or service.data_place.by != "volume"  # the scripts of seeds need it
+    mount = find_database_mount(service)
+    return has_password and has_pgdata and runs_postgres(service) and mount is not None and bool(mount.name)

@@ -6,6 +6,7 @@ import msgspec
 
 from zlayer.config import Config
 from zlayer.errors import ReferenceInvalidError
+from zlayer.model.databases import OWN_FOLDERS
 from zlayer.model.deployment import (
     HTTP_PROTOCOLS,
     TCP_PROTOCOLS,
@@ -16,7 +17,6 @@ from zlayer.model.deployment import (
     PerNodeScale,
     TcpCheck,
 )
-from zlayer.model.storage.stored_passwords import DATABASE_FOLDERS
 from zlayer.spec.cron import shortest_interval_s
 from zlayer.spec.document import Scalar
 from zlayer.spec.fields_service import CRON_ONLY, JOB_KINDS, SERVICE_ONLY
@@ -163,9 +163,7 @@ def _check_volume(volume: Draft, report: Report) -> None:
     for field, needed in (("subpath", "name"), ("image", "source")):
         if volume.is_written(field) and not volume.is_written(needed):
             report.error(volume.key_index(field), (*volume.path, field), f"{field} needs {needed}", "remove it")
-    is_written_data = (
-        volume.get("read_only") is False and volume.text("target").removesuffix("/data") in DATABASE_FOLDERS
-    )
+    is_written_data = volume.get("read_only") is False and volume.text("target").removesuffix("/data") in OWN_FOLDERS
     if volume.is_written("subpath") and is_written_data:
         text = "a restore or an upgrade replaces the whole volume of a database"
         report.error(volume.key_index("subpath"), (*volume.path, "subpath"), text, "give the database its own volume")

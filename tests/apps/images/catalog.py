@@ -134,6 +134,9 @@ IMAGES = {
         volumes=("/data",),
         folder="/data",
     ),
+    "valkey/valkey:9": Image(
+        (BASE, programs.VALKEY), command=("valkey-server", "--protected-mode", "no"), ports=(6379,), folder="/data"
+    ),
     "example/shop:1": Image(
         _with_setup("shop", programs.PYTHON, programs.DJANGO, files="django", script=_DJANGO),
         command=("gunicorn", "shop.wsgi", "--bind", "0.0.0.0:8000"),

@@ -23,6 +23,7 @@ MARIADB = Layer(
 MYSQL = Layer("mysql", conda=("mysql-server=8", "mysql-client=8"))
 MYSQL_9 = Layer("mysql-9", conda=("mysql-server=9", "mysql-client=9"))
 MONGODB = Layer("mongodb", conda=("mongodb=8", "mongo-tools"))
+VALKEY = Layer("valkey", conda=("valkey-server=9",))
 REDIS = Layer(
     "redis",
     (BASE,),

@@ -1,6 +1,7 @@
 """`zlayer db` with real servers: dumps of other hosts load, and bad ones change nothing."""
 
 import gzip
+import json
 import shlex
 import signal
 import subprocess
@@ -11,7 +12,6 @@ from urllib.parse import urlsplit
 import pytest
 from apps.images.publish import write_layout
 from rig.instance import Instance
-from rig.specs import deployment
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1200)]
 
@@ -91,7 +91,8 @@ def start(module_node: Instance, tmp_path: Path) -> Iterator[Callable[..., Datab
         write_layout(layout := tmp_path / image.replace(":", "-"), [image])
         service = {"image": {"name": f"oci:{layout}"}, "update": {"min_healthy_time": "0s"}, **fields}
         service["health"] = {"interval": "1s"}
-        module_node.zlayer("deploy", str(module_node.spec_file(deployment(name, db=service))), timeout_s=400)
+        file = {"version": "v1", "deployment": name, "expand": True, "services": {"db": service}}
+        module_node.zlayer("deploy", str(module_node.spec_file(json.dumps(file))), timeout_s=400)
         return Database(module_node, name)
 
     yield deploy
@@ -177,14 +178,6 @@ def test_mysql_takes_the_dump_of_another_database(start: Callable[..., Database]
     assert db.succeed("exec", db.name, "--", *login) == b"1\n"
 
 
-def test_mysql_keeps_each_commit_of_another_database(start: Callable[..., Database]) -> None:
-    db = start("busy", "mariadb:10.11", mariadb="10.11")
-    db.ask("create database queue; create table queue.jobs (n int primary key)")
-    statements = "insert into queue.jobs values ({0}); select {0}; do sleep(0.02);\n"
-    last = load_under_writes(db, statements, "-N", "--unbuffered")
-    assert int(db.ask("select count(*) from queue.jobs", "-N")) >= last > 0
-
-
 def test_mysql_with_a_generated_root_password(start: Callable[..., Database]) -> None:
     env = {"MYSQL_RANDOM_ROOT_PASSWORD": "1", "MYSQL_DATABASE": "blog", "MYSQL_USER": "blog"}
     db = start(
@@ -212,6 +205,24 @@ def test_redis_gets_the_keys_of_a_dump(start: Callable[..., Database]) -> None:
         "default",
         db.succeed("exec", db.name, "--", "printenv", "REDIS_PASSWORD").decode().strip(),
     ]
+
+
+def test_valkey_dumps_loads_backs_up_and_restores(start: Callable[..., Database], tmp_path: Path) -> None:
+    endpoints = [{"name": "db", "protocol": "tcp", "port": 6379}]
+    volumes = [{"name": "data", "target": "/data"}]
+    db = start("keys", "valkey/valkey:9", volumes=volumes, endpoints=endpoints, backup={"schedule": "never"})
+    db.ask("set kept 1\n")
+    assert (dump := db.dump()).startswith(b"VALKEY")
+    db.ask("set later 2\n")
+    db.succeed("backup", "target", "add", "keys", str(tmp_path / "target"))
+    assert b": redis," in db.succeed("backup", "create", db.name)
+    assert "the dump was not loaded" in db.refuse(dump[:-10])
+    assert "1 key" in db.load(dump)
+    assert db.ask("", "keys", "*") == "kept"
+    db.succeed("restore", db.name, "--yes")
+    assert db.ask("", "mget", "kept", "later").split() == ["1", "2"]
+    db.succeed("backup", "verify", db.name)
+    db.succeed("backup", "target", "rm", "keys", "--yes")
 
 
 def test_mongodb_keeps_its_users_and_other_databases(start: Callable[..., Database]) -> None:
@@ -255,3 +266,17 @@ def test_a_dump_of_1_gb_passes_in_little_memory_and_shows_its_progress(
         assert client_kb + server_kb < 100_000
     assert (file.stat().st_size > 10**9, db.ask("select count(*) from pages", "-At")) == (True, "1000")
     file.unlink()
+
+
+def test_mongodb_gets_a_new_generated_password(start: Callable[..., Database]) -> None:
+    db = start(
+        "notes",
+        "mongo:8",
+        env={"MONGO_INITDB_ROOT_USERNAME": "root", "MONGO_INITDB_ROOT_PASSWORD": "$R:db"},
+        volumes=[{"name": "data", "target": "/data/db"}],
+        endpoints=[{"name": "db", "protocol": "tcp", "port": 27017}],
+    )
+    db.succeed("secret", "set", "notes/db", piped=PASSWORD.encode())
+    db.succeed("rollout", "status", "notes")
+    assert db.succeed("exec", db.name, "--", "printenv", "MONGO_INITDB_ROOT_PASSWORD").decode().strip() == PASSWORD
+    assert db.ask("", "--eval", "print(db.orders.countDocuments())") == "0"

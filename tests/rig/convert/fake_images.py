@@ -194,6 +194,8 @@ def _image(name: str, tag: str) -> Any:
     stem = re.split("[:@]", name.rpartition("/")[2])[0]
     if stem == "postgres":
         return _real(tag, "postgres", {"PGDATA": "/var/lib/postgresql/data"})
+    if stem == "own-postgres":
+        return _real(tag, "postgres", {"PGDATA": "/srv/pg"})
     if stem in ("mysql", "mariadb", "mysql-server"):
         return _real(tag, "mariadb", {})
     if stem in ("redis", "valkey"):

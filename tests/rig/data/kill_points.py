@@ -13,7 +13,7 @@ PASSWORD_POINTS = ("password not set", "password set")
 
 _HOOKS = """
 import asyncio, os, pathlib
-from zlayer.data.databases.passwords import Passwords
+from zlayer.data.databases.logins import Logins
 from zlayer.data.databases.upgrade_switches import UpgradeSwitch as Switch
 def reach(point):
     wanted = pathlib.Path({file!r})
@@ -32,7 +32,7 @@ def report(method, point, before=""):
     return run
 Switch.advance = report(Switch.advance, "")
 Switch._give, Switch._switch = report(Switch._give, "exchanged"), report(Switch._switch, "revision stored")
-Passwords._set = report(Passwords._set, "password set", before="password not set")
+Logins._set = report(Logins._set, "password set", before="password not set")
 """
 
 

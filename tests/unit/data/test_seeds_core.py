@@ -76,6 +76,14 @@ def test_the_files_of_postgres_are_not_copied_from_the_backup_of_another_service
     assert "shop/db" in empty["db"]
 
 
+def test_a_server_with_another_pgdata_gets_its_dump_or_starts_empty() -> None:
+    db = mounting("db") | {"env": {"PGDATA": "/db/pg", "POSTGRES_PASSWORD": "$R:db"}}
+    source, preview = shop(db=db), shop(branch="a", db=db)
+    recipes, none = find_recipes("shop", {"shop": source}), {name: [] for name in source.services}
+    [copy], _ = plan_copies(preview, source, recipes, none | {"db": [backup_of("db", "postgres")]})
+    assert "zlayer backup create shop/db" in plan_copies(preview, source, recipes, none)[1][next(iter(copy.volumes))]
+
+
 def load(prepare="mask", job=None, databases=("postgres", "shop", "shop_restored", "stats 1"), **server):
     """Return the parts of the dump that a seed is made of."""
     changed = {

@@ -63,6 +63,7 @@ def test_declarations_and_records_have_the_same_fields(path: str, table: Table) 
     if table.record.__name__ == "Service":
         # The name is the key in the file. References in texts, standbys, restarts and secrets set the others.
         recorded -= {"name", "filled", "follows", "copy_of", "borrowed", "restarts", "secrets", "live_passwords"}
+        recorded -= {"data_place"}  # by its image and volume
         recorded -= {"granted"}  # by an admin's consent
     if table.record.__name__ == "Deployment":
         recorded -= {"base", "environment", "branch", "previews", "data_from", "generated"}  # by `environments`, `$R:`

@@ -75,6 +75,8 @@ async def check_deploy(
     )
     unbuilt = promotion.request.built if is_plan else {}
     warnings += tuple(warning for warning in of_images if warning.partition(":")[0] not in unbuilt)
+    if deps.data.discover_databases is not None:
+        spec = await deps.data.discover_databases(spec)
     decides_upgrades = strict_upgrades or data.upgrades_data or data.accepts_losses
     if not decides_upgrades:
         spec, kept = await deps.data.upgrades.keep_versions(spec)

@@ -15,6 +15,7 @@ from zlayer.control.admission.former_sites_core import with_former_sites
 from zlayer.control.admission.grants_core import keep_consent
 from zlayer.control.admission.proxy_limits_core import check_hosts_and_endpoints, check_ports
 from zlayer.errors import AddressesExhaustedError, ConflictError, InvalidError
+from zlayer.model.databases.recognition import with_places_of
 from zlayer.model.deployment import AdaptiveScale, Deployment, FixedScale, PerNodeScale, Service
 from zlayer.model.edge.dns_zones import find_zone
 from zlayer.model.edge.http_rules import ForwardAuth, OidcAuth
@@ -81,6 +82,8 @@ def plan_admission(
     former = record.spec if record is not None else None
     spec = with_former_sites(spec, former)
     if record is not None:
+        if restores is not None or rolled_back_from is not None:
+            spec = with_places_of(spec, record.spec)
         _check_name_and_state(record, spec)
         if rolled_back_from is None:  # a roll-back finds the data of its volumes where it was
             _check_volumes(spec, record.spec)

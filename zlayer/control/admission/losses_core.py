@@ -13,14 +13,12 @@ from zlayer.control.admission.misplaced_data_core import (
     find_second_servers,
 )
 from zlayer.control.admission.outside_names_core import repository_of
+from zlayer.model.databases import OWN_FOLDERS
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.plan import Loss
-from zlayer.model.storage.database_ports import database_name
-from zlayer.model.storage.stored_passwords import DATABASE_FOLDERS
+from zlayer.model.storage.database_ports import ENGINE_PORTS, database_name
 from zlayer.model.storage.volumes import IMAGE_VOLUMES
 from zlayer.model.storage.written_data import Engine
-
-_DATABASE_PORTS = {5432: "PostgreSQL", 3306: "MySQL", 6379: "Redis", 27017: "MongoDB"}
 
 
 def find_spec_losses(
@@ -86,7 +84,7 @@ def _starts_empty(old: Service, new: Service, volume: Volume, stored: Collection
     """Return whether `new` has no data where `old` has `volume`. What a host folder contains is not known."""
     mounts = [mount for mount in new.volumes if _folder_of(mount) == _folder_of(volume)]
     if not mounts:
-        return _folder_of(volume) in DATABASE_FOLDERS and _has_same_program(old, new) and not _has_data(new, stored)
+        return _folder_of(volume) in OWN_FOLDERS and _has_same_program(old, new) and not _has_data(new, stored)
     return all(mount.host is None and mount.name not in stored for mount in mounts)
 
 
@@ -105,7 +103,7 @@ def _may_replace(old: Service, new: Service) -> bool:
     as /data, so a port must be the same, too."""
     folders = set(map(_folder_of, old.volumes)) & set(map(_folder_of, new.volumes))
     ports = {endpoint.port for endpoint in old.endpoints} & {endpoint.port for endpoint in new.endpoints}
-    return _has_same_program(old, new) or bool(folders and ports) or not folders.isdisjoint(DATABASE_FOLDERS)
+    return _has_same_program(old, new) or bool(folders and ports) or not folders.isdisjoint(OWN_FOLDERS)
 
 
 def _has_same_program(old: Service, new: Service) -> bool:
@@ -120,7 +118,7 @@ def _has_data(service: Service, stored: Collection[str]) -> bool:
 def _folder_of(volume: Volume) -> str:
     """Return the mount's target. Those of a database's versions count as one."""
     target = volume.target.rstrip("/")
-    return next((folder for folder in DATABASE_FOLDERS if f"{target}/".startswith(f"{folder}/")), target)
+    return next((folder for folder in OWN_FOLDERS if f"{target}/".startswith(f"{folder}/")), target)
 
 
 def _find_public_databases(before: Deployment | None, after: Deployment) -> Iterator[Loss]:
@@ -129,7 +127,7 @@ def _find_public_databases(before: Deployment | None, after: Deployment) -> Iter
         yield Loss(
             kind="service",
             name=name,
-            what=f"port {port} of {name} ({_DATABASE_PORTS[port]}) becomes public, for clients with any address",
+            what=f"port {port} of {name} ({database_name('', port)}) becomes public, for clients with any address",
             fix=f"add `allow` to the endpoint, or remove it and use: zlayer port-forward {after.name}/{name} {port}",
         )
 
@@ -170,7 +168,7 @@ def _open_ports(spec: Deployment) -> set[tuple[str, int]]:
         (name, endpoint.port)
         for name, service in spec.services.items()
         for endpoint in service.endpoints
-        if endpoint.port in _DATABASE_PORTS and endpoint.is_public and endpoint.protocol == "tcp"
+        if endpoint.port in ENGINE_PORTS and endpoint.is_public and endpoint.protocol == "tcp"
         if not (endpoint.allow or endpoint.listen_address or service.like_docker)
     }
 

@@ -4,6 +4,7 @@ import posixpath
 from collections.abc import Collection, Iterator, Mapping
 
 from zlayer.control.admission.project_volumes_core import find_former_names
+from zlayer.model.databases.recognition import find_place, with_places_of
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.plan import Loss
 from zlayer.model.storage.written_data import PRODUCTS, Engine, find_database, find_databases
@@ -13,7 +14,7 @@ _DEFAULT_PGDATA = "/var/lib/postgresql/data"
 
 def find_second_servers(before: Deployment | None, after: Deployment) -> Iterator[Loss]:
     """Yield the volumes on which two database servers would run. Their lock files do not work across containers."""
-    known = _group_servers(before) if before is not None else {}
+    known = _group_servers(with_places_of(before, after)) if before is not None else {}
     for (volume, engine), names in _group_servers(after).items():
         if len(names) > 1 and not set(names) <= set(known.get((volume, engine), ())):
             what = (
@@ -91,15 +92,16 @@ def _is_moved(old: Service, new: Service, volume: Volume, after: Deployment, sto
     same = [mount for mount in new.volumes if mount.name == volume.name]
     database = find_database(old)
     if same and database is not None and (database.engine, database.volume) == ("postgres", volume.name):
-        return all(_postgres_folder(new, mount) != _postgres_folder(old, volume) for mount in same)
+        default = place.folder if (place := find_place(old)).by != "file" else _DEFAULT_PGDATA
+        return all(_postgres_folder(new, mount, default) != _postgres_folder(old, volume, default) for mount in same)
     if (old.env, old.files) != (new.env, new.files) or (there is not None and there.name == volume.name):
         return False  # new settings may name the new folder
     is_used = any(mount.name == volume.name for service in after.services.values() for mount in service.volumes)
     return bool(same) or (is_used and there is not None and there.name is not None)
 
 
-def _postgres_folder(service: Service, mount: Volume) -> str:
-    return posixpath.relpath(service.env.get("PGDATA") or _DEFAULT_PGDATA, mount.target)
+def _postgres_folder(service: Service, mount: Volume, default: str) -> str:
+    return posixpath.relpath(service.env.get("PGDATA") or default, mount.target)
 
 
 def _loss(volume: str, what: str, fix: str) -> Loss:

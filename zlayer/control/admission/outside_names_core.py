@@ -80,10 +80,11 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "job schedule timezone concurrency catch_up update stop volumes placement labels logs hostname extra_hosts "
         "keep_files "
         "ulimits shm_size_bytes sysctls init_process read_only capabilities backup standby filled follows copy_of "
-        "live_passwords restart like_docker no_new_privileges groups stdin granted "
+        "live_passwords data_place restart like_docker no_new_privileges groups stdin granted "
         "borrowed restarts secrets static",
         "Static": "folder include path fallback immutable former",
         "FormerSite": "image digest path",
+        "DataPlace": "engine folder by",
         "ImageSpec": "build pull_policy digest architectures",
         "BuildSpec": "context file target args secrets",
         "Command": "entrypoint args workdir",

@@ -13,6 +13,7 @@ from zlayer.config import Config
 from zlayer.control.admission.caller_limits_core import refuse_proxy_headers
 from zlayer.control.admission.outside_names_core import find_outside_names, repository_of
 from zlayer.errors import ConflictError, ForbiddenError
+from zlayer.model.databases.recognition import with_places_of
 from zlayer.model.deployment import (
     PRODUCTION,
     AdaptiveScale,
@@ -89,7 +90,7 @@ def as_preview(
             standby=None,
             health=_setting_password(service.health) if data_from and is_postgres(service) else service.health,
         )
-        for name, service in spec.services.items()
+        for name, service in with_places_of(spec, production).services.items()
     }
     return msgspec.structs.replace(spec, services=services, data_from=data_from, previews=None)
 

@@ -14,6 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from zlayer.errors import ConflictError
+from zlayer.model.databases.recognition import find_place
 from zlayer.model.deployment import ANONYMOUS, Deployment, Service, Volume
 from zlayer.model.storage.written_data import find_database_mount
 
@@ -171,8 +172,9 @@ def _find_places(spec: Deployment, known: Mapping[_Path, _Place], taken: Collect
     """Return the place of each mounted path that is in a volume. `taken`: names with other data."""
     mounts = [(service, one) for service, one in _mounts(spec) if one.source]
     written = {_path_of(service, one) for service, one in mounts if not one.read_only}
-    # Restores and upgrades replace a database's whole volume
-    databases = {_path_of(service, one) for service, one in mounts if one is find_database_mount(service)}
+    # Restores and upgrades replace a database's whole volume. Other images keep the layout that their data may have
+    official = [(service, one) for service, one in mounts if find_place(service).by == "file"]
+    databases = {_path_of(service, one) for service, one in official if one is find_database_mount(service)}
     roots, places = dict(known), {}
     for path in sorted({_path_of(service, one) for service, one in mounts}, key=lambda path: _depth(path[0])):
         around = [root for root in roots if root[1] == path[1] and _find_inside(path[0], root[0]) is not None]

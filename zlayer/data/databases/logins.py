@@ -1,11 +1,15 @@
 """Gives the data in a volume the login of its service's new definition, or refuses that definition.
 
-Admission names the service in `unset_logins`. Its clients wait until the leader has logged in as they will.
+Admission names the service in `unset_logins`. Its clients wait until the leader has logged in as they will. A new
+value of a generated secret is named in `unset_passwords`, whether a rotation, an undo or a rollback stored it. Both
+names stay until the database accepts the login, so the next process completes an interrupted change.
 """
 
 import asyncio
 import contextlib
+import itertools
 import logging
+from functools import partial
 
 import msgspec
 
@@ -13,9 +17,6 @@ from zlayer.base.clock import Clock
 from zlayer.control import Admission
 from zlayer.control.rollout.deployment_core import last_good
 from zlayer.data.databases.logins_core import (
-    ADOPT_POSTGRES,
-    LIST_NAMES,
-    LOG_IN,
     PRINT_VARIABLE,
     check_clients,
     check_redis_clients,
@@ -29,27 +30,29 @@ from zlayer.data.databases.logins_core import (
 from zlayer.data.databases.passwords import (
     LISTEN_S,
     LOGIN_S,
-    RETRY_S,
     ReadValues,
     find_former_passwords,
     read_passwords,
     set_password,
     try_script,
 )
-from zlayer.data.databases.passwords_core import NEW_VALUE, define_account
+from zlayer.data.databases.passwords_core import define_account, find_accounts
 from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
 from zlayer.errors import HostError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import FindDatabases
 from zlayer.model.allocation import AllocationStatus
-from zlayer.model.deployment import Deployment
+from zlayer.model.databases.postgres import ADOPT_POSTGRES
+from zlayer.model.databases.recognition import with_places_of
+from zlayer.model.databases.traits import NEW_VALUE
+from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision, DeploymentRecord, Level
+from zlayer.model.storage.stored_passwords import unset_passwords
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.model.storage.written_data import (
     PRODUCTS,
-    VARIABLES,
     Database,
     find_database,
     find_databases,
@@ -60,6 +63,8 @@ from zlayer.store import Record, Tables, WatchCache, find_written
 
 log = logging.getLogger(__name__)
 
+RETRY_S = 1.0
+MAX_REFUSALS = 5  # of a new value by one healthy container; a server that is being stopped refuses, too
 REFUSED_RETRY_S = 15.0  # an operator may repair the login by hand
 UNSURE = "may not have the login of this revision"
 SEARCH_S = 10.0
@@ -86,7 +91,7 @@ class Logins:
     async def check(self, asked: Deployment) -> None:
         """Raise ConflictError if the data in a volume cannot get the login that `asked` has for it."""
         record = self._cache.find(self._tables.deployments, asked.key).value
-        deployed = find_databases(record.spec) if record is not None else {}
+        deployed = find_databases(with_places_of(record.spec, asked)) if record is not None else {}
         for name, database in find_databases(asked).items():
             volume, before = self._cache.find(self._tables.volumes, asked.key, name).value, deployed.get(name)
             if volume is None or volume.node is None or volume.is_for_preview:
@@ -132,7 +137,7 @@ class Logins:
 
     async def _list_names(self, replica: AllocationStatus, database: Database) -> str:
         with contextlib.suppress(HostError):
-            return await self._run(replica, LIST_NAMES.get(database.engine, ""))
+            return await self._run(replica, database.traits.list_names)
         return ""
 
     # -- on the leader -------------------------------------------------------------------------------------------------
@@ -141,10 +146,44 @@ class Logins:
         """One turn of the leader's loop."""
         await self._cache.reached(1)
         records = () if self._cache.is_stale else self._cache.snapshot(self._tables.deployments).values()
-        due = [record for record in records if record.value.unset_logins and not record.value.deleting]
-        await asyncio.gather(*map(self._adapt_next, due))
-        is_refused = all(why for record in due for why in record.value.unset_logins.values())
+        live = (one for one in records if not one.value.deleting)
+        due = [one for one in live if one.value.unset_logins or one.value.unset_passwords]
+        # Logins come first: the data may still have the password of another secret
+        await asyncio.gather(*(self._adapt_next(one) if one.value.unset_logins else self._rotate(one) for one in due))
+        is_refused = all(one.value.unset_logins and all(one.value.unset_logins.values()) for one in due)
         await self._changed.wait((REFUSED_RETRY_S if is_refused else RETRY_S) if due else None)
+
+    async def _rotate(self, record: Record[DeploymentRecord]) -> None:
+        """Set the deployment's unset passwords, if their databases are healthy."""
+        spec = record.value.spec
+        try:
+            for name, secrets in unset_passwords(record.value).items():
+                service = spec.services[name]
+                find = partial(find_running, self._tables, self._cache, spec.name, service, is_current=False)
+                if {replica.health for replica in find()} != {"healthy"}:
+                    return
+                for replica, secret in itertools.product(find(), secrets):
+                    for _ in range(MAX_REFUSALS):
+                        if await self._set(replica, service, secret):
+                            break
+                        await self._clock.sleep(RETRY_S)
+                        if (replica.container, "healthy") not in {(one.container, one.health) for one in find()}:
+                            return
+                    else:
+                        await self._give_up(record, "", f"{name} refuses the change of its password {secret}")
+                        return
+            names = " and ".join(record.value.unset_passwords)
+            await self._note(record, "", None, f"the database has this revision's value of {names}", "info")
+        except (ZlayerError, TimeoutError) as exc:
+            log.warning("password not changed yet", extra={"deployment": spec.name, "why": str(exc)})
+
+    async def _set(self, replica: AllocationStatus, service: Service, secret: str) -> bool:
+        values = dict(sorted((await self._read_values(secret)).items(), reverse=True))
+        wanted = values.pop(service.secrets[secret], None)
+        for account in find_accounts(service, secret):
+            if wanted is None or not await set_password(self._nodes, replica, account, wanted, [*values.values()]):
+                return False
+        return True
 
     async def _adapt_next(self, record: Record[DeploymentRecord]) -> None:
         """Adapt one healthy database. A write of the record starts the next turn."""
@@ -180,7 +219,7 @@ class Logins:
             if not (has_user and (former or is_new or is_used_by_clients(spec, database, variable))):
                 continue
             wanted = await self._read_password(database, replica, variable)
-            password = wanted if variable == VARIABLES[database.engine][2][-1] else None
+            password = wanted if variable == [*database.traits.accounts][-1] else None
             error = await self._log_in(replica, account.login, wanted)
             if not error:
                 continue
@@ -194,8 +233,8 @@ class Logins:
                 if read_answer(error) == "refused":
                     return error + describe_names(await self._list_names(replica, database)), ""
                 done = f"{UNSURE}: {error}"
-        if password is not None and database.engine in LOG_IN:
-            error = await self._log_in(replica, LOG_IN[database.engine], password)
+        if password is not None and database.traits.log_in:
+            error = await self._log_in(replica, database.traits.log_in, password)
             if read_answer(error) == "refused":
                 return error + describe_names(await self._list_names(replica, database)), ""
         return "", done
@@ -221,7 +260,7 @@ class Logins:
         kept = self._cache.snapshot(self._tables.revisions).items()
         revisions = {one.value.revision: one.value for key, one in kept if key[0] == record.value.spec.key}
         good = last_good(record.value, revisions)
-        if record.value.rolled_back_from is not None:  # its clients must not wait: there is nothing better
+        if record.value.rolled_back_from is not None or (good is None and not name):  # clients have nothing to wait for
             await self._note(record, name, None, why, "error")
         elif good is None:
             why = f"{why}. Write the user, database and password of its data in `env`"
@@ -232,7 +271,7 @@ class Logins:
     async def _note(
         self, record: Record[DeploymentRecord], name: str, why: str | None, message: str, level: Level
     ) -> None:
-        """Store why the service's login is refused; None: its clients may start."""
+        """Store why the service's login is refused; None: its clients may start. Empty `name`: a rotation ends."""
         tables, spec = self._tables, record.value.spec
         unset = {key: text for key, text in {**record.value.unset_logins, name: why}.items() if text is not None}
         event = Decision(
@@ -244,5 +283,7 @@ class Logins:
             message=message,
             level=level,
         )
-        changed = tables.deployments.op_put(record.key, msgspec.structs.replace(record.value, unset_logins=unset))
+        passwords = record.value.unset_passwords if name else ()
+        updated = msgspec.structs.replace(record.value, unset_logins=unset, unset_passwords=passwords)
+        changed = tables.deployments.op_put(record.key, updated)
         await self._cache.write(tables, (tables.deployments.compare(record),), (changed, tables.op_put_decision(event)))

@@ -1,4 +1,4 @@
-"""Decides whether the login of a new definition fits a database's data, and has the scripts that test it. Pure."""
+"""Decides whether the login of a new definition fits a database's data. Pure."""
 
 import json
 import re
@@ -8,8 +8,8 @@ from urllib.parse import quote
 
 from zlayer.errors import ConflictError
 from zlayer.model.deployment import Deployment, Service
-from zlayer.model.storage.database_logins import MYSQL_SETTING, POSTGRES_ADMIN, POSTGRES_LOGIN, read_requirepass
-from zlayer.model.storage.written_data import VARIABLES, Database, Engine, Login, secret_in
+from zlayer.model.storage.database_logins import MYSQL_SETTING, read_requirepass
+from zlayer.model.storage.written_data import Database, Login, secret_in
 
 # refused: the server has no such login. absent: it does not listen yet. unknown: such as a rule against this address
 Answer = Literal["accepted", "refused", "absent", "unknown"]
@@ -17,41 +17,8 @@ Answer = Literal["accepted", "refused", "absent", "unknown"]
 # For an unknown user, MySQL pretends any plugin, also one that is not loaded
 _REFUSED = re.compile(r"authentication ?failed|does not exist|access denied|unknown database|plugin", re.IGNORECASE)
 _ABSENT = re.compile(r"can't connect|connection refused|the database system is|lost connection", re.IGNORECASE)
-_POSTGRES_NAMES = "user=$(setting POSTGRES_USER); user=${user:-postgres}; name=$(setting POSTGRES_DB)\n"
 
 PRINT_VARIABLE = f'{MYSQL_SETTING}case $1 in MYSQL_*) either "${{1#MYSQL_}}" ;; *) setting "$1" ;; esac'  # $1: its name
-# These log in as an application does. $1: the container's address. The password is in TESTED_PASSWORD.
-LOG_IN: Mapping[Engine, str] = {
-    "postgres": f"""{POSTGRES_LOGIN}{_POSTGRES_NAMES}\
-PGPASSWORD=$TESTED_PASSWORD PGDATABASE=${{name:-$user}} exec psql -Xw -h "$1" -U "$user" -c 'select 1'""",
-    "mysql": f"""{MYSQL_SETTING}name=$(either DATABASE)
-MYSQL_PWD=$TESTED_PASSWORD exec "$client" -h "$1" -u "$(either USER)" -e 'select 1' ${{name:+"--database=$name"}}""",
-}
-# These print `user NAME` and `database NAME` for all that the server has
-LIST_NAMES: Mapping[Engine, str] = {
-    "postgres": f"""{POSTGRES_ADMIN}exec psql -XqAtw -d postgres -c "select 'user ' || rolname from pg_roles
-where rolcanlogin union all select 'database ' || datname from pg_database where not datistemplate" """,  # noqa: S608
-    "mysql": f"""{MYSQL_SETTING}MYSQL_PWD=$(either ROOT_PASSWORD) exec "$client" -u root -NBe "
-select concat('user ', user) from mysql.user
-union select concat('database ', schema_name) from information_schema.schemata" """,  # noqa: S608
-}
-# For the data of another deployment: adds the user, and renames the application's database if there is only one
-ADOPT_POSTGRES = f"""\
-{POSTGRES_ADMIN}{_POSTGRES_NAMES}\
-exec psql -XqAtw -d postgres -v ON_ERROR_STOP=1 -v user="$user" -v name="${{name:-$user}}" <<'end'
-set search_path = pg_catalog;
-select not exists (select from pg_roles where rolname = :'user') as is_foreign \\gset
-\\if :is_foreign
-begin;
-create role :"user" superuser login;
-select format('alter database %I rename to %I', min(datname::text), :'name') from pg_database
-where not datistemplate and datname <> 'postgres'
-having count(*) = 1 and :'name' not in (select datname from pg_database) \\gexec
-commit;
-\\echo adopted
-\\endif
-end
-"""  # noqa: S608 - only constants
 _OWN_NAMES = re.compile(r"database (postgres|mysql|sys|\w+_schema)|user (root|healthcheck|(mysql|mariadb)\..*|PUBLIC|)")
 
 
@@ -63,13 +30,13 @@ def read_answer(error: str) -> Answer:
 
 
 def find_new_names(login: Login, former: Login) -> set[str]:
-    """Return the names that the data must have and may lack, as LIST_NAMES prints them. Secrets are not compared."""
+    """Return the names that the data must have and may lack, as in `Traits.list_names`. Secrets do not count."""
     pairs = {"user": (login.user, former.user), "database": (login.database, former.database)}
     return {f"{kind} {new}" for kind, (new, old) in pairs.items() if new and new != old and "$" not in new + old}
 
 
 def describe_names(listed: str) -> str:
-    """Return the output of LIST_NAMES for users, without what every server has."""
+    """Return the output of `Traits.list_names` for users, without what every server has."""
     names = [line for line in listed.splitlines() if not _OWN_NAMES.fullmatch(line)]
     return f"; its data has {', '.join(sorted(names)[:8])}" if names else ""
 
@@ -84,7 +51,7 @@ def write_variables(database: Database, values: Mapping[str, str]) -> str:
 
 def refuse_names(deployment: str, database: Database, former: Login, missing: Iterable[str]) -> ConflictError:
     """Return the error for a definition with a user or database that the data lacks."""
-    names = dict(zip(VARIABLES[database.engine][:2], (former.user, former.database), strict=True))
+    names = {database.traits.user_variable: former.user, database.traits.database_variable: former.database}
     kept = {variable: value for variable, value in names.items() if variable and value}
     keep = f"write {write_variables(database, kept)}; or create" if kept else "create"
     return ConflictError(

@@ -32,6 +32,7 @@ from zlayer.link.work import (
     CheckRoom,
     FindDataFolders,
 )
+from zlayer.model.databases.recognition import with_places_of
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.image import ImageConfig
@@ -68,7 +69,7 @@ class MajorVersions:
             if deployment == asked.key:
                 raise ConflictError(f"{asked.name}/{service} {UPGRADING}", fix="wait until this has finished")
         record = self._cache.find(self._tables.deployments, asked.key).value
-        current = record.spec.services if record is not None and not record.deleting else {}
+        current = with_places_of(record.spec, asked).services if record is not None and not record.deleting else {}
         others = {one.service.name: one for one in find_databases(asked).values() if one.engine != "postgres"}
         changes = await asyncio.gather(
             *(
@@ -84,7 +85,7 @@ class MajorVersions:
     async def find_moved_tags(self, asked: Deployment) -> Sequence[VersionChange]:
         """Return the databases, except PostgreSQL, whose image has its deployed name, but now a newer series."""
         record = self._cache.find(self._tables.deployments, asked.key).value
-        current = record.spec.services if record is not None and not record.deleting else {}
+        current = with_places_of(record.spec, asked).services if record is not None and not record.deleting else {}
         changes = [
             await self._find_other_change(asked.name, before, database, checks_room=False)
             for database in find_databases(asked).values()

@@ -5,24 +5,19 @@ numbers of a version, such as 8.4.
 """
 
 import re
-from collections.abc import Mapping
 
 import msgspec
 
 from zlayer.data.databases.logins_core import refuse_engine
 from zlayer.data.databases.major_upgrades_core import Server, VersionChange, compare_versions
+from zlayer.model.databases import ENGINES
 from zlayer.model.deployment import Service
 from zlayer.model.image import ImageConfig
 from zlayer.model.storage.major_upgrades import DataFolder
 from zlayer.model.storage.written_data import Database
 
-# The name of each official image → the product, and the variable with its version
-_IMAGES: Mapping[str, tuple[str, str]] = {
-    "mariadb": ("MariaDB", "MARIADB_VERSION"),
-    "mysql": ("MySQL", "MYSQL_VERSION"),
-    "mongo": ("MongoDB", "MONGO_VERSION"),
-    "redis": ("Redis", "REDIS_VERSION"),
-}
+_IMAGES = {name: version for traits in ENGINES.values() for name, version in traits.versions.items()}
+_OWN_FORMAT = 9  # the first version of Valkey whose files Redis cannot read
 _SERIES = re.compile(r"(?:\d:)?(\d{1,2}(?:\.\d{1,2})?)(?!\d)")  # Debian's versions may start with an epoch
 
 
@@ -59,6 +54,11 @@ def find_series_change(
 ) -> VersionChange | None:
     """Return the change if the image has another series than the data. `before`: the service as it is deployed, if
     that runs on the data. Raises ConflictError for another product."""
+    if "Valkey" in (data.product, image.product) and after.engine == "redis":
+        # Valkey shared the format of Redis until 9, and changes it only with the first number of its version
+        majors = {int(one.number.partition(".")[0]) for one in (data, image)}
+        if data.product != image.product or len(majors) == 1 or max(majors) < _OWN_FORMAT:
+            return None
     is_ancestor = (data.product, image.product) == ("MySQL", "MariaDB") and compare_versions(data.number, "8") < 0
     if data.product != image.product and not is_ancestor:
         raise refuse_engine(deployment, after, data.product, image.product)

@@ -1,70 +1,40 @@
 """Keeps a secret and a database's password equal, so that no client is locked out. See passwords_core.py."""
 
-import asyncio
 import contextlib
-import itertools
-import logging
-from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-import msgspec
-
-from zlayer.base.clock import Clock
-from zlayer.control import Admission, Secrets
-from zlayer.control.rollout.deployment_core import last_good
 from zlayer.data.backups.data_places import DataPlaces
-from zlayer.data.databases.passwords_core import (
-    NEW_VALUE,
-    WANTED_VALUE,
-    Account,
-    define_account,
-    find_accounts,
-    why_not_changed,
-)
+from zlayer.data.databases.passwords_core import define_account, find_accounts, why_not_changed
 from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
-from zlayer.errors import ConflictError, ForbiddenError, HostError, ZlayerError
+from zlayer.errors import ConflictError, ForbiddenError, HostError
 from zlayer.link import Nodes
 from zlayer.link.work import (
     FindDatabases,
 )
 from zlayer.model.allocation import AllocationStatus
+from zlayer.model.databases.recognition import with_places_of
+from zlayer.model.databases.traits import NEW_VALUE, WANTED_VALUE, Account
 from zlayer.model.deployment import Deployment, Service, env_source
 from zlayer.model.ids import NodeId
-from zlayer.model.records import Decision, DeploymentRecord, Level
 from zlayer.model.storage.host_folders import folder_keys
-from zlayer.model.storage.stored_passwords import unset_passwords
 from zlayer.model.storage.volumes import VolumeKey, bound_volumes, is_image_volume
 from zlayer.model.storage.written_data import Database, find_database, find_databases, secret_in
-from zlayer.store import Record, Tables, WatchCache
-
-log = logging.getLogger(__name__)
+from zlayer.store import Tables, WatchCache
 
 LOGIN_S = 30.0
 LISTEN_S = 120.0  # without a health check, a server counts as healthy before it listens
-RETRY_S = 1.0
-MAX_REFUSALS = 5  # by one healthy container; one that is being stopped refuses, too
 ReadValues = Callable[[str], Awaitable[Mapping[int, bytes]]]  # returns the kept values of a secret, by version
 
 
 class Passwords:
-    """Checks new values of secrets, and gives databases the generated passwords of their deployment's revision.
+    """Checks new values of secrets. `Logins` gives them to the databases."""
 
-    A revision with another password names it in `unset_passwords`, whether a rotation, an undo or a roll-back stored
-    it. The name stays until the database accepts the value, so the next process completes an interrupted change.
-    """
-
-    def __init__(
-        self, tables: Tables, cache: WatchCache, clock: Clock, nodes: Nodes, admission: Admission, secrets: Secrets
-    ) -> None:
+    def __init__(self, tables: Tables, cache: WatchCache, nodes: Nodes, read_values: ReadValues) -> None:
         self._tables = tables
         self._cache = cache
-        self._clock = clock
         self._nodes = nodes
-        self._admission = admission
-        self._read_values = secrets.read_values
-        self._changed = cache.changed(tables.deployments)
-        self._refusals: Counter[tuple[int, str]] = Counter()  # by revision of the store and container
+        self._read_values = read_values
 
     async def check(self, secret: str, value: bytes, *, may_be_stopped: bool = False) -> None:
         """Raise ConflictError if the secret is a password inside a database that does not accept the value, and will
@@ -105,69 +75,6 @@ class Passwords:
             for service in spec.services.values()
             if find_database(service) and any(find_accounts(service, secret))
         )
-
-    async def watch(self) -> None:
-        """One turn of the leader's loop that changes passwords."""
-        await self._cache.reached(1)
-        records = () if self._cache.is_stale else self._cache.snapshot(self._tables.deployments).values()
-        due = [record for record in records if record.value.unset_passwords and not record.value.deleting]
-        await asyncio.gather(*map(self._change, due))
-        if not due:
-            self._refusals.clear()
-        await self._changed.wait(RETRY_S if due else None)
-
-    async def _change(self, record: Record[DeploymentRecord]) -> None:
-        """Set the deployment's unset passwords, if their databases are healthy."""
-        spec = record.value.spec
-        if record.value.unset_logins:  # the data may still have the password of another secret
-            return
-        try:
-            for name, secrets in unset_passwords(record.value).items():
-                replicas = find_running(self._tables, self._cache, spec.name, spec.services[name], is_current=False)
-                if not replicas or any(replica.health != "healthy" for replica in replicas):
-                    return
-                for replica, secret in itertools.product(replicas, secrets):
-                    if not await self._set(replica, spec.services[name], secret):
-                        self._refusals[record.mod_revision, replica.container] += 1
-                        if self._refusals[record.mod_revision, replica.container] >= MAX_REFUSALS:
-                            await self._give_up(record, f"{name} refuses the change of its password {secret}")
-                        return
-            names = " and ".join(record.value.unset_passwords)
-            await self._finish(record, f"the database has this revision's value of {names}", "info")
-        except (ZlayerError, TimeoutError) as exc:
-            log.warning("password not changed yet", extra={"deployment": spec.name, "why": str(exc)})
-
-    async def _set(self, replica: AllocationStatus, service: Service, secret: str) -> bool:
-        values = dict(await self._read_values(secret))
-        wanted = values.pop(service.secrets[secret], None)
-        for account in find_accounts(service, secret):
-            if wanted is None or not await set_password(self._nodes, replica, account, wanted, _newest_first(values)):
-                return False
-        return True
-
-    async def _give_up(self, record: Record[DeploymentRecord], why: str) -> None:
-        """Go back to the revision whose password the database still has, unless this is such a roll-back."""
-        kept = self._cache.snapshot(self._tables.revisions).items()
-        revisions = {one.value.revision: one.value for key, one in kept if key[0] == record.value.spec.key}
-        good = last_good(record.value, revisions)
-        if good is None or record.value.rolled_back_from is not None:
-            await self._finish(record, why, "error")
-        else:
-            await self._admission.roll_back(record, good, why)
-
-    async def _finish(self, record: Record[DeploymentRecord], message: str, level: Level) -> None:
-        """Let the waiting replicas start. After a conflict, the next turn sets the passwords of the newer revision."""
-        tables, done = self._tables, msgspec.structs.replace(record.value, unset_passwords=())
-        event = Decision(
-            at=self._clock.now(),
-            kind="password",
-            deployment=done.spec.name,
-            revision=done.revision,
-            message=message,
-            level=level,
-        )
-        writes = (tables.deployments.op_put(record.key, done), tables.op_put_decision(event))
-        await self._cache.write(tables, (tables.deployments.compare(record),), writes)
 
 
 def _is_borrowed_by_preview(spec: Deployment, secret: str) -> bool:
@@ -212,7 +119,8 @@ def find_former_passwords(
     has, there is only the hash: PostgreSQL does not need it for a change."""
     written = cache.find(tables.data_written, spec.key, database.volume).value
     kept = [record.value for key, record in cache.snapshot(tables.revisions).items() if key[0] == spec.key]
-    earlier = (find_databases(one.spec).get(database.volume) for one in sorted(kept, key=lambda one: -one.revision))
+    kept.sort(key=lambda one: -one.revision)
+    earlier = (find_databases(with_places_of(one.spec, spec)).get(database.volume) for one in kept)
     values = [one.passwords.get(variable, "") for one in earlier if one]
     values += [one.passwords.get(variable, "") for one in (written.login, *written.former_logins)] if written else []
     present = ("", database.passwords[variable], database.login.passwords[variable])

@@ -10,6 +10,7 @@ import msgspec
 from zlayer.data.backups.copies_core import NO_NETWORKS, restored_deployment
 from zlayer.data.databases.major_upgrades_core import Server
 from zlayer.errors import ConflictError
+from zlayer.model.databases.postgres import TRAITS
 from zlayer.model.deployment import (
     CommandCheck,
     Dependency,
@@ -147,7 +148,7 @@ def find_recipes(base: str, deployments: Mapping[str, Deployment]) -> tuple[Reci
 def _advise_on_job(job: Service | None, servers: Sequence[Service]) -> str:
     """Return what the masking job lacks. `servers`: those that previews can get data for."""
     if not servers:
-        return "add the job's server, with POSTGRES_PASSWORD and a named volume below /var/lib/postgresql"
+        return "add the job's server, with POSTGRES_PASSWORD and its data in a named volume"
     names = " or ".join(server.name for server in servers)
     if job is None or job.rtype != "job":
         return f"add the job, with the URL of {names} in its env"
@@ -249,6 +250,8 @@ def _choose_dump(
     if not set(volume_keys(recipe.service, preview.key, 1)) <= set(keys):
         return f"{service.name} lacks other volumes of {recipe.name}"
     if not backups:
+        if not any(one.target.startswith(TRAITS.folder) for one in service.volumes):  # zlayer 0.3.0 refused none
+            return _choose_files(recipe, backups)
         raise ConflictError(
             f"previews take their data from a backup of {recipe.name}, and there is none",
             fix=f"zlayer backup target add NAME ADDRESS, if there is no target yet; zlayer backup create {recipe.name}",
@@ -262,7 +265,7 @@ def _choose_files(recipe: Recipe, backups: Sequence[DataBackup]) -> DataBackup |
     if not backups:
         return f"it has no backup: zlayer backup create {recipe.name}"
     if backups[0].method == "postgres":
-        return f"{recipe.name} needs POSTGRES_PASSWORD and a volume below /var/lib/postgresql"
+        return f"{recipe.name} needs POSTGRES_PASSWORD and a volume with PGDATA"
     if backups[0].method not in FILE_METHODS:
         return f"the dump of {recipe.name} has its passwords, and zlayer removes only those of PostgreSQL"
     return backups[0]

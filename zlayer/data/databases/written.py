@@ -16,8 +16,8 @@ from zlayer.data.node_calls import run_command
 from zlayer.errors import HostError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.model.allocation import AllocationStatus
+from zlayer.model.databases import ENGINES
 from zlayer.model.records import DeploymentRecord
-from zlayer.model.storage.database_logins import POSTGRES_LOGIN
 from zlayer.model.storage.written_data import PRODUCTS, Database, Engine, WrittenRecord, find_databases
 from zlayer.store import Tables, WatchCache
 
@@ -27,14 +27,6 @@ READ_S = 10.0
 RETRY_S = 60.0  # while a database without a current record does not run
 REFUSED_RETRY_S = 5.0
 MAX_FORMER_LOGINS = 10
-_SORT_ORDER = "select concat_ws(' ', datcollate, to_jsonb(d)->>'datcollversion') from pg_database d where oid = 1"
-# Each prints the server's version in its first line
-_DESCRIBE: Mapping[Engine, str] = {
-    "postgres": f'{POSTGRES_LOGIN}postgres -V && {{ psql -XqAtw -d postgres -c "{_SORT_ORDER}" || :; }}',
-    "mysql": 'exec "$(command -v mariadbd || echo mysqld)" --version',
-    "mongodb": "exec mongod --version",
-    "redis": "exec redis-server --version",
-}
 _VERSION = re.compile(r"(?:Ver |v=|version v|\) )(\d+(?:\.\d+)*)")
 
 
@@ -125,7 +117,7 @@ class WrittenData:
 async def read_server(nodes: Nodes, replica: AllocationStatus, engine: Engine) -> WrittenRecord:
     """Return what a running server reports about itself. Raises ZlayerError, TimeoutError."""
     try:
-        output = await run_command(nodes, replica, ("sh", "-c", _DESCRIBE[engine]), {}, READ_S)
+        output = await run_command(nodes, replica, ("sh", "-c", ENGINES[engine].describe), {}, READ_S)
     except HostError:  # the image has other programs
         output = ""
     return read_description(engine, output)

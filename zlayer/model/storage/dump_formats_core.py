@@ -21,6 +21,7 @@ _SIGNATURES: Mapping[bytes, tuple[Engine, DumpFormat]] = {
     b"toc.dat\0": ("postgres", "pg_restore"),  # the first entry of `pg_dump --format=tar`
     b"\x6d\xe2\x99\x81": ("mongodb", "mongorestore"),
     b"REDIS": ("redis", "rdb"),
+    b"VALKEY": ("redis", "rdb"),  # since Valkey 9
 }
 # The text with which a program starts its dump → the engine, and the text with which it ends
 _FRAMES: Mapping[bytes, tuple[Engine, bytes]] = {

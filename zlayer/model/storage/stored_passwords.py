@@ -5,21 +5,24 @@ The official images read their password variables only when they create the data
 
 import msgspec
 
+from zlayer.model.databases import ENGINES, OWN_FOLDERS
+from zlayer.model.databases.recognition import find_place
 from zlayer.model.deployment import Deployment, Service, env_source
 from zlayer.model.records import DeploymentRecord
+from zlayer.model.storage.written_data import find_database_mount
 
-DATABASE_FOLDERS = ("/var/lib/postgresql", "/var/lib/mysql")
 _ROOT_PASSWORDS = ("MYSQL_ROOT_PASSWORD", "MARIADB_ROOT_PASSWORD")
-PASSWORD_VARIABLES = ("POSTGRES_PASSWORD", "MYSQL_PASSWORD", "MARIADB_PASSWORD", *_ROOT_PASSWORDS)
 
 
 def stored_passwords(spec: Deployment, service: Service) -> dict[str, str]:
     """Return, by variable, the generated secrets that the service's database keeps in a volume."""
     if not spec.generated or service.rtype != "service":
         return {}
-    if not any(one.target.startswith(DATABASE_FOLDERS) and not (one.tmpfs or one.read_only) for one in service.volumes):
-        return {}
-    sources = {variable: env_source(service.env.get(variable, "")) for variable in PASSWORD_VARIABLES}
+    engine = find_place(service).engine
+    accounts = ENGINES[engine].accounts if engine and find_database_mount(service) else {}
+    sources = {
+        name: env_source(value) for name, value in service.env.items() if name.replace("MARIADB_", "MYSQL_") in accounts
+    }
     return {variable: name for variable, (kind, name) in sources.items() if kind == "secret" and name in spec.generated}
 
 
@@ -31,7 +34,7 @@ def live_passwords(spec: Deployment, service: Service) -> tuple[str, ...]:
     if any(variable in service.env for variable in _ROOT_PASSWORDS):
         unread |= {"MYSQL_PASSWORD", "MARIADB_PASSWORD"}
     live = {variable: name for variable, name in stored_passwords(spec, service).items() if variable in unread}
-    if not live:
+    if not live or not any(one.target.startswith(OWN_FOLDERS) for one in service.volumes):  # other images may read it
         return ()
     env = {variable: value for variable, value in service.env.items() if variable not in live}
     return tuple(sorted(set(live.values()) - msgspec.structs.replace(service, env=env).secret_places.keys()))

@@ -6,28 +6,19 @@ the service gets another name or other variables, and when the deployment is rem
 
 import hashlib
 import re
-from collections.abc import Iterable, Mapping
-from pathlib import PurePosixPath
-from typing import Literal
+from collections.abc import Mapping
 
 import msgspec
 
+from zlayer.model.databases import ENGINES
+from zlayer.model.databases.recognition import find_mount, find_place, with_places_of
+from zlayer.model.databases.traits import Traits
 from zlayer.model.deployment import Deployment, Service, Volume, env_source
+from zlayer.model.deployment import Engine as Engine
 from zlayer.model.records import DeploymentRecord
 from zlayer.model.storage.volumes import VolumeRecord
 
-Engine = Literal["postgres", "mysql", "mongodb", "redis"]  # MariaDB has the folder and the variables of MySQL
-
-PRODUCTS: Mapping[Engine, str] = {"postgres": "PostgreSQL", "mysql": "MySQL", "mongodb": "MongoDB", "redis": "Redis"}
-_FOLDERS: Mapping[Engine, str] = {"postgres": "/var/lib/postgresql", "mysql": "/var/lib/mysql", "mongodb": "/data/db"}
-_POSTGRES_IMAGE = re.compile(r"postgres(ql)?|postgis|pgvector|timescaledb")
-# The variables of an engine: user, database, and passwords, of which the last is that of applications
-VARIABLES: Mapping[Engine, tuple[str, str, tuple[str, ...]]] = {
-    "postgres": ("POSTGRES_USER", "POSTGRES_DB", ("POSTGRES_PASSWORD",)),
-    "mysql": ("MYSQL_USER", "MYSQL_DATABASE", ("MYSQL_ROOT_PASSWORD", "MYSQL_PASSWORD")),
-    "mongodb": ("MONGO_INITDB_ROOT_USERNAME", "", ("MONGO_INITDB_ROOT_PASSWORD",)),
-    "redis": ("", "", ()),  # it reads its password at each start
-}
+PRODUCTS = {engine: traits.product for engine, traits in ENGINES.items()}
 _WHOLE_SECRET = re.compile(r"\$\{S:([^{}]+)\}")
 
 
@@ -63,6 +54,11 @@ class Database(msgspec.Struct, frozen=True, kw_only=True):
     engine: Engine
     volume: str  # with the data; empty: that is in no named volume, or each replica has its own
 
+    @property
+    def traits(self) -> Traits:
+        """The conventions of its engine."""
+        return ENGINES[self.engine]
+
     def find_variable(self, variable: str) -> str:
         """Return a variable as in `env`, also from its other forms; empty: it is not set."""
         env = self.service.env
@@ -77,12 +73,12 @@ class Database(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def passwords(self) -> dict[str, str]:
         """The passwords as in `env`, by variable."""
-        return {name: value for name in VARIABLES[self.engine][2] if (value := self.find_variable(name))}
+        return {name: value for name in self.traits.accounts if (value := self.find_variable(name))}
 
     @property
     def login(self) -> Login:
         """The login that the image creates in an empty volume."""
-        user, database = map(self.find_variable, VARIABLES[self.engine][:2])
+        user, database = map(self.find_variable, (self.traits.user_variable, self.traits.database_variable))
         if self.engine == "postgres":
             user = user or "postgres"
             database = database or user
@@ -100,38 +96,25 @@ def secret_in(value: str) -> str:
 
 
 def find_database(service: Service) -> Database | None:
-    """Return the service as a database server, by its mounts and its image's name. Copies and standbys are none."""
-    if service.rtype != "service" or service.follows or service.copy_of:
+    """Return the service as a database server. Copies and standbys are none."""
+    place = find_place(service)
+    if place.engine is None or service.rtype != "service" or service.follows or service.copy_of:
         return None
-    if found := _find_data(service):
-        return _database(service, *found)
-    return _database(service, "postgres", None) if _POSTGRES_IMAGE.fullmatch(_image_of(service)) else None
+    mount = find_mount(service, place.folder)
+    volume = mount.name if mount is not None and not mount.per_replica and not mount.subpath else None
+    return Database(service=service, engine=place.engine, volume=volume or "")
 
 
 def runs_postgres(service: Service) -> bool:
     """Return whether the service's volume has the data of PostgreSQL. Unlike in `find_database`, copies count."""
-    return service.rtype == "service" and (found := _find_data(service)) is not None and found[0] == "postgres"
+    return (
+        service.rtype == "service" and find_place(service).engine == "postgres" and bool(find_database_mount(service))
+    )
 
 
 def find_database_mount(service: Service) -> Volume | None:
     """Return the mount with the data of a database server."""
-    return found[1] if (found := _find_data(service)) else None
-
-
-def _find_data(service: Service) -> tuple[Engine, Volume] | None:
-    mounts = [volume for volume in service.volumes if not (volume.read_only or volume.tmpfs)]
-    if own := _find_mount(mounts, service.env.get("PGDATA", "")):
-        return "postgres", own
-    for engine, folder in _FOLDERS.items():
-        inner = [volume for volume in mounts if PurePosixPath(volume.target).is_relative_to(folder)]
-        if inner:
-            return engine, min(inner, key=lambda one: (not one.target.endswith("data"), one.target))
-    is_redis = _image_of(service) == "redis" or "redis-server" in " ".join(service.command.entrypoint or ())
-    return ("redis", own) if is_redis and (own := _find_mount(mounts, "/data")) else None
-
-
-def _image_of(service: Service) -> str:
-    return service.image.name.partition("@")[0].rpartition("/")[2].partition(":")[0]
+    return find_mount(service, find_place(service).folder)
 
 
 def find_databases(spec: Deployment) -> dict[str, Database]:
@@ -152,7 +135,7 @@ def plan_unset_logins(
     spec: Deployment, before: DeploymentRecord | None, written: Mapping[str, WrittenRecord | None]
 ) -> dict[str, str]:
     """Return `DeploymentRecord.unset_logins` for the revision after `before`. `written`: by existing volume."""
-    deployed, unset = find_databases(before.spec) if before is not None else {}, {}
+    deployed, unset = find_databases(with_places_of(before.spec, spec)) if before is not None else {}, {}
     for volume, database in find_databases(spec).items():
         if before is not None and volume in deployed:
             is_unset = deployed[volume].login != database.login or deployed[volume].service.name in before.unset_logins
@@ -165,13 +148,3 @@ def plan_unset_logins(
         if is_unset and database.passwords:
             unset[database.service.name] = ""
     return unset
-
-
-def _database(service: Service, engine: Engine, mount: Volume | None) -> Database:
-    is_shared = mount is not None and not mount.per_replica and not mount.subpath
-    return Database(service=service, engine=engine, volume=(mount.name or "") if mount and is_shared else "")
-
-
-def _find_mount(mounts: Iterable[Volume], folder: str) -> Volume | None:
-    outer = (volume for volume in mounts if folder and PurePosixPath(folder).is_relative_to(volume.target))
-    return max(outer, key=lambda volume: len(volume.target), default=None)

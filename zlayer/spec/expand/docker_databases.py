@@ -6,15 +6,15 @@ for such a server, and their files keep this value.
 
 import re
 
+from zlayer.model.databases.recognition import find_place
 from zlayer.model.deployment import HTTP_PROTOCOLS, Command, FileSpec, ImageSpec, Service, Volume
 from zlayer.model.storage.database_logins import read_requirepass
-from zlayer.model.storage.database_ports import database_port
-from zlayer.model.storage.written_data import Database, Engine, find_database
+from zlayer.model.storage.database_ports import ENGINE_PORTS, database_port
+from zlayer.model.storage.written_data import Database, find_database
 from zlayer.spec.document import Mapping
 from zlayer.spec.expand.databases import Address
 from zlayer.spec.expand.nodes import child, items_of, text_of
 
-_PORTS: dict[Engine, int] = {"postgres": 5432, "mysql": 3306, "redis": 6379, "mongodb": 27017}  # by the URL's scheme
 _PORT_VARIABLES = {"postgres": "PGPORT", "mysql": "MYSQL_TCP_PORT"}
 _PORT_OPTION = re.compile(r"(?<!\S)(?:-[pP] ?|--port[ =]|-c ?port=)([0-9]{1,5})(?!\S)")
 
@@ -24,19 +24,18 @@ def find_docker_address(name: str, service: Mapping) -> Address | None:
     if "like_docker" not in service.entries or text_of(service, "rtype") not in ("", "service"):
         return None
     record = _read_service(name, service)
-    usual = database_port(record.image.name)
-    engine = next((engine for engine, port in _PORTS.items() if port == usual), None)
+    engine = ENGINE_PORTS.get(database_port(record.image.name) or 0)
     if engine is not None:
         database: Database | None = Database(service=record, engine=engine, volume="")
     else:  # an image with both an app and its database has the app's URL
         is_app = any(text_of(one, "protocol") in HTTP_PROTOCOLS for one in items_of(service, "endpoints"))
-        database = None if is_app else find_database(record)
+        database = None if is_app or find_place(record).by != "file" else find_database(record)
     if database is None:
         return None
     option = _PORT_OPTION.search(" ".join(record.command.words))
     port = option[1] if option else database.find_variable(_PORT_VARIABLES.get(database.engine, ""))
     user, password, default = _find_login(database)
-    return Address(database.engine, name, port or str(_PORTS[database.engine]), user, password, default)
+    return Address(database.engine, name, port or str(database.traits.port), user, password, default)
 
 
 def _find_login(database: Database) -> tuple[str, str | None, str]:

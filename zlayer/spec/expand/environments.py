@@ -148,7 +148,7 @@ PREVIEWS = Table(
             ParsedScalar("`none`, `production` or an environment", "write e.g. `staging`", kinds=("str",)),
             "A new preview gets PostgreSQL databases and files from the newest backups of this environment. Volumes "
             "are matched by name, so one with another name starts empty. A PostgreSQL server needs a backup, the same "
-            "major version as the branch, POSTGRES_PASSWORD and a volume below /var/lib/postgresql, and must trust "
+            "major version as the branch, POSTGRES_PASSWORD and a named volume with PGDATA, and must trust "
             "its own socket, as the official image does. A preview that has production's data is not deployed again "
             "while production has neither `auth` nor `allow`.",
         ),

@@ -2,7 +2,7 @@
 
 import json
 
-from zlayer.model.storage.stored_passwords import DATABASE_FOLDERS
+from zlayer.model.databases import ENGINES
 from zlayer.spec.document import Mapping, Node
 from zlayer.spec.expand.databases import engine_of
 from zlayer.spec.expand.nodes import (
@@ -91,7 +91,7 @@ def _warn_of_volume(name: str, service: Mapping, services: Mapping, report: Repo
 
 def _is_database(service: Mapping) -> bool:
     """Return whether the service is a server that migrations change; Redis is none."""
-    folders = (*DATABASE_FOLDERS, "/data/db")  # the last one is MongoDB's
+    folders = tuple(traits.folder for engine, traits in ENGINES.items() if engine != "redis")
     has_folder = any(text_of(volume, "target").startswith(folders) for volume in items_of(service, "volumes"))
     return has_folder or engine_of(service) not in ("", "redis")
 

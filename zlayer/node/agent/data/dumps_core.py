@@ -4,35 +4,15 @@ The commands run in the service's own container, because dumps need the tools of
 """
 
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from types import MappingProxyType
+from collections.abc import Collection, Iterable, Sequence
 
 import msgspec
 
-from zlayer.model.deployment import BackupMethod
+from zlayer.model.databases.recognition import find_engine
+from zlayer.model.deployment import BackupMethod, ImageSpec, Service
 from zlayer.model.storage.data import GLOBALS, DataPart
 from zlayer.model.storage.database_logins import POSTGRES_LOGIN, SETTING, connection_of, read_requirepass
 
-# a file in the data folder → the method
-MARKERS: Mapping[str, BackupMethod] = MappingProxyType(
-    {"PG_VERSION": "postgres", "ibdata1": "mysql", "WiredTiger": "mongodb"}
-)
-# the last part of an image's name → the method, if the service has no such file yet
-IMAGES: Mapping[str, BackupMethod] = MappingProxyType(
-    {
-        "postgres": "postgres",
-        "postgresql": "postgres",
-        "postgis": "postgres",
-        "timescaledb": "postgres",
-        "pgvector": "postgres",
-        "mysql": "mysql",
-        "mariadb": "mysql",
-        "mongo": "mongodb",
-        "mongodb": "mongodb",
-        "redis": "redis",
-        "valkey": "redis",
-    }
-)
 # Names that servers create: in the data folder, and where the log or a tablespace has its own volume
 _DATABASE_FILE = re.compile(
     r"PG_VERSION|archive_status|PG_\d+_\d+"
@@ -188,9 +168,8 @@ class Load(msgspec.Struct, frozen=True):
 
 
 def find_method(files: Collection[str], image: str) -> BackupMethod:
-    """Return how to back up a service. `files`: names of files in its volumes."""
-    name = image.partition("@")[0].rpartition("/")[2].partition(":")[0]
-    return next((MARKERS[file] for file in MARKERS if file in files), IMAGES.get(name, "files"))
+    """Return how to back up an image's data. `files`: names of files in its volumes."""
+    return find_engine(Service(name="", image=ImageSpec(name=image)), files) or "files"
 
 
 def find_dump_obstacle(method: BackupMethod, command: Sequence[str]) -> str:

@@ -13,7 +13,7 @@ import msgspec
 
 from zlayer.base.disk_guard import Demand, DiskGuard
 from zlayer.base.volume_paths import open_entry, open_folder
-from zlayer.node.agent.data.dumps_core import MARKERS
+from zlayer.model.databases import MARKERS
 from zlayer.node.agent.data.volume_files import (
     Entry,
     copy_attributes_of,

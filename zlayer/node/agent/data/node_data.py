@@ -316,11 +316,12 @@ class NodeData:
             raise HostError("the restored data is missing", where=str(folder), why=str(exc)) from exc
         return f"{status.st_dev}:{status.st_ino}"
 
-    async def find_databases(self, volumes: Sequence[VolumeKey]) -> Sequence[VolumeKey]:
+    async def find_databases(self, volumes: Sequence[VolumeKey], marker: str = "") -> Sequence[VolumeKey]:
         """Return the volumes that have files of a database server. Raises HostError."""
 
         def find() -> Sequence[VolumeKey]:
-            return [key for key in volumes if (folder := self._folders.mount(key)) and has_database(list_names(folder))]
+            listed = ((key, list_names(folder)) for key in volumes if (folder := self._folders.mount(key)))
+            return [key for key, names in listed if (marker in names if marker else has_database(names))]
 
         return await run_in_volume_thread(find)
 

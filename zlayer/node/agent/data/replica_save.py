@@ -15,6 +15,7 @@ import msgspec
 from zlayer.base.disk_guard import DiskGuard
 from zlayer.base.paths import Paths
 from zlayer.errors import InvalidError, NotFoundError
+from zlayer.model.databases.recognition import find_engine
 from zlayer.model.deployment import BackupMethod
 from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataPart, SaveRequest
 from zlayer.model.storage.host_folders import FORMER_FILES, data_volume_names, folder_key, folder_name, saved_folders
@@ -96,7 +97,7 @@ class ReplicaSave:
         if backup.method != "auto":
             return await self._save(backup.method, folders)
         names = {name for folder in folders for name in await run_in_volume_thread(list_names, folder.path)}
-        method = find_method(names, self._request.spec.image.name)
+        method: BackupMethod = find_engine(self._request.spec, names) or "files"
         note = find_dump_obstacle(method, self._command)
         if not note:
             try:

@@ -13,13 +13,13 @@ from pathlib import PurePosixPath
 import msgspec
 
 from zlayer.base.volume_paths import FOLDER, NEW_FILE, open_entry, open_folder, open_path, remove_entry
+from zlayer.model.databases.redis import TRAITS
 from zlayer.node.runtime import ContainerSpec
 
 OUTDATED = "appendonly.outdated"  # an empty file: the last server did not write the log
 FORMER = ".former"  # ends the names of a log that the snapshot has replaced
 _UNFINISHED = "appendonly.unfinished"
 _PIECE_BYTES = 1 << 26
-_SERVERS = ("redis-server", "valkey-server")
 _DEFAULTS = {"dbfilename": "dump.rdb", "appendfilename": "appendonly.aof", "appenddirname": "appendonlydir"}
 _NAMES = "|".join(("appendonly", "dir", "save", *_DEFAULTS))
 _VALUE = r"""[ \t]+["']?([^\s"';]*)"""
@@ -53,8 +53,8 @@ def read_settings(spec: ContainerSpec) -> Mapping[str, str] | None:
     command = " ".join(word or '""' for word in spec.argv)
     words = [word.strip("\"'") for word in command.split()]
     has_options = any(word.startswith("--") or word.endswith(".conf") for word in spec.argv[1:2])
-    is_official = any(name in ("REDIS_VERSION", "VALKEY_VERSION") for name, _ in spec.env)
-    is_named = any(word.rpartition("/")[2] in _SERVERS for word in words)
+    is_official = any(variable in dict(spec.env) for _, variable in TRAITS.versions.values())
+    is_named = any(word.rpartition("/")[2] in TRAITS.servers for word in words)
     if not (is_named or (is_official and has_options and spec.argv[0].endswith("entrypoint.sh"))):
         return None
     settings = {**_DEFAULTS, "appendonly": "no"}

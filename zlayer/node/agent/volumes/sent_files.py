@@ -31,9 +31,9 @@ from zlayer.base.volume_paths import (
     remove_entry,
     walk_folder,
 )
+from zlayer.model.databases import MARKERS
 from zlayer.model.deployment import SENT_PATH, SENT_TRACKED, Volume
 from zlayer.native import sync_file_system
-from zlayer.node.agent.data.dumps_core import MARKERS
 from zlayer.node.agent.volumes.initial_content import Owner, copy_content
 from zlayer.node.agent.volumes.sent_files_core import (
     BLOCKED,

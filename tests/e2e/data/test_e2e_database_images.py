@@ -1,0 +1,123 @@
+"""Logins and loads with Debian's PostgreSQL and MariaDB, in images that differ from the official ones."""
+
+import json
+from pathlib import Path
+
+import pytest
+from e2e.data.test_e2e_db import Database, load_under_writes
+from rig.convert.fake_images import write_fake_images
+from rig.earlier_release import ROOT, earlier_release
+from rig.instance import Instance
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+# Like postgis/postgis, the first start leaves a template with a table
+WITH_TEMPLATE = """[ -s "$PGDATA/PG_VERSION" ] || {
+  echo 'create database template_postgis is_template true' | /entry.sh postgres --single
+  echo 'create table spatial_ref_sys as select 4326 as srid' |
+    /usr/bin/setpriv --reuid=postgres --regid=postgres --clear-groups postgres --single -F template_postgis
+}
+exec /entry.sh"""
+
+
+@pytest.fixture(scope="module")
+def images(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    write_fake_images(folder := tmp_path_factory.mktemp("databases") / "images", ["own-postgres", "mariadb"])
+    return folder
+
+
+def server(image: str, port: int, folder: str, **env: str) -> dict[str, object]:
+    return {
+        "image": {"name": image},
+        "env": env,
+        "volumes": [{"name": Path(folder).name, "target": folder}],
+        "endpoints": [{"name": "db", "protocol": "tcp", "port": port}],
+        "health": {"interval": "1s", "start_grace": "2m"},
+        "update": {"min_healthy_time": "0s"},
+        "stop": {"drain": "0s"},
+    }
+
+
+def postgres(images: Path, password: str, folder: str = "/srv", **env: str) -> dict[str, object]:
+    return server(f"oci:{images}:own-postgres", 5432, folder, POSTGRES_PASSWORD=password, **env)
+
+
+def deploy(node: Instance, **services: object) -> str:
+    file = node.base / "shop.yaml"
+    file.write_text(json.dumps({"version": "v1", "deployment": "shop", "expand": True, "services": services}))
+    return node.zlayer("deploy", str(file), timeout_s=300).stdout
+
+
+def log_in(node: Instance, service: str) -> str:
+    """Log in over the network with the password of the container's variable, and return that password."""
+    script = 'PGPASSWORD=$POSTGRES_PASSWORD psql -w -U postgres -h "$0" -c "" && echo "$POSTGRES_PASSWORD"'
+    node.zlayer("rollout", "status", "shop", timeout_s=300)
+    return node.zlayer("exec", f"shop/{service}", "--", "sh", "-c", script, service).stdout
+
+
+def test_an_image_with_its_own_pgdata_gets_the_password_of_another_secret(node: Instance, images: Path) -> None:
+    deploy(node, db=postgres(images, "$R:first"))
+    first = log_in(node, "db")
+    deploy(node, db=postgres(images, "$R:second"))
+    assert log_in(node, "db") != first
+
+
+def test_the_template_of_an_image_does_not_count_as_loaded(node: Instance, images: Path) -> None:
+    deploy(node, db=postgres(images, "$R:db") | {"command": {"entrypoint": ["sh", "-ec", WITH_TEMPLATE]}})
+    db = Database(node, "shop")
+    assert "the dump has no tables" in db.refuse(b"select 1;")
+    assert "1 table, 1 row\nit was" in db.load(b"create database maps;\n\\connect maps\ncreate table a as select 7;")
+    assert db.ask("table a;\n\\connect template_postgis\ntable spatial_ref_sys", "-qAt").split() == ["7", "4326"]
+
+
+def test_mysql_keeps_each_commit_of_another_database(node: Instance, images: Path) -> None:
+    env = {"MYSQL_ROOT_PASSWORD": "$R:db", "MYSQL_DATABASE": "shop"}
+    deploy(node, db=server(f"oci:{images}:mariadb", 3306, "/var/lib/mysql", **env))
+    db = Database(node, "shop")
+    db.ask("create database queue; create table queue.jobs (n int primary key)")
+    statements = "insert into queue.jobs values ({0}); select {0}; do sleep(0.02);\n"
+    last = load_under_writes(db, statements, "-N", "--unbuffered")
+    assert int(db.ask("select count(*) from queue.jobs", "-N")) >= last > 0
+
+
+@pytest.mark.long
+def test_a_password_that_the_database_cannot_store_is_rolled_back(node: Instance, images: Path) -> None:
+    deploy(node, db=postgres(images, "$R:db"))
+    first = log_in(node, "db")
+    Database(node, "shop").ask("alter database postgres set default_transaction_read_only = on")
+    node.zlayer("secret", "set", "shop/db", piped="rotated", check=False)
+    node.wait(lambda: "has this revision's value" in node.zlayer("events", "shop").stdout, "the rollback", 30)
+    assert "db refuses the change of its password" in node.zlayer("events", "shop").stdout
+    variable = ("exec", "shop/db", "--", "sh", "-c", "echo $POSTGRES_PASSWORD")
+    node.wait(lambda: node.zlayer(*variable, check=False).stdout == first, "the former password", 30)
+
+
+@pytest.mark.long
+def test_newly_recognized_databases_keep_their_containers_in_an_upgrade_and_get_new_passwords(
+    instance: Instance, images: Path, tmp_path: Path
+) -> None:
+    usual = "/var/lib/postgresql/data"
+    others = {
+        "other": postgres(images, "$R:other", "/other", PGDATA="/other/pg"),
+        "usual": postgres(images, "$R:usual", usual, PGDATA=usual),
+    }
+
+    def list_servers() -> list[int]:
+        return [instance.replicas(f"shop/{name}")[0]["pid"] for name in ("db", *others)]
+
+    instance.program = earlier_release(tmp_path / "release", "53ff6525")
+    instance.start()
+    deploy(instance, db=postgres(images, "$R:first"), **others)
+    containers, first = list_servers(), log_in(instance, "db")
+    instance.stop_server()
+    instance.program = ROOT
+    instance.start()
+    assert "revision 1 " in deploy(instance, db=postgres(images, "$R:first"), **others)
+    assert list_servers() == containers
+    deploy(instance, db=postgres(images, "$R:second"), **others)
+    assert log_in(instance, "db") != first
+    instance.zlayer("rollout", "undo", "shop", timeout_s=300)
+    assert log_in(instance, "db") == first
+    for service, secret in (("db", "first"), ("other", "other")):
+        instance.zlayer("secret", "set", f"shop/{secret}", piped="rotated", timeout_s=300)
+        assert log_in(instance, service) == "rotated\n"

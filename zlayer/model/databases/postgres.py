@@ -1,0 +1,56 @@
+"""PostgreSQL."""
+
+from zlayer.model.databases.traits import NEW_VALUE, WANTED_VALUE, Account, Traits
+from zlayer.model.storage.database_logins import POSTGRES_ADMIN, POSTGRES_LOGIN
+
+# Not by the loopback address, whose clients the image trusts
+_LOGIN = f'{POSTGRES_LOGIN}PGPASSWORD=${NEW_VALUE} exec psql --no-psqlrc -w -h "$1" -d postgres -c "select 1"'
+# The socket of PostgreSQL needs no password by default, so its password may be one that no secret has.
+_CHANGE = f"""\
+{POSTGRES_LOGIN}PGPASSWORD=${NEW_VALUE}
+psql --no-psqlrc -w -d postgres -c "select 1" || export PGHOST="$1"
+exec psql --no-psqlrc -w -d postgres -v ON_ERROR_STOP=1 <<'end'
+set log_statement = none; set log_min_duration_statement = -1; set log_min_error_statement = panic;
+\\set wanted `printf %s "${WANTED_VALUE}"`
+alter role current_user password :'wanted';
+end
+"""
+_NAMES = "user=$(setting POSTGRES_USER); user=${user:-postgres}; name=$(setting POSTGRES_DB)\n"
+# For the data of another deployment: adds the user, and renames the application's database if there is only one
+ADOPT_POSTGRES = f"""\
+{POSTGRES_ADMIN}{_NAMES}\
+exec psql -XqAtw -d postgres -v ON_ERROR_STOP=1 -v user="$user" -v name="${{name:-$user}}" <<'end'
+set search_path = pg_catalog;
+select not exists (select from pg_roles where rolname = :'user') as is_foreign \\gset
+\\if :is_foreign
+begin;
+create role :"user" superuser login;
+select format('alter database %I rename to %I', min(datname::text), :'name') from pg_database
+where not datistemplate and datname <> 'postgres'
+having count(*) = 1 and :'name' not in (select datname from pg_database) \\gexec
+commit;
+\\echo adopted
+\\endif
+end
+"""  # noqa: S608 - only constants
+_SORT_ORDER = "select concat_ws(' ', datcollate, to_jsonb(d)->>'datcollversion') from pg_database d where oid = 1"
+
+TRAITS = Traits(
+    product="PostgreSQL",
+    port=5432,
+    images={
+        **dict.fromkeys(("postgres", "postgresql", "postgis", "pgvector", "timescaledb"), ""),
+        "timescaledb-ha": "/home/postgres/pgdata/data",
+    },
+    folder="/var/lib/postgresql",
+    owns_folder=True,
+    marker="PG_VERSION",
+    user_variable="POSTGRES_USER",
+    database_variable="POSTGRES_DB",
+    accounts={"POSTGRES_PASSWORD": Account(_LOGIN, _CHANGE, "psql -U USER postgres", "\\password", "postgres")},
+    describe=f'{POSTGRES_LOGIN}postgres -V && {{ psql -XqAtw -d postgres -c "{_SORT_ORDER}" || :; }}',
+    log_in=f"""{POSTGRES_LOGIN}{_NAMES}\
+PGPASSWORD=$TESTED_PASSWORD PGDATABASE=${{name:-$user}} exec psql -Xw -h "$1" -U "$user" -c 'select 1'""",
+    list_names=f"""{POSTGRES_ADMIN}exec psql -XqAtw -d postgres -c "select 'user ' || rolname from pg_roles
+where rolcanlogin union all select 'database ' || datname from pg_database where not datistemplate" """,  # noqa: S608
+)
