@@ -526,6 +526,12 @@ class OpenRepository(Call[None], frozen=True, kw_only=True):
     repository: Repository
 
 
+class UpdatePasswords(Call[None], frozen=True, kw_only=True):
+    """Give a repository its present password, and remove the former ones."""
+
+    repository: Repository
+
+
 class CheckSnapshots(Call[None], frozen=True, kw_only=True):
     """Read the folders of a backup's snapshots from the target, and not from the node's cache. The first snapshot is
     the backup's description, which is read whole."""

@@ -237,6 +237,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._data.create_repository(repository)
             case w.OpenRepository(repository=repository):
                 await self._data.open_repository(repository)
+            case w.UpdatePasswords(repository=repository):
+                await self._data.update_passwords(repository)
             case w.CheckSnapshots(repository=repository, snapshots=snapshots):
                 await self._data.check_snapshots(repository, snapshots)
             case w.SaveState(repository=repository):

@@ -48,6 +48,7 @@ def test_a_recovery_after_two_steps_returns_the_rows(
                 story.wait_until_good()
         assert first != "wipe" or story.rows() == ["1"]
         story.recovery()
+        assert ("--at original" in story.warnings) == (second in ("move_to_used_machine", "older_state"))
 
 
 @contextlib.contextmanager

@@ -90,3 +90,30 @@ def test_records_are_written_through_the_api_of_a_provider(instance: Instance, t
         wait_for_certificate(instance, pebble, tmp_path)
         dig = enter(["dig", "+short", f"@{server.address}", f"_acme-challenge.{ZONE}", "TXT"])
         instance.wait(lambda: not subprocess.check_output(dig), "the removal of the challenge's record")
+
+
+def test_a_rehearsal_writes_no_record_and_orders_no_certificate(instance: Instance, tmp_path: Path) -> None:
+    host, file = f"shop.{ZONE}", str(tmp_path / "state.zlbackup")
+    endpoints = [END, END | {"name": "shop", "host": host, "dns": "auto"}]
+
+    def restore_and_deploy(*options: str) -> None:
+        instance.stop_server()
+        restore = ("backup", "restore", file, "--yes", "--config-dir", str(instance.config), *options)
+        assert instance.run_on_machine(*restore).returncode == 0
+        instance.start()
+        instance.deploy(deployment("shop", web=service("web:v1", endpoints=endpoints)))
+
+    with (
+        NameServer(instance.space.enter) as server,
+        Pebble(enter=instance.space.enter, http=8080, tls=8443, name_server=f"{server.address}:53") as pebble,
+    ):
+        start(instance, pebble)
+        add = ("dns", "add", ZONE, "--provider", "rfc2136", "--server", server.address)
+        instance.zlayer(*add, piped=server.key_text())
+        instance.zlayer("backup", "create", "-o", file)
+        restore_and_deploy("--rehearsal")
+        assert "a rehearsal changes no DNS record" in instance.zlayer(*add, piped=server.key_text(), check=False).stderr
+        instance.zlayer("restart", "shop/web")  # gives the loops time
+        assert (server.addresses(host), pebble.orders()) == (set(), 0)
+        restore_and_deploy()
+        instance.wait(lambda: server.addresses(host) and pebble.orders(), "production's record and order", 60)

@@ -2,6 +2,7 @@
 
 import argparse
 import collections
+import gc
 import sys
 from concurrent.futures import ProcessPoolExecutor
 
@@ -18,6 +19,8 @@ def main() -> int:
     asked = parser.parse_args()
     histories = list(map(make_history, range(asked.seeds[0], sum(asked.seeds)))) if asked.seeds else list_pairs()
     failed, succeeded = 0, collections.Counter()
+    gc.freeze()  # with the next line, this saves a quarter of the time
+    gc.set_threshold(50_000)
     with ProcessPoolExecutor(asked.jobs) as pool:
         for count, (violation, done) in enumerate(pool.map(simulate, histories), start=1):
             succeeded.update(done)

@@ -100,7 +100,9 @@ class Process:
             case ["restore", name, *_]:
                 (Path(*self._values("--target")) / self._find(name).file).write_bytes(self._find(name).content)
             case ["key", "list", *_]:
-                return json.dumps([{"id": password} for password in repository.passwords])
+                return json.dumps(
+                    [{"id": one, "current": one == self._passwords[0]} for one in sorted(repository.passwords)]
+                )
             case ["key", "add", *_]:
                 repository.passwords.add(self._input.decode())
             case ["key", "remove", name]:

@@ -5,6 +5,7 @@
 3. No server deletes a snapshot of another branch, or one of its ancestor within 7 days.
 4. A rehearsal changes nothing at a target.
 5. The last backup from before a volume was emptied stays.
+6. A replaced recovery key opens nothing, except during a fork and for 7 days after a restore of the state.
 """
 
 import asyncio
@@ -27,7 +28,8 @@ from histories.simulated import Crashes
 from histories.simulated_nodes import Folder
 from histories.simulated_server import SERVER
 from histories.virtual_time import VirtualLoop
-from zlayer.errors import ConflictError, ZlayerError
+from zlayer.data import repository_password
+from zlayer.errors import ConflictError, SealError, ZlayerError
 from zlayer.security.keys import SealingKey
 
 LISTING_S = 2 * 3600.0
@@ -108,11 +110,12 @@ async def _play(history: History, buckets: Buckets, folder: Path, done: list[str
         await asyncio.sleep(CATCH_UP_S)
         rows = await read_rows(story.site)
         story.saved = rows if story.is_continuous else story.saved
-        if is_checked and name == "drill" and story.is_continuous:
+        if is_checked and name == "drill":
             losses += _list_losses(story, "before the listing after a drill", rows)
         await story.pass_time(LISTING_S)
         _check_status(story)
         _check_targets(story)
+        _check_keys(story)
         if is_checked:
             losses += _list_losses(story, f"after {name}", rows)
     await story.site.stop()
@@ -149,6 +152,14 @@ def _check_targets(story: Story) -> None:
         require(is_kept, "5: an emptied volume has pushed its backups out")
 
 
+def _check_keys(story: Story) -> None:
+    if story.is_forked or (story.site.ancestors and story.clock.now() < story.site.since + 7 * DAY_S + LISTING_S):
+        return
+    for address, repository in story.buckets.repositories.items():
+        former = {repository_password(key, address.rpartition("/")[2]) for key in story.former_keys}
+        require(not former & repository.passwords, f"6: a replaced key opens {address}")
+
+
 def _list_losses(story: Story, when: str, rows: set[int]) -> Iterator[Loss]:
     site, now = story.site, asyncio.get_running_loop().time()
     for stored in site.cache.snapshot(site.tables.data_targets).values():
@@ -164,8 +175,10 @@ async def _recover(loss: Loss, buckets: Buckets, folder: Path) -> None:
     try:
         await site.restore_state(loss.address, loss.key)
         require(not loss.is_reported, "the recovery has guessed at a fork")
-    except ConflictError as exc:
-        require(loss.branch and f"--at {loss.branch}" in str(exc), str(exc))
+    except (ConflictError, SealError) as exc:  # a drill's state has the drill's key
+        advice = str(exc) if isinstance(exc, ConflictError) else "".join(site.source.alternatives)
+        require(isinstance(exc, ConflictError) or not loss.is_reported, "the recovery has guessed at a fork")
+        require(loss.branch and f"--at {loss.branch}" in advice, str(exc))
         await site.restore_state(loss.address, loss.key, loss.branch)
     await site.start()
     await restore_all(site)

@@ -35,12 +35,13 @@ FIRST_MAJOR = 17  # that of `Folder.format` 0
 RECORD_BYTES = 32  # of a row in the log. A row is its time in microseconds
 _REAL_CALLS = {
     *("CheckTarget", "CreateRepository", "OpenRepository", "CleanRepository", "SaveState"),
-    *("ListBackups", "ListSnapshots", "ReadBackup", "SurveyChanges", "ReadBase"),
+    *("ListBackups", "ListSnapshots", "ReadBackup", "SurveyChanges", "ReadBase", "UpdatePasswords"),
 }
 
 
 def _without_new_fields(fields: dict[str, object]) -> dict[str, object]:
-    return {name: one for name, one in fields.items() if name not in ("tags", "lineage", "stamp", "is_initial")}
+    new = ("tags", "lineage", "stamp", "is_initial", "kept_passwords", "ancestor_password")
+    return {name: one for name, one in fields.items() if name not in new}
 
 
 class DumpSave:

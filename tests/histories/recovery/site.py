@@ -149,6 +149,7 @@ class Site(SimulatedWorld):
             file, target = (
                 (source, None) if isinstance(source, Path) else await fetch_branch(source, {}, key, Path(folder), at)
             )
+            self.source = target
             await restore(
                 file, paths, (key,), self._clock, self.machine.replicas, is_stopped=True, source=target, **options
             )
@@ -164,6 +165,9 @@ class Site(SimulatedWorld):
             KeyringFile(paths.sealing_keys).create(self._clock.now())
             await tables.edition.put(CLUSTER, EditionRecord(edition=KNOWN.newest))
             await tables.identity.put(CLUSTER, ClusterIdentity(id=self.name, created_at=self._clock.now()))
+        if lineage := (await tables.lineage.get(CLUSTER)).value:  # a real store has the time of its restore as epoch
+            identity = (await tables.identity.get(CLUSTER)).value
+            await tables.identity.put(CLUSTER, msgspec.structs.replace(identity, epoch=int(lineage.writers[-1].since)))
         await note_writer(paths, tables)
         for stored in await tables.stats.all():  # their leases have ended
             await tables.stats.delete(stored.key)

@@ -105,6 +105,7 @@ class Story:
         self.spare: Site | None = None  # the machine of the last drill or rehearsal
         self.replaced: Site | None = None  # the server before the last recovery
         self.is_forked = False
+        self.former_keys: list[SealingKey] = []  # that production has replaced
         self.saved: set[int] = set()  # rows that each good target must have
         self.emptied: list[set[int]] = []  # the same of data that was lost by accident
         self.moment: tuple[float, set[int]] | None = None
@@ -301,6 +302,7 @@ class Story:
         await self.pass_time(600.0)
 
     async def new_key(self) -> None:
+        self.former_keys.append(self.key)
         await self.site.control.data.state_backups.show_key(is_new=True)
         self.key = await self.site.control.data.state_backups.recovery_key()
 
@@ -324,8 +326,9 @@ class Story:
         await asyncio.sleep(CATCH_UP_S)
 
     async def drill(self) -> None:
-        """Rehearse without the option, and clean up."""
+        """Rehearse without the option, also a change of the recovery key, and clean up."""
         await self._practise()
+        await self.spare.control.data.state_backups.show_key(is_new=True)
         self.is_forked = True
         await self.spare.control.backups.create("shop", self.service)
         await self.spare.control.restores.copies.stop("shop")
@@ -335,6 +338,7 @@ class Story:
 
     async def forgotten_drill(self) -> None:
         await self._practise()
+        await self.spare.control.data.state_backups.show_key(is_new=True)
         self.is_forked = True
         await self.days_pass()
         await self._end_fork(self.spare)

@@ -5,20 +5,26 @@ import tempfile
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from histories.recovery.buckets import Buckets
 from histories.recovery.invariants import MEMORY, History, run, simulate
 from histories.recovery.site import simulated_programs
-from histories.recovery.story import CATCH_UP_S, STEPS, Story, read_rows, restore_all
+from histories.recovery.story import CATCH_UP_S, DAY_S, STEPS, Story, read_rows, restore_all
+from zlayer.config import BackupConfig, SpecLimits
+from zlayer.control.jobs.cron_core import check_schedule
 from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ConflictError
+from zlayer.model.jobs import JobRecord
 from zlayer.model.storage.data import DataRestoreRequest
+from zlayer.spec import parse
 
 SAMPLE = [
     History(("drill", "settle"), True),
     History(("forgotten_drill", "move_to_used_machine"), False),
     History(("new_key", "rehearsal"), False, 1),
+    History(("recovery", "new_key", "days_pass"), True, 1),
     History(("recovery", "old_server_returns"), True, 1),
     History(("move_to_worker", "recovery"), True),
     History(("recreate", "backup"), True, 1),
@@ -45,7 +51,7 @@ def test_the_sample_has_every_step() -> None:
     ("broken", "result", "steps", "violation"),
     [
         ("data.backups.recovery_core._is_present", True, ("load",), "1:"),
-        ("model.storage.lineage_core.Lineage.is_heir", True, ("backup", "forgotten_drill"), "3:"),
+        ("model.storage.lineage_core.Lineage.may_remove", True, ("backup", "forgotten_drill"), "3:"),
         ("data.state.succession.has_foreign_folders", False, ("drill", "move_to_used_machine"), "the recovery has"),
     ],
 )
@@ -129,6 +135,7 @@ def test_a_drill_cannot_remove_productions_backups_and_an_heir_can() -> None:
         await story.site.control.restores.copies.stop("shop")
         with pytest.raises(ConflictError, match="may still need them"):
             await story.site.control.call("remove_data_backups", "shop", "db")
+        await asyncio.sleep(CATCH_UP_S)
         await story.pass_time(8 * 86400.0)
         await story.site.control.call("remove_data_backups", "shop", "db")
         assert not [name for name, one in story.buckets.repositories.items() if "/shop" in name and one.snapshots]
@@ -197,5 +204,104 @@ def test_two_readers_replace_the_password_of_a_former_key_at_the_same_time(delay
         await asyncio.sleep(delay_s)
         await asyncio.gather(first, story.site.machine.data.open_repository(repository))
         assert story.buckets.repositories[repository.address].passwords == {repository.password}
+
+    play(steps)
+
+
+def test_a_recovery_that_takes_a_drill_names_productions_state() -> None:
+    async def steps(story: Story) -> None:
+        await story.site.stop()
+        await restore_all(drill := await story.restore_state(story.new_machine()))
+        drill.write()
+        await drill.control.backups.create("shop", "db")
+        await drill.stop()
+        await restore_all(site := await story.restore_state(story.new_machine()))
+        assert (drill.source.alternatives, await read_rows(site) > story.saved) == ((), True)
+        await site.stop()
+        *_, address, _, branch = site.source.alternatives[-1].split()
+        await site.restore_state(address, story.key, branch)
+        await site.start()
+        await restore_all(site)
+        assert (site.source.alternatives, await read_rows(site)) == ((), story.saved)
+
+    play(steps)
+
+
+def test_a_drill_that_was_off_for_a_week_lists_before_it_removes_anything() -> None:
+    async def steps(story: Story) -> None:
+        await restore_all(drill := await story.restore_state(story.new_machine()))
+        await asyncio.sleep(CATCH_UP_S)
+        await drill.stop()
+        await story.days_pass()
+        await drill.start()
+        await drill.control.data.state_backups.show_key(is_new=True)
+        await asyncio.sleep(CATCH_UP_S)
+        await story.backup()
+        assert {saved.author for name, _, saved in story.buckets.deletions if name == drill.name} <= {drill.name}
+
+    play(steps)
+
+
+def test_production_opens_a_repository_that_a_drill_has_created_with_a_new_key() -> None:
+    async def steps(story: Story) -> None:
+        drill = await story.restore_state(story.new_machine())
+        await drill.control.data.state_backups.show_key(is_new=True)
+        for site in (drill, story.site):
+            _, repository = await site.control.backups.targets.open("", "blog")
+            await site.machine.data.create_repository(repository)
+        assert len(story.buckets.repositories[repository.address].passwords) == 2
+
+    play(steps)
+
+
+def test_a_worker_of_the_last_release_gets_a_new_key_and_keeps_the_ancestors() -> None:
+    async def steps(story: Story) -> None:
+        await story.move_to_worker()
+        story.site.workers[0].is_older = True
+        await asyncio.sleep(CATCH_UP_S)
+        await story.recovery()
+        await story.new_key()
+        await asyncio.sleep(CATCH_UP_S)
+        await story.backup()
+        assert {len(one.passwords) for one in story.buckets.repositories.values()} == {2}
+
+    play(steps, is_continuous=True)
+
+
+def test_a_drill_and_production_keep_each_others_files_in_a_shared_backup_dir(tmp_path: Path) -> None:
+    async def steps(story: Story) -> None:
+        await story.site.stop()
+        for machine in (story.site.machine, spare := story.new_machine()):
+            machine.config = msgspec.structs.replace(machine.config, backups=BackupConfig(folder=str(tmp_path), keep=1))
+        await story.site.start()
+        production = story.site.control.data.state_backups
+        first = await production.create()
+        drill = (await story.restore_state(spare)).control.data.state_backups
+        practice = await drill.create()
+        assert await production.list() == [practice, first]
+        await asyncio.sleep(5.0)
+        assert [await production.create(), practice] == await production.list()
+        await story.pass_time(8 * DAY_S)
+        assert len(await production.list()) == 2
+
+    play(steps)
+
+
+@pytest.mark.parametrize("catch_up", ["none", "once"])
+def test_a_new_server_does_not_repeat_the_last_run_of_a_cron(catch_up: str) -> None:
+    cron = f"{{rtype: cron, schedule: '0 * * * *', catch_up: {catch_up}, image: {{name: 'mail:1'}}}}"
+    text = f"version: v1\ndeployment: mail\nservices: {{send: {cron}}}"
+    spec = parse(text, source="mail.yaml", limits=SpecLimits()).require()
+
+    async def steps(story: Story) -> None:
+        await story.site.control.admission.admit(spec)
+        for _ in range(2):
+            await story.pass_time(3600 - story.clock.now() % 3600)
+            await story.site.tables.jobs.put(("mail", "send"), JobRecord(scheduled_at=story.clock.now() // 3600 * 3600))
+            await story.site.control.backups.create("shop", "db")
+        await story.site.stop()
+        site = await story.restore_state(story.new_machine())
+        job = (await site.tables.jobs.get("mail", "send")).value
+        assert check_schedule(spec.services["send"], job.scheduled_at, story.clock.now()).due_at is None
 
     play(steps)

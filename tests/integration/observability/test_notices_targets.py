@@ -11,6 +11,7 @@ from rig.observability.receivers import MailReceiver, WebReceiver
 
 from zlayer.base.ca_bundles import shared_tls_context
 from zlayer.model.editions import EditionRecord
+from zlayer.model.storage.lineage_core import Lineage
 from zlayer.store import CLUSTER
 
 PASSWORD = "s3cret-Horse"
@@ -122,3 +123,11 @@ async def test_a_wrong_address_or_name_is_refused(api: ControlPlane, words: list
     refused = await api.zlayer("notify", "add", *words)
     assert (refused.code != 0, text in refused.err) == (True, True), refused
     assert (await api.store.range("notices/")).items == ()
+
+
+async def test_a_rehearsal_sends_no_test_message(api: ControlPlane) -> None:
+    await api.cache.write(api.tables, (), [api.tables.lineage.op_put(CLUSTER, Lineage(is_rehearsal=True))])
+    with WebReceiver(bound()) as hook:
+        await api.zlayer("notify", "add", "hook", f"http://127.0.0.1:{hook.port}/hook")
+        refused = await api.zlayer("notify", "test", "hook")
+        assert (refused.code, "a rehearsal sends no" in refused.err, hook.requests) == (1, True, [])

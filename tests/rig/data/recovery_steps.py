@@ -98,6 +98,7 @@ class RealStory(contextlib.ExitStack):
             assert (restored.returncode, f"--at {self.branch}" in restored.stderr) == (1, True), restored
             restored, self.branch = self.restore_state(machine, "--at", self.branch, *options), ""
         assert restored.returncode == 0, restored.stderr
+        self.warnings = restored.stderr
         machine.start(ready=False)
         machine.wait(lambda: machine._is_ready() or not machine.zlayer("node", "confirm", check=False), "ready", WAIT_S)
         done = machine.zlayer("restore", "--all", timeout_s=WAIT_S)
@@ -165,6 +166,7 @@ class RealStory(contextlib.ExitStack):
     def drill(self) -> None:
         self.spare = self.recover_on(self.new_machine())
         self.write(self.spare)
+        assert "the former key still opens" in self.spare.zlayer("backup", "key", "--new", timeout_s=WAIT_S).stderr
         self.spare.zlayer("backup", "create", f"shop/{self.name}", timeout_s=WAIT_S)
         self.spare.stop_server()
         self.backup()

@@ -5,6 +5,7 @@ There is no route for a restore, because the node must not run.
 
 from typing import Any
 
+import msgspec
 from litestar import Request, Response, get, post
 from litestar.params import FromPath, JSONBody
 
@@ -61,7 +62,9 @@ async def show_backup_key(data: JSONBody[BackupKeyRequest], deps: Deps, request:
     `is_new` replaces the key first, and backs up the state. The new key opens no earlier backup of the state.
     """
     log_write(request, "new-backup-key" if data.is_new else "show-backup-key", "")
-    return await deps.data.state_backups.show_key(is_new=data.is_new)
+    keeps_former = data.is_new and deps.data.backups.targets.keeps_former_keys
+    key = await deps.data.state_backups.show_key(is_new=data.is_new)
+    return msgspec.structs.replace(key, keeps_former=keeps_former)
 
 
 @post("/api/v1/node/confirm", status_code=200, tags=["Nodes"], responses=problems(409), opt={"role": "admin"})

@@ -40,7 +40,7 @@ class NoticeRoutes(Controller):
         await deps.notices.remove(name)
         log_write(request, "remove-notice-target", "", target=name)
 
-    @post("/{name:str}/test", status_code=200, responses=problems(404, 415), opt={"role": "operator"})
+    @post("/{name:str}/test", status_code=200, responses=problems(404, 409, 415), opt={"role": "operator"})
     async def test_target(self, name: FromPath[str], deps: Deps, request: Caller) -> SendResult:
         """Send a test message, or one heartbeat, and wait until it was accepted."""
         log_write(request, "test-notice-target", "", target=name)

@@ -196,6 +196,12 @@ def key(is_new: bool, deployment: str | None, key_file: str | None) -> None:
     recovery_key = connect().send("POST", f"{PATH}/key", BackupKeyRequest(is_new=is_new), BackupKey)
     click.echo("This key and a backup together reveal every secret. Write the key down, and keep it apart:", err=True)
     click.echo(recovery_key.word)
+    if recovery_key.keeps_former:
+        click.echo(
+            "warning: the former key still opens the targets for 7 days after a restore of the state, and during a "
+            "fork, because another server may need it. To lock somebody out now, change the target's own keys",
+            err=True,
+        )
 
 
 @backup.command()
@@ -315,6 +321,8 @@ def restore(
             keys: Sequence[SealingKey] = (_read_recovery_key(key_file),)
             options = " --rehearsal" * rehearsal + (f" --key-file {shlex.quote(key_file)}" if key_file else "")
             path, source = asyncio.run(fetch_branch(address, credentials, keys[0], folder, branch, options))
+            for line in source.alternatives:  # first, because a drill's state may need another key
+                click.echo(printable(line), err=True)
         else:
             path = _find_backup(file, config)
             keys = _load_keys(path, key_file, config)

@@ -98,7 +98,18 @@ class DataTargets:
     def lineage(self) -> Lineage:
         """The cluster's writer and its ancestors."""
         stored = self._cache.find(self._tables.lineage, CLUSTER).value or Lineage()
-        return msgspec.structs.replace(stored, is_forked=bool(self.rivals))
+        listed_at = max((record.value.listed_at for record in self._sorted()), default=stored.heir_at)
+        return msgspec.structs.replace(stored, is_forked=bool(self.rivals), is_unlisted=listed_at < stored.heir_at)
+
+    @property
+    def keeps_former_keys(self) -> bool:
+        """Whether another server may still need an earlier recovery key for the targets."""
+        return bool(self._sorted()) and not self.lineage.is_heir(self._clock.now())
+
+    async def describe_keys(self) -> str:
+        """Return a text that changes when the repositories need other passwords; empty: no key was ever replaced."""
+        keys = await self._recovery_keys()
+        return " ".join(key.id for key in (keys if self.keeps_former_keys else keys[:1])) if keys[1:] else ""
 
     async def settle(self, branch: str) -> str:
         """Declare this cluster's branch to be production, and return a description of the others. Their snapshots
@@ -196,16 +207,23 @@ class DataTargets:
     async def _repository(
         self, address: str, credentials: dict[str, str], name: str, generation: Generation = _NO_DATA
     ) -> Repository:
-        lineage = self.lineage
-        password, *former = [repository_password(key, name) for key in await self._recovery_keys()]
+        keys, lineage, is_kept = await self._recovery_keys(), self.lineage, self.keeps_former_keys
+        password, *former = [repository_password(key, name) for key in keys]
+        inherited = next((key for key in keys if 0 < key.made_at <= lineage.writers[-1].since), keys[0])
         return Repository(
             address=repository_address(address, name),
             password=password,
-            former_passwords=tuple(former),
+            former_passwords=() if is_kept else tuple(former),
+            kept_passwords=tuple(former) if is_kept else (),
+            ancestor_password=repository_password(inherited, name) if is_kept and inherited is not keys[0] else "",
             credentials=credentials,
             tags=Stamp(lineage.writer, generation.id, generation.origin).tags,
             # Only what nodes need: each change interrupts their uploads
-            lineage=Lineage(writers=lineage.writers, is_forked=lineage.is_forked and len(lineage.writers) > 1),
+            lineage=Lineage(
+                writers=lineage.writers,
+                is_forked=lineage.is_forked and len(lineage.writers) > 1,
+                is_unlisted=lineage.is_unlisted,
+            ),
             is_read_only=lineage.is_rehearsal,
         )
 

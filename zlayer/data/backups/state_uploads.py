@@ -177,7 +177,15 @@ class StateUploads:
         cache, tables = self._cache, self._tables
         deployments = cache.snapshot(tables.deployments).values()
         saved = {key[0] for key in cache.snapshot(tables.data_plans)}
+        # A restored server would repeat the last run of these crons if its state lacked that run
+        catching_up = {
+            (record.key[0], name)
+            for record in deployments
+            for name, service in record.value.spec.services.items()
+            if service.catch_up == "once"
+        }
         return {
+            *((key, job.value.scheduled_at) for key, job in cache.snapshot(tables.jobs).items() if key in catching_up),
             *(record.mod_revision for record in deployments if not is_temporary(record.value.spec)),
             *((key, one.value.generation.id) for key, one in cache.snapshot(tables.volumes).items() if key[0] in saved),
             *(record.mod_revision for record in cache.snapshot(tables.secrets).values()),

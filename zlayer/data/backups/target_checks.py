@@ -26,16 +26,16 @@ class TargetChecks:
         self._listings = listings
         self._clock = clock
         self._every_s = every_s
-        self._changed = cache.changed(tables.data_targets, tables.data_plans, tables.volumes)
+        self._changed = cache.changed(tables.data_targets, tables.data_plans, tables.volumes, tables.backup_keys)
         self._due_at = clock.now() + every_s * RETRY_SHARE
-        self._failures: frozenset[tuple[object, ...]] | None = None
+        self._triggers: frozenset[tuple[object, ...]] | None = None
 
     async def turn(self) -> None:
-        """Check all targets when that is due, and when backups start or stop to fail; a changed one at once."""
+        """Check all targets when that is due, and when `_read_triggers` changes; a changed target at once."""
         await self._cache.reached(1)
-        before, self._failures = self._failures, self._read_failures()
+        before, self._triggers = self._triggers, self._read_triggers()
         is_waiting = await self._listings.follow_workers()
-        is_due = self._clock.now() >= self._due_at or before not in (None, self._failures)
+        is_due = self._clock.now() >= self._due_at or before not in (None, self._triggers)
         targets = self._cache.snapshot(self._tables.data_targets).values()
         due = [one for one in targets if is_due or (one.value.is_unlisted and not one.value.problem)]
         results = await asyncio.gather(*(self._check(one.key[0], one.value) for one in due))
@@ -43,16 +43,18 @@ class TargetChecks:
             self._due_at = self._clock.now() + self._every_s * (1.0 if all(results) else RETRY_SHARE)
         await self._changed.wait(WORKERS_S if is_waiting else max(0.0, self._due_at - self._clock.now()))
 
-    def _read_failures(self) -> frozenset[tuple[object, ...]]:
+    def _read_triggers(self) -> frozenset[tuple[object, ...]]:
+        """Return the backups that fail, and the recovery keys that are kept."""
         plans, targets = self._cache.snapshot(self._tables.data_plans), self._cache.snapshot(self._tables.data_targets)
         scheduled = (key for key, plan in plans.items() if plan.value.failures)
         asked = ((*key, service) for key, target in targets.items() for service in target.value.failed_backups)
-        return frozenset((*scheduled, *asked))
+        return frozenset((*scheduled, *asked, *self._listings.list_kept_keys()))
 
     async def _check(self, name: str, record: TargetRecord) -> bool:
         """Return whether the target could be read."""
         try:
             await self._listings.check(name, record)
+            await self._listings.update_passwords(name, record)
         except StoreError:
             raise
         except ZlayerError as exc:

@@ -14,7 +14,7 @@ from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.data_core import DAY_S
 from zlayer.errors import DataBackupError, NotServedError, UnreachableError, ZlayerError
 from zlayer.link import Nodes
-from zlayer.link.work import CheckOrders, FindEmptyStart, ListSnapshots
+from zlayer.link.work import CheckOrders, FindEmptyStart, ListSnapshots, UpdatePasswords
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import CLUSTER_REPOSITORY, NO_REPOSITORY, TargetRecord
@@ -22,7 +22,7 @@ from zlayer.model.storage.histories_core import read_bases
 from zlayer.model.storage.lineage_core import Branch
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.node.agent import WRONG_PASSWORD, Snapshot, select_visible
-from zlayer.store import CLUSTER, Tables, WatchCache
+from zlayer.store import BACKUP_KEY, CLUSTER, Tables, WatchCache
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +58,9 @@ class TargetListings:
     async def check(self, target: str, before: TargetRecord) -> None:
         """Look for other branches. Once a day, and after a change of the target, also compare the backups."""
         now, lineage = self._clock.now(), self._targets.lineage
-        is_full = before.is_unlisted or abs(now - before.listed_at) >= DAY_S
+        is_full = (
+            before.is_unlisted or abs(now - before.listed_at) >= DAY_S or before.listed_at < lineage.heir_at <= now
+        )
         with contextlib.suppress(DataBackupError):  # its own loop reports that
             if before.is_unlisted:
                 await self._backups.copy_state(target)
@@ -81,6 +83,27 @@ class TargetListings:
             if any(lost) and not before.is_unlisted:  # repositories are created again, and nodes read their lists
                 changes["changed_at"] = self._clock.now()
         await self.note(target, before, rivals=self._select_rivals(rivals.values()), **changes)
+
+    async def update_passwords(self, target: str, before: TargetRecord) -> None:
+        """After a listing, give all repositories the passwords that they need now. A backup only adds a missing one,
+        and nodes of zlayer 0.3.0 cannot do that without removing the others."""
+        if (keys := await self._targets.describe_keys()) in ("", before.keys):
+            return
+        used = (one.key[1] for one in (await self._tables.data_repositories.list(target)).items)
+        for name in sorted({CLUSTER_REPOSITORY, *used, *self._list_deployments(target)}):
+            _, repository = await self._targets.open(target, name)
+            try:
+                await self._nodes.ask(self._nodes.own, UpdatePasswords(repository=repository))
+            except DataBackupError as exc:
+                if NO_REPOSITORY not in exc.why and WRONG_PASSWORD not in exc.why:  # the next listing tries again
+                    log.warning("password not replaced", extra={"target": target, "why": str(exc)})
+                    keys = before.keys
+        await self.note(target, before, keys=keys)
+
+    def list_kept_keys(self) -> Collection[tuple[str, ...]]:
+        """Return the names of the earlier recovery keys while they stay valid."""
+        names = self._cache.snapshot(self._tables.backup_keys).keys() - {(BACKUP_KEY,)}
+        return names if self._targets.keeps_former_keys else ()
 
     async def note(self, target: str, before: TargetRecord, **changes: object) -> None:
         """Change a target's record, unless an operator has changed the target meanwhile."""

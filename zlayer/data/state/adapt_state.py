@@ -92,6 +92,7 @@ async def adapt_state(
         if is_foreign:
             await _write(store, await _put_aside(tables, node, volumes, now), limits.batch_operations)
         await _write(store, await mark_survivors(tables), limits.batch_operations)
+        await _write(store, await _skip_past_runs(tables, now), limits.batch_operations)
         nodes = [record.value for record in await tables.nodes.all()]
         await _write(store, await _delete_server_keys(tables, nodes), limits.batch_operations)
         await tables.backups.put(LAST_BACKUP, backup)
@@ -114,6 +115,21 @@ async def adapt_state(
         has_foreign_folders=is_foreign,
         moved_target=moved_target,
     )
+
+
+async def _skip_past_runs(tables: Tables, now: float) -> list[Operation]:
+    """Leave the scheduled times before the restore to the former server, except for crons that catch up."""
+    crons = {
+        (record.key[0], name)
+        for record in await tables.deployments.all()
+        for name, service in record.value.spec.services.items()
+        if service.catch_up != "once"
+    }
+    return [
+        tables.jobs.op_put(job.key, msgspec.structs.replace(job.value, scheduled_at=now))
+        for job in await tables.jobs.all()
+        if job.key in crons and 0 < job.value.scheduled_at < now
+    ]
 
 
 async def _delete_server_keys(tables: Tables, nodes: Sequence[NodeRecord]) -> list[Operation]:

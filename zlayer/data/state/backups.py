@@ -34,6 +34,7 @@ from zlayer.model.name_lists import first_names
 from zlayer.model.security.certificate_records import place_of
 from zlayer.model.security.sealed import Sealer
 from zlayer.model.storage.backups import BackupKey, BackupKeyRecord, BackupRecord, BackupView
+from zlayer.model.storage.lineage_core import Lineage
 from zlayer.security.keys import KeyringFile, SealingKey, new_key
 from zlayer.store import BACKUP_KEY, CLUSTER, LAST_BACKUP, Operation, Tables, WatchCache
 
@@ -271,7 +272,11 @@ class Backups:
                 await in_thread(sync_folder, path.parent)
             finally:
                 partial.unlink(missing_ok=True)
-            await in_thread(lambda: storage.remove(names_to_remove(storage.names(), self._config.backups.keep)))
+            names = await in_thread(storage.names)
+            if self._settings.folder:  # a restored copy of this server has the same name, and may share the folder
+                lineage = (await self._tables.lineage.get(CLUSTER)).value or Lineage()
+                names = await in_thread(storage.select_own, names, path, lineage)
+            await in_thread(storage.remove, names_to_remove(names, self._config.backups.keep))
             return read_view(path), doubt
 
     async def _write_and_verify(self, partial: Path) -> str:
@@ -357,7 +362,7 @@ class Backups:
         """Return the recovery key and record that it was shown. `is_new` replaces it first, and makes a backup
         that it opens. Raises SealError, StoreError, ConflictError."""
         if is_new and self._config.is_rehearsal:
-            why = "a later restore on this machine would make it production's key"
+            why = "it would open none of production's backups"
             raise ConflictError("a rehearsal makes no new recovery key", why=why, fix="do this on production")
         key = await self.recovery_key(is_new=is_new)
         records = self._tables.backup_keys
@@ -403,7 +408,10 @@ class Backups:
         return [
             current,
             *(
-                SealingKey(secret=self._sealer.unseal(record.value.key, place_of(records.store_key(record.key), "key")))
+                SealingKey(
+                    secret=self._sealer.unseal(record.value.key, place_of(records.store_key(record.key), "key")),
+                    made_at=record.value.made_at,
+                )
                 for record in sorted(former, key=lambda record: record.value.made_at, reverse=True)
             ),
         ]

@@ -1,7 +1,7 @@
 """Fetches the cluster's state from a target. Needs no running node, and changes nothing there."""
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from zlayer.data.backups.branches_core import describe_branch, find_branches, find_watched, newest_states
@@ -10,6 +10,7 @@ from zlayer.data.backups.target_listings import read_witnesses
 from zlayer.data.state.succession_core import StateSource
 from zlayer.errors import ConflictError, DataBackupError, NotFoundError
 from zlayer.model.storage.data import CLUSTER_REPOSITORY, Repository, repository_address
+from zlayer.model.storage.generations import FIRST_WRITER
 from zlayer.node.agent import Snapshot, fetch_state, list_snapshots
 from zlayer.security.keys import SealingKey
 
@@ -59,5 +60,17 @@ async def fetch_branch(
         snapshot=state.id if state else "latest",
         wrote_at={writer: one.at for writer, one in states.items()} | {one.writer: one.wrote_at for one in branches},
         branch=describe_branch(find_branches([state])[0]) if state and len(states) > 1 else "",
+        alternatives=tuple(_name_alternatives(state, states.values(), command)) if state and not branch else (),
     )
     return await fetch_state(open_for_reading(address, credentials, key), folder, source.snapshot), source
+
+
+def _name_alternatives(taken: Snapshot, states: Iterable[Snapshot], command: str) -> Iterator[str]:
+    """Yield lines for the operator. A drill after which production wrote nothing looks like a recovery."""
+    others = [one for one in states if one.writer != taken.writer and taken.writer != FIRST_WRITER]
+    if others:
+        yield f"warning: the newest state is of a restored server: {describe_branch(find_branches([taken])[0])}"
+        yield "If that was only a drill, take production's last state instead:"
+    for state in sorted(others, key=lambda one: one.at, reverse=True):
+        yield f"  {describe_branch(find_branches([state])[0])}"
+        yield f"    {command} {state.writer}"

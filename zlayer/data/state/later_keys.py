@@ -12,9 +12,10 @@ from zlayer.base.clock import Clock
 from zlayer.base.files import make_folder, remove_tree
 from zlayer.base.paths import Paths
 from zlayer.config import Config
+from zlayer.data.state.backups import FORMER
 from zlayer.model.security.certificate_records import place_of
 from zlayer.model.storage.backups import BackupKeyRecord
-from zlayer.security.keys import KeyringFile
+from zlayer.security.keys import KeyringFile, SealingKey
 from zlayer.store import BACKUP_KEY, SqliteStore, Tables
 
 log = logging.getLogger(__name__)
@@ -22,8 +23,9 @@ log = logging.getLogger(__name__)
 _Keys = Mapping[tuple[str, ...], tuple[BackupKeyRecord, bytes]]  # each record with its secret, by its key in the store
 
 
-async def keep_later_keys(present: Paths, new: Paths, clock: Clock) -> None:
+async def keep_later_keys(present: Paths, new: Paths, clock: Clock, *, is_foreign: bool = False) -> None:
     """Give the state in `new` the recovery keys of the present state, if that has replaced the key in `new`.
+    `is_foreign`: the present state is of another branch, such as a drill, so its keys count only as former ones.
 
     Does nothing if the present state is missing, unreadable or of another cluster. Raises StoreError, SealError.
     """
@@ -32,6 +34,12 @@ async def keep_later_keys(present: Paths, new: Paths, clock: Clock) -> None:
     former_secrets = {secret for key, (_, secret) in later.items() if key != (BACKUP_KEY,)}
     if restored is None or restored[1] not in former_secrets:
         return
+    if is_foreign:
+        later = {
+            (f"{FORMER}{SealingKey(secret=secret).id}",): (msgspec.structs.replace(record, made_at=0.0), secret)
+            for record, secret in later.values()
+            if secret != restored[1]
+        }
     ring = KeyringFile(new.sealing_keys).load()
     async with SqliteStore(new.store, clock, Config().store) as store:
         records = Tables(store).backup_keys

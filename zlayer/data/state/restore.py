@@ -17,10 +17,11 @@ from zlayer.base.files import make_folder, remove_quietly, remove_tree, sync_fol
 from zlayer.base.paths import Paths
 from zlayer.data.state.adapt_state import adapt_state, read_servers
 from zlayer.data.state.content import FileEntry
-from zlayer.data.state.envelope import BackupReader, Header
+from zlayer.data.state.envelope import Header
 from zlayer.data.state.install_state import DRAFT, KEPT, READY, finish_restore, remove_partial_restores
 from zlayer.data.state.later_keys import keep_later_keys
 from zlayer.data.state.sandbox import open_backup, paths_in
+from zlayer.data.state.storage import read_header
 from zlayer.data.state.succession import Succession
 from zlayer.data.state.succession_core import StateSource
 from zlayer.errors import ConflictError, HostError
@@ -78,7 +79,7 @@ async def restore(
     draft, ready = (paths.data / f"{begin}{stamp}" for begin in (DRAFT, READY))
     try:
         await finish_restore(paths, release_state)  # a restore that was interrupted
-        header = await in_thread(_read_header, file)
+        header = await in_thread(read_header, file)
         make_folder(paths.data)
         remove_partial_restores(paths)
         revision, epoch = read_position(paths.store)
@@ -97,7 +98,7 @@ async def restore(
             present=paths, new=new, epoch=epoch, header=header, source=source, is_rehearsal=is_rehearsal
         )
         missing = await adapt_state(new.store, clock, node, frozenset(known), succession, backup, is_stopped=is_stopped)
-        await keep_later_keys(paths, new, clock)
+        await keep_later_keys(paths, new, clock, is_foreign=missing.has_foreign_folders)
         mark = RestoredMark(made_at=header.made_at, restored_at=clock.now())
         make_folder(new.agent)
         write_atomically(new.restored, msgspec.json.encode(mark))
@@ -132,11 +133,6 @@ async def restore(
         has_foreign_folders=missing.has_foreign_folders,
         moved_target=missing.moved_target,
     )
-
-
-def _read_header(file: Path) -> Header:
-    with file.open("rb") as source:
-        return BackupReader(source, str(file)).header
 
 
 def _choose_node(new: Paths, paths: Paths, servers: Collection[NodeId], known: Collection[AllocationId]) -> NodeId:

@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from zlayer.base.files import remove_quietly
-from zlayer.data.state.envelope import BackupReader
+from zlayer.data.state.envelope import BackupReader, Header
 from zlayer.errors import BackupBrokenError, FormatTooNewError, InvalidError, NotFoundError, SealError
 from zlayer.model.storage.backups import BackupView
+from zlayer.model.storage.lineage_core import Lineage
 from zlayer.security.keys import SealingKey
 
 SUFFIX = ".zlbackup"
@@ -36,6 +37,20 @@ class BackupStorage:
         names = (path.name for path in self.folder.glob(f"*{SUFFIX}")) if self.folder.exists() else ()
         own_names = (name for name in names if _NAME.fullmatch(name) and name.startswith(self._prefix))
         return sorted(name for name in own_names if len(name) == len(self._prefix) + 16 + len(SUFFIX))
+
+    def select_own(self, names: Sequence[str], newest: Path, lineage: Lineage) -> Sequence[str]:
+        """Return the backups of the writer of `newest`; from `Lineage.heir_at` on, also those that it has inherited."""
+        own = read_header(newest)
+
+        def is_own(name: str) -> bool:
+            try:
+                header = read_header(self.folder / name)
+            except (OSError, BackupBrokenError, FormatTooNewError):
+                return True
+            is_inherited = header.epoch < own.epoch and header.made_at <= (lineage.writers[-1].since or own.made_at)
+            return header.epoch == own.epoch or (is_inherited and own.made_at >= lineage.heir_at)
+
+        return list(filter(is_own, names))
 
     def views(self) -> Sequence[BackupView]:
         """Return the properties of each backup from its header, the newest first."""
@@ -66,12 +81,17 @@ def partial_path(path: Path) -> Path:
     return path.with_name(f".{path.name}.part")
 
 
+def read_header(path: Path) -> Header:
+    """Return a backup's header. Raises BackupBrokenError, FormatTooNewError, OSError."""
+    with path.open("rb") as file:
+        return BackupReader(file, str(path)).header
+
+
 def read_view(path: Path) -> BackupView:
     """Return what a backup's header says; no key is needed. Raises OSError."""
     size = path.stat().st_size
     try:
-        with path.open("rb") as file:
-            header = BackupReader(file, str(path)).header
+        header = read_header(path)
     except (BackupBrokenError, FormatTooNewError) as exc:
         return BackupView(name=path.name, path=str(path), size_bytes=size, problem=exc.why or exc.what)
     return BackupView(

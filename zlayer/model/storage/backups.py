@@ -58,6 +58,7 @@ class BackupKey(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     word: str
     made_at: float
+    keeps_former: bool = False  # of a new key: the former one still opens the targets, as another server may need it
 
     def __repr__(self) -> str:
         return f"BackupKey({self.id!r})"

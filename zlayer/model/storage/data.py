@@ -69,6 +69,7 @@ class TargetRecord(msgspec.Struct, frozen=True, kw_only=True):
     is_unlisted: bool = False  # it was changed or the state was restored since, so it may lack those backups
     state_due_at: float = 0.0  # when a listing last showed that a recovery would miss this cluster's branch
     rivals: tuple[Branch, ...] = ()  # the other branches there
+    keys: str = ""  # `DataTargets.describe_keys` when all its repositories last got their passwords
 
 
 class RepositoryRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -110,6 +111,8 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
     address: str
     password: str
     former_passwords: tuple[str, ...] = ()  # of earlier recovery keys; replaced when the repository is next used
+    kept_passwords: tuple[str, ...] = ()  # the same while another server may need them: `password` is only added
+    ancestor_password: str = ""  # the kept password that a new repository gets, too
     credentials: dict[str, str] = {}
     tags: tuple[str, ...] = ()  # of each new snapshot; they include its stamp
     lineage: Lineage = Lineage()

@@ -59,6 +59,12 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True):
     foreign_folders: tuple[str, ...] = ()  # DEPLOYMENT/SERVICE of those whose host folders had another branch's files
     is_rehearsal: bool = False
     is_forked: bool = False  # not stored: a target has shown another branch
+    is_unlisted: bool = False  # not stored: no target was listed since `heir_at`, so a fork may be unnoticed
+
+    @property
+    def heir_at(self) -> float:
+        """Until when the ancestors have time to show that they still run."""
+        return self.writers[-1].since + KEPT_S if len(self.writers) > 1 else 0.0
 
     @property
     def writer(self) -> str:
@@ -83,7 +89,7 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True):
 
     def is_heir(self, now: float) -> bool:
         """Return whether the ancestors count as ended: they had a week to show that they still run."""
-        return not self.is_forked and now >= self.writers[-1].since + KEPT_S
+        return not (self.is_forked or self.is_unlisted) and now >= self.heir_at
 
     def may_remove(self, item: Stamped, now: float) -> bool:
         """Return whether the present writer may remove an item. Every removal at a target passes this check."""

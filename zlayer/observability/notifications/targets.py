@@ -4,7 +4,7 @@ import secrets
 import time
 
 from zlayer.base.clock import Clock
-from zlayer.errors import InvalidError, NotFoundError, NotServedError, SealError
+from zlayer.errors import ConflictError, InvalidError, NotFoundError, NotServedError, SealError
 from zlayer.model.editions import FIRST_EDITION, newer_fields
 from zlayer.model.notices import (
     TARGET_NAME,
@@ -95,7 +95,9 @@ class NoticeTargets:
         await self._cache.write(self._tables, (), writes)
 
     async def test(self, name: str) -> SendResult:
-        """Send a test message or a heartbeat from this server. Raises NotFoundError."""
+        """Send a test message or a heartbeat from this server. Raises NotFoundError, ConflictError."""
+        if (lineage := self._cache.find(self._tables.lineage, CLUSTER).value) is not None and lineage.is_rehearsal:
+            raise ConflictError("a rehearsal sends no notification", fix="do this on production")
         target, begun_at = self._find(name), time.monotonic()
         message = create_test_message(self._node, name, self._clock.now())
         error = await self.deliver(target, message)

@@ -8,6 +8,7 @@ from rig.control.control_plane import ControlPlane, serving
 
 from zlayer.model.edge.dns_zones import DnsHostRecord
 from zlayer.model.editions import KNOWN, EditionRecord
+from zlayer.model.storage.lineage_core import Lineage
 from zlayer.store import CLUSTER
 
 HOST = "www.example.com"
@@ -65,3 +66,11 @@ async def test_the_secret_of_a_zone_is_shown_and_removed_as_a_zone(tmp_path: Pat
         assert "DNS zone example.com" in (await api.zlayer("secret", "ls")).out
         removed = await api.zlayer("secret", "rm", "zlayer/dns/example.com", "--yes")
         assert (removed.code, f"{HOST}: its A and AAAA records stay" in removed.err) == (0, True)
+
+
+async def test_a_rehearsal_adopts_no_host(tmp_path: Path) -> None:
+    async with serving(tmp_path) as api:
+        await api.tables.lineage.put(CLUSTER, Lineage(is_rehearsal=True))
+        await api.tables.dns_hosts.put(HOST, record := DnsHostRecord(host=HOST, others=("192.0.2.7",)))
+        assert "a rehearsal changes no DNS record" in (await api.zlayer("dns", "adopt", HOST, "--yes")).err
+        assert (await api.tables.dns_hosts.get(HOST)).value == record

@@ -182,6 +182,16 @@ async def test_a_new_recovery_key_replaces_the_password(server: str, tmp_path: P
         await Restic(before, tmp_path).prepare()
 
 
+async def test_a_kept_password_opens_the_repository_until_it_is_a_former_one(tmp_path: Path) -> None:
+    before = repository(str(tmp_path / "shop"))
+    await Restic(before, tmp_path).run("init")
+    await Restic(msgspec.structs.replace(before, password="y", kept_passwords=("x",)), tmp_path).prepare()
+    assert await snapshots(Restic(before, tmp_path)) == []
+    after = Restic(msgspec.structs.replace(before, password="y", former_passwords=("x",)), tmp_path)
+    await after.update_passwords()
+    assert len(json.loads(await after.run("key", "list", "--json"))) == 1
+
+
 async def test_a_sparse_file_is_restored_with_its_holes(tmp_path: Path) -> None:
     restic, file = Restic(repository(str(tmp_path / "shop")), tmp_path / "cache"), tmp_path / "disk image"
     with file.open("wb") as opened:

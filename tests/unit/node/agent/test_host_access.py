@@ -4,11 +4,15 @@ from pathlib import Path
 
 import pytest
 
+from zlayer.base.mounts import MountEntry
 from zlayer.base.paths import Paths
 from zlayer.config import NodePolicy
 from zlayer.errors import ForbiddenError
 from zlayer.model.deployment import Capabilities, Device, ImageSpec, Network, Service, Volume
+from zlayer.model.storage.host_folders import folder_key
+from zlayer.node.agent.container import host_access
 from zlayer.node.agent.container.host_access import build_devices, build_mounts, check_policy
+from zlayer.node.agent.data.data_folders import DataFolders
 
 PATHS = Paths(Path("/var/lib/zlayer"), Path("/run/zlayer"), Path("/etc/zlayer"))
 
@@ -117,3 +121,22 @@ def test_a_link_in_place_of_a_replicas_folder_leads_to_no_other_folder(tmp_path:
     check_policy(asked, policy, PATHS, where="", replica=1)
     with pytest.raises(ForbiddenError):
         check_policy(asked, policy, PATHS, where="", replica=2)
+
+
+def test_a_rehearsal_starts_nothing_in_the_hosts_network() -> None:
+    with pytest.raises(ForbiddenError, match="host's network"):
+        host_access.check_rehearsal(service(network=Network(host=True)), "shop")
+
+
+@pytest.mark.parametrize("name", ["srv", "srv/nas", "srv/nas/uploads", "link"])
+def test_a_rehearsal_writes_to_no_network_mount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    monkeypatch.setattr(host_access, "read_mounts", lambda: (MountEntry(tmp_path / "srv/nas", "nfs4"),))
+    (tmp_path / "link").symlink_to("srv/nas")
+    shared, local = str(tmp_path / name), str(tmp_path / "srv/nas2")
+    allowed = (Volume(host=shared, target="/a", read_only=True), Volume(host=local, target="/b"))
+    host_access.check_rehearsal(service(volumes=allowed), "shop")
+    with pytest.raises(ForbiddenError, match="no network mount"):
+        host_access.check_rehearsal(service(volumes=(Volume(host=shared, target="/a"),)), "shop")
+    folders = DataFolders(PATHS, lambda: NodePolicy(host_paths=(str(tmp_path),)), is_rehearsal=True)
+    with pytest.raises(ForbiddenError, match="no network mount"):
+        folders.find(folder_key("shop", Volume(host=shared, target="/a"), 1))

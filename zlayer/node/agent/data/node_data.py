@@ -384,6 +384,10 @@ class NodeData:
         restic = self._restic(repository)
         await (restic.list() if repository.is_read_only else restic.prepare())
 
+    async def update_passwords(self, repository: Repository) -> None:
+        """See `Restic.update_passwords`."""
+        await self._restic(repository).update_passwords()
+
     async def check_snapshots(self, repository: Repository, snapshots: Sequence[str]) -> None:
         """Read the index, a backup's description in the first snapshot, and the folders of all snapshots with an empty
         cache. Raises DataBackupError."""

@@ -96,6 +96,7 @@ class _Key(msgspec.Struct, frozen=True):
     """A password of a repository."""
 
     id: str
+    current: bool = False  # it has opened the repository for this listing
 
 
 class Restic:
@@ -106,6 +107,7 @@ class Restic:
         stopped."""
         self._repository = repository
         self._cache = cache
+        self._earlier_passwords = (*repository.former_passwords, *repository.kept_passwords)
         self._environment = _environment(repository, cache)
         self._stall_s = stall_s
 
@@ -122,32 +124,43 @@ class Restic:
         except DataBackupError as exc:
             if NO_REPOSITORY in exc.why and may_create:
                 await self.run("init")
-            elif WRONG_PASSWORD not in exc.why or not self._repository.former_passwords:
+                if self._repository.ancestor_password:
+                    await self._add_password(self._repository.ancestor_password)
+            elif WRONG_PASSWORD not in exc.why or not self._earlier_passwords:
                 raise
             else:
-                async with _replacing.setdefault(self._repository.address, asyncio.Lock()):
-                    if not await self._replace_password():
-                        await self.run("unlock")  # another task or node may have replaced it meanwhile
+                await self.update_passwords()
 
-    async def _replace_password(self) -> bool:
-        """Try the passwords of earlier recovery keys, and replace the one that opens the repository. Return whether one
-        did."""
-        for password in self._repository.former_passwords:
-            former = Restic(msgspec.structs.replace(self._repository, password=password), self._cache)
-            try:
-                keys = msgspec.json.decode(await former.run("key", "list", "--json"), type=list[_Key])
-            except DataBackupError as exc:
-                if WRONG_PASSWORD in exc.why:
-                    continue
-                raise
-            argv = ("key", "add", "--new-password-file", "/dev/stdin")
-            async with ResticProcess(argv, former._environment, self._stall_s, has_input=True) as adding:
-                await adding.write(self._repository.password.encode())
-                await adding.finish()
-            for key in keys:
-                await self.run("key", "remove", key.id)
-            return True
-        return False
+    async def update_passwords(self) -> None:
+        """Let the present password open the repository. If a former one still does, remove all others. Raises
+        DataBackupError, MissingToolError."""
+        async with _replacing.setdefault(self._repository.address, asyncio.Lock()):
+            for password in self._earlier_passwords:
+                earlier = Restic(msgspec.structs.replace(self._repository, password=password), self._cache)
+                if keys := await earlier._list_keys():
+                    own = {key.id for key in await self._list_keys() if key.current}
+                    if not own:
+                        await earlier._add_password(self._repository.password)
+                    if password in self._repository.former_passwords:
+                        # The former password goes last, so that an interrupted removal is repeated
+                        for key in sorted((key for key in keys if key.id not in own), key=lambda key: key.current):
+                            await self.run("key", "remove", key.id)
+                    return
+            await self.run("unlock")  # another task or node may have replaced the password meanwhile
+
+    async def _list_keys(self) -> Sequence[_Key]:
+        """Return the repository's keys; none if the password is wrong."""
+        try:
+            return msgspec.json.decode(await self.run("key", "list", "--json"), type=list[_Key])
+        except DataBackupError as exc:
+            if WRONG_PASSWORD in exc.why:
+                return ()
+            raise
+
+    async def _add_password(self, password: str) -> None:
+        async with self._process(("key", "add", "--new-password-file", "/dev/stdin"), has_input=True) as adding:
+            await adding.write(password.encode())
+            await adding.finish()
 
     async def run(self, *argv: str, locked_s: float = LOCKED_S) -> str:
         """Run a command and return its output. Waits at most `locked_s` while the repository is locked. Raises
@@ -160,7 +173,7 @@ class Restic:
         if self._repository.is_read_only:
             if argv[0] not in _READING:
                 raise ConflictError("a rehearsal changes nothing at a backup target", fix="do this on production")
-            argv, options["former_passwords"] = (*argv, "--no-lock"), self._repository.former_passwords
+            argv, options["former_passwords"] = (*argv, "--no-lock"), self._earlier_passwords
         return ResticProcess(argv, {**self._environment, **(env or {})}, self._stall_s, **options)
 
     async def list(self, *options: str) -> Sequence[Snapshot]:
