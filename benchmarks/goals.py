@@ -155,6 +155,7 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "continuous-1tps": {"limit-3.3%": Goal(1.0)},
         "continuous-100tps": {"limit-5%": Goal(1.0, 2.5)},
         "continuous-week": {"limit-500ms": Goal(1.0)},
+        "continuous-requests": {"limit-2500": Goal(0.0, 1.0)},
         "continuous-changes": {"limit-30s": Goal(1.0)},
         "continuous-restore": {"limit-30s": Goal(1.0)},
     },
@@ -177,6 +178,7 @@ LIMITS: dict[str, float] = {
     "limit-30s": 30.0,
     "limit-60s": 60.0,
     "limit-105mb": 105.0,
+    "limit-2500": 2500.0,
     "limit-0.6%": 0.6,
     "limit-3.3%": 3.3,  # 2 s for each upload
     "limit-5%": 5.0,

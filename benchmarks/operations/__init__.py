@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
-from benchmarks.operations.continuous import open_reading, open_uploads, open_week
+from benchmarks.operations.continuous import open_reading, open_requests, open_uploads, open_week
 from benchmarks.operations.data import open_backup, open_restore
 from benchmarks.operations.failures import open_control, open_dns, open_leader, open_proxy
 from benchmarks.operations.start import open_help
@@ -59,6 +59,7 @@ class OperationsBench:
         Operation("continuous-1tps", "cpu_percent", partial(open_uploads, 1)),
         Operation("continuous-100tps", "cpu_percent", partial(open_uploads, 100)),
         Operation("continuous-week", "cpu_ms", open_week),
+        Operation("continuous-requests", "lists_per_day", open_requests),
         Operation("continuous-changes", "wall_s", partial(open_reading, ("backup", "ls", "shop/db", "--changes"))),
         Operation("continuous-restore", "wall_s", partial(open_reading, ("restore", "shop/db", "-y", "--at", "{at}"))),
     )

@@ -8,12 +8,13 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from rig.data.continuous import PIECES, Shop
+from rig.data.continuous import PIECES, Shop, use_newest_restic
 from rig.data.s3_target import S3Server
 from rig.instance import Instance
 
 from benchmarks.children import end, own_cpu_s, rss_bytes, tree_of
 from benchmarks.plan import MeasureError, Plan, Sample
+from zlayer.node.agent.continuous.uploads_core import COMPACT_PIECES
 
 EVERY_S = 60
 SAMPLE_S = 0.1
@@ -87,6 +88,39 @@ def open_week(plan: Plan) -> Iterator[Callable[[], float]]:
         node.start(warm=False)
         upload()
         yield lambda: max(upload() - fresh_ms, 1.0)
+
+
+@contextlib.contextmanager
+def open_requests(plan: Plan) -> Iterator[Callable[[], Sample]]:
+    """Lists of the bucket in a day with an upload each minute. A round ends after one removal of replaced pieces."""
+    with (
+        tempfile.TemporaryDirectory(dir=plan.folder) as images,
+        Instance() as node,
+        S3Server(node.base / "s3", node.space) as s3,
+    ):
+        node.start(warm=False)
+        use_newest_restic(node)
+        shop = Shop(node, Path(images))
+        shop.add_target(address=s3.address)
+        node.deploy(shop.file())
+        shop.sql("create table orders (n int)")
+        shop.wait_until_uploaded()
+        snapshots = node.base / "s3/acme-backups" / PIECES / "snapshots"
+
+        def perform() -> Sample:
+            before, uploaded = s3.count_requests(), set(snapshots.iterdir())
+            earlier = len(uploaded)
+            while len(uploaded) - earlier < (3 if plan.is_quick else COMPACT_PIECES + 1):
+                shop.sql("insert into orders values (1)")
+                shop.wait_until_uploaded()
+                uploaded.update(snapshots.iterdir())
+            scale, counts = 86400 / EVERY_S / (len(uploaded) - earlier), s3.count_requests() - before
+            reads = counts.pop("GetObject", 0) + counts.pop("HeadObject", 0)
+            writes, deletions = counts.pop("PutObject", 0), counts.pop("DeleteObject", 0)
+            beside = {"reads": reads * scale, "writes": writes * scale, "deletions": deletions * scale}
+            return Sample(counts.total() * scale, beside)  # providers bill the other operations like lists
+
+        yield perform
 
 
 @contextlib.contextmanager

@@ -11,13 +11,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from apps.images.layers import build, unpack
-from apps.images.programs import RESTIC
-from rig.data.continuous import PIECES, Shop, sql_without_node
+from rig.data.continuous import PIECES, Shop, sql_without_node, use_newest_restic
 from rig.data.postgres_writer import Writer
 from rig.data.s3_target import PORT, S3Server
 from rig.instance import Instance
-from rig.namespaces import need
 from rig.small_machine import memory_limit, use_small_disk
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1800)]
@@ -47,11 +44,6 @@ def s3(shop: Shop) -> Iterator[S3Server]:
     with S3Server(shop.node.base / "s3", shop.node.space) as server:
         shop.add_target(address=server.address)
         yield server
-
-
-def use_newest_restic(node: Instance) -> None:
-    unpack(build(RESTIC["newest"]), node.base / "restic")
-    node.inside("mount", "--bind", str(next(node.base.glob("restic/usr/**/bin/restic"))), need("restic", "restic"))
 
 
 def problems(shop: Shop) -> dict[str, str]:

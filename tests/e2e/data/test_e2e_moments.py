@@ -10,9 +10,11 @@ from pathlib import Path
 
 import pytest
 import yaml
-from e2e.data.test_e2e_continuous import END_SEGMENT, problems, use_newest_restic
+from apps.images.layers import build, unpack
+from apps.images.programs import POSTGRES
+from e2e.data.test_e2e_continuous import END_SEGMENT, problems
 from rig.cli.busybox_project import write_project
-from rig.data.continuous import CONTINUOUS, PIECES, PORT, Shop
+from rig.data.continuous import CONTINUOUS, PIECES, PORT, Shop, use_newest_restic
 from rig.data.s3_target import KEY, SECRET, S3Server
 from rig.instance import Instance
 from rig.specs import endpoint
@@ -24,6 +26,24 @@ COPY = "shop-restored/db"
 ORDERS = "create table orders as select generate_series(1, 3000) n"
 COUNT = "select count(*) from orders"
 AS_APP = 'PGPASSWORD=$POSTGRES_PASSWORD exec psql -h "$(hostname -i | cut -d" " -f1)" -U shop -wqAtc "$0"'
+# Writes a record that only this library can replay, as ParadeDB does
+EXTENSION = """
+#include "postgres.h"
+#include "access/xlog_internal.h"
+#include "access/xloginsert.h"
+#include "fmgr.h"
+PG_MODULE_MAGIC;
+static void redo(XLogReaderState *record) {}
+static const RmgrData manager = {.rm_name = "marks", .rm_redo = redo};
+void _PG_init(void) { RegisterCustomRmgr(RM_EXPERIMENTAL_ID, &manager); }
+PG_FUNCTION_INFO_V1(mark);
+Datum mark(PG_FUNCTION_ARGS) {
+    XLogBeginInsert();
+    XLogRegisterData("mark", 4);
+    XLogInsert(RM_EXPERIMENTAL_ID, 0);
+    PG_RETURN_VOID();
+}
+"""
 
 
 @pytest.fixture(scope="module")
@@ -336,3 +356,21 @@ def test_the_newest_moment_is_proven_at_once_and_a_failed_proof_is_a_problem(sho
     assert "1 table, 1 row," in node.zlayer("backup", "verify", "shop/db", timeout_s=300).stdout
     node.wait(lambda: "backup" not in problems(shop), "the end of the problem", 30)
     assert [one["name"] for one in node.json("volume", "ls")] == ["shop/data"]
+
+
+def test_the_records_of_an_extension_that_was_added_later_are_replayed(shop: Shop, tmp_path: Path) -> None:
+    node, library = shop.node, "/var/lib/postgresql/data/marks.so"
+    shop.add_target()
+    node.deploy(shop.file())
+    shop.wait_until_uploaded()
+    unpack(build(POSTGRES[17]), tmp_path)
+    headers, pid = next(tmp_path.rglob("fmgr.h")).parent, node.replicas("shop/db")[0]["pid"]
+    words = ["cc", "-shared", "-fPIC", f"-I{headers}", "-xc", "-", "-o", f"/proc/{pid}/root{library}"]
+    subprocess.run(words, input=EXTENSION, text=True, check=True, timeout=120)
+    node.deploy(shop.file(command={"args": ["-c", f"shared_preload_libraries=pg_stat_statements, {library}"]}))
+    node.wait(lambda: len(shop.runs()[-1].bases) == 2, "a base with the library", 90)
+    shop.sql(f"create function mark() returns void language c as '{library}'", "select mark()", ORDERS)
+    at = shop.now
+    shop.sql("delete from orders")
+    shop.restore("--at", at)
+    assert shop.sql(COUNT) == "3000"

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from e2e.data.test_e2e_continuous import use_newest_restic
+from rig.data.continuous import use_newest_restic
 from rig.data.recovery_steps import WAIT_S, RealStory
 from rig.data.s3_gateway import S3Gateway
 from rig.data.s3_target import KEY, SECRET, S3Server

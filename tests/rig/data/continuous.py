@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from apps.images.layers import build, unpack
+from apps.images.programs import RESTIC
 from apps.images.publish import write_layout
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
@@ -22,6 +24,7 @@ from rig.data.postgres import BINARIES
 from rig.data.postgres_writer import Writer
 from rig.data.s3_target import KEY, SECRET
 from rig.instance import Instance
+from rig.namespaces import need
 from rig.specs import deployment
 from zlayer.model.storage.histories_core import (
     BASE_CONTENT,
@@ -64,6 +67,11 @@ def write_postgres(folder: Path, major: int) -> str:
     if not (folder / str(major)).exists():
         write_layout(folder / str(major), [f"postgres:{major}"])
     return f"oci:{folder / str(major)}"
+
+
+def use_newest_restic(node: Instance) -> None:
+    unpack(build(RESTIC["newest"]), node.base / "restic")
+    node.inside("mount", "--bind", str(next(node.base.glob("restic/usr/**/bin/restic"))), need("restic", "restic"))
 
 
 def sql_without_node(pid: int, *statements: str) -> str:

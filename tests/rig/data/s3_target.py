@@ -2,10 +2,12 @@
 
 import contextlib
 import os
+import re
 import shutil
 import signal
 import subprocess
 import time
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from socket import socket
@@ -47,6 +49,7 @@ class S3Server:
         options = ["--quiet", "--address", f"127.0.0.1:{PORT}", "--console-address", f"127.0.0.1:{PORT + 1}"]
         words: Sequence[str] = [find_program("minio"), "server", *options, str(self._folder)]
         environment = {"HOME": str(self._folder.parent), "MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": secret}
+        environment["MINIO_PROMETHEUS_AUTH_TYPE"] = "public"
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
                 self._space.enter(words), stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=os.environ | environment
@@ -66,6 +69,14 @@ class S3Server:
     def send(self, signal_: signal.Signals) -> None:
         """Send a signal to the server: after SIGSTOP it accepts connections and does not answer."""
         self._process.send_signal(signal_)
+
+    def count_requests(self) -> Counter[str]:
+        """Return the number of requests since the start, by S3's name of the operation."""
+        with self._space.connect("127.0.0.1", PORT, timeout_s=30) as channel, channel.makefile() as response:
+            channel.sendall(b"GET /minio/metrics/v3/api/requests HTTP/1.0\r\nHost: minio\r\n\r\n")
+            counters = re.findall(r'^minio_api_requests_total{name="(\w+)".* (\S+)$', response.read(), re.MULTILINE)
+        assert counters, "MinIO reports no requests"
+        return Counter({name: int(float(count)) for name, count in counters})
 
     def _answers(self) -> bool:
         try:

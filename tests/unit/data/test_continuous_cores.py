@@ -156,7 +156,8 @@ def test_the_hash_does_not_depend_on_the_chunks(cuts: list[int], end: int) -> No
 )
 def test_when_a_base_is_due(end: int, bases: list, now: float, is_due: bool) -> None:
     (run,) = find_runs([piece(16, end, 0)], bases)
-    assert core.is_base_due(run, bases, POLICY, now) == is_due
+    assert core.is_base_due(run, bases, POLICY, now, "") == is_due
+    assert core.is_base_due(run, bases, POLICY, now, "pg_search")
 
 
 def test_a_history_that_was_idle_stays_for_keep_after_the_next_one_began() -> None:

@@ -11,6 +11,7 @@ import itertools
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 from typing import Protocol
+from urllib.parse import quote, unquote
 
 import msgspec
 
@@ -77,6 +78,7 @@ class Base(msgspec.Struct, frozen=True, kw_only=True):
     snapshot: str = ""  # with BASE_FILE
     content: str = ""  # the snapshot with CONTENT_FILE
     stamp: Stamp | None = None
+    libraries: str = ""  # the server's shared_preload_libraries
 
 
 class TableFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -161,7 +163,8 @@ def base_file_tags(service: str, base_id: str) -> tuple[str, ...]:
 
 def base_content_tags(service: str, base: Base) -> tuple[str, ...]:
     """Return the tags of the snapshot with CONTENT_FILE."""
-    return (f"service:{service}", f"base:{base.id}", f"part:{_CONTENT}", f"size:{base.size_bytes}", *_range_tags(base))
+    tags = (f"service:{service}", f"base:{base.id}", f"part:{_CONTENT}", f"size:{base.size_bytes}", *_range_tags(base))
+    return (*tags, f"libraries:{quote(base.libraries)}") if base.libraries else tags  # restic splits tags at commas
 
 
 def _range_tags(stored: Piece | Base) -> tuple[str, ...]:
@@ -216,6 +219,7 @@ def read_bases(snapshots: Iterable[Tagged], service: str) -> list[Base]:
                 snapshot=files[tags["base"]],
                 content=snapshot,
                 stamp=Stamp.read(map(":".join, tags.items())),
+                libraries=unquote(tags.get("libraries", "")),
             )
         except (KeyError, ValueError):
             continue

@@ -17,6 +17,7 @@ from zlayer.node.agent.data.dumps_core import TOOL_MISSING
 
 WAL_FOLDER = "/tmp/zlayer-wal"  # noqa: S108 - in the container
 FLUSH_S = 10.0  # a commit reaches the disk after its time, so it may be in a later piece
+UNKNOWN_RECORD = "resource manager with ID"  # in PostgreSQL's error for a record of an extension that is not loaded
 _START = f"{POSTGRES_TOOLS}set -e\nexport LC_ALL=C TZ=UTC0\n"
 # $1: the data folder. Prints its owner, and the manifest's line with the range of WAL that the base needs.
 _UNPACK = f"""\
@@ -167,13 +168,16 @@ def records_command(last: Piece, start: int, *, has_rows: bool) -> tuple[str, ..
     return ("sh", "-c", _START + script, "sh", *words)
 
 
-def replay_command(folder: str, stop: int | None, server_version: int, *, is_copy: bool) -> tuple[str, ...]:
+def replay_command(
+    folder: str, stop: int | None, server_version: int, *, is_copy: bool, libraries: str
+) -> tuple[str, ...]:
     """Return the command that replays the WAL, and leaves the files of a server that was shut down. `stop`: the
-    position of the last commit; None: none follows the base.
+    position of the last commit; None: none follows the base. `libraries`: those to preload.
 
     PostgreSQL's own `recovery_target_time` would replay what precedes the next commit, such as the removal of a
     database's files.
     """
     target = "recovery_target=immediate" if stop is None else f"recovery_target_lsn={format_lsn(stop)}"
-    settings = (*_SETTINGS, *(_SINCE_18 if server_version >= 180000 else ()), target)
+    preload = f"shared_preload_libraries={libraries}"
+    settings = (*_SETTINGS, *(_SINCE_18 if server_version >= 180000 else ()), target, preload)
     return ("sh", "-c", _REPLAY, "sh", folder, _OF_COPIES if is_copy else "", *(f"--{one}" for one in settings))

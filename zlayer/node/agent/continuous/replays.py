@@ -101,6 +101,14 @@ class Replays:
 
     async def replay(self, container: str, request: ReplayRequest) -> float:
         """Write the server's files as of the moment. Return the time of their last commit; 0: it preceded the base."""
+        try:  # few extensions write their own records, and others may fail without the user's settings
+            return await self._replay(container, request, "")
+        except CommandFailedError as exc:
+            if core.UNKNOWN_RECORD not in exc.why or not request.base.libraries:
+                raise
+        return await self._replay(container, request, request.base.libraries)
+
+    async def _replay(self, container: str, request: ReplayRequest, libraries: str) -> float:
         stored = StoredChanges(request.target, "", self._cache)
         await stored.read_pieces()
         stored.add(request.base)
@@ -120,7 +128,9 @@ class Replays:
             except CommandFailedError as exc:
                 if not commit.is_past:
                     raise core.refuse_damaged(exc.summary, max(commit.at, base.at)) from exc
-            argv = core.replay_command(request.folder, commit.position, request.server_version, is_copy=request.is_copy)
+            argv = core.replay_command(
+                request.folder, commit.position, request.server_version, is_copy=request.is_copy, libraries=libraries
+            )
             await run_command(self._runtime, container, argv, "the changes were not replayed", user=unpacked.owner)
         return commit.at
 

@@ -26,6 +26,7 @@ select json_build_object('at', extract(epoch from statement_timestamp()), 'end',
     'segment_bytes', pg_size_bytes(current_setting('wal_segment_size')),
     'version', current_setting('server_version_num')::int, 'wal_level', current_setting('wal_level'),
     'tablespaces', (select count(*) - 2 from pg_tablespace),
+    'libraries', current_setting('shared_preload_libraries'),
     'folder', current_setting('data_directory'), 'free_bytes', :free_bytes,
     'slots', (select coalesce(json_object_agg(slot_name, restart_lsn - '0/0'), '{{}}') from pg_replication_slots
         where slot_name ~ '^{BACKUP_SLOT}'))
@@ -59,6 +60,7 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
     version: int
     wal_level: str = "replica"
     tablespaces: int = 0
+    libraries: str = ""  # shared_preload_libraries
     folder: str
     free_bytes: int  # of the disk with the WAL
     slots: dict[str, int | None]  # the position from which each keeps the WAL; None: PostgreSQL has given it up

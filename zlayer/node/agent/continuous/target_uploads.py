@@ -256,11 +256,11 @@ class TargetUploads:
         stored, failures, expire_at = self._stored, 0, 0.0
         while True:
             await self._base_wake.wait()
-            policy, now = self._database.policy, self._unchanged_at
-            if self.has_failed or not stored.runs:
+            server, policy, now = self._database.server, self._database.policy, self._unchanged_at
+            if self.has_failed or server is None or not stored.runs:
                 continue
             try:
-                if core.is_base_due(stored.runs[-1], stored.bases, policy, now):
+                if core.is_base_due(stored.runs[-1], stored.bases, policy, now, server.libraries):
                     await self._save_base(stored.runs[-1].pieces[-1])
                     failures, self._base_failed_since, self._base_problem = 0, None, ""
                     await self.catch_up()  # the base is usable with the WAL up to its end
@@ -298,6 +298,7 @@ class TargetUploads:
             size_bytes=size,
             snapshot=snapshot,
             stamp=self._stamp,
+            libraries=server.libraries,
         )
         content = msgspec.json.encode(await database.describe_base(base, server))
         async with restic.save(CONTENT_FILE, base_content_tags(database.service, base)) as saving:

@@ -107,11 +107,14 @@ class RangeHash:
         return "" if self._wanted else self._hash.hexdigest()
 
 
-def is_base_due(run: Run, bases: Sequence[Base], policy: ContinuousPolicy, now: float) -> bool:
-    """Return whether the newest run needs a base. One that still waits for its last piece counts."""
+def is_base_due(run: Run, bases: Sequence[Base], policy: ContinuousPolicy, now: float, libraries: str) -> bool:
+    """Return whether the newest run needs a base. One that still waits for its last piece counts.
+
+    `libraries`: those that the server preloads now. A replay has only the libraries and the image of its base.
+    """
     first, last = run.pieces[0], run.pieces[-1]
     own = (base for base in bases if base.history == first.history and base.start >= first.start)
-    if (newest := max(own, key=lambda base: base.end, default=None)) is None:
+    if (newest := max(own, key=lambda base: base.end, default=None)) is None or newest.libraries != libraries:
         return True
     is_old = abs(now - newest.at) >= min(BASE_EVERY_S, max(policy.keep_s, DAY_S))  # later: the clock was set back
     return is_old or last.end - newest.end > max(newest.size_bytes, BASE_AFTER_BYTES)

@@ -27,6 +27,7 @@ from zlayer.errors import BackupTargetError, ConflictError, DataBackupError, Mis
 from zlayer.model.storage.data import NO_REPOSITORY, Repository
 from zlayer.model.storage.lineage_core import Stamped
 from zlayer.node.agent.data.restic_core import (
+    DAILY_CAP,
     LOCKED,
     WRONG_PASSWORD,
     advise,
@@ -66,14 +67,14 @@ _DIG_HOLES = (
     *("sh", "{}", "+"),
 )
 _READ = re.compile(r"^processed \d+ files, ([\d.]+) ([KMGT]?i?B) in", re.MULTILINE)
-_WRONG_KEY = re.compile(r"signature we calculated|Access Key Id")
+_REFUSED = re.compile(rf"signature we calculated|Access Key Id|{DAILY_CAP}")
 _NO_BUCKET = re.compile(r"specified bucket does not exist")
 # restic repeats a failed upload for 15 minutes, even when the target is full
 _RETRIED = re.compile(r"returned error, retrying after [^:]+: (.+)")
 _TEMPORARY = "restic-temp-"  # name of the files that restic writes before it uploads them
 _CACHE = "/backup-cache/"  # Paths.backup_cache
 _FULL = re.compile(
-    r"no space left|(bucket|disk) quota|QuotaExceeded|cap exceeded|minimum free drive|\b507\b|insufficient storage",
+    r"no space left|(bucket|disk) quota|QuotaExceeded|storage.cap|minimum free drive|\b507\b|insufficient storage",
     re.IGNORECASE,
 )
 _UNITS = {"B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
@@ -454,7 +455,7 @@ class ResticProcess:
             await asyncio.sleep(min(CHECK_EVERY_S, self._stall_s / 4))
             retried = _RETRIED.findall(self._printed())
             self._is_full = any(map(_FULL.search, retried))
-            self._refusal = next((line for line in retried if _WRONG_KEY.search(line) or _NO_BUCKET.search(line)), "")
+            self._refusal = next((line for line in retried if _REFUSED.search(line) or _NO_BUCKET.search(line)), "")
             if self._is_full or self._refusal:
                 await self._stop()
                 return

@@ -7,9 +7,10 @@ from zlayer.model.storage.data import NO_REPOSITORY
 
 LOCKED = "repository is already locked"
 WRONG_PASSWORD = "wrong password or no key found"  # noqa: S105 - a message of restic
+DAILY_CAP = r"(?i:(?:transaction|download)[\w ()]* cap exceeded)"  # a pattern for Backblaze's messages
 _NO_SNAPSHOT = "no matching ID found"
 _NO_PACK = re.compile(r"<data/\w+>.*(no such file|not exist|\b404\b)|not found in repository")
-_REFUSED = re.compile(r"Access Denied|[Ss]ignature|Access Key Id|\b40[13]\b")
+_REFUSED = re.compile(rf"Access Denied|[Ss]ignature|Access Key Id|\b40[13]\b|{DAILY_CAP}")
 _UNREACHABLE = re.compile(r"\bdial (tcp|udp)\b|no such host|x509|unable to start the sftp session|ssh command exited")
 
 
@@ -58,8 +59,15 @@ def advise(printed: str) -> str:
         )
     if _NO_SNAPSHOT in printed:
         return "this backup was removed from its target: choose another one of `zlayer backup ls DEPLOYMENT/SERVICE`"
+    if re.search(DAILY_CAP, printed):
+        return (
+            "raise the account's daily caps at the provider, or wait until midnight UTC; "
+            "a longer `every` in `backup: {continuous: …}` needs fewer requests"
+        )
     if _REFUSED.search(printed):
-        return "check the credentials: `zlayer backup target add NAME ADDRESS` asks for them again"
+        advice = "check the credentials: `zlayer backup target add NAME ADDRESS` asks for them again"
+        # restic's first read is a HEAD request, whose refusal has no text
+        return advice + ". Backblaze also refuses at the account's daily caps" * ("backblazeb2.com" in printed)
     if _UNREACHABLE.search(printed):
         return "check that the node reaches the target; the next backup tries again"
     if NO_REPOSITORY in printed:
