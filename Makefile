@@ -64,6 +64,10 @@ collected: setup-test # compiles the tests once; otherwise each worker of a new 
 test-unit: setup-unit ## tests that need neither root nor other programs
 	$(PYTEST) -q -m 'not root' tests/unit
 
+.PHONY: test-newest
+test-newest: setup-test ## the build with GCC 15, and the unit tests on Python 3.14
+	packaging/newest_tools.sh
+
 .PHONY: setup-unit
 setup-unit:
 	@packaging/bootstrap.sh build

@@ -5,37 +5,43 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+import yaml
+from apps.images.publish import write_layout
 from e2e.api.test_e2e_dashboard import linked, open_page
 from rig.api.browser import browsing
+from rig.data.continuous import Shop
 from rig.instance import ROOT, Instance
+from rig.observability.receivers import WebReceiver
 from rig.specs import deployment, endpoint, service
 
 FOLDER = ROOT / "docs" / "pictures"
-VIEWS = {"overview": "#/", "service": "#/service/shop/web", "logs": "#/logs/blog"}
+VIEWS = {"overview": "#/", "service": "#/service/shop/web"}
+SIZE = (1400, 500)
 TRAFFIC_S = 240  # the charts begin when the node starts
-REQUESTS = {"shop.example.com/?product=[1-9999]": 17, "blog.example.com/?post=[1-9999]": 5}  # per second
+HOOK_PORT = 9876
+VISITORS = ("curl", "-sk", "--rate", "17/s", "--connect-to", "::127.0.0.1:443", "https://shop.example.com/?p=[1-9999]")
 
 
-def shop(version: str) -> str:
-    """Return a shop with two services."""
-    site = service("web:v1", 2, endpoints=endpoint(host="shop.example.com"), env={"VERSION": version})
-    orders = service("echo:v1", endpoints=endpoint(expose="internal"))
-    return deployment("shop", web=site, orders=orders)
-
-
-def blog() -> str:
-    """Return a blog whose mailer lacks a variable."""
-    script = 'echo "connecting to smtp.example.com:587"; echo "ERROR SMTP_PASSWORD is not set"; sleep 1; exit 1'
-    mailer = service("web:v1", endpoints=[], command={"args": ["sh", "-c", script]})
-    del mailer["health"]
-    return deployment("blog", site=service("echo:v1", endpoints=endpoint(host="blog.example.com")), mailer=mailer)
+def deploy_shop(node: Instance) -> None:
+    """Deploy two revisions of an app with HTTPS, and a PostgreSQL with backups."""
+    shop = Shop(node, node.base / "images")
+    shop.add_target()
+    write_layout(node.base / "postgres", ["postgres:17"])
+    node.zlayer("push", f"{node.base}/postgres", "zlayer.local/postgres:17")
+    database = yaml.safe_load(shop.file())["services"]["db"] | {
+        "image": {"name": "zlayer.local/postgres:17"},
+        "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
+    }
+    for version in "12":
+        web = service(f"web:v{version}", 2, endpoints=endpoint(host="shop.example.com", protocol="https"))
+        node.deploy(deployment("shop", web=web, db=database))
 
 
 async def take(link: str) -> None:
     """Write each view in light and dark."""
     with tempfile.TemporaryDirectory(prefix="zlayer-pictures-") as folder:
         async with browsing(Path(folder)) as browser:
-            await browser.resize(1200, 700)
+            await browser.resize(*SIZE)
             await open_page(browser, link, "#/")
             await asyncio.sleep(TRAFFIC_S)
             for name, place in VIEWS.items():
@@ -44,7 +50,7 @@ async def take(link: str) -> None:
                     "document.querySelector('main h1') && !document.body.innerText.includes('Loading…')"
                 )
                 for dark in (False, True):
-                    await browser.resize(1200, 700, dark=dark)
+                    await browser.resize(*SIZE, dark=dark)
                     await browser.picture(FOLDER / f"{name}{'-dark' if dark else ''}.png")
 
 
@@ -54,35 +60,16 @@ def main() -> None:
     with Instance() as node:
         node.port_words = []
         node.start()
-        node.deploy(shop("1"))
-        node.deploy(shop("2"))
-        node.deploy(blog(), check=False, timeout="10s")
-        clients = [
-            subprocess.Popen(
-                node.space.enter(
-                    [
-                        "curl",
-                        "-s",
-                        "-o",
-                        "/dev/null",
-                        "--rate",
-                        f"{rate}/s",
-                        "--connect-to",
-                        "::127.0.0.1:80",
-                        f"http://{url}",
-                    ]
-                ),
-                stdout=subprocess.DEVNULL,
-            )
-            for url, rate in REQUESTS.items()
-        ]
-        try:
-            with linked(node) as link:
-                asyncio.run(take(link))
-        finally:
-            for client in clients:
-                client.kill()
-                client.wait()
+        channel = node.space.socket()
+        channel.bind(("127.0.0.1", HOOK_PORT))
+        with WebReceiver(channel), linked(node) as link:
+            node.zlayer("notify", "add", "hook", f"http://127.0.0.1:{HOOK_PORT}/")
+            deploy_shop(node)
+            with subprocess.Popen(node.space.enter(VISITORS), stdout=subprocess.DEVNULL) as visitors:
+                try:
+                    asyncio.run(take(link))
+                finally:
+                    visitors.kill()
 
 
 if __name__ == "__main__":

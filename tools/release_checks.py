@@ -22,7 +22,7 @@ GIT_TIMEOUT_S = 120
 # These variables shorten a suite or select a part of it; such a run must not count as a pass.
 NARROWING = (
     *("MAKEFLAGS", "PYTEST_ADDOPTS", "AREA", "APPS", "PARTS", "RELEASE", "LIBRARY", "FUZZ_SECONDS", "ZLAYER_SOAK_S"),
-    *("SECONDS", "FAILOVERS", "SIMULATED", "REAL", "DATA_MB", "FAILED"),
+    *("SECONDS", "FAILOVERS", "SIMULATED", "RECOVERIES", "SENDERS", "REAL", "DATA_MB", "FAILED"),
 )
 
 # Inputs are pathspecs (gitglossary(7)).
@@ -73,6 +73,7 @@ def define_long_suite(group: tuple[str, ...]) -> Suite:
 # Quick suites come first: a fix for one of their failures would repeat the slow ones.
 SUITES = (
     Suite("test", (".",)),
+    Suite("test-newest", (*ON_NODES, "tests/unit")),
     Suite("test-more", (".",)),
     Suite("test-sanitized", DATA_PLANE),
     *map(define_long_suite, LONG_GROUPS),

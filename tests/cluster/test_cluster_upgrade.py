@@ -1,9 +1,11 @@
 """Upgrading a cluster node by node as `zlayer upgrade` advises, under load: two releases run side by side."""
 
+import contextlib
 from pathlib import Path
 
 import pytest
 from rig.cluster import Cluster, Machine, cluster_of
+from rig.earlier_release import earlier_release
 from rig.next_release import NEXT, next_release
 from rig.specs import deployment, service
 from rig.steady_load import steady_load
@@ -82,3 +84,26 @@ def _check_late_downgrade(first: Machine, second: Machine, worker: Machine) -> N
     worker.wait(lambda: NEXT in worker.api_checks().get("server", ""), f"the refusal, not {told}")
     message = next(node["message"] for node in first.json("node", "ls") if node["name"] == worker.name)
     assert f"install zlayer {NEXT} on it" in message
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_an_upgrade_from_the_last_release_loses_no_request(tmp_path: Path, nodes: int) -> None:
+    earlier = earlier_release(tmp_path, "53ff6525")
+    with cluster_of(nodes) as cluster:
+        first = cluster.server
+        for machine in cluster.machines:
+            machine.program = earlier
+        (start_nodes if nodes > 1 else Cluster.start)(cluster)
+        first.deploy(deployment("shop", web=service(replicas=3)))
+        before = {replica["pid"] for replica in first.replicas("shop/web")}
+        with contextlib.ExitStack() as stack:
+            loads = [stack.enter_context(steady_load(machine, 20)) for machine in cluster.machines]
+            for machine in cluster.machines:
+                restart(machine, ROOT)
+                first.zlayer("upgrade", "--to", __version__, "--check")
+            assert {node["version"] for node in first.json("node", "ls")} == {__version__}
+            assert {replica["pid"] for replica in first.replicas("shop/web")} == before
+            first.deploy(deployment("shop", web=service(replicas=3, env={"VERSION": "2"})))
+        assert [load.failed for load in loads] == [0] * nodes
+        assert min(load.sent for load in loads) > 40

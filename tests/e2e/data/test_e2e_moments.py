@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 import yaml
-from apps.images.layers import build, unpack
 from apps.images.programs import POSTGRES
 from e2e.data.test_e2e_continuous import END_SEGMENT, problems
 from rig.cli.busybox_project import write_project
@@ -363,7 +362,8 @@ def test_the_records_of_an_extension_that_was_added_later_are_replayed(shop: Sho
     shop.add_target()
     node.deploy(shop.file())
     shop.wait_until_uploaded()
-    unpack(build(POSTGRES[17]), tmp_path)
+    words = ["micromamba", "create", "-qy", "-p", f"{tmp_path}/sdk", "-c", "conda-forge", *POSTGRES[17].conda]
+    subprocess.run(words, check=True, timeout=600)  # the image has no headers
     headers, pid = next(tmp_path.rglob("fmgr.h")).parent, node.replicas("shop/db")[0]["pid"]
     words = ["cc", "-shared", "-fPIC", f"-I{headers}", "-xc", "-", "-o", f"/proc/{pid}/root{library}"]
     subprocess.run(words, input=EXTENSION, text=True, check=True, timeout=120)

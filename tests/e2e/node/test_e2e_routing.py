@@ -175,3 +175,24 @@ def test_a_cached_page_answers_until_a_purge_or_a_deploy(shared: Instance) -> No
     shared.zlayer("stop", "lab/web")
     shared.wait(lambda: shared.ask("/news", host="one.test").status == 503, "the stop")
     shared.zlayer("cache", "purge", "lab/web")
+
+
+SLOW_ROUTING = """
+import asyncio
+from zlayer.node.agent.network.node_routing import NodeRouting
+apply_policy = NodeRouting._apply_policy
+async def apply_slowly(self):
+    await asyncio.sleep(0.3)
+    await apply_policy(self)
+NodeRouting._apply_policy = apply_slowly
+"""
+
+
+def test_a_new_rule_applies_when_its_deploy_returns(instance: Instance) -> None:
+    instance.preparation = SLOW_ROUTING
+    instance.start()
+    instance.deploy(deployment("lab", web=service("web:v1", endpoints=endpoint())))
+    instance.deploy(deployment("lab", web=service("web:v1", endpoints=endpoint(allow=["192.0.2.7"]))))
+    assert instance.ask("/version").status == 403
+    instance.zlayer("rollout", "undo", "lab")
+    assert instance.ask("/version").status == 200

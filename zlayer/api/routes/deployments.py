@@ -158,6 +158,7 @@ class DeploymentRoutes(Controller):
             taken=checked.promotion.summary,
             copied=copied.reports,
         )
+        await deps.deployments.wait_for_routing(details.name)
         status = 201 if admitted.is_changed else 200
         return Response(details, status_code=status, headers={"ETag": etag(details.revision)})
 

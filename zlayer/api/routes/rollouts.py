@@ -93,8 +93,10 @@ async def undo_revision(
         to, revision = restores or to, None
     admitted = await deps.admission.undo(name, to=to, if_revision=revision, limits=limits, **author)
     log_write(request, "undo", admitted.record.spec.name, revision=admitted.record.revision)
+    details = deps.deployments.get(name)
+    await deps.deployments.wait_for_routing(name)
     return msgspec.structs.replace(
-        deps.deployments.get(name),
+        details,
         is_changed=admitted.is_changed or bool(upgrades),
         upgrades=upgrades,
         warnings=describe_as_warnings(losses),

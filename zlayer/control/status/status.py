@@ -34,6 +34,7 @@ T = TypeVar("T")
 
 _ViewsByService: TypeAlias = Mapping[str, Mapping[str, Sequence[AllocationView]]]  # deployment's key → service → views
 PURGE_WAIT_S = 10.0
+ROUTING_WAIT_S = 2.0  # usually milliseconds; a node that has just died must not delay a deploy for long
 
 
 class Deployments:
@@ -215,6 +216,18 @@ class Deployments:
                     purged=tuple(node.name for node, _ in nodes if node.name not in pending), pending=pending
                 )
             await changed.wait(deadline - self._clock.now())
+
+    async def wait_for_routing(self, deployment: str) -> None:
+        """Return when the proxies follow the deployment's present revision, or after ROUTING_WAIT_S.
+
+        A revision that changes only rules, such as `auth`, has no rollout that would wait for the proxies.
+        """
+        record = self._cache.snapshot(self._tables.deployments).get((deployment.lower(),))
+        changed, deadline = self.changed(), self._clock.now() + ROUTING_WAIT_S
+        while record is not None and (left_s := deadline - self._clock.now()) > 0:
+            if not 0 < read_reports(self._cache, self._tables).applied_revision < record.mod_revision:
+                return
+            await changed.wait(left_s)
 
     def changed(self) -> Wakeup:
         """Return a new Wakeup, which is notified of every change in the store."""
