@@ -83,6 +83,7 @@ class History:
                     edit()
                 self._random.choice(ships)()
             self._ship_clone()
+            self._ship_after_down()
             self._ship_copy_and_undo()
         except AssertionError as exc:
             raise AssertionError("\n".join((str(exc), *self._log))) from exc
@@ -96,7 +97,7 @@ class History:
     def _start(self) -> None:
         laptop = self._laptop
         laptop.write({file: "".join(f"{one}={self._new(one)}\n" for one in SOURCES[file]) for file in SOURCES})
-        laptop.write({".gitignore": "*.env\nbuild/\n*.db*\n", "compose.yaml": COMPOSE % (IMAGE, "first", "")})
+        laptop.write({".gitignore": "*.env\n*.ini\nbuild/\n*.db*\n", "compose.yaml": COMPOSE % (IMAGE, "first", "")})
         laptop.write({"www/index.html": "first", "www/build/app.js": "first", "data/seed.txt": "first"})
         _open_database(laptop.path / "data").close()
         commit_all(laptop.path)
@@ -130,7 +131,9 @@ class History:
         sender.write({file: self._random.choice((text, text, text, text, "", None))})
 
     def _build(self) -> None:
-        names = self._random.choice((("app.js", "a.js"), ("app.js", "b.js"), ("build.log",)))
+        names = self._random.choice(
+            (("app.js", "a.js"), ("app.js", "b.js"), ("build.log",), ("../a.ini",), ("../b.ini",))
+        )
         self._person().write({f"www/build/{name}": self._new("script") for name in names})
 
     def _run_locally(self) -> None:
@@ -168,6 +171,14 @@ class History:
         before, is_same = self._observe(), self._is_head_deployed
         result = self._ship(self._clone(), self._random.choice(({}, {"API_TOKEN": "", "DB_PASSWORD": ""})))
         assert not is_same or (result.code, self._observe()) == (0, before), "rule 1: the same commit"
+
+    def _ship_after_down(self) -> None:
+        if not self._is_head_deployed:
+            return
+        before = self._observe()
+        self._server.down(self._name)
+        self._log.append(self._clone().ship())
+        assert self._observe()._replace(revision=before.revision) == before, "rule 1: after down"
 
     def _ship_copy_and_undo(self) -> None:
         """Copy production's data to a machine, as `zlayer cp` does, ship it, and go back."""
@@ -250,6 +261,7 @@ class History:
         files = {str(path.relative_to(top)): path.read_text() for path in top.rglob("*") if path.is_file()}
         if not (top / "build/app.js").exists():
             files = {name: text for name, text in old.www.items() if name.startswith("build/")} | files
+        files = {name: text for name, text in old.www.items() if name.endswith(".ini")} | files
         assert new.www == files, f"rule 1: {new.www}, not {files}"
 
     def _check_plan(self, said: str, old: State, new: State) -> None:

@@ -10,7 +10,7 @@ from rig.seeds import choose_seed
 
 from histories.senders import History
 from zlayer.api.routes import deploy_checks
-from zlayer.cli.ship.kept_files import KeptFiles
+from zlayer.cli.ship.mounts.kept_files import KeptFiles
 from zlayer.control import Admission
 from zlayer.model.origins import Origins
 from zlayer.model.security.secrets import SecretRequest

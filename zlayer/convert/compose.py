@@ -160,18 +160,19 @@ def _finish(project: Project, drafts: list[ServiceDraft], others: list[Remark]) 
     for draft in drafts:
         for name in _SERVICE_ONLY if draft.is_job else ():
             draft.fields.pop(name, None)
-    for _ in range(_MAX_REMOVED_FIELDS):
+    for removed in range(_MAX_REMOVED_FIELDS):
         services = {draft.name: _in_order(draft.fields) for draft in drafts}
         whole = {"version": "v1", "deployment": deployment_name(project.name), "services": services}
         text = write_plain(whole, is_short=True)
-        found = parse(text, source="file", limits=SpecLimits(), folder="/")
-        if not found.errors:
+        is_valid = not removed and project.direct is not None and project.direct.is_valid(text)
+        errors = () if is_valid else parse(text, source="file", limits=SpecLimits(), folder="/").errors
+        if not errors:
             remarks = [*project.remarks, *others, *_of_secrets(drafts), *network_remarks(project, drafts)]
             remarks += [remark for draft in drafts for remark in draft.remarks]
             # Several services may share a line
             once = {(one.source, one.line, one.text): one for one in sorted(remarks, reverse=True)}
             return Converted(text, tuple(sorted(once.values())), needs_of(drafts))
-        mistake = found.errors[0]
+        mistake = errors[0]
         _, name, *parts = (*(key or part for key, part in _SEGMENT.findall(mistake.path)), "", "")
         owner = next((one for one in drafts if one.name == name), None)
         if owner is None or not owner.drop_invalid(parts, mistake.text):

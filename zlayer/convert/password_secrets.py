@@ -7,9 +7,11 @@ from urllib.parse import unquote
 
 from zlayer.base.redact import is_secret_name
 from zlayer.convert.command_passwords import find_in_commands, move_from_commands
+from zlayer.convert.project import Project
 from zlayer.convert.script_passwords import find_known, is_distinctive
 from zlayer.convert.service_draft import ServiceDraft
-from zlayer.convert.value_sources import PLACEHOLDER, name_in
+from zlayer.convert.tokens import has_token, is_token
+from zlayer.convert.value_sources import PLACEHOLDER, SHELL, name_in
 from zlayer.convert.variables import is_secret_value
 from zlayer.model.deployment import env_source
 from zlayer.model.origins import short_hash
@@ -51,8 +53,9 @@ def move_passwords(drafts: Iterable[ServiceDraft], deployment: str) -> Mapping[s
     for draft, key, text in recorded:
         draft.fields["env"][key] = text
     known = _find_known(drafts, names) | kept
+    in_texts = _find_tokens(drafts[0].project, known, names) | known
     for draft in drafts:
-        _move_from_texts(draft, known, names)
+        _move_from_texts(draft, in_texts, names)
         move_from_commands(draft, known, functools.partial(_add_variable, draft, known, names))
         _move_from_build(draft, known)
         _report_remaining(draft, known)
@@ -157,6 +160,27 @@ def _find_known(drafts: Iterable[ServiceDraft], names: SecretNames) -> dict[str,
         for _, value in find_in_commands(draft):
             known.setdefault(value, f"{draft.name}-password")
     return {value: name for value, name in (known | names.by_value).items() if is_distinctive(value)}
+
+
+def _find_tokens(project: Project, known: Collection[str], names: SecretNames) -> dict[str, str]:
+    """Return the values from outside of git that look like keys, or follow one, each with a name for its secret."""
+    if project.direct is None:
+        return {}
+    sources, tokens = project.sources, dict[str, str]()
+    running = {*_SECRET.findall(str((project.direct.running_env, project.direct.running_files)))}
+    asked = sorted(sources.values.keys() & project.variables.asked)
+    given = [(sources.source_of[name], name, sources.values[name]) for name in asked]
+    given += [(file, name, value) for file, values in sources.files.items() for name, value in values.items() if value]
+    for source, name, value in given:
+        if source in sources.tracked or PLACEHOLDER.search(value) or find_known(value, known):
+            continue
+        # The ending keeps it apart from a secret that the user has named after the variable
+        label = f"{name}-value" if source in (SHELL, sources.dotenv) else f"{source[-30:]}-{name}-value"
+        if names.usual_name(label) in running and (is_distinctive(value) or "://" in value):
+            tokens[value] = label
+        elif project.direct.stores_tokens and (has_token(value) if source == SHELL else is_token(name, value)):
+            tokens.setdefault(value, label)
+    return tokens
 
 
 def _move_from_texts(draft: ServiceDraft, known: Mapping[str, str], names: SecretNames) -> None:

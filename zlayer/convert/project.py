@@ -48,6 +48,8 @@ class Direct(msgspec.Struct, frozen=True, kw_only=True):
     origins: Origins | None = None  # of the running revision
     git: Git = Git()
     limits_restarts: bool = True  # False: the server has a release before 0.4.0
+    stores_tokens: bool = False  # False: a value that only looks like a key becomes no new secret
+    is_valid: Callable[[str], bool] = lambda _: False  # True: the caller has parsed this result, and found no mistake
 
 
 class Project(msgspec.Struct, frozen=True):

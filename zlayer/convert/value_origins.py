@@ -12,6 +12,7 @@ from zlayer.convert.password_secrets import COMMAND_VARIABLE, list_secrets, list
 from zlayer.convert.project import Project
 from zlayer.convert.script_passwords import find_known, is_distinctive
 from zlayer.convert.service_draft import ServiceDraft
+from zlayer.convert.tokens import has_token
 from zlayer.convert.value_sources import PLACEHOLDER, SERVER, SHELL, Values, name_in, with_placeholders
 from zlayer.convert.variables import Variables, is_secret_value, list_variables
 from zlayer.model.origins import UNKNOWN, Origins, short_hash
@@ -136,7 +137,7 @@ class _Templates:
         is_part = bool(entries) and template == escape_references(value)
         is_part |= is_distinctive(rest) and any(rest in secret for secret in self._names)
         is_secret = (is_secret_name(name) and is_secret_value(rest)) or hide_fields(hide_passwords(rest)) != rest
-        return UNKNOWN if is_part or is_secret else template
+        return UNKNOWN if is_part or is_secret or has_token(rest) else template
 
     def _is_visible(self, name: str, value: str, entries: Sequence[tuple[str, str]]) -> bool:
         """Return whether the variable has put its value into the deployment file, where every reader sees it."""

@@ -54,6 +54,7 @@ class DeployRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     images_from: str = ""  # an environment: deploy the digests that it runs. `note` must name the same git commit
     branch: Annotated[str, msgspec.Meta(max_length=255)] = ""  # with the environment `preview`: what it previews
     secrets: dict[str, str] = {}  # values by name, stored with the revision; only from a caller who may set secrets
+    secret_hashes: dict[str, str] = {}  # of further values, which a plan compares although they are not sent
     origins: Origins | None = None  # stored with the revision
     began_at: float | None = None  # `now` of the deployment's origins: refuse the file if a later deploy was first
     kept_from: str = ""  # the fingerprint of the origins that gave values of the file: refuse it if they have changed

@@ -32,6 +32,8 @@ class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     unset: tuple[str, ...] = ()  # variables that had neither a value nor a default
     arguments: tuple[str, ...] = ()  # variables of the shell that gave build arguments
     paths: dict[str, SentPath] = {}  # by `source`
+    own_files: tuple[str, ...] = ()  # hashes of the paths of which an environment has got its own version
+    contexts: tuple[str, ...] = ()  # hashes of the build contexts outside of the repository, by their paths from it
     compose_file: str = ""
     project: tuple[str, ...] = ()  # hashes of the sender's folder and of the names of its git remotes
     remarks: tuple[str, ...] = ()  # hashes of those that were printed
@@ -62,6 +64,7 @@ class OriginsView(msgspec.Struct, frozen=True, kw_only=True):
     origins: Origins | None = None  # None: the sender of the revision has recorded none
     secrets: tuple[str, ...] = ()  # the names of those that the deployment may use
     may_store_secrets: bool = False
+    is_deleted: bool = False  # `spec` and `origins` are those from before `zlayer down`
 
 
 class SentLayer(msgspec.Struct, frozen=True, kw_only=True):

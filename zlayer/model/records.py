@@ -69,6 +69,8 @@ class DeletedRecord(msgspec.Struct, frozen=True, kw_only=True):
     spec: Deployment  # only the fields that name something outside the deployment
     deleted_at: float
     shared_hosts: tuple[tuple[str, str], ...] = ()  # (deployment, host) of others that overlapped its hosts then
+    sent: Deployment | None = None  # variables, files and mounts, for a sender who lacks their sources
+    origins: Origins | None = None  # of `sent`
 
 
 class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):

@@ -52,6 +52,22 @@ def read_origins(sender: Sender) -> str:
     return sender.server.call(sender.server.plane.get(f"/api/v1/deployments/{sender.name}/origins")).body.decode()
 
 
+def forget_origins(sender: Sender) -> None:
+    """Make the only revision one of release 0.3.0."""
+    server, plane, table = sender.server, sender.server.plane, sender.server.plane.tables.revisions
+    server.call(plane.until(lambda: plane.deployments.get(sender.name).is_settled))
+    [record] = server.read(lambda: [one for one in plane.cache.snapshot(table).values() if one.key[0] == sender.name])
+    older = table.op_put(record.key, msgspec.structs.replace(record.value, origins=None, sender=None))
+    server.call(plane.cache.write(plane.tables, (), (older,)))
+
+
+def add_environments(laptop: Sender) -> None:
+    text = (laptop.path / "zlayer.yaml").read_text()
+    laptop.write({"zlayer.yaml": text + "environments: {staging: {}, preview: {}}"})
+    commit_all(laptop.path)
+    laptop.ship()
+
+
 def state(sender: Sender) -> tuple[object, ...]:
     return sender.server.revision(sender.name), sender.server.secrets(sender.name), sender.server.env(sender.name)
 
@@ -127,14 +143,7 @@ def test_files_of_git_always_apply(laptop: Sender, server: Server) -> None:
 
 def test_a_revision_without_origins_refuses_a_sender_who_lacks_a_source(laptop: Sender, server: Server) -> None:
     start(laptop, f"{PASSWORDS}, env_file: web.env, volumes: ['./dist:/www:ro']", {"web.env": "A=1", "dist/a": "1"})
-    spec = server.read(lambda: server.plane.deployments.record(laptop.name).spec)
-    table = server.plane.tables.revisions
-    server.call(server.plane.until(lambda: server.plane.deployments.get(spec.name).is_settled))
-    [record] = server.read(
-        lambda: [one for one in server.plane.cache.snapshot(table).values() if one.key[0] == spec.key]
-    )
-    older = table.op_put(record.key, msgspec.structs.replace(record.value, origins=None, sender=None))
-    server.call(server.plane.cache.write(server.plane.tables, (), (older,)))
+    forget_origins(laptop)
     before, ci = state(laptop), laptop.clone("ci")
     assert "passwords would be empty" in ci.ship("--yes", code=1)
     for files in ({".env": "", "web.env": "A=1"}, {".env": DOTENV, "web.env": ""}):
@@ -295,21 +304,32 @@ def test_a_compose_file_in_a_subfolder_mounts_the_repositorys_files(laptop: Send
     assert (laptop.path / "zlayer.yaml").exists() == (command == "ship")
 
 
-def test_a_script_does_not_replace_another_project_of_the_same_name(laptop: Sender, server: Server) -> None:
+@pytest.mark.parametrize("keys", ["", "volumes: ['data:/data']"])
+def test_a_script_does_not_replace_another_project_that_has_data(laptop: Sender, server: Server, keys: str) -> None:
     words = ("deploy", "compose.yaml", "--detach")
-    laptop.write(compose("", f"  worker: {{image: '{IMAGE}'}}"))
+    laptop.write(compose(keys, f"  worker: {{image: '{IMAGE}'}}"))
     commit_all(laptop.path)
     assert laptop.type(*words).code == 0
-    for sender, code in ((Sender(server, laptop.home.with_name("other"), laptop.name), 2), (laptop.clone("ci"), 0)):
-        sender.write(compose(""))
-        assert sender.type(*words).code == code
+    other, ci = Sender(server, laptop.home.with_name("other"), laptop.name), laptop.clone("ci")
+    for sender in (other, ci):
+        sender.write(compose(keys))
+    result = other.type(*words)
+    assert (result.code, "from another folder" in result.said) == (2 if keys else 0, True)
+    assert ci.type(*words).code == 0
 
 
-def test_an_image_that_cannot_be_built_is_pulled_only_after_a_yes(laptop: Sender) -> None:
+def test_an_image_that_cannot_be_built_causes_a_question_or_a_warning(laptop: Sender) -> None:
     laptop.write(compose("build: {context: ., network: host}"))
-    assert f"Pull {IMAGE} from its registry instead?" in laptop.ship(code=2)
-    laptop.ship("--yes")
+    assert f"Pull {IMAGE} from its registry instead?" in laptop.ship(answers="\nn\n", code=1)
     assert "only if you have built and pushed it" in laptop.ship()
+
+
+def test_a_service_without_an_image_runs_one_that_was_pushed(laptop: Sender, server: Server) -> None:
+    start(laptop, "volumes: ['./a:/a:ro']", {"a": "1"})
+    other = Sender(server, laptop.home, f"{laptop.name}b")
+    other.write({"compose.yaml": "services: {web: {hostname: a}}"})
+    server.call(server.plane.images.name(f"{other.name}-web", server.service(laptop.name).volumes[0].digest))
+    assert "warning: the service web has neither" in other.ship()
 
 
 def test_build_arguments_follow_compose_and_none_is_lost(laptop: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -336,6 +356,7 @@ def test_a_ship_converts_the_project_once(laptop: Sender, monkeypatch: pytest.Mo
     convert = Mock(wraps=compose_source.convert)
     monkeypatch.setattr(compose_source, "convert", convert)
     monkeypatch.setattr(deployment_file, "parse", parse := Mock(wraps=deployment_file.parse))
+    monkeypatch.setattr("zlayer.convert.compose.parse", parse)
     start(laptop)
     assert (convert.call_count, parse.call_count) == (1, 1)
 
@@ -423,34 +444,121 @@ def test_a_default_in_git_does_not_replace_the_secret_of_a_later_env_file(laptop
         assert server.env(laptop.name) == {"PASSWORD": "moss-7120", "A": "0", "B": "2"}
 
 
-def test_an_environment_warns_of_productions_files_and_names_its_own(laptop: Sender) -> None:
-    files = {"conf/a.local": "1", "c.local": "1", ".env.staging": DOTENV, ".gitignore": ".env*\n*.local*"}
-    start(laptop, f"{PASSWORDS}, configs: [c], volumes: ['./conf:/conf:ro']", files, "configs: {c: {file: c.local}}")
-    laptop.write({"zlayer.yaml": (laptop.path / "zlayer.yaml").read_text() + "environments: {staging: {}}"})
-    commit_all(laptop.path)
-    laptop.ship()
-    said = laptop.ship("--env", "staging")
-    for text in ("create conf/a.local.staging", "create c.local.staging", ".env.staging has production's value"):
-        assert text in said
-    laptop.write({"conf/a.local.staging": "2", "c.local.staging": "2", ".env.staging": "TOKEN=own-1\nPASSWORD=own-2"})
-    said = laptop.ship("--env", "staging")
-    assert "production's" not in said
-    assert "api-token (.env.staging)" in said
+def test_a_sender_with_one_ignored_file_keeps_the_others_and_a_removal_is_named(laptop: Sender, server: Server) -> None:
+    files = dict.fromkeys(("w/a.local", "w/b.local", "w/c.local", "w/old.local", "w/dist/a", "w/dist/old"), "0")
+    start(laptop, "volumes: ['./w:/w:ro']", files)
+    laptop.write({"w/old.local": None})
+    said, ann, bob = laptop.ship(), laptop.clone("ann"), laptop.clone("bob")
+    for text in "123":
+        ann.write({"w/a.local": text})
+        bob.write({"w/b.local": text, "w/dist/a": text})
+        said += ann.ship() + bob.ship()
+        assert server.files(ann.name, "/w") == {"a.local": text, "b.local": text, "c.local": "0", "dist/a": text}
+    assert re.findall("removes +the server's (.*)", said) == ["w/old.local", "w/dist/old"]
+    assert len(server.call(server.plane.images.inspect(server.service(ann.name).volumes[0].image))[2]) == 4
+
+
+@pytest.mark.parametrize("use", ["configs: [c]", "volumes: ['./c:/c:ro']", "volumes: ['./c/a.local:/c:ro']"])
+def test_an_environment_gets_productions_file_neither_at_first_nor_later(laptop: Sender, server: Server, use) -> None:
+    files = {"c/a.local": "of-production", ".env.staging": DOTENV, ".gitignore": ".env*\n*.local*"}
+    start(laptop, f"{PASSWORDS}, {use}", files, "configs: {c: {file: c/a.local}}")
+    add_environments(laptop)
+    assert "create c/a.local.staging" in laptop.ship("--env", "staging", code=1)
+    laptop.write({"c/a.local.staging": "own"})
+    assert ".env.staging has production's value" in laptop.ship("--env", "staging")
     assert "values of .env.staging" in laptop.clone("ci").ship("--env", "staging")
+    laptop.write({"c/a.local.staging": None, ".env.staging": "TOKEN=own-1\nPASSWORD=own-2"})
+    assert "api-token (.env.staging)" in laptop.ship("--env", "staging", "--yes")
+    service = server.service(staging := f"{laptop.name}-staging")
+    assert ({file.content for file in service.files} or {*server.files(staging, "/c").values()}) == {"own"}
 
 
-def test_a_key_that_readers_see_causes_a_warning(laptop: Sender) -> None:
-    dotenv = f"PAY=sk_live_{'a' * 20}\nHOOK=https://hooks.slack.com/services/T0/B0/a\nA_KEY=sk_live_{'b' * 20}\nB=1"
-    files = {".env": dotenv, "c.local": "password: moss-7120"}
+def test_an_environment_gets_builds_and_what_it_shares_but_no_data(laptop: Sender, server: Server) -> None:
+    files = {"w/dist/a": "1", "w/users.local": "1", "a.local": "1", ".env.staging": "A=1"}
+    start(laptop, "volumes: ['./w:/w', './a.local:/a:ro']", files)
+    add_environments(laptop)
+    for yes in (["--yes"], []):
+        assert "staging gets a.local" in laptop.ship("--env", "staging", *yes)
+    staging = f"{laptop.name}-staging"
+    assert server.files(staging, "/w") == {"dist/a": "1"}
+    path = f"/api/v1/deployments/{staging}/sent-files?image={server.service(staging).volumes[0].image}"
+    assert [name for one in server.call(server.plane.get(path)).json for name in one["replaced"]] == []
+
+
+@pytest.mark.parametrize(
+    ("keys", "token"),
+    [
+        ("env_file: .env", f"sk_live_{'a' * 20}"),
+        ("environment: {X: $X, Y: 'to ${X}'}", "https://hooks.slack.com/services/T0/B0/a"),
+        ("env_file: .env", "Xy7" * 12),
+    ],
+)
+def test_a_token_with_a_harmless_name_reaches_no_reader_and_no_preview(laptop: Sender, keys: str, token: str) -> None:
+    dotenv = f"X={token}\nCLIENT_ID={'Ab1' * 12}"
+    start(laptop, keys, {".env": dotenv, ".env.preview": dotenv})
+    add_environments(laptop)
+    before, ci = state(laptop), laptop.clone("ci", is_deployer=True)
+    assert (len(laptop.server.secrets(ci.name)), laptop.server.env(ci.name)["X"]) == (1, token)
+    for own in (None, dotenv, dotenv.replace(token, "")):
+        ci.write({".env": own})
+        ci.ship()
+        assert (state(laptop), token in read_origins(laptop)) == (before, False)
+    assert "would get production's password" in laptop.ship("--preview", "try", code=1)
+
+
+def test_a_deployer_goes_on_with_a_token_that_it_may_not_store(laptop: Sender, server: Server) -> None:
+    files = {"c.local": "password: fern-3301"}
     said = start(laptop, "env_file: .env, configs: [c]", files, "configs: {c: {file: c.local}}")
-    assert sorted(re.findall("every reader sees (.*) of web", said)) == ["HOOK", "PAY", "the file /c"]
-    assert "sk_live" not in said
-
-
-def test_ci_learns_what_the_server_keeps_and_that_down_ends_it(laptop: Sender, server: Server) -> None:
-    start(laptop, "environment: {TOKEN: '${TOKEN:-for-tests}', A: $A}", {".env": "A=1"})
     ci = laptop.clone("ci", is_deployer=True)
-    assert "warning" not in ci.ship()
-    server.call(server.plane.request("DELETE", f"/api/v1/deployments/{ci.name}"))
-    server.call(server.plane.until(lambda: server.plane.admission.find_record(ci.name) is None))
-    assert "`zlayer down` has removed it" in ci.ship(code=1)
+    ci.write({".env": f"{DOTENV}PAY=sk_live_{'a' * 20}"})
+    assert re.findall("every reader sees (.*) of web", said + ci.ship()) == ["the file /c", "PAY"]
+    laptop.clone("operator").ship()
+    assert "sk_live" not in read_origins(ci)
+    assert "sk_live" in server.env(ci.name)["PAY"]
+
+
+def test_ci_ships_after_down_until_a_secret_is_removed(laptop: Sender, server: Server) -> None:
+    files = {"w/a.local": "1", "w/b": "1", "c.local": "1"}
+    start(laptop, f"{PASSWORDS}, configs: [c], volumes: ['./w:/w:ro']", files, "configs: {c: {file: c.local}}")
+    before, ci = state(laptop), laptop.clone("ci", is_deployer=True)
+    for text in "12":
+        server.down(ci.name)
+        ci.write({"w/b": text})
+        assert "values of .env" in ci.ship()
+        assert (state(ci), server.service(ci.name).files[0].content) == (before, "1")
+        assert server.files(ci.name, "/w") == {"a.local": "1", "b": text}
+    [mount] = server.service(ci.name).volumes
+    server.down(ci.name)
+    assert mount.digest in server.read(server.plane.admission.images).kept
+    server.call(server.plane.images.remove(mount.image))
+    for text in "23":
+        ci.write({"w/b": text})
+        assert "no server has the files of ./w" in ci.ship(code=1)
+    laptop.ship()
+    server.down(ci.name)
+    server.call(server.plane.secrets.remove(f"{ci.name}-api-token"))
+    assert "keeps no values" in ci.ship(code=1)
+
+
+def test_a_script_needs_no_yes_for_outside_values_that_the_server_has(laptop: Sender) -> None:
+    files = {"../prod.env": f"{DOTENV}URL=pg://a:fern-3301@db/a\nDEBUG=0\nB=1", "../key": "key-4711\n"}
+    keys, rest = "env_file: ../prod.env, secrets: [s]", "secrets: {s: {file: ../key}}"
+    start(laptop, keys, files, rest, exported={"ZLAYER_AUTO_CONFIRM": "1"})
+    forget_origins(laptop)
+    before, ci = state(laptop), laptop.clone("ci")
+    changes = (("high", "own"), ("birch", "own"), ("fern", "own"), ("@db", "@own"), ("key-", "own"), ("G=0", "G=1"))
+    for old, new in (("", ""), *changes, ("B=1", "NEW_KEY=own-1"), ("", "")):
+        ci.write({".env": DOTENV} | {name: text.replace(old, new) for name, text in files.items()})
+        assert ("without your consent" in ci.ship(code=int(old != new))) == (old != new)
+        assert state(ci) == before
+    assert not re.search(rb"birch|fern|4711|[@\"]own\b", b"".join(ci.bodies))
+
+
+def test_a_new_build_of_an_outside_folder_needs_a_yes_or_its_own_dockerfile(laptop: Sender, monkeypatch) -> None:
+    monkeypatch.setattr(image_builds.ImageBuilds, "build_and_send", lambda *_: {"web": IMAGE})
+    assert "which is outside of the project" in start(laptop, "build: ../api", {"../api/Dockerfile": "FROM scratch"})
+    laptop.write({**compose(f"build: {{context: .., dockerfile: {laptop.name}/Dockerfile}}"), "Dockerfile": "FROM a"})
+    commit_all(laptop.path)
+    assert "without your consent" in laptop.ship(code=1)
+    laptop.ship("--yes")
+    laptop.clone("ci").ship()

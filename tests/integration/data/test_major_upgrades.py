@@ -227,6 +227,17 @@ async def test_a_new_password_comes_after_the_upgrade_and_goes_with_a_roll_back(
         assert (image_of(plane), env(), node.volumes[DATA]) == ("postgres:17", {}, ("17", "rows"))
 
 
+async def test_a_failed_upgrade_stores_no_secret_of_its_deploy(tmp_path: Path) -> None:
+    async with with_database(tmp_path) as (plane, node):
+        spec = shop(17).replace("volumes:", "env: {API_KEY: $S:shop-key}, volumes:")
+        body = {"spec": spec, "upgrades_data": True, "secrets": {"shop-key": "birch-5521"}}
+        node.steps_left, node.error = 0, HostError("the disk is full")
+        assert b"the disk is full" in (await plane.request("POST", "/api/v1/deployments", body)).body
+        assert await plane.secrets.list() == []
+        assert (await plane.request("POST", "/api/v1/deployments", body)).status == 201
+        assert plane.deployments.record("shop").spec.services["db"].secrets == {"shop-key": 1}
+
+
 async def test_a_fault_at_any_step_leaves_one_version_with_all_rows(tmp_path: Path) -> None:
     async with with_database(tmp_path) as (plane, node):
         asked, killed = parse(shop(17), source="shop.yaml", limits=SpecLimits()).deployment, []

@@ -100,6 +100,10 @@ class Server:
         record = self.read(lambda: self.plane.admission.find_record(name))
         return 0 if record is None else record.revision
 
+    def down(self, name: str) -> None:
+        self.call(self.plane.admission.delete(name))
+        self.call(self.plane.until(lambda: self.plane.admission.find_record(name) is None))
+
     def service(self, name: str, service: str = "web") -> Service:
         return self.read(lambda: self.plane.deployments.record(name).spec.services[service])
 

@@ -62,7 +62,7 @@ async def check_deploy(
 
     Changes no deployment and no secret. Raises ZlayerError.
     """
-    if data.secrets and not may_store_secrets(request):  # a comparison would let the caller guess a value
+    if (data.secrets or data.secret_hashes) and not may_store_secrets(request):  # it could guess a value
         why = "that needs the role operator, without a limit to deployments"
         raise ForbiddenError("you may not store secrets", why=why, fix="send the file without `secrets`")
     promotion = await find_promotion(request, data, deps)
@@ -88,6 +88,7 @@ async def check_deploy(
     await deps.secrets.check_logins(spec)
     await deps.certificates.zones.check_auto_hosts(spec)
     secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check)
+    secrets |= await deps.secrets.compare(spec, data.secret_hashes)
     losses = await find_losses(deps, spec, unbuilt=unbuilt) + conflicts
     return CheckedDeploy(
         spec=spec,

@@ -39,7 +39,6 @@ from zlayer.control.admission.senders import StaleSecretError
 from zlayer.data import Author
 from zlayer.errors import NotFoundError, StoreUnavailableError
 from zlayer.model.api import STATES_PER_PAGE, DeploymentDetails, DeploymentProgress, DeploymentSummary, DeployRequest
-from zlayer.model.security.secrets import SecretRequest
 from zlayer.spec import dump, dump_short
 
 log = logging.getLogger(__name__)
@@ -133,7 +132,6 @@ class DeploymentRoutes(Controller):
         )
         upgrades: tuple[str, ...] = ()
         if needs_upgrade(losses):
-            await _create_secrets(checked, data, deps)
             upgrades = await upgrade_data(deps, deployment, author)
         revision = None if upgrades else revision  # each upgrade has made a revision
         has_images = data.built or data.sent
@@ -273,12 +271,6 @@ class DeploymentRoutes(Controller):
         check_role(request, deps.deployments.record(name).spec)
         record = await deps.admission.delete(name, if_revision=if_match(request))
         log_write(request, "delete", record.spec.name, revision=record.revision)
-
-
-async def _create_secrets(checked: CheckedDeploy, data: DeployRequest, deps: ServerDeps) -> None:
-    """Store the new secrets ahead of an upgrade of data, whose own revisions may name them."""
-    for name in (name for name, change in checked.secrets.items() if change == "new"):
-        await deps.secrets.put(name, SecretRequest(text=data.secrets[name], grant=(checked.spec.grantee,)))
 
 
 async def _admit(

@@ -49,12 +49,15 @@ async def list_sent_files(
     name: FromPath[str], deps: Deps, request: Request[Any, Any, Any], image: FromQuery[str] = ""
 ) -> list[SentLayer]:
     """List the files in the `image` of a mounted path, by layer, the lowest first."""
-    record = deps.admission.find_record(name.lower())
-    check_may_deploy(request, record.spec if record is not None else Deployment(name=name))
-    services = (service for revision in deps.deployments.history(name) for service in revision.spec.services.values())
+    record, left = deps.admission.find_record(name.lower()), deps.admission.find_left_spec(name.lower())
+    check_may_deploy(request, record.spec if record is not None else left or Deployment(name=name))
+    specs = [left] if left is not None else [revision.spec for revision in deps.deployments.history(name)]
+    services = (service for spec in specs for service in spec.services.values())
     digests = {volume.image: volume.digest for service in services for volume in service.volumes}
     if image not in digests:
         raise NotFoundError(f"{name} mounts no such image", fix=f"zlayer get deployment {name} -o yaml")
+    if left is not None and await deps.node.images.find_uploaded(image) is None:
+        return []  # it was pruned
     stored = await deps.node.images.ensure(image, digest=digests[image])
     return await asyncio.to_thread(_list_layers, await deps.node.images.list_layers(stored))
 

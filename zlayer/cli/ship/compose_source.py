@@ -3,7 +3,7 @@
 import contextlib
 import os
 import re
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
@@ -11,7 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from zlayer.cli.images.images import TRANSFER_TIMEOUT_S
-from zlayer.cli.ship.deployed import Deployed, read_deployed
+from zlayer.cli.ship.deployed import Deployed, has_image, read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.environment_files import (
@@ -22,6 +22,7 @@ from zlayer.cli.ship.environment_files import (
     require_own_files,
     without_exported,
 )
+from zlayer.cli.ship.git_note import name_project
 from zlayer.cli.ship.missing_values import find_doubtful, refuse_new_variables, refuse_placeholders
 from zlayer.cli.ship.older_servers import lacks_compose_fields
 from zlayer.cli.ship.outside_files import OutsideFiles
@@ -31,7 +32,7 @@ from zlayer.cli.ship.visible_secrets import describe_visible_secrets
 from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.config import SpecLimits
-from zlayer.convert import Converted, Direct, Disk, convert, deployment_name, named_files, usual_files
+from zlayer.convert import Converted, Direct, Disk, Needs, convert, deployment_name, named_files, usual_files
 from zlayer.convert.project import Reader, find_project_name, read_values
 from zlayer.convert.value_sources import Git
 from zlayer.errors import InvalidError, NotFoundError, SpecError
@@ -41,7 +42,7 @@ from zlayer.model.origins import Origins, short_hash
 from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.database_ports import database_port
 from zlayer.model.storage.written_data import find_database, secret_in
-from zlayer.spec import Compose, Located, read_compose, read_located, write_plain
+from zlayer.spec import Compose, Located, Parsed, read_compose, read_located, write_plain
 
 _OVERRIDE = "warning: {} is merged with {}, as by docker compose. If it is for development, remove it in " + FILE
 _NOT_READ = f"is not in `compose` of {FILE}, although docker compose reads it. If it is for production, add it there"
@@ -89,7 +90,7 @@ def read_compose_source(
         return None
     reader = _ProjectReader(project, client, target, dialog)
     hosts = find_hosts(project.made_from is not None) if find_hosts is not None else ()
-    is_first = project.made_from is not None and client is not None and not reader.deployed.view.spec
+    is_first = project.made_from is not None and client is not None and not reader.deployed.is_running
     if is_first and find_hosts is not None and client is not None and client.is_remote:
         project = _without_ignored_override(project)
     at_root, origins = _move_to_root(project), reader.deployed.origins
@@ -114,8 +115,10 @@ class _ProjectReader:
         name = _name_in(project.text)
         self._name = name or deployment_name(find_project_name(project.files, self._read, self._variables))
         self.deployed = Deployed() if client is None else read_deployed(client, self._name, *target)
-        server = client.transport.where if client is not None and client.is_remote else ""
-        self._outside = OutsideFiles(project.folder, server, self._environment, dialog)
+        if self.deployed.view.is_deleted and not _is_same_project(project, self.deployed.origins):
+            view = msgspec.structs.replace(self.deployed.view, spec="", origins=None)
+            self.deployed = Deployed(view, keeps_origins=True)
+        self._outside = OutsideFiles(project.folder, client, self._environment, self.deployed, dialog)
         self._may_copy = cache(self._outside.may_copy)
 
     def convert(self, project: _Project, more_hosts: Sequence[str], *, copies_files: bool) -> Source:
@@ -129,18 +132,7 @@ class _ProjectReader:
             hosts[host] = entry if "=" in entry else hosts.get(host, entry)
         convert_files = partial(convert, project.files, hosts=(*hosts.values(),), folder=str(folder))
         direct = self._describe_target(project, copies_files=copies_files)
-        run = partial(convert_files, Disk(self._read, list_names), self._variables, direct=direct)
-        converted = _with_secret_files(run(moves_passwords=True), partial(read_values, read=self._read, direct=direct))
-        for name in map(os.path.normpath, compose.requires):  # also one that the compose files no longer read
-            converted.values.origins.files.setdefault(name, {})
-        own = project.text
-        if project.made_from is not None:
-            requires = tuple(os.path.relpath(one, folder) for one in converted.needs.env_files)
-            section = _write_compose(Compose(files=compose.files, hosts=converted.hosts, requires=requires))
-            own = write_plain({"version": "v1", "deployment": self._name}) + section
-            _refuse_without_image(project.made_from, set(converted.needs.without_image) - self.deployed.services.keys())
-        elif tuple(hosts.values()) != compose.hosts:
-            own = _replace_compose(own, msgspec.structs.replace(compose, hosts=converted.hosts), project.path)
+        header = write_plain({"version": "v1", "deployment": self._name})
         short = Source(
             project.path,
             "",
@@ -148,30 +140,67 @@ class _ProjectReader:
             environment=self._environment,
             branch=self._branch,
             deployed=self.deployed,
-            own_text=own,
             compose_files=project.files,
         )
-        source, dotenv = _complete(short, converted, self.deployed), Path(project.files[0]).with_name(".env")
+        parse = cache(partial(short.parse_text, project.text or header + _write_compose(compose)))
+        if not _services_in(project.text):  # they could hide a mistake for which the conversion removes a field
+            direct = msgspec.structs.replace(direct, is_valid=lambda text: not parse(text).errors)
+        run = partial(convert_files, Disk(self._read, list_names), self._variables, direct=direct)
+        converted = _with_secret_files(run(moves_passwords=True), partial(read_values, read=self._read, direct=direct))
+        for name in map(os.path.normpath, compose.requires):  # also one that the compose files no longer read
+            converted.values.origins.files.setdefault(name, {})
+        own, remarks = project.text, list[str]()
+        if project.made_from is not None:
+            requires = tuple(os.path.relpath(one, folder) for one in converted.needs.env_files)
+            section = _write_compose(Compose(files=compose.files, hosts=converted.hosts, requires=requires))
+            own = header + section
+            remarks += self._check_images(project.made_from, converted.needs, parse(converted.text))
+        elif tuple(hosts.values()) != compose.hosts:
+            own = _replace_compose(own, msgspec.structs.replace(compose, hosts=converted.hosts), project.path)
+        short = msgspec.structs.replace(short, own_text=own)
+
+        def complete(result: Converted) -> Source:
+            return _complete(short, result, parse(result.text), self.deployed, self._outside.production.own)
+
+        source, dotenv = complete(converted), Path(project.files[0]).with_name(".env")
+        withheld = self._outside.find_withheld(source)
         if (name := os.path.relpath(dotenv, folder)) in missing:
             refuse_new_variables(converted.values, self.deployed, source.name_own_file(name))
         if copies_files:
             _refuse_database_urls(source)
         texts = require_own_files(converted.needs, folder, self._environment) if self._environment else ()
         if self._environment == PREVIEW and (texts := [*texts, *map(read_values_text, self._kept)]) and any(texts):
-            of_production = msgspec.structs.replace(direct, secret_owner=self._name.lower(), origins=None)
+            of_production = msgspec.structs.replace(
+                direct,
+                secret_owner=self._name.lower(),
+                origins=None,
+                git=Git(partial(is_tracked, folder)),
+                stores_tokens=True,
+                is_valid=lambda _: True,
+            )
             disk = Disk(read_if_exists, list_names)
             production = convert_files(disk, os.environ, moves_passwords=True, direct=of_production)
             refuse_production_passwords(source, _with_secret_files(production, read_if_exists).secrets, texts)
         elif self._environment:
-            warnings = describe_copied_passwords(source, converted.needs)
-            source = msgspec.structs.replace(source, remarks=(*source.remarks, *warnings))
+            remarks += describe_copied_passwords(source, converted.needs)
         is_unrecorded = name not in origins.files and bool(self.deployed.view.spec)
         expects_dotenv = is_unrecorded and (dotenv.exists() or is_ignored(folder, str(dotenv)))
         return msgspec.structs.replace(
             source,
             doubtful=find_doubtful(source, converted.values, self.deployed, expects_dotenv=expects_dotenv),
-            with_passwords=lambda: _complete(short, run(), self.deployed),
+            remarks=(*source.remarks, *remarks),
+            withheld=withheld,
+            with_passwords=lambda: complete(run()),
         )
+
+    def _check_images(self, file: Path, needs: Needs, parsed: Parsed) -> Iterator[str]:
+        """Yield a warning for each new service without `image` and `build`. Raises SpecError if it could not start."""
+        fix = f"if {file.name} changes another file, name both: COMPOSE_FILE=compose.yaml:{file.name} zlayer ship"
+        for name in sorted(set(needs.without_image) - self.deployed.services.keys()):
+            what, image = f"the service {name} has neither an image nor a build", parsed.require().services[name].image
+            if self._client is not None and not has_image(self._client, image.name):
+                raise SpecError(what, where=str(file), fix=fix)
+            yield f"warning: {what}, so it runs {image.name}. Try: {fix}"
 
     def _read(self, path: str) -> bytes | None:
         """Return the environment's own file. If it lacks one that the server keeps, production's does not count."""
@@ -189,7 +218,7 @@ class _ProjectReader:
         if unknown := [name for name in missing if name not in origins.files]:
             why = f"{project.path.name} requires it: without its variables, passwords would be empty"
             if self.deployed.keeps_origins and not self.deployed.view.spec:
-                why += ". The server keeps no values: the deployment is new, or `zlayer down` has removed it"
+                why += ". The server keeps no values: the deployment is new, or was removed with a secret"
             raise NotFoundError(
                 f"there is no file {project.folder / unknown[0]}{self._environment and '.'}{self._environment}",
                 why=why,
@@ -215,6 +244,7 @@ class _ProjectReader:
             check_values=self._outside.check_values,
             origins=self.deployed.origins,
             limits_restarts=self._client is None or self.deployed.keeps_origins,
+            stores_tokens=running.view.may_store_secrets,
             git=Git(
                 cache(lambda path: is_tracked(project.folder, find_own_file(path, self._environment))),
                 partial(is_ignored, project.folder),
@@ -269,10 +299,11 @@ def _mounts_files_above(source: Source, root: Path) -> bool:
     return any(path.is_relative_to(root) and list_names(str(path)) for path in paths)
 
 
-def _refuse_without_image(file: Path, services: Collection[str]) -> None:
-    if services:
-        fix = f"if {file.name} changes another file, name both: COMPOSE_FILE=compose.yaml:{file.name} zlayer ship"
-        raise SpecError(f"the service {min(services)} has neither an image nor a build", where=str(file), fix=fix)
+def _is_same_project(project: _Project, origins: Origins | None) -> bool:
+    """A compose file without a deployment file may have a deployment's name only by that of its folder."""
+    return origins is not None and (
+        project.made_from is None or bool({*origins.project} & {*name_project(project.folder)})
+    )
 
 
 def _name_in(text: str) -> str:
@@ -280,9 +311,13 @@ def _name_in(text: str) -> str:
     return name if isinstance(name, str) else ""
 
 
-def _jobs_in(text: str) -> frozenset[str]:
+def _services_in(text: str) -> Mapping[str, Located]:
     services = _value_at(read_located(text, source="", limits=SpecLimits()), "services")
-    entries = services.items() if isinstance(services, dict) else ()
+    return services if isinstance(services, dict) else {}
+
+
+def _jobs_in(text: str) -> frozenset[str]:
+    entries = _services_in(text).items()
     return frozenset(name for name, service in entries if _value_at(service, "rtype") in ("job", "cron"))
 
 
@@ -290,12 +325,13 @@ def _value_at(located: Located, key: str) -> object:
     return located.value[key].value if isinstance(located.value, dict) and key in located.value else None
 
 
-def _complete(source: Source, converted: Converted, deployed: Deployed) -> Source:
+def _complete(
+    source: Source, converted: Converted, parsed: Parsed, deployed: Deployed, own_files: Collection[str]
+) -> Source:
     """Return the source with the merged text. Raises InvalidError, such as SpecInvalidError with the user's lines."""
     if source.made_from is not None and source.environment:
         fix = f"ship it once without --env, --from and --preview; then add `environments` to {FILE}"
         raise InvalidError(f"{source.made_from} has no environments", fix=fix)
-    parsed = source.parse_text(source.own_text, converted.text)
     services = parsed.require().services.values()
     used = {name for service in services for name in service.secret_places}
     trimmed = _find_quoted_passwords(services) & converted.needs.secret_files.keys()
@@ -308,6 +344,7 @@ def _complete(source: Source, converted: Converted, deployed: Deployed) -> Sourc
     origins = msgspec.structs.replace(
         converted.values.origins,
         compose_file=first,
+        own_files=tuple(own_files),
         remarks=tuple(dict.fromkeys((*remarks, *(one for one in old if one == _OVERRIDE_KEY)))),
     )
     unread = (path for name, path in converted.needs.secret_files.items() if name in used - secrets.keys())

@@ -3,6 +3,7 @@
 `ship`, `deploy`, `plan` and `Client.deploy` all take it. Only the last request changes the deployment or its secrets.
 """
 
+import os
 import re
 import time
 from collections.abc import Callable, Mapping
@@ -18,15 +19,16 @@ from zlayer.cli.ship.deployed import Deployed, read_deployed
 from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.git_note import git_note, is_behind, name_project
-from zlayer.cli.ship.kept_files import KeptFiles
+from zlayer.cli.ship.mounts.kept_files import KeptFiles
 from zlayer.cli.ship.older_servers import SeparateSecrets
 from zlayer.cli.ship.plan_summary import describe_changes, name_secrets
 from zlayer.cli.ship.reading import read_file
+from zlayer.cli.ship.repository import find_outside, find_root
 from zlayer.client.api_client import ApiClient, deployment_path
 from zlayer.errors import ConflictError
 from zlayer.model.api import DeploymentDetails, DeployRequest
 from zlayer.model.deployment import Deployment
-from zlayer.model.origins import Origins
+from zlayer.model.origins import Origins, short_hash
 from zlayer.model.plan import PlanView
 from zlayer.model.storage.written_data import find_database
 from zlayer.spec.reference import built_image_name
@@ -67,6 +69,11 @@ class Delivery:
         if spec is not None and source.deployed is None:
             self._deployed = read_deployed(client, spec.base or spec.name, source.environment, source.branch)
         self.source, self._secrets = self._choose_secrets(source)
+        self._hashes = {name: short_hash(name, one) for name, one in self._secrets.items() if name in source.withheld}
+        self._secrets = {name: one for name, one in self._secrets.items() if name not in source.withheld}
+        builds = {name: one.image.build for name, one in spec.services.items()} if spec is not None else {}
+        self._builds = {name: one for name, one in builds.items() if one is not None and self._build is not None}
+        self._contexts = find_outside(source.folder, {name: one.context for name, one in self._builds.items()})
         self._has_passwords = self.source is not source
         self._commit = git_note(source.folder) if self._is_project else ""
         self._request = replace(
@@ -92,7 +99,11 @@ class Delivery:
             return PlanView(
                 deployment=name, revision=revision, next_revision=revision + 1, is_changed=True, notes=notes
             )
-        plan = request_plan(self._client, self._request, is_quiet=self._dialog.is_quiet)
+        request = replace(self._request, secret_hashes=self._hashes if self._deployed.keeps_origins else {})
+        plan = request_plan(self._client, request, is_quiet=self._dialog.is_quiet)
+        for name, refusal in self.source.withheld.items():
+            if plan.secrets.get(name) == "changed":
+                raise refusal
         for name, variable in self.source.doubtful.items():
             if plan.secrets.get(name) == "changed":
                 raise ConflictError(
@@ -106,6 +117,7 @@ class Delivery:
 
     def deploy(self, *, upgrades_data: bool = False) -> DeploymentDetails:
         """Take all steps, and return when the server has accepted the revision."""
+        self._confirm_contexts()
         consent, plan = Consent(self._client, self._dialog), None
         with nullcontext() if self._separate is None else self._separate.created(self._secrets):
             if self._is_project or self._dialog.can_ask:
@@ -207,14 +219,19 @@ class Delivery:
 
     def _add_origins(self) -> None:
         view, values, files = self._deployed.view, self.source.values, self._files
+        own_files = {*(values.origins.own_files if values else ()), *(files.production.own if files else ())}
+        root = find_root(self.source.folder)
+        contexts = {short_hash(os.path.relpath(path, root)) for path in self._contexts.values()}
         origins = replace(
             values.origins if values is not None else Origins(),
+            own_files=tuple(sorted(own_files)),
+            contexts=tuple(sorted(contexts.union((view.origins or Origins()).contexts))),
             paths=files.records if files is not None else {},
             project=name_project(self.source.folder) if values is not None else (),
         )
         has_kept = (values is not None and (values.kept_files or values.kept_secrets)) or (files and files.kept)
         # A sender who may lack a source, and cannot compare secrets, must not record that there is none
-        is_unsure = self._deployed.origins is None and self.source.doubtful and not self._secrets
+        is_unsure = self._deployed.origins is None and self.source.doubtful and not (self._secrets or self._hashes)
         self._request = replace(
             self._request,
             secrets=dict(self._secrets),
@@ -236,8 +253,18 @@ class Delivery:
         if self._separate is not None:
             self._dialog.say("passwords are not compared")
 
+    def _confirm_contexts(self) -> None:
+        if not self._contexts:
+            return
+        from zlayer.cli.ship.outside_files import OutsideFiles  # slow to import
+
+        outside = OutsideFiles(self.source.folder, self._client, self.source.environment, self._deployed, self._dialog)
+        for name, context in self._contexts.items():
+            outside.check_context(name, context, self._builds[name].file or "Dockerfile")
+
     def _confirm_project(self, plan: PlanView) -> None:
-        """Ask before a compose file replaces the services of another project whose folder has the same name."""
+        """Ask before a compose file replaces the services of another project whose folder has the same name. A
+        script is only warned, unless that project has data or secrets at stake."""
         source, running = self.source, self._deployed.services
         if source.made_from is None or self._build is not None or not running.keys() - source.parse().services.keys():
             return
@@ -249,7 +276,12 @@ class Delivery:
         )
         folder = source.made_from.resolve().parent.name.lower()
         if is_other and re.findall("[a-z0-9]+", folder) == re.findall("[a-z0-9]+", plan.deployment):
-            self._dialog.confirm(f"There is a deployment {plan.deployment} already, from another folder. Replace it?")
+            text = f"a deployment {plan.deployment} already, from another folder"
+            has_data = "changed" in plan.secrets.values() or any("name" in one for _, one in self._deployed.mounts)
+            if self._dialog.can_ask or (known and has_data) or any(loss.kind == "volume" for loss in plan.losses):
+                self._dialog.confirm(f"There is {text}. Replace it?")
+            else:
+                self._dialog.say(f"warning: there is {text}. It is replaced")
 
 
 def deploy_quietly(

@@ -25,6 +25,11 @@ class Deployed:
         """The sources of its values; None: unknown, also after the deploy of a file without `compose`."""
         return self.view.origins if self.view.origins is not None and self.view.origins.compose_file else None
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the deployment exists."""
+        return bool(self.view.spec) and not self.view.is_deleted
+
     @cached_property
     def services(self) -> dict[str, Any]:
         """`services` of the deployed file, with all values as texts."""
@@ -41,6 +46,14 @@ class Deployed:
     def uses_secret(self, name: str) -> bool:
         """Return whether a variable or text of the deployment refers to the secret."""
         return re.search(rf"S:{re.escape(name)}(?![\w.-])", self.view.spec) is not None
+
+
+def has_image(client: ApiClient, image: str) -> bool:
+    """Return whether the node is known to have an image, as after `zlayer push`."""
+    try:
+        return bool(client.raw("GET", "/api/v1/images/inspect", query={"reference": image}))
+    except ApiError:
+        return False
 
 
 def read_deployed(client: ApiClient, app: str, environment: str, branch: str) -> Deployed:

@@ -10,6 +10,7 @@ import msgspec
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
+from zlayer.errors import InvalidError
 from zlayer.model.api import CONVERTED, DeployRequest
 from zlayer.model.deployment import Deployment
 from zlayer.spec import Parsed, parse
@@ -40,6 +41,7 @@ class Source(msgspec.Struct, frozen=True, dict=True):
     values: "ValueOrigins | None" = None
     secrets: Mapping[str, str] = {}  # the passwords to which the text refers, by name
     doubtful: Mapping[str, str] = {}  # those that must not replace a stored value, each with a missing variable
+    withheld: Mapping[str, InvalidError] = {}  # those that may only be compared, each with the error if it differs
     with_passwords: "Callable[[], Source] | None" = None  # returns the file without references to `secrets`
 
     @cached_property

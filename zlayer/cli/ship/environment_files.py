@@ -10,12 +10,13 @@ from pathlib import Path
 
 from zlayer.base.files import decode_text
 from zlayer.cli.ship.deployment_file import Source
+from zlayer.cli.ship.mounts.local_files import find_sent_text, has_own_file
 from zlayer.cli.ship.repository import is_tracked
-from zlayer.cli.ship.source_files import find_sent_text, has_own_file
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.convert.dotenv import read_env_file
 from zlayer.convert.needs import Needs
 from zlayer.convert.script_passwords import is_distinctive
+from zlayer.convert.tokens import has_token
 from zlayer.convert.variables import Variables
 from zlayer.errors import InvalidError, NotFoundError
 from zlayer.model.previews import PREVIEW
@@ -49,7 +50,7 @@ def require_own_files(needs: Needs, folder: Path, environment: str) -> list[str]
 
 def describe_copied_passwords(source: Source, needs: Needs) -> Iterator[str]:
     """Yield a warning for each of an environment's own files that shares a password with production's."""
-    values = {name: value.strip() for name, value in source.secrets.items() if is_distinctive(value.strip())}
+    values = {name: value.strip() for name, value in source.secrets.items() if _is_unique(value.strip())}
     for path in dict.fromkeys((*needs.env_files, *needs.optional_env_files, *needs.secret_files.values())):
         own = find_own_file(path, source.environment)
         texts = read_values_text(path), read_values_text(own)
@@ -62,7 +63,7 @@ def refuse_production_passwords(preview: Source, secrets: Mapping[str, str], tex
     """Raise InvalidError if a preview would get one of production's `secrets`. Only those in `texts` count: every
     branch can read the passwords that the compose file itself has."""
     values = {name: value.strip() for name, value in secrets.items()}
-    names = {one: name for name, one in values.items() if is_distinctive(one) and any(one in text for text in texts)}
+    names = {one: name for name, one in values.items() if _is_unique(one) and any(one in text for text in texts)}
     why = "each key for previews could read it"
     for value, name in names.items():
         if any(value in text for text in (preview.text, *preview.secrets.values())):
@@ -72,6 +73,10 @@ def refuse_production_passwords(preview: Source, secrets: Mapping[str, str], tex
         path, value = found
         fix = f"write {path}.{PREVIEW} without it, which previews get in its place"
         raise InvalidError(f"the mounted file {path} has production's password {names[value]}", why=why, fix=fix)
+
+
+def _is_unique(secret: str) -> bool:
+    return is_distinctive(secret) or has_token(secret)
 
 
 def read_values_text(path: str) -> str:

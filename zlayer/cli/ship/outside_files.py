@@ -1,7 +1,8 @@
 """Decides whether a file from outside the repository is sent.
 
 Under Docker, `~/.aws` in a compose file means the server's folder. Here it would be the sender's. So another machine
-gets such a path only after a yes, which the user's cache remembers, and a preview never does.
+gets such a path only after a yes, which the user's cache remembers, and a preview never does. A script needs no yes
+for what the server already has.
 """
 
 import contextlib
@@ -11,21 +12,34 @@ from pathlib import Path
 import click
 
 from zlayer.cli.output import printable
+from zlayer.cli.ship.deployed import Deployed
+from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import Dialog
-from zlayer.cli.ship.environment_files import find_own_file
+from zlayer.cli.ship.environment_files import find_own_file, read_values_text
 from zlayer.cli.ship.known_layers import cache_file
+from zlayer.cli.ship.known_values import find_uncompared
+from zlayer.cli.ship.mounts.build_output import find_built
+from zlayer.cli.ship.mounts.production_files import ProductionFiles
 from zlayer.cli.ship.repository import find_root, is_ignored, is_untracked
-from zlayer.cli.ship.source_files import describe_shared
+from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
+from zlayer.model.origins import short_hash
 from zlayer.model.previews import PREVIEW
+from zlayer.spec.reference import BUILT_REGISTRY
 
 
 class OutsideFiles:
-    """The decisions for one deploy. `server`: the address of the node; empty: the files stay on this machine."""
+    """The decisions for one deploy. `client` None: nothing is sent."""
 
-    def __init__(self, folder: Path, server: str, environment: str, dialog: Dialog) -> None:
+    def __init__(
+        self, folder: Path, client: ApiClient | None, environment: str, deployed: Deployed, dialog: Dialog
+    ) -> None:
         self._root = find_root(folder)
-        self._server = server
+        self._server = client.transport.where if client is not None and client.is_remote else ""
+        self._is_sent = client is not None
+        self._deployed = deployed
+        self._unconfirmed: set[str] = set()  # files with values
+        self.production = ProductionFiles(environment, deployed, dialog)
         self._environment = environment
         self._dialog = dialog
         self._answers: dict[Path, bool] = {}
@@ -40,10 +54,7 @@ class OutsideFiles:
                 return True
             self._dialog.say(f"warning: {real} is not sent: previews get only files that git tracks")
         elif self._is_allowed(real, "Every key of the server can read its texts, except private keys. "):
-            is_shared = self._environment and find_own_file(path, self._environment) == path
-            if is_shared and real.is_file() and is_ignored(self._root, str(real)):
-                self._dialog.say(describe_shared([os.path.relpath(path)], self._environment))
-            return True
+            return not self._is_kept_for_production(path, is_deployed=is_deployed)
         elif is_deployed:
             self._dialog.say(f"kept      the server's copy of {real}, which is outside of the project; --yes sends it")
         elif not self._dialog.can_ask:
@@ -51,13 +62,54 @@ class OutsideFiles:
         return False
 
     def check_values(self, path: str) -> None:
-        """Raise InvalidError unless a file with variables or a secret may be sent."""
+        """Raise InvalidError unless a file with variables or a secret may be sent, or is left to `find_withheld`."""
         real = self._resolve(path)
         if self._environment == PREVIEW and not real.is_relative_to(self._root):
             why = f"it is outside of {self._root}, and a branch must not get your other files"
             raise InvalidError(f"{real} is not sent to a preview", why=why, fix="name a file of the project")
         if not self._is_allowed(real):
-            raise self._refuse(real)
+            if self._dialog.can_ask or not self._deployed.view.spec:
+                raise self._refuse(real)
+            self._unconfirmed.add(path)
+
+    def find_withheld(self, source: Source) -> dict[str, InvalidError]:
+        """Return `Source.withheld`. Raises InvalidError if a file without a yes has a value that the server lacks."""
+        withheld: dict[str, InvalidError] = {}
+        for path in sorted(self._unconfirmed):
+            real = self._resolve(path)
+            if (names := find_uncompared(source, path, read_values_text(str(real)))) is None:
+                raise self._refuse(real)
+            self._dialog.say(f"warning: {real} is outside of the project, so a change of it is sent only with --yes")
+            withheld |= dict.fromkeys(names, self._refuse(real))
+        return withheld
+
+    def check_context(self, service: str, context: Path, dockerfile: str) -> None:
+        """Raise InvalidError unless an image may be built of a folder outside of the repository. A script goes on if
+        the server has such an image, or if the folder's own Dockerfile chooses the files."""
+        if self._is_allowed(context, f"The image of {service} is built of it. "):
+            return
+        file = (context / dockerfile).resolve()
+        is_project = file.is_relative_to(context) and not file.is_relative_to(self._root)
+        origins = self._deployed.view.origins
+        if origins is not None:
+            is_known = short_hash(os.path.relpath(context, self._root)) in origins.contexts
+        else:
+            is_known = BUILT_REGISTRY in str(self._deployed.services.get(service, {}).get("image"))
+        if self._dialog.can_ask or not (is_project or is_known):
+            raise self._refuse(context)
+        self._dialog.say(f"warning: the image of {service} is built of {context}, which is outside of the project")
+
+    def _is_kept_for_production(self, path: str, *, is_deployed: bool) -> bool:
+        if not (self._environment and self._is_sent):
+            return False
+        name = os.path.relpath(Path(path).parent.resolve() / Path(path).name, self._root)
+        if find_own_file(path, self._environment) != path:
+            self.production.note_own(name)
+            return False
+        is_private = Path(path).is_file() and is_ignored(self._root, os.path.realpath(path))
+        return (
+            is_private and not find_built(".", [name]) and bool(self.production.withhold([name], [name] * is_deployed))
+        )
 
     def _resolve(self, path: str) -> Path:
         return Path(os.path.realpath(find_own_file(path, self._environment)))

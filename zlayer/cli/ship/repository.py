@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from zlayer.cli.ship.programs import ANSWER_TIMEOUT_S
@@ -13,6 +13,13 @@ def find_root(folder: Path) -> Path:
     dotfiles, is no project."""
     own, home = folder.resolve(), Path(os.path.realpath(os.path.expanduser("~")))  # noqa: PTH111 - it raises nothing
     return next((one for one in (own, *own.parents) if os.path.lexists(one / ".git") and one != home), own)
+
+
+def find_outside(folder: Path, paths: Mapping[str, str]) -> dict[str, Path]:
+    """Return those of the paths from `folder` that leave its repository, without links; none without a repository."""
+    root = find_root(folder)
+    real = {key: (folder / Path(path).expanduser()).resolve() for key, path in paths.items()}
+    return {key: one for key, one in real.items() if not one.is_relative_to(root) and os.path.lexists(root / ".git")}
 
 
 def is_untracked(folder: Path, path: str) -> bool:

@@ -4,7 +4,7 @@ import shlex
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -21,7 +21,7 @@ from zlayer.cli.parameters import check_environment, environment_option
 from zlayer.cli.ship.address_site import with_address_site
 from zlayer.cli.ship.compose_source import read_compose_source, warn_if_stale
 from zlayer.cli.ship.delivery import Delivery
-from zlayer.cli.ship.deployed import read_deployed
+from zlayer.cli.ship.deployed import has_image, read_deployed
 from zlayer.cli.ship.deployment_file import KEEP_FILES, Source
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.git_note import git_branch
@@ -31,7 +31,7 @@ from zlayer.cli.ship.orders import shared_builds
 from zlayer.cli.ship.report import ShipReport
 from zlayer.cli.ship.source import find_file, read_source
 from zlayer.cli.spec.convert_steps import describe_rights, first_steps
-from zlayer.client.api_client import ApiClient, ApiError
+from zlayer.client.api_client import ApiClient
 from zlayer.convert import service_name
 from zlayer.errors import InvalidError
 from zlayer.model.api import DeploymentDetails
@@ -202,7 +202,7 @@ def _report(client: ApiClient, accepted: DeploymentDetails, delivery: Delivery, 
 
 
 def _confirm_unbuilt(client: ApiClient, source: Source, dialog: Dialog) -> None:
-    """Ask before the node pulls an image that Compose would build: the registry's may be old, or a stranger's."""
+    """Ask a user, or warn a script, before the node pulls an image that Compose would build: it may be old."""
     services, running = source.parse().services, source.deployed.services if source.deployed is not None else {}
     for name, image in source.needs.images if source.needs is not None else ():
         service = services.get(service_name(name))
@@ -210,9 +210,7 @@ def _confirm_unbuilt(client: ApiClient, source: Source, dialog: Dialog) -> None:
             continue
         text, before = f"`zlayer ship` cannot build {name}", running.get(service.name, {}).get("image", {})
         is_known = bool(before) and not before["name"].startswith(BUILT_REGISTRY)
-        with suppress(ApiError):  # `zlayer push` may have sent it
-            is_known = is_known or bool(client.raw("GET", "/api/v1/images/inspect", query={"reference": image}))
-        if is_known:
+        if is_known or not dialog.can_ask or has_image(client, image):
             dialog.say(f"warning: {text}, so {image} has your changes only if you have built and pushed it")
         else:
             dialog.confirm(f"{text}. Pull {image} from its registry instead?")

@@ -37,7 +37,7 @@ from zlayer.control.admission.preview import preview_deploy
 from zlayer.control.admission.previews_core import as_preview, policy_of
 from zlayer.control.admission.project_volumes_core import keep_host_folders, only_sources, place_project_paths
 from zlayer.control.admission.revisions import AdmissionResult
-from zlayer.control.admission.senders import Submission, find_revision
+from zlayer.control.admission.senders import Submission, find_left_sources, find_revision, list_left_images
 from zlayer.control.changes import ANY_REVISION, ChangeWriter
 from zlayer.control.rollout.images_core import ReferencedImages, referenced_images
 from zlayer.errors import ConflictError
@@ -130,7 +130,14 @@ class Admission:
             origins=current.origins if current is not None else None,
             secrets=tuple(secret.name for secret in secrets if secret.lets_use(target.key, target.grantee)),
         )
+        left, origins = find_left_sources(stored, target.key)
+        if left is not None and (left.base.lower(), left.environment) == (target.base.lower(), target.environment):
+            return msgspec.structs.replace(view, origins=origins, is_deleted=True), left
         return view, record.spec if record is not None else None
+
+    def find_left_spec(self, deployment: str) -> Deployment | None:
+        """Return the variables, files and mounts that the deleted deployment with this key keeps."""
+        return find_left_sources(self._changes.read(), deployment)[0]
 
     def with_project_volumes(self, asked: Deployment) -> Deployment:
         """Return the spec with the volumes of its `source` mounts. A new environment takes production's names, by
@@ -220,7 +227,8 @@ class Admission:
         stored = self._changes.read()
         deployments = stored.cache.snapshot(stored.tables.deployments).values()
         revisions = stored.cache.snapshot(stored.tables.revisions).values()
-        return referenced_images((record.value for record in deployments), (record.value for record in revisions))
+        images = referenced_images((record.value for record in deployments), (record.value for record in revisions))
+        return msgspec.structs.replace(images, kept=images.kept.union(list_left_images(stored)))
 
     async def restart(
         self,

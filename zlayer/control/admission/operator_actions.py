@@ -7,11 +7,12 @@ import msgspec
 from zlayer.control.admission.admission_core import check_addresses, check_scale
 from zlayer.control.admission.deleted_core import MAX_DELETED, record_deletion
 from zlayer.control.admission.revisions import check_edition
+from zlayer.control.admission.senders import with_sources
 from zlayer.control.changes import Change, StoredState, check_not_deleting, require_service
 from zlayer.control.scaling.autoscale_core import has_targets
 from zlayer.errors import ConflictError, InvalidError, NotFoundError
 from zlayer.model.allocation import AllocationView, Desired
-from zlayer.model.deployment import Deployment, PerNodeScale
+from zlayer.model.deployment import PerNodeScale
 from zlayer.model.edge.cache import PurgeRecord, PurgeRequest
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.ids import NodeId
@@ -359,18 +360,19 @@ def delete_deployment(
     return Change(
         answer=deleted,
         guards=[stored.tables.deployments.compare(record)],
-        writes=[stored.tables.deployments.op_put(record.key, deleted), *_keep_grants(stored, deleted.spec)],
+        writes=[stored.tables.deployments.op_put(record.key, deleted), *_keep_grants(stored, deleted)],
         decisions=[_event(deleted, "", "deleting", why or "by an operator", stored.now)],
     )
 
 
-def _keep_grants(stored: StoredState, spec: Deployment) -> list[Operation]:
-    """Return the writes that record what a deployment was allowed, and remove the oldest such record."""
-    table = stored.tables.deleted
+def _keep_grants(stored: StoredState, deleted: DeploymentRecord) -> list[Operation]:
+    """Return the writes that record what a deployment was allowed and sent, and remove the oldest such record."""
+    table, spec = stored.tables.deleted, deleted.spec
     specs = (record.value.spec for record in stored.cache.snapshot(stored.tables.deployments).values())
     kept = record_deletion(spec, [other for other in specs if other.key != spec.key], stored.config, stored.now)
     if kept is None:
         return []
+    kept = with_sources(stored, kept, deleted)
     older = sorted(
         (one.value.deleted_at, key) for key, one in stored.cache.snapshot(table).items() if key[0] != spec.key
     )

@@ -1,16 +1,16 @@
 """What a deploy brings beside its file: values of secrets, its origins, and when it began. Pure."""
 
 import zlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
 from zlayer.control.changes import StoredState
 from zlayer.control.secrets.secrets import StagedSecret
 from zlayer.errors import ConflictError
-from zlayer.model.deployment import Deployment
+from zlayer.model.deployment import Deployment, Service
 from zlayer.model.origins import Origins, Sender
-from zlayer.model.records import DeploymentRecord, RevisionRecord
+from zlayer.model.records import DeletedRecord, DeploymentRecord, RevisionRecord
 from zlayer.store import Compare, Found, Operation, revision_key
 
 _OTHER_FIELDS_BYTES = 4096  # of a revision's record
@@ -76,8 +76,51 @@ def choose_origins(
     mounts = {(volume.source, volume.image) for service in spec.services.values() for volume in service.volumes}
     paths = {source: path for source, path in (*former.items(), *asked.paths.items()) if (source, path.image) in mounts}
     origins = msgspec.structs.replace(asked, paths=paths)
-    encoded, limit = msgspec.json.encode((spec, origins)), stored.config.store.max_value_bytes - _OTHER_FIELDS_BYTES
-    return origins if len(encoded) <= limit or len(zlib.compress(encoded, 1)) <= limit else None
+    return origins if _fits(stored, (spec, origins)) else None
+
+
+def with_sources(stored: StoredState, deleted: DeletedRecord, record: DeploymentRecord) -> DeletedRecord:
+    """Return the record of a deletion with what the next sender may lack. It stays, as volumes and secrets do."""
+    current = find_revision(stored, record.spec.key, record.revision).value
+    if current is None or current.origins is None or not (current.origins.compose_file or current.origins.paths):
+        return deleted
+    services = {
+        name: Service(name=name, image=one.image, env=one.env, files=one.files, filled=one.filled, volumes=one.volumes)
+        for name, one in record.spec.services.items()
+    }
+    sent = msgspec.structs.replace(record.spec, services=services)
+    whole = msgspec.structs.replace(deleted, sent=sent, origins=current.origins)
+    return whole if _fits(stored, whole) else deleted
+
+
+def find_left_sources(stored: StoredState, deployment: str) -> tuple[Deployment | None, Origins | None]:
+    """Return what `with_sources` has kept. Removing a volume ends that for its files, and removing a secret for all."""
+    tables, deleted = stored.tables, stored.find(stored.tables.deleted, deployment).value
+    if deleted is None or deleted.sent is None or stored.find(tables.deployments, deployment).value is not None:
+        return None, None
+    volumes, services = {key[1] for key in stored.cache.snapshot(tables.volumes) if key[0] == deployment}, {}
+    for name, service in deleted.sent.services.items():
+        if any(stored.find(tables.secrets, secret).value is None for secret in service.secret_places):
+            return None, None
+        mounts = tuple(one for one in service.volumes if one.name is None or one.name in volumes)
+        services[name] = msgspec.structs.replace(service, volumes=mounts)
+    return msgspec.structs.replace(deleted.sent, services=services), deleted.origins
+
+
+def list_left_images(stored: StoredState) -> Iterator[str]:
+    """Yield the digests of the images in which deleted deployments have files that git ignores."""
+    for key in stored.cache.snapshot(stored.tables.deleted):
+        spec, origins = find_left_sources(stored, key[0])
+        if spec is not None and origins is not None:
+            names = {path.image for path in origins.paths.values() if path.ignored}
+            yield from (
+                one.digest for service in spec.services.values() for one in service.volumes if one.image in names
+            )
+
+
+def _fits(stored: StoredState, value: object) -> bool:
+    encoded, limit = msgspec.json.encode(value), stored.config.store.max_value_bytes - _OTHER_FIELDS_BYTES
+    return len(encoded) <= limit or len(zlib.compress(encoded, 1)) <= limit
 
 
 def note_unchanged(

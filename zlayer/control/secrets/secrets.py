@@ -26,6 +26,7 @@ from zlayer.control.secrets.secrets_core import (
 )
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, SecretRefusedError, TooLargeError
 from zlayer.model.deployment import Deployment
+from zlayer.model.origins import short_hash
 from zlayer.model.plan import SecretChange
 from zlayer.model.records import RevisionRecord
 from zlayer.model.security.certificate_records import place_of
@@ -151,6 +152,18 @@ class Secrets:
             changes[name] = "new" if before is None else "changed"
             staged.append(StagedSecret(before, as_deployed(after), writes))
         return changes, staged
+
+    async def compare(self, spec: Deployment, hashes: Mapping[str, str]) -> dict[str, SecretChange]:
+        """Return the differences as `stage` does, for `DeployRequest.secret_hashes`."""
+        changes: dict[str, SecretChange] = {}
+        for name, asked in hashes.items():
+            _check_name(name)
+            record = self._cache.find(self._tables.secrets, name).value
+            kept = await self.read_values(name) if record is not None and record.may_use == (spec.grantee,) else {}
+            equal = [version for version in kept if short_hash(name, kept[version].decode(errors="replace")) == asked]
+            if record is None or record.version not in equal:
+                changes[name] = "superseded" if record and equal and is_superseded(record, max(equal)) else "changed"
+        return changes
 
     async def remove(self, name: str) -> None:
         """Delete a secret with all its versions. Raises NotFoundError, and ConflictError while services use it."""

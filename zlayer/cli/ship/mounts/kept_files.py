@@ -1,22 +1,20 @@
-"""Finds what the server keeps of a mounted path for a sender who lacks all of its files that git ignores."""
+"""Finds what the server keeps of a mounted path for a sender who lacks some of its files that git ignores."""
 
 import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from zlayer.cli.ship.deployed import Deployed
+from zlayer.cli.ship.mounts.build_output import CONTENT_HASH, find_built
 from zlayer.client.api_client import ApiClient, deployment_path
 from zlayer.model.origins import SentLayer, SentPath, short_hash
 
 _STRAY = re.compile(r"(?:~|\.(?:log|sw[op]|bak|orig|tmp))$")  # editors and tools leave them in any checkout
-# As bundlers write it: app.3f2a91c0.js, index-BxK2_a9z.css
-_CONTENT_HASH = re.compile(
-    r"(?:(?<=[.-])(?=[a-z_-]*[A-Z0-9])[\w-]{6,}|\b[0-9a-f]{8,})(?=\.(?:chunk\.|min\.)?(?:m?js|css)$)"
-)
+_JOURNAL = re.compile(r"-(?:wal|shm|journal)$")
 
 
 class KeptLayers(NamedTuple):
-    """The lowest layers of the running image that have all kept files. The sender's own files are one more layer."""
+    """The layers of the running image that have kept files. The sender's own files are one more layer."""
 
     layers: Sequence[SentLayer]
     names: set[str]
@@ -30,33 +28,48 @@ class KeptFiles:
         self, client: ApiClient, deployment: str, deployed: Deployed, incomplete: Collection[str] = ()
     ) -> None:
         self.incomplete = incomplete
-        self._client, self._deployment, self._deployed = client, deployment, deployed
+        self._client, self._deployment, self.deployed = client, deployment, deployed
+        self._layers: dict[str, list[SentLayer]] = {}
         self.can_list = deployed.keeps_origins
 
     def find_image(self, source: str) -> str:
         """Return the running image of a path; empty: it has none."""
-        return next((one.get("image", "") for _, one in self._deployed.mounts if one.get("source") == source), "")
+        return next((one.get("image", "") for _, one in self.deployed.mounts if one.get("source") == source), "")
 
     def find_record(self, source: str) -> SentPath | None:
         """Return what the sender of the running image has recorded."""
-        origins = self._deployed.view.origins
+        origins = self.deployed.view.origins
         record = origins.paths.get(source) if origins is not None else None
         return record if record is not None and record.image == self.find_image(source) else None
 
     def find_databases(self, source: str) -> dict[str, tuple[str, str]]:
         """Return `SentPath.databases`, which describes the volume whichever image runs."""
-        origins = self._deployed.view.origins
+        origins = self.deployed.view.origins
         return origins.paths[source].databases if origins is not None and source in origins.paths else {}
+
+    def list_files(self, source: str) -> set[str]:
+        """Return the files of a path's running image. Raises ApiError."""
+        if source not in self._layers:
+            path, image = deployment_path(self._deployment, "/sent-files"), self.find_image(source)
+            self._layers[source] = self._client.get(path, list[SentLayer], image=image) if image else []
+        return {name for layer in self._layers[source] for name in layer.files}
 
     def find_layers(self, source: str, select: Callable[[Iterable[str]], set[str]]) -> KeptLayers | None:
         """Return the layers with the files that `select` keeps; None: it keeps none. Raises ApiError."""
-        path = deployment_path(self._deployment, "/sent-files")
-        layers = self._client.get(path, list[SentLayer], image=self.find_image(source))
-        files = {name for layer in layers for name in layer.files}
+        files, layers = self.list_files(source), self._layers[source]
         if not (names := select(files)):
             return None
-        depth = max(number for number, layer in enumerate(layers, 1) if not names.isdisjoint(layer.files))
-        return KeptLayers(layers[:depth], names, names == files)
+        return KeptLayers([layer for layer in layers if not names.isdisjoint(layer.files)], names, names == files)
+
+
+def select_read_only(source: str, running: set[str], own: set[str], added: Collection[str]) -> set[str]:
+    """Like `select_lacking`, for a path without a volume, whose image is the only copy. Only the files of one build
+    replace each other. A journal goes with its database."""
+    built, builds = find_built(source, running | own), dict[str, set[str]]()
+    for name, folder in built.items():
+        builds.setdefault(folder, set()).add(name)
+    others = {name for name in running - built.keys() if _JOURNAL.sub("", name) not in own}
+    return others.union(*(select_lacking(names & running, names & own, added) for names in builds.values()))
 
 
 def select_lacking(running: set[str], own: Collection[str], added: Collection[str]) -> set[str]:
@@ -64,8 +77,8 @@ def select_lacking(running: set[str], own: Collection[str], added: Collection[st
 
     `own`: the sender's ignored files. `added`: see `SentPath`; a version of one of these replaces only these.
     """
-    versions = {_CONTENT_HASH.sub("", name) for name in own if not _STRAY.search(name)}
-    shared = {name for name in running if _CONTENT_HASH.sub("", name) in versions}
+    versions = {CONTENT_HASH.sub("", name) for name in own if not _STRAY.search(name)}
+    shared = {name for name in running if CONTENT_HASH.sub("", name) in versions}
     first = {name for name in running if short_hash(name) not in added}
     return set() if shared & first else first if shared else running
 
