@@ -246,12 +246,14 @@ class Backups:
             return view
 
     async def _create_file(self) -> tuple[BackupView, str]:
-        storage = self._storage
+        storage, began_at = self._storage, self._clock.now()
+        # A restored copy of this server has the same name and schedule, and may share `backup_dir`
+        lineage = ((await self._tables.lineage.get(CLUSTER)).value or Lineage()) if self._settings.folder else None
+        owner = f"{lineage.writer}." if lineage is not None and lineage.heir_at else ""
         with _host_errors(storage.folder):
             await in_thread(make_folder, storage.folder)
-            await in_thread(storage.sweep)
-            path = await in_thread(storage.new_path, self._clock.now())
-            partial = partial_path(path)
+            await in_thread(storage.sweep, owner)
+            partial = partial_path(await in_thread(storage.new_path, began_at), owner)
             try:
                 for attempts_left in reversed(range(MAX_ATTEMPTS)):
                     try:
@@ -268,13 +270,12 @@ class Backups:
                                 why=exc.why,
                                 fix="check that disk and `zlayer keys ls`; earlier backups are still there",
                             ) from exc
-                partial.replace(path)
+                path = partial.replace(storage.new_path(began_at))
                 await in_thread(sync_folder, path.parent)
             finally:
                 partial.unlink(missing_ok=True)
             names = await in_thread(storage.names)
-            if self._settings.folder:  # a restored copy of this server has the same name, and may share the folder
-                lineage = (await self._tables.lineage.get(CLUSTER)).value or Lineage()
+            if lineage is not None:
                 names = await in_thread(storage.select_own, names, path, lineage)
             await in_thread(storage.remove, names_to_remove(names, self._config.backups.keep))
             return read_view(path), doubt

@@ -70,15 +70,15 @@ class BackupStorage:
         for name in names:
             remove_quietly(self.folder / name)
 
-    def sweep(self) -> None:
+    def sweep(self, owner: str = "") -> None:
         """Delete partial files of a process that was killed."""
-        for draft in self.folder.glob(f".{self._prefix}*{SUFFIX}.part"):
+        for draft in self.folder.glob(f".{owner}{self._prefix}*{SUFFIX}.part"):
             remove_quietly(draft)
 
 
-def partial_path(path: Path) -> Path:
+def partial_path(path: Path, owner: str = "") -> Path:
     """Return the path of the partial file: it gets its final name once it is verified."""
-    return path.with_name(f".{path.name}.part")
+    return path.with_name(f".{owner}{path.name}.part")
 
 
 def read_header(path: Path) -> Header:
