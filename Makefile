@@ -175,15 +175,16 @@ bench-images: need-privileges
 bench-runtime: need-privileges
 	$(BENCH) runtime $(BENCH_ARGS)
 bench-lifecycle: need-privileges
-	$(if $(findstring ship-,$(BENCH_ARGS))$(findstring stack-,$(BENCH_ARGS)),,$(BENCH) lifecycle $(BENCH_ARGS))
+	$(if $(findstring ship-,$(BENCH_ARGS))$(findstring stack-,$(BENCH_ARGS))$(findstring change-,$(BENCH_ARGS)),,$(BENCH) lifecycle $(BENCH_ARGS))
 	$(if $(findstring --case,$(subst --case stack-,,$(BENCH_ARGS))),,@$(MAKE) --no-print-directory bench-lifecycle-docker)
 	$(if $(findstring --case,$(subst --case ship-,,$(BENCH_ARGS))),,@$(MAKE) --no-print-directory bench-lifecycle-ship)
+	$(if $(findstring --case,$(subst --case change-,,$(BENCH_ARGS))),,@$(MAKE) --no-print-directory bench-lifecycle-changes)
 	$(if $(findstring --case,$(BENCH_ARGS)),,@$(MAKE) --no-print-directory bench-lifecycle-compose)
-.PHONY: bench-lifecycle-docker bench-lifecycle-compose bench-lifecycle-ship
+.PHONY: bench-lifecycle-docker bench-lifecycle-compose bench-lifecycle-ship bench-lifecycle-changes
 bench-lifecycle-docker bench-lifecycle-compose: need-privileges setup-test setup-long
 	$(PYTHON) -m benchmarks $(@:bench-%=%) $(BENCH_ARGS)
-bench-lifecycle-ship: need-privileges setup-test
-	$(PYTHON) -m benchmarks lifecycle-ship $(BENCH_ARGS)
+bench-lifecycle-ship bench-lifecycle-changes: need-privileges setup-test
+	$(PYTHON) -m benchmarks $(@:bench-%=%) $(BENCH_ARGS)
 bench-netlink: need-privileges
 	$(BENCH) netlink $(BENCH_ARGS)
 .PHONY: bench-connections

@@ -96,6 +96,12 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         **{f"ship-{way}": {"limit-15s": Goal(1.0, 15 / 8)} for way in ("classic", "containerd", "ssh", "ssh-again")},
         **{f"status-{way}": {"limit-2s": Goal(1.0, 2 / 0.8)} for way in ("ssh", "ssh-again", "relay", "relay-again")},
     },
+    "lifecycle-changes": {
+        **{f"change-{name}-bytes": {"registry": Goal(50, 100)} for name in ("npm-package", "pip-again")},
+        **{f"change-{name}-bytes": {"registry": Goal(20, 30)} for name in ("pip-package", "next-line")},
+        "change-go-line-bytes": {"registry": Goal(1.2, 3)},
+        **{f"change-{name}": {"registry": Goal(1.5, 3)} for name in ("npm-package", "pip-again")},
+    },
     "lifecycle-docker": {
         f"stack-{case}": {"compose": Goal(1.0, 2.0), "swarm": Goal(1.0, 2.0)}
         for case in ("request-1", "request-16", "update", "recovery", "deploy", "idle-memory", "idle-cpu")

@@ -327,6 +327,8 @@ PROXY_LIBS = -lnghttp2 -lisal -lbrotlienc -lbrotlicommon -lm -lssl -lcrypto -pth
 PROXY_MAIN = proxy/main.c
 
 BLOB_SOURCES = \
+    blob/chunks.c \
+    blob/delta.c \
     blob/hasher.c \
     blob/inflate.c \
     blob/names.c \
@@ -343,6 +345,7 @@ BLOB_TESTS = \
     blob/unpack_test.c \
 
 BLOB_FUZZ = \
+    blob/delta_fuzz.c \
     blob/tar_fuzz.c \
     blob/unpack_fuzz.c \
 

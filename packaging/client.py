@@ -23,6 +23,7 @@ PACKAGES = ("base", "cli", "client", "convert", "model", "spec")  # besides the 
 DATA_SUFFIXES = {".json", ".typed", ".yaml"}
 RELEASE_FILES = ("release.json", "install.sh")  # of packaging/release/describe.py
 LIBRARIES = {"click": "click", "cronsim": "cronsim", "msgspec": "msgspec", "rich": "rich", "yaml": "PyYAML"}
+LIBRARIES |= {"backports": "backports.zstd", "compression": "backports.zstd", "pyfastcdc": "pyfastcdc"}
 METADATA = """\
 Metadata-Version: 2.4
 Name: zlayer-client

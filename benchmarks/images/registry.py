@@ -51,13 +51,15 @@ def registry_storage(say: Callable[[str], None]) -> Path:
 
 
 @contextlib.contextmanager
-def running_registry(storage: Path, folder: Path, port: int, enter: Sequence[str]) -> Iterator[subprocess.Popen[bytes]]:
-    """Run docker-registry on loopback; `enter` is the command that enters namespaces. Its log is in `folder`."""
+def running_registry(
+    storage: Path, folder: Path, port: int, enter: Sequence[str], host: str = "127.0.0.1"
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Run docker-registry; `enter` is the command that enters namespaces. Its log is in `folder`."""
     config = folder / "registry.yml"
     config.write_text(
         "version: 0.1\nlog: {level: error, accesslog: {disabled: true}}\n"
         f"storage: {{cache: {{blobdescriptor: inmemory}}, filesystem: {{rootdirectory: {storage}}}}}\n"
-        f"http: {{addr: '127.0.0.1:{port}', secret: bench}}\n"
+        f"http: {{addr: '{host}:{port}', secret: bench}}\n"
     )
     argv = [*enter, tool("docker-registry", "docker-registry"), "serve", str(config)]
     with child(argv, folder / "registry.log") as process:

@@ -1,5 +1,7 @@
 """Bodies of the API for images and registries."""
 
+from typing import Annotated
+
 import msgspec
 
 from zlayer.model.image import PullProgress
@@ -110,11 +112,46 @@ class RemovedView(msgspec.Struct, frozen=True, kw_only=True):
     digest: str
 
 
-class ImportRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class ImportRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """Give a name to an uploaded manifest. All blobs that it refers to must have been uploaded."""
 
     reference: str
     digest: str
+    documents: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=16)] = ()  # small blobs, which are stored first
+
+
+class OfferedLayer(msgspec.Struct, frozen=True, kw_only=True):
+    """A layer that a client has."""
+
+    diff_id: str  # digest of the tar file
+    digest: str  # digest of the client's blob, which may be compressed
+    size_bytes: int  # of that blob
+
+
+class LayerLookup(msgspec.Struct, frozen=True, kw_only=True):
+    """The parts of an image that a client is about to upload."""
+
+    reference: str  # the image's name; its tag does not matter
+    layers: Annotated[tuple[OfferedLayer, ...], msgspec.Meta(max_length=1024)] = ()
+    documents: Annotated[tuple[str, ...], msgspec.Meta(max_length=16)] = ()  # digests of configs and manifests
+    keeps_digests: bool = False  # the client will not replace a blob by another one with the same diff id
+
+
+class StoredBlob(msgspec.Struct, frozen=True, kw_only=True):
+    """The node's blob of a layer, as a manifest describes it."""
+
+    digest: str
+    size_bytes: int
+    media_type: str
+
+
+class StoredLayers(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node has of an image."""
+
+    blobs: list[str] = []  # digests
+    layers: dict[str, StoredBlob] = {}  # by diff id
+    manifests: dict[str, bytes] = {}  # of equal images in the same repository, by the digest of their config
+    bases: list[str] = []  # layers that probably have most bytes of the missing ones
 
 
 class LoginRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -1,5 +1,5 @@
 """Bindings to the C libraries in csrc. Other packages import compiled code only from here."""
 
-from zlayer.native._blob import LayerUnpack, start_writing, sync_file_system
+from zlayer.native._blob import DeltaDecoder, LayerUnpack, start_writing, sync_file_system, write_chunk_index
 
-__all__ = ["LayerUnpack", "start_writing", "sync_file_system"]
+__all__ = ["DeltaDecoder", "LayerUnpack", "start_writing", "sync_file_system", "write_chunk_index"]

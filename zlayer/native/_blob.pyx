@@ -9,7 +9,7 @@ from zlayer.native cimport cblob
 
 import os
 
-from zlayer.errors import ConflictError, LayerRefusedError, NativeError
+from zlayer.errors import ConflictError, InvalidError, LayerRefusedError, NativeError, TooLargeError
 
 
 cdef class LayerUnpack:
@@ -119,6 +119,85 @@ cdef class LayerUnpack:
         if err == cblob.ZL_EBUSY:
             return ConflictError("another thread is unpacking this layer")
         return NativeError("a layer cannot be unpacked", where=where, why=cblob.zl_err_text(err).decode())
+
+
+cdef class DeltaDecoder:
+    """Writes the tar file that a delta describes to `blob_fd`. Borrows all descriptors. For one thread at a time.
+
+    Methods raise InvalidError, TooLargeError, ConflictError (a base has changed), OSError, MemoryError.
+    """
+
+    cdef cblob.zl_delta *_delta  # set once, freed once
+    cdef uint64_t _max_bytes
+
+    def __cinit__(self, int blob_fd, *, uint64_t max_bytes, bint compresses):
+        self._max_bytes = max_bytes
+        self._delta = cblob.zl_delta_new(blob_fd, max_bytes, compresses)
+        if self._delta is NULL:
+            raise MemoryError
+
+    def __dealloc__(self):
+        cblob.zl_delta_free(self._delta)
+
+    def add_base(self, int root_fd, int index_fd):
+        """Add an unpacked layer, whose chunks get the next numbers."""
+        cdef int err
+        with nogil:
+            err = cblob.zl_delta_add_base(self._delta, root_fd, index_fd)
+        if err < 0:
+            raise self._error(err)
+
+    def step(self, data):
+        """Write some MiB. Return the number of bytes used, and whether to call again with the rest."""
+        cdef Py_buffer view
+        cdef size_t used = 0
+        cdef int err
+        PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
+        with nogil:
+            err = cblob.zl_delta_step(self._delta, <const uint8_t *> view.buf, <size_t> view.len, &used)
+        PyBuffer_Release(&view)
+        if err < 0:
+            raise self._error(err)
+        return used, err == 1
+
+    def end(self):
+        """Finish after the last byte. Return the diff id, and the blob's digest and size."""
+        cdef cblob.zl_delta_result result
+        cdef int err
+        with nogil:
+            err = cblob.zl_delta_end(self._delta, &result)
+        if err < 0:
+            raise self._error(err)
+        return _format_digest(result.tar), _format_digest(result.blob), result.blob_bytes
+
+    cdef object _error(self, int err):
+        if err == cblob.ZL_EREFUSED:
+            rule = cblob.zl_delta_rule(self._delta).decode()
+            return InvalidError("the delta is malformed", why=rule, fix="send the layer again")
+        if err == cblob.ZL_ETOOBIG:
+            return TooLargeError("the layer is too large", why=f"its delta describes more than {self._max_bytes} bytes")
+        if err == cblob.ZL_ENOTFOUND:
+            return ConflictError("a base of the delta has changed on the disk", fix="send the layer without bases")
+        return _system_error(err, errno)
+
+
+cdef str _format_digest(const uint8_t *digest):
+    return "sha256:" + (<bytes> (<const char *> digest)[:cblob.ZL_BLOB_DIGEST_BYTES]).hex()
+
+
+cdef object _system_error(int err, int code):
+    if err == cblob.ZL_EIO:
+        return OSError(code, os.strerror(code))
+    return MemoryError() if err == cblob.ZL_ENOMEM else NativeError(cblob.zl_err_text(err).decode())
+
+
+def write_chunk_index(int root_fd, int index_fd):
+    """Write the index of the chunks of an unpacked layer to an empty file. Raises OSError, MemoryError."""
+    cdef int err
+    with nogil:
+        err = cblob.zl_chunks_write_index(root_fd, index_fd)
+    if err < 0:
+        raise _system_error(err, errno)
 
 
 def sync_file_system(int fd):

@@ -1,7 +1,7 @@
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 cdef extern from "zl/err.h" nogil:
-    enum: ZL_EREFUSED, ZL_EIO, ZL_ETOOBIG, ZL_ETRUNCATED, ZL_ENOMEM, ZL_EBUSY, ZL_EFULL
+    enum: ZL_EREFUSED, ZL_EIO, ZL_ETOOBIG, ZL_ETRUNCATED, ZL_ENOMEM, ZL_EBUSY, ZL_EFULL, ZL_ENOTFOUND
     const char *zl_err_text(int err)
 
 cdef extern from "<unistd.h>" nogil:
@@ -38,3 +38,17 @@ cdef extern from "zl/blob.h" nogil:
     const uint8_t *zl_unpack_entry(const zl_unpack *u, size_t *entry_len)
     int zl_unpack_errno(const zl_unpack *u)
     const char *zl_unpack_implicit(const zl_unpack *u, size_t index)
+
+cdef extern from "zl/delta.h" nogil:
+    struct zl_delta
+    struct zl_delta_result:
+        uint8_t blob[32]
+        uint8_t tar[32]
+        uint64_t blob_bytes
+    int zl_chunks_write_index(int root_fd, int index_fd)
+    zl_delta *zl_delta_new(int blob_fd, uint64_t max_bytes, bint compresses)
+    void zl_delta_free(zl_delta *d)
+    int zl_delta_add_base(zl_delta *d, int root_fd, int index_fd)
+    int zl_delta_step(zl_delta *d, const uint8_t *data, size_t data_len, size_t *used)
+    int zl_delta_end(zl_delta *d, zl_delta_result *out)
+    const char *zl_delta_rule(const zl_delta *d)

@@ -70,8 +70,13 @@ class Reference(msgspec.Struct, frozen=True, kw_only=True):
 
 def built_image_name(deployment: str, service: str, digest: str = "") -> str:
     """Return the name of the image that `zlayer ship` built for a service, with its digest as the tag."""
-    tag = f":{digest.partition(':')[2][:12]}" if digest else ""
-    return f"{BUILT_REGISTRY}/{deployment.lower()}/{service}{tag}"
+    name = f"{BUILT_REGISTRY}/{deployment.lower()}/{service}"
+    return tag_with_digest(name, digest) if digest else name
+
+
+def tag_with_digest(name: str, digest: str) -> str:
+    """Return the name with the start of the digest as its tag."""
+    return f"{name}:{digest.partition(':')[2][:12]}"
 
 
 def parse_reference(text: str) -> Reference:

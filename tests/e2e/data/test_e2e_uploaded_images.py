@@ -1,17 +1,24 @@
 """Images that no registry has: a backup target brings them back, and an undo without one is refused."""
 
+import contextlib
 import json
 import os
 import subprocess
 from pathlib import Path
 
 import pytest
+from rig.cluster import cluster_of
 from rig.data.s3_target import KEY, SECRET, S3Server
 from rig.instance import PYTHON, Instance
 from rig.node.image_rig import build, file, image, layer
 from rig.specs import deployment, service
 
+from zlayer.cli.images.local_images import open_images
+from zlayer.cli.images.status_line import StatusLine
+from zlayer.cli.images.upload import SentImage, send_image
+from zlayer.client.api_client import ApiClient
 from zlayer.data import read_key, repository_password
+from zlayer.model.platform import this_platform
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
@@ -119,6 +126,57 @@ def test_s3_gets_images_after_one_command_without_its_credentials(node: Instance
         target.wait_for("v1")
         target.replace_machine(login)
         node.wait(lambda: node.get()[1] == b"v1", "the app")
+
+
+class DeltaClient(ApiClient):
+    """Sends deltas over the node's socket, too."""
+
+    is_remote = True
+
+
+def send_delta_and_remove_base(node: Instance) -> str:
+    """Return the name of an image that serves `delta`, and whose base was collected."""
+    library, sent = build.Entry("lib", os.urandom(BASE_BYTES)), list[SentImage]()
+    for page in ("base", "delta"):
+        layout = node.base / f"layout-{page}"
+        build.write_layout(layout, [image(layer(BUSYBOX, library, file("www/index.html", page)), Cmd=COMMAND)])
+        with (
+            open_images(layout, this_platform()) as images,
+            contextlib.closing(DeltaClient(str(node.socket))) as client,
+        ):
+            sent.append(send_image(client, images[0], "zlayer.local/shop/web", StatusLine(), is_built=True))
+    assert sent[1].sent_bytes < 5000
+    node.zlayer("images", "rm", sent[0].name)
+    assert [path.read_text() for path in node.data.glob("**/layers/*/www/index.html")] == ["delta"]
+    return sent[1].name
+
+
+def test_an_image_from_a_delta_starts_on_another_node_without_its_base() -> None:
+    with cluster_of(2) as cluster:
+        cluster.start()
+        server, [worker] = cluster.server, cluster.workers
+        web = service(replicas=1, placement={"nodes": [worker.name]}, stop={"grace": "0s"})
+        server.deploy(deployment("shop", web=web | {"image": {"name": send_delta_and_remove_base(server)}}))
+        worker.wait(lambda: worker.try_get("/") == 200, "the app")
+        assert (worker.get()[1], server.replicas("shop/web")[0]["node"]) == (b"delta", worker.name)
+
+
+@pytest.mark.long
+def test_an_image_from_a_delta_rolls_back_and_is_restored_without_its_base(instance: Instance) -> None:
+    node, folder = instance, instance.base / "offsite"
+    node.preparation = QUICK
+    node.start()
+    name = send_delta_and_remove_base(node)
+    web = service(replicas=1, update={"min_healthy_time": "0s"}, stop={"grace": "0s"})
+    node.deploy(deployment("shop", web=web | {"image": {"name": name}}))
+    ship(node, "v2")
+    node.zlayer("rollout", "undo", "shop")
+    assert node.get()[1] == b"delta"
+    node.zlayer("backup", "target", "add", "offsite", str(folder))
+    target = Target(node, str(folder))
+    target.wait_for(name.partition(":")[2])
+    target.replace_machine()
+    node.wait(lambda: node.get()[1] == b"delta", "the app")
 
 
 def test_an_undo_to_a_revision_without_its_image_is_refused_until_it_is_pushed_again(node: Instance) -> None:

@@ -13,8 +13,8 @@ from rig.api.remote import reached
 from rig.control.control_plane import serving
 
 from zlayer.cli.images.local_images import Blob
-from zlayer.cli.images.push import _send_blob
 from zlayer.cli.images.status_line import StatusLine
+from zlayer.cli.images.upload import _send_blob
 from zlayer.client.api_client import ApiClient
 from zlayer.client.transport import TlsTransport
 

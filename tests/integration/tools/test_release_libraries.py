@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[3]
 RELEASE = ROOT / "packaging" / "release"
 PACKAGES = Path(sysconfig.get_path("purelib"))
 UNUSED = [line for line in (RELEASE / "unused.txt").read_text().splitlines() if line and not line.startswith("#")]
-PINS = dict(re.findall(r"^([\w-]+)==(\S+) \\", (RELEASE / "release.lock").read_text(), re.MULTILINE))
+PINS = dict(re.findall(r"^([\w-]+)==(\S+) (?:;.*)?\\", (RELEASE / "release.lock").read_text(), re.MULTILINE))
 
 # Runs check.py; the paths in $MISSING cannot be imported.
 CHECK_WITHOUT = """

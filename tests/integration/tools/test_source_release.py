@@ -60,6 +60,6 @@ def test_the_source_has_the_files_of_git_and_no_result_of_a_build() -> None:
 )
 def test_every_requirement_is_pinned_with_hashes(lock: str, required: list[str]) -> None:
     text = (ROOT / "packaging" / "release" / lock).read_text()
-    pins = dict(re.findall(r"^([\w-]+)==(\S+) \\\n +--hash=sha256:", text, re.MULTILINE))
+    pins = dict(re.findall(r"^([\w-]+)==(\S+) (?:;.*)?\\\n +--hash=sha256:", text, re.MULTILINE))
     for requirement in map(Requirement, required):
         assert pins[canonicalize_name(requirement.name)] in requirement.specifier, requirement

@@ -28,13 +28,16 @@ for module, names in {
 
 
 LIBRARIES = (
+    "backports",
     "click",
     "cronsim",
     "markdown_it",
     "mdurl",
     "msgspec",
+    "pyfastcdc",
     "pygments",
     "rich",
+    "typing_extensions",
     "yaml",
 )  # the wheel's dependencies, including indirect ones
 
@@ -59,8 +62,9 @@ def install_client(folder: Path, *, is_whole: bool = False) -> Path:
         command.write_text(f"#!{place}/bin/python\nfrom zlayer.cli.start import main\nmain()\n")
         command.chmod(0o755)
         for name in LIBRARIES:
-            [source] = importlib.util.find_spec(name).submodule_search_locations
-            (packages / name).symlink_to(source)
+            spec = importlib.util.find_spec(name)
+            source = Path(next(iter(spec.submodule_search_locations or [spec.origin])))
+            (packages / source.name).symlink_to(source)
     (packages / "sitecustomize.py").write_text(LIKE_MACOS)
     return command
 

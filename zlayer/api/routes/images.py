@@ -4,6 +4,7 @@ Image references are query parameters, because they contain slashes and colons.
 """
 
 import asyncio
+import hashlib
 from collections.abc import AsyncGenerator
 from typing import Annotated, Any
 
@@ -16,6 +17,7 @@ from zlayer.api.auth.authorization import check_image, check_image_name, limits_
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import MACHINE, Deps, NodeDeps, OwnNode, ServerDeps
 from zlayer.api.problems import problems
+from zlayer.api.routes.layers import LayerRoutes
 from zlayer.api.streams.compressed_body import inflate
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.base.aio import cancel_and_wait
@@ -208,12 +210,15 @@ class ImageRoutes(Controller):
         opt={"role": "deployer", "scope": "own", "previews": True},
     )
     async def import_image(self, own_node: OwnNode, data: JSONBody[ImportRequest], request: Caller) -> ImageView:
-        """Name an uploaded manifest. Its blobs must have been sent to `/api/v1/content` before.
+        """Name an uploaded manifest. Its blobs must have been sent to `/api/v1/content`, or be in `documents`.
 
         The image that had this name before is kept by its digest while a replica or a revision needs it. A caller that
         is limited to some deployments can only use names below `zlayer.local/DEPLOYMENT/`.
         """
         check_image_name(request, data.reference)
+        for body in data.documents:
+            digest = f"sha256:{hashlib.sha256(body).hexdigest()}"
+            await own_node.images.receive(digest, len(body), _yield_once(body), limits_of(request))
         await own_node.images.name(data.reference, data.digest, limits_of(request))
         record, _, _ = await own_node.images.inspect(data.reference)
         log_write(request, "import-image", "", reference=record.reference)
@@ -372,6 +377,10 @@ async def _stream_pull(own_node: NodeDeps, reference: str) -> AsyncGenerator[byt
         await cancel_and_wait(pulling)
 
 
+async def _yield_once(body: bytes) -> AsyncGenerator[bytes, None]:
+    yield body
+
+
 def _encode_line(line: PullLine) -> bytes:
     return msgspec.json.encode(line) + b"\n"
 
@@ -409,6 +418,7 @@ def _image_view(record: ReferenceRecord, in_use: bool) -> ImageView:
 IMAGE_ROUTES: tuple[Any, ...] = (
     ImageRoutes,
     ContentRoutes,
+    LayerRoutes,
     login,
     logout,
     list_secrets,

@@ -8,8 +8,9 @@ from zlayer.base.units import format_size
 from zlayer.cli.docker.engine import Engine
 from zlayer.cli.images.local_images import open_images
 from zlayer.cli.images.piped_archive import folder_for_large_files
-from zlayer.cli.images.push import node_platforms, send_image
+from zlayer.cli.images.push import node_platforms
 from zlayer.cli.images.status_line import StatusLine
+from zlayer.cli.images.upload import send_image
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import ConflictError, HostError
 from zlayer.model.platform import parse_platform

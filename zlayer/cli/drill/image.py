@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 from zlayer.base.paths import PROGRAMS_FOLDER
 from zlayer.cli.images.folder_image import join_layers, make_blob
-from zlayer.cli.images.push import send_image
 from zlayer.cli.images.status_line import StatusLine
+from zlayer.cli.images.upload import send_image
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import MissingToolError
 

@@ -8,13 +8,14 @@ import io
 import json
 import tarfile
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, BinaryIO
 
 import msgspec
 
 from zlayer.errors import ImageError, ImageNotFoundError, ManifestInvalidError
+from zlayer.model.image_api import OfferedLayer, StoredBlob
 from zlayer.model.platform import Platform, parse_platform, rank
 
 OCI_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
@@ -42,6 +43,7 @@ class LocalImage(msgspec.Struct, frozen=True):
     blobs: tuple[Blob, ...]  # first the configuration, then layers; for several platforms, their manifests are last
     names: tuple[str, ...]
     layers: frozenset[str] = frozenset()  # digests
+    platforms: "Mapping[str, LocalImage]" = {}  # the images of an index
 
 
 @contextmanager
@@ -253,7 +255,45 @@ def join_platforms(images: Mapping[str, LocalImage]) -> LocalImage:
     blobs = {blob.digest: blob for image in images.values() for blob in image.blobs}
     blobs |= {image.manifest.digest: image.manifest for image in images.values()}
     layers = frozenset[str]().union(*(image.layers for image in images.values()))
-    return LocalImage(_memory_blob(body), tuple(blobs.values()), (), layers)
+    return LocalImage(_memory_blob(body), tuple(blobs.values()), (), layers, images)
+
+
+def read_document(blob: Blob) -> bytes:
+    """Return the content of a manifest or config."""
+    with blob.open() as file:
+        return file.read(MAX_DOCUMENT_BYTES)
+
+
+def list_layers(image: LocalImage) -> dict[str, OfferedLayer]:
+    """Return the layers by digest; none of an invalid image, which the node will refuse with the reason."""
+    layers, sizes = {}, {blob.digest: blob.size_bytes for blob in image.blobs}
+    for part in image.platforms.values() or (image,):
+        with suppress(ValueError, KeyError, TypeError):
+            diff_ids = json.loads(read_document(part.blobs[0]))["rootfs"]["diff_ids"]
+            digests = [layer["digest"] for layer in json.loads(read_document(part.manifest))["layers"]]
+            pairs = zip(digests, diff_ids, strict=True)
+            layers |= {one: OfferedLayer(diff_id=diff_id, digest=one, size_bytes=sizes[one]) for one, diff_id in pairs}
+    return layers
+
+
+def replace_layers(image: LocalImage, stored: Mapping[str, StoredBlob], manifests: Mapping[str, bytes]) -> LocalImage:
+    """Return the image with manifests that name the node's blobs. `stored`: these blobs, by the digest of the local
+    ones. `manifests`: the node's, by the digest of their config; with them, an unchanged image keeps its digest."""
+    if image.platforms:
+        return join_platforms({name: replace_layers(one, stored, manifests) for name, one in image.platforms.items()})
+    body = manifests.get(image.blobs[0].digest)
+    if body is None and not image.layers.isdisjoint(stored):
+        document = json.loads(read_document(image.manifest))
+        # Docker's own manifest format has no layers with zstd
+        document["mediaType"], document["config"]["mediaType"] = OCI_MANIFEST, OCI_CONFIG
+        for layer in document["layers"]:
+            if blob := stored.get(layer["digest"]):
+                layer.clear()  # annotations describe the former blob
+                layer.update(mediaType=blob.media_type, digest=blob.digest, size=blob.size_bytes)
+            compression = layer["mediaType"][-4:]
+            layer["mediaType"] = f"{OCI_LAYER}+{compression}" if compression in ("gzip", "zstd") else OCI_LAYER
+        body = json.dumps(document, sort_keys=True).encode()
+    return image if body is None else msgspec.structs.replace(image, manifest=_memory_blob(body))
 
 
 def _memory_blob(body: bytes) -> Blob:

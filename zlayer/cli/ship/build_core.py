@@ -1,7 +1,8 @@
 """The command lines of programs that build images. Pure.
 
 Each program writes the image to ARCHIVE in its current folder, as an OCI layout or as `docker save` does. Paths with
-colons or commas would be misread there, so only this fixed name is used.
+colons or commas would be misread there, so only this fixed name is used. `is_plain`: new layers are not compressed,
+which saves time for a node that accepts deltas.
 """
 
 import re
@@ -17,6 +18,7 @@ PROGRAMS = ("docker", "podman", "buildah", "nerdctl")  # in order of preference
 INSPECT_BUILDER = ("docker", "buildx", "inspect")
 INSPECT_CONTEXT = ("docker", "context", "inspect", "--format", "{{.Endpoints.docker.Host}}")  # also shows DOCKER_HOST
 
+_PLAIN = ",compression=uncompressed"
 _DRIVER = re.compile(rb"^Driver:\s+(\S+)", re.MULTILINE)
 # Only the containerd image store has this label. Buildx decides by it, too (its driver/docker/driver.go).
 _SNAPSHOTTER_LABEL = b"org.mobyproject.buildkit.worker.snapshotter:"
@@ -44,11 +46,12 @@ class BuildOrder(msgspec.Struct, frozen=True, kw_only=True):
     secrets: dict[str, Path] = {}  # files by ID; their paths contain no comma
 
 
-def build_command(program: str, order: BuildOrder, platform: str) -> list[str]:
+def build_command(program: str, order: BuildOrder, platform: str, *, is_plain: bool = False) -> list[str]:
     """Return the command that builds the image for one platform. Of docker, it writes ARCHIVE, too."""
     match program:
         case "docker":
-            words = ["docker", "buildx", "build", "--progress=plain", "--output", f"type=oci,dest={ARCHIVE}"]
+            output = f"type=oci,dest={ARCHIVE}{_PLAIN * is_plain}"
+            words = ["docker", "buildx", "build", "--progress=plain", "--output", output]
         case "nerdctl":
             words = ["nerdctl", "build", "--progress=plain"]
         case _:
@@ -73,9 +76,9 @@ def can_write_layout(output: bytes) -> bool:
     return driver is not None and driver[1] == b"docker" and _SNAPSHOTTER_LABEL in output
 
 
-def build_into_layout(order: BuildOrder, platform: str) -> list[str]:
+def build_into_layout(order: BuildOrder, platform: str, *, is_plain: bool = False) -> list[str]:
     """Return the command with which docker builds the image, and writes the blobs that LAYOUT lacks."""
-    output = f"type=oci,tar=false,dest={LAYOUT}"
+    output = f"type=oci,tar=false,dest={LAYOUT}{_PLAIN * is_plain}"
     return ["docker", "buildx", "build", "--progress=plain", "--output", output, *_options(order, platform)]
 
 
@@ -130,14 +133,17 @@ def _options(order: BuildOrder, platform: str) -> list[str]:
     return [*options, str(order.context)]
 
 
-def export_command(program: str, order: BuildOrder, platform: str, image_id: str) -> list[str]:
+def export_command(
+    program: str, order: BuildOrder, platform: str, image_id: str, *, is_plain: bool = False
+) -> list[str]:
     """Return the command that writes ARCHIVE from the program's store. `image_id`: the content of ID_FILE.
 
     The ID is safer than the name, which another build may have changed.
     """
     match program:
         case "podman":  # `podman push` would write to the virtual machine on macOS
-            return ["podman", "save", "--format", "oci-archive", "--output", ARCHIVE, image_id]
+            options = ["--uncompressed"] if is_plain else []
+            return ["podman", "save", *options, "--format", "oci-archive", "--output", ARCHIVE, image_id]
         case "buildah":
             return ["buildah", "push", image_id.removeprefix("sha256:"), f"oci-archive:{ARCHIVE}"]
         case "nerdctl":

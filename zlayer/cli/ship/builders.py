@@ -15,8 +15,8 @@ import msgspec
 
 from zlayer.cli.images.local_images import LocalImage, join_platforms, open_images
 from zlayer.cli.images.piped_archive import folder_for_large_files
-from zlayer.cli.images.push import SentImage, send_image
 from zlayer.cli.images.status_line import StatusLine
+from zlayer.cli.images.upload import SentImage, send_image
 from zlayer.cli.output import printable
 from zlayer.cli.ship.build_core import (
     ARCHIVE,
@@ -51,15 +51,11 @@ class BuiltImage(Protocol):
     """An image that was built, and is not yet on the node."""
 
     @property
-    def digest(self) -> str:
-        """The digest of its manifest."""
-
-    @property
     def ports(self) -> tuple[int, ...]:
         """The TCP ports that it exposes."""
 
     def send(self, client: ApiClient, name: str, line: StatusLine) -> SentImage:
-        """Store it on the node under the name."""
+        """Store it on the node under the name, with its digest as the tag."""
 
 
 class Builder(Protocol):
@@ -135,24 +131,28 @@ class ProgramBuilder:
         def run(words: list[str]) -> Finished:
             return run_program(words, folder, lambda text: line.show(printable(text)))
 
+        known = self._known_layers
         # without the image's name: all environments and previews of a folder share their layers
         result, key = folder / ARCHIVE, f"{order.context} {order.file} {order.target} {platform}"
         if self._docker_builder is not None and needs_store(self._docker_builder):
             finished = run(build_into_store(order, platform))
         elif self._docker_builder is not None and can_write_layout(self._docker_builder):
             result = folder / LAYOUT
-            self._known_layers.write_placeholders(key, result)
-            finished = run(build_into_layout(order, platform))
+            known.write_placeholders(key, order.name, result)
+            finished = run(build_into_layout(order, platform, is_plain=known.accepts_deltas(order.name)))
         else:
-            finished = run(build_command(self.name, order, platform))
+            finished = run(build_command(self.name, order, platform, is_plain=known.accepts_deltas(order.name)))
         if finished.code == 0 and not result.exists():
             id_file = folder / ID_FILE
             image_id = id_file.read_text().strip() if id_file.exists() else ""
             started_at = time.monotonic()
-            if self.name == "docker" and self._push_into_layout(image_id, key, folder / LAYOUT, run):
+            if self.name == "docker" and self._push_into_layout(image_id, key, order.name, folder / LAYOUT, run):
                 result = folder / LAYOUT
             else:
-                finished = run(export_command(self.name, order, platform, image_id))
+                is_plain = self.name == "podman" and known.accepts_deltas(order.name)
+                finished = run(export_command(self.name, order, platform, image_id, is_plain=is_plain))
+                if is_plain and b"unknown flag" in finished.output:  # Podman 3.0
+                    finished = run(export_command(self.name, order, platform, image_id))
             self.export_s += time.monotonic() - started_at
         if finished.code != 0:
             platforms, is_mac = (platform, str(this_platform())), sys.platform == "darwin"
@@ -161,16 +161,18 @@ class ProgramBuilder:
             raise _failure(self.name, order, finished, fix)
         image = opened.enter_context(open_images(result, parse_platform(platform), is_one=True))[0]
         if result.is_dir():
-            self._known_layers.note(key, image)
+            known.note(key, image)
         return image
 
-    def _push_into_layout(self, image_id: str, key: str, layout: Path, run: Callable[[list[str]], Finished]) -> bool:
+    def _push_into_layout(
+        self, image_id: str, key: str, reference: str, layout: Path, run: Callable[[list[str]], Finished]
+    ) -> bool:
         """Export only the layers that the node lacks from docker's store. Return False if that fails: a daemon
         on another machine, in a virtual machine or in its own network does not reach this loopback address."""
         context = answer_of(INSPECT_CONTEXT) if sys.platform == "linux" else None
         if context is None or not context.output.startswith(b"unix://"):
             return False
-        self._known_layers.write_placeholders(key, layout)
+        self._known_layers.write_placeholders(key, reference, layout)
         with suppress(OSError), serve_layout(layout) as address:
             name = f"{address}/zlayer-ship:latest"
             try:
@@ -194,7 +196,6 @@ class _ReadableImage:
 
     def __init__(self, image: LocalImage) -> None:
         self._image = image
-        self.digest = image.manifest.digest
 
     @property
     def ports(self) -> tuple[int, ...]:
@@ -206,8 +207,8 @@ class _ReadableImage:
         return tuple(sorted(int(port) for port, _, protocol in pairs if port.isdigit() and protocol in ("", "tcp")))
 
     def send(self, client: ApiClient, name: str, line: StatusLine) -> SentImage:
-        """Store it on the node under the name."""
-        return send_image(client, self._image, name, line)
+        """Store it on the node under the name, with its digest as the tag."""
+        return send_image(client, self._image, name, line, is_built=True)
 
 
 def print_last_lines(program: str, output: bytes) -> None:

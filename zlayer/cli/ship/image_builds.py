@@ -8,8 +8,9 @@ from pathlib import Path
 
 import click
 
-from zlayer.cli.images.push import SentImage, node_platforms
+from zlayer.cli.images.push import node_platforms
 from zlayer.cli.images.status_line import StatusLine
+from zlayer.cli.images.upload import SentImage
 from zlayer.cli.ship.builders import Builder, BuiltImage
 from zlayer.cli.ship.context_secrets import list_secret_files, secrets_warning
 from zlayer.cli.ship.context_size import context_warning
@@ -54,8 +55,8 @@ class ImageBuilds:
                 images.append((self._build(name, build, folder, self._platforms(selectors), line, opened), services))
             for image, services in images:
                 for service in services:
-                    names[service] = image_name(deployment.name, service, image.digest)
-                    sent.append(image.send(self._client, names[service], line))
+                    sent.append(image.send(self._client, image_name(deployment.name, service), line))
+                    names[service] = sent[-1].name
         if sent:
             click.echo(f"sent      {_sent_text(sent)}", err=True)
         return names
@@ -117,4 +118,8 @@ def _sent_text(images: Iterable[SentImage]) -> str:
     new_layers = sum(image.new_layers for image in images)
     existing = sum(image.layers for image in images) - new_layers
     sent = f"{new_layers} new layer{'s' * (new_layers != 1)}, {size_mib:.1f} MiB" if new_layers else "no new layers"
+    if new_layers and any(image.whole_bytes for image in images):
+        sent += (
+            f" of {max(sum(image.whole_bytes or image.sent_bytes for image in images) / (1 << 20), size_mib):.1f} MiB"
+        )
     return f"{sent}; {existing} {'was' if existing == 1 else 'were'} there" if existing else sent

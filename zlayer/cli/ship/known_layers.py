@@ -14,9 +14,10 @@ from pathlib import Path
 import msgspec
 
 from zlayer.base.files import write_atomically
-from zlayer.cli.images.local_images import LocalImage
-from zlayer.cli.images.push import CONTENT_PATH
+from zlayer.cli.images.local_images import LocalImage, list_layers
+from zlayer.cli.images.upload import look_up
 from zlayer.client.api_client import ApiClient
+from zlayer.model.image_api import LayerLookup, OfferedLayer
 
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 
@@ -26,34 +27,39 @@ class KnownLayers:
 
     def __init__(self, client: ApiClient) -> None:
         self._client = client
+        self._accepts_deltas: bool | None = None
 
-    def write_placeholders(self, key: str, layout: Path) -> None:
+    def accepts_deltas(self, reference: str) -> bool:
+        """Return whether the node accepts deltas. An older node would store uncompressed layers as they are."""
+        if self._accepts_deltas is None:
+            _, self._accepts_deltas = look_up(self._client, LayerLookup(reference=reference))
+        return self._accepts_deltas
+
+    def write_placeholders(self, key: str, reference: str, layout: Path) -> None:
         """Write a sparse file into an OCI layout for each known layer that the node has. Raises ApiError.
 
         A placeholder is never sent: the node keeps a blob for an hour after it was asked for it.
         """
         try:
-            sizes = msgspec.json.decode(cache_file(key).read_bytes(), type=dict[str, int])
+            layers = msgspec.json.decode(cache_file(key).read_bytes(), type=tuple[OfferedLayer, ...])
         except (OSError, ValueError, RuntimeError):
             return
-        paths = {
-            digest: f"{CONTENT_PATH}/{digest}" for digest in sizes if _DIGEST.fullmatch(digest) and sizes[digest] > 0
-        }
-        with self._client.read_ahead("HEAD", paths.values()):
-            stored = [digest for digest, path in paths.items() if self._client.exists(path)]
-        for digest in stored:
-            placeholder = layout / "blobs" / digest.replace(":", "/")
+        layers = tuple(layer for layer in layers if _DIGEST.fullmatch(layer.digest) and layer.size_bytes > 0)
+        found, self._accepts_deltas = look_up(self._client, LayerLookup(reference=reference, layers=layers))
+        for layer in layers:
+            if layer.digest not in found.blobs and layer.diff_id not in found.layers:
+                continue
+            placeholder = layout / "blobs" / layer.digest.replace(":", "/")
             placeholder.parent.mkdir(parents=True, exist_ok=True)
             with placeholder.open("wb") as file:
-                file.truncate(sizes[digest])
+                file.truncate(layer.size_bytes)
 
     def note(self, key: str, image: LocalImage) -> None:
         """Remember the layers of a built image, if the cache can be written."""
-        sizes = {blob.digest: blob.size_bytes for blob in image.blobs if blob.digest in image.layers}
         with contextlib.suppress(OSError, RuntimeError):
             file = cache_file(key)
             file.parent.mkdir(parents=True, exist_ok=True)
-            write_atomically(file, msgspec.json.encode(sizes), is_durable=False)
+            write_atomically(file, msgspec.json.encode([*list_layers(image).values()]), is_durable=False)
 
 
 def cache_file(key: str) -> Path:

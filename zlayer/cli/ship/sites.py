@@ -6,8 +6,8 @@ from pathlib import Path
 
 from zlayer.base.units import format_size
 from zlayer.cli.images.folder_image import SiteEntry, list_site, make_image
-from zlayer.cli.images.push import send_image
 from zlayer.cli.images.status_line import StatusLine
+from zlayer.cli.images.upload import send_image
 from zlayer.cli.output import printable
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.orders import image_name

@@ -29,8 +29,8 @@ from zlayer.base.files import write_atomically
 from zlayer.base.units import format_size
 from zlayer.cli.images.folder_image import join_layers, make_blob, read_file
 from zlayer.cli.images.local_images import Blob
-from zlayer.cli.images.push import CONTENT_PATH, send_image
 from zlayer.cli.images.status_line import StatusLine
+from zlayer.cli.images.upload import CONTENT_PATH, send_image
 from zlayer.cli.output import printable
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.dialog import ASKING, Dialog

@@ -7,6 +7,7 @@ Other packages call `images.Images`. `pull` and `push` run one transfer each. `r
 
 from zlayer.model.image import ImageConfig, PullProgress, StoredImage
 from zlayer.node.images.images import Images
+from zlayer.node.images.layer_uploads import Sender
 from zlayer.node.images.maintenance.garbage_collection import Collected
 from zlayer.node.images.maintenance.retention_core import ImageUse
 from zlayer.node.images.pull_secrets import PullSecrets, check_secret, open_credential
@@ -29,6 +30,7 @@ __all__ = [
     "PullProgress",
     "PullSecrets",
     "ReferenceRecord",
+    "Sender",
     "StoredImage",
     "check_secret",
     "is_loopback",

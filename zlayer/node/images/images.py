@@ -22,6 +22,7 @@ from zlayer.model.image import ImageConfig, ServerImage, StoredImage, UploadedIm
 from zlayer.model.platform import Platform, this_platform
 from zlayer.node.images.architectures import read_architectures, read_config, read_platform_digest
 from zlayer.node.images.documents import Descriptor
+from zlayer.node.images.layer_uploads import LayerUploads
 from zlayer.node.images.layouts import StoredSource
 from zlayer.node.images.limited_uploads import LimitedUploads
 from zlayer.node.images.maintenance.garbage_collection import NOTHING, Collected, GarbageCollector
@@ -146,6 +147,7 @@ class Images:
         self._limited_uploads = LimitedUploads(
             self._content, self._layers, self._references, self._reader, clock, limits
         )
+        self.layer_uploads = LayerUploads(self._puller, self._reader, self.uploads, self._limited_uploads, self.open)
 
     async def ensure(
         self,

@@ -63,6 +63,11 @@ class LimitedUploads:
         """Return whether the caller sent the blob, or an image of the caller's deployments has it."""
         return (deployments, digest) in self._sent or digest in self._own_content(deployments).digests
 
+    def select_usable(self, deployments: tuple[str, ...], digests: Iterable[str]) -> set[str]:
+        """Return the blobs for which `may_use` is true."""
+        own = self._own_content(deployments).digests
+        return {digest for digest in digests if digest in own or (deployments, digest) in self._sent}
+
     def check_manifest(self, deployments: tuple[str, ...], digest: str) -> None:
         """Raise ImageNotFoundError unless the caller may use the manifest or index and everything that it names."""
         own, pending, checked = self._own_content(deployments).digests, [digest], set[str]()

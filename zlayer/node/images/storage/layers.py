@@ -43,6 +43,7 @@ from zlayer.node.images.storage import temporary
 from zlayer.node.images.storage.content import hex_of
 from zlayer.node.images.storage.leases import hold_other_layer, layers_in_use
 
+CHUNKS_SUFFIX = ".chunks"  # of the index of a layer's chunks (chunks.py)
 _OPAQUE = "trusted.overlay.opaque"
 _MAX_LINKS = 40  # limit on symbolic links in one path, as in the kernel
 
@@ -281,6 +282,7 @@ class LayerStore:
         """Remove a layer that `unused` returned; return False if it is gone already. Its name is free at once, and its
         files stay until `delete_next_removed`."""
         with self._lock():
+            remove_quietly(self._folder / f"{name}{CHUNKS_SUFFIX}")
             remove_quietly(self._folder / f"{name}.json")
             sync_folder(self._folder)
             try:

@@ -1,0 +1,158 @@
+"""An everyday change of a large layer goes live over a slow link: by `zlayer ship`, or by `docker push` to a registry
+on the server and `docker compose up` there. changes.sh makes the layers."""
+
+import contextlib
+import gzip
+import os
+import secrets
+import shlex
+import shutil
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from functools import partial
+from pathlib import Path
+
+from rig.cli.docker_engine import PROGRAMS, DockerEngine
+from rig.namespaces import Namespaces
+from rig.node.image_rig import build
+
+from benchmarks.children import output_of, tool
+from benchmarks.images.registry import running_registry
+from benchmarks.lifecycle.ship import COMMAND_S, LINK_MBIT, PORT, Client, _remote_node
+from benchmarks.plan import ROOT, Case, Contestant, MeasureError, Notes, Plan, Sample
+from benchmarks.visitors.link_case import Measured
+from benchmarks.visitors.links import slow_link
+
+LAYERS = ROOT / "build" / "changes"
+CHANGES = ("npm-package", "pip-again", "pip-package", "next-line", "go-line")
+PEER_ADDRESS, REGISTRY_PORT = "203.0.113.3", 5000  # the server's end of link 1
+LAPTOP: dict[str, object] = {
+    "insecure-registries": [f"{PEER_ADDRESS}:{REGISTRY_PORT}"],
+    "proxies": {"https-proxy": "http://127.0.0.1:9", "no-proxy": PEER_ADDRESS},
+}
+# httpd ignores SIGTERM as process 1, which would cost Compose 10 s
+DOCKERFILE = f"""\
+FROM scratch
+ADD base.tar /
+ADD layer.tar /app
+EXPOSE {PORT}
+STOPSIGNAL SIGKILL
+CMD ["/bin/busybox", "httpd", "-f", "-p", "{PORT}", "-h", "/app"]
+"""
+COMPOSE = f'services:\n  web: {{image: "127.0.0.1:{REGISTRY_PORT}/shop", ports: ["{PORT}:{PORT}"]}}\n'
+
+
+class Project:
+    """A project on the laptop, and the command that makes `server` serve it."""
+
+    def __init__(self, folder: Path, docker: DockerEngine, argv: list[str], server: Namespaces) -> None:
+        self._folder, self._docker, self._argv, self._server = folder, docker, argv, server
+        self._page = ""
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / "Dockerfile").write_text(DOCKERFILE)
+        (folder / "base.tar").write_bytes(gzip.decompress(build.base_layer().data))
+
+    def build(self, layer: Path) -> None:
+        """Fill the build cache with the layer. A new page in the layer makes it differ from all earlier ones."""
+        self._page = secrets.token_hex(8)
+        (self._folder / "index.html").write_text(self._page)
+        archive = shutil.copy(layer, self._folder / "layer.tar")
+        output_of(["tar", "-rf", str(archive), "-C", str(self._folder), "index.html"], timeout_s=COMMAND_S)
+        self._docker.run("buildx", "build", "--output", "type=cacheonly", str(self._folder))
+        os.sync()
+
+    def deploy(self) -> tuple[float, float]:
+        """Return the seconds until the new page is served, and the MB on the link in both directions."""
+        client, before_bytes = Client(self._server, self._page.encode()), self._count_link_bytes()
+        with client.running():
+            started_at = time.monotonic()
+            output_of(self._docker.space.enter([*_with_env(self._docker), *self._argv]), timeout_s=2 * COMMAND_S)
+            if not client.is_live.wait(COMMAND_S):
+                raise MeasureError(f"{self._folder} is deployed, but its page is not served")
+        return client.live_at - started_at, (self._count_link_bytes() - before_bytes) / 1e6
+
+    def _count_link_bytes(self) -> int:
+        rows = (line.split() for line in Path(f"/proc/{self._server.pid}/net/dev").read_text().splitlines())
+        return sum(int(row[1]) + int(row[9]) for row in rows if row[0].startswith("link"))
+
+
+def _with_env(docker: DockerEngine) -> list[str]:
+    return ["env", *(f"{name}={value}" for name, value in docker.env.items())]
+
+
+@contextlib.contextmanager
+def both_projects(folder: Path) -> Iterator[tuple[Project, Project]]:
+    """Yield zlayer's project and the peer's. They share the laptop; each has its own link and server."""
+    own, peer = folder / "shop", folder / "peer"
+    with (
+        DockerEngine(store="containerd", settings=LAPTOP) as laptop,
+        _remote_node(laptop.space, folder) as remote,
+        DockerEngine(store="containerd") as server,
+        slow_link(server.space, laptop.space, folder, LINK_MBIT, number=1),
+        running_registry(folder / "registry", folder, REGISTRY_PORT, server.space.enter([]), host=""),
+    ):
+        (folder / "compose.yaml").write_text(COMPOSE)
+        name = f"{PEER_ADDRESS}:{REGISTRY_PORT}/shop"
+        steps = (
+            ["docker", "build", "--provenance=false", "--tag", name, str(peer)],
+            ["docker", "push", name],
+            [*_with_env(server), "docker", "compose", "-f", f"{folder}/compose.yaml", "up", "-d", "--pull", "always"],
+        )
+        yield (
+            Project(own, laptop, [*remote.zlayer, "ship", str(own)], remote.node.space),
+            Project(peer, laptop, ["sh", "-c", " && ".join(map(shlex.join, steps))], server.space),
+        )
+
+
+class ChangeCase:
+    """The bytes on the link, or the wall seconds from a warm build until the new version answers."""
+
+    limit_s = 900.0
+    is_together = False
+
+    def __init__(self, change: str, *, is_timed: bool) -> None:
+        self.name = f"change-{change}{'' if is_timed else '-bytes'}"
+        self.unit, self.most_rounds = ("wall_s", 3) if is_timed else ("mb", 1)
+        self._change, self._is_timed = change, is_timed
+
+    @contextlib.contextmanager
+    def contestants(self, plan: Plan) -> Iterator[Sequence[Contestant]]:
+        """Yield both ways. A registry gains nothing from the former layer, so the peer starts with a small one."""
+        with both_projects(plan.folder / self.name) as (own, peer):
+            yield [
+                Measured("zlayer", partial(self._measure, own, self._change)),
+                Measured("registry", partial(self._measure, peer, "go-line")),
+            ]
+
+    def _measure(self, project: Project, former: str) -> Sample:
+        for layer in (f"{former}.1.tar", f"{self._change}.2.tar"):
+            project.build(LAYERS / layer)
+            took_s, link_mb = project.deploy()
+        return Sample(took_s, {"MB on the link": link_mb}) if self._is_timed else Sample(link_mb)
+
+
+class ChangesBench:
+    """Each case has its own laptop and servers."""
+
+    cases: tuple[Case, ...] = (
+        *(ChangeCase(change, is_timed=False) for change in CHANGES),
+        *(ChangeCase(change, is_timed=True) for change in CHANGES[:2]),
+    )
+
+    @contextlib.contextmanager
+    def opened(self, plan: Plan, notes: Notes) -> Iterator[None]:
+        """Make the layers, unless an earlier run has left them."""
+        del notes
+        if not (PROGRAMS / "complete").exists():
+            raise MeasureError("Docker is not unpacked: packaging/docker.sh")
+        if not (LAYERS / "complete").exists():
+            tool("npm", "npm")
+            tool("go", "golang-go")
+            plan.say(f"installing and building the apps into {LAYERS}")
+            script = Path(__file__).with_suffix(".sh")
+            output_of(["env", f"PYTHON={sys.executable}", str(script), str(LAYERS)], timeout_s=1800)
+        yield
+
+
+BENCH = ChangesBench()
