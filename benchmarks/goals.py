@@ -101,6 +101,7 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         **{f"change-{name}-bytes": {"registry": Goal(20, 30)} for name in ("pip-package", "next-line")},
         "change-go-line-bytes": {"registry": Goal(1.2, 3)},
         **{f"change-{name}": {"registry": Goal(1.5, 3)} for name in ("npm-package", "pip-again")},
+        **{f"change-{name}": {} for name in ("pip-package", "next-line", "go-line")},
     },
     "lifecycle-docker": {
         f"stack-{case}": {"compose": Goal(1.0, 2.0), "swarm": Goal(1.0, 2.0)}

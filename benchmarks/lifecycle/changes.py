@@ -13,14 +13,17 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
+import msgspec
 from rig.cli.docker_engine import PROGRAMS, DockerEngine
 from rig.namespaces import Namespaces
 from rig.node.image_rig import build
 
 from benchmarks.children import output_of, tool
+from benchmarks.goals import GOALS
 from benchmarks.images.registry import running_registry
-from benchmarks.lifecycle.ship import COMMAND_S, LINK_MBIT, PORT, Client, _remote_node
+from benchmarks.lifecycle.ship import COMMAND_S, LINK_MBIT, PORT, Client, remote_node
 from benchmarks.plan import ROOT, Case, Contestant, MeasureError, Notes, Plan, Sample
+from benchmarks.rounds import run_case
 from benchmarks.visitors.link_case import Measured
 from benchmarks.visitors.links import slow_link
 
@@ -87,7 +90,7 @@ def both_projects(folder: Path) -> Iterator[tuple[Project, Project]]:
     own, peer = folder / "shop", folder / "peer"
     with (
         DockerEngine(store="containerd", settings=LAPTOP) as laptop,
-        _remote_node(laptop.space, folder) as remote,
+        remote_node(laptop.space, folder) as remote,
         DockerEngine(store="containerd") as server,
         slow_link(server.space, laptop.space, folder, LINK_MBIT, number=1),
         running_registry(folder / "registry", folder, REGISTRY_PORT, server.space.enter([]), host=""),
@@ -106,46 +109,68 @@ def both_projects(folder: Path) -> Iterator[tuple[Project, Project]]:
 
 
 class ChangeCase:
-    """The bytes on the link, or the wall seconds from a warm build until the new version answers."""
+    """Wall seconds from a warm build until the new version answers."""
 
+    unit = "wall_s"
     limit_s = 900.0
     is_together = False
 
-    def __init__(self, change: str, *, is_timed: bool) -> None:
-        self.name = f"change-{change}{'' if is_timed else '-bytes'}"
-        self.unit, self.most_rounds = ("wall_s", 3) if is_timed else ("mb", 1)
-        self._change, self._is_timed = change, is_timed
+    def __init__(self, change: str) -> None:
+        self.name = f"change-{change}"
+        self.most_rounds = 3 if GOALS["lifecycle-changes"][self.name] else 1
+        self.link_mb: dict[str, float] = {}  # of the last round, by contestant
+        self._change = change
 
     @contextlib.contextmanager
     def contestants(self, plan: Plan) -> Iterator[Sequence[Contestant]]:
         """Yield both ways. A registry gains nothing from the former layer, so the peer starts with a small one."""
         with both_projects(plan.folder / self.name) as (own, peer):
+            peer.build(LAYERS / "go-line.1.tar")
+            peer.deploy()
             yield [
-                Measured("zlayer", partial(self._measure, own, self._change)),
-                Measured("registry", partial(self._measure, peer, "go-line")),
+                Measured("zlayer", partial(self._measure, "zlayer", own, (1, 2))),
+                Measured("registry", partial(self._measure, "registry", peer, (2,))),
             ]
 
-    def _measure(self, project: Project, former: str) -> Sample:
-        for layer in (f"{former}.1.tar", f"{self._change}.2.tar"):
-            project.build(LAYERS / layer)
-            took_s, link_mb = project.deploy()
-        return Sample(took_s, {"MB on the link": link_mb}) if self._is_timed else Sample(link_mb)
+    def _measure(self, name: str, project: Project, versions: Sequence[int]) -> Sample:
+        for version in versions:
+            project.build(LAYERS / f"{self._change}.{version}.tar")
+            took_s, self.link_mb[name] = project.deploy()
+        return Sample(took_s)
+
+
+class BytesCase:
+    """The bytes on the link in the last round of a ChangeCase."""
+
+    unit = "mb"
+    limit_s = 900.0
+    most_rounds = 1
+    is_together = False
+
+    def __init__(self, timed: ChangeCase) -> None:
+        self.name = f"{timed.name}-bytes"
+        self._timed = timed
+
+    @contextlib.contextmanager
+    def contestants(self, plan: Plan) -> Iterator[Sequence[Contestant]]:
+        """Run one round of the ChangeCase, unless it has run."""
+        link_mb = self._timed.link_mb
+        if not link_mb:
+            run_case(self._timed, msgspec.structs.replace(plan, rounds=1))
+        yield [Measured(name, partial(Sample, link_mb[name])) for name in ("zlayer", "registry") if name in link_mb]
 
 
 class ChangesBench:
-    """Each case has its own laptop and servers."""
+    """Each change has its own laptop and servers."""
 
-    cases: tuple[Case, ...] = (
-        *(ChangeCase(change, is_timed=False) for change in CHANGES),
-        *(ChangeCase(change, is_timed=True) for change in CHANGES[:2]),
-    )
+    cases: tuple[Case, ...] = tuple(case for timed in map(ChangeCase, CHANGES) for case in (timed, BytesCase(timed)))
 
     @contextlib.contextmanager
     def opened(self, plan: Plan, notes: Notes) -> Iterator[None]:
         """Make the layers, unless an earlier run has left them."""
-        del notes
         if not (PROGRAMS / "complete").exists():
             raise MeasureError("Docker is not unpacked: packaging/docker.sh")
+        notes.versions["docker"] = output_of([f"{PROGRAMS}/bin/docker", "-v"], timeout_s=30).split()[2].rstrip(",")
         if not (LAYERS / "complete").exists():
             tool("npm", "npm")
             tool("go", "golang-go")

@@ -106,7 +106,7 @@ class RemoteShipCase:
         if not (PROGRAMS / "complete").exists():
             raise MeasureError("Docker is not unpacked: packaging/docker.sh")
         folder = plan.folder / self.name
-        with DockerEngine(store="containerd") as docker, _remote_node(docker.space, folder) as remote:
+        with DockerEngine(store="containerd") as docker, remote_node(docker.space, folder) as remote:
             _build_dependencies(docker, folder / "dependencies")
             argv = [*remote.zlayer, "ship", str(folder / "zlayer")]
             ship = Command("zlayer", remote.node.space, argv, docker, folder / "zlayer")
@@ -130,7 +130,7 @@ class RemoteStatusCase:
         """Yield the command for a node with one site."""
         with (
             contextlib.closing(Namespaces()) as laptop,
-            _remote_node(laptop, plan.folder / self.name, self._settings) as remote,
+            remote_node(laptop, plan.folder / self.name, self._settings) as remote,
         ):
             remote.node.deploy(deployment("shop", web=service("web:v1")))
             status = partial(_measure_status, laptop.enter([*remote.zlayer, "status"]))
@@ -165,7 +165,7 @@ class RemoteNode:
 
 
 @contextlib.contextmanager
-def _remote_node(laptop: Namespaces, folder: Path, settings: str = "") -> Iterator[RemoteNode]:
+def remote_node(laptop: Namespaces, folder: Path, settings: str = "") -> Iterator[RemoteNode]:
     """Yield a running node behind a slow link and a real sshd with further `settings`."""
     load_tools()
     (folder / "ssh").mkdir(parents=True)

@@ -215,12 +215,10 @@ def test_dockers_own_store_pushes_only_new_layers(shared: Instance, docker: Dock
         assert (done.returncode, shared.get("/")) == (0, (200, page.encode())), done
         return done.stderr
 
-    (shop / "large").write_bytes(bytes(11 << 20))  # Docker asks a new registry only for layers above 10 MiB
-    (shop / "Dockerfile").write_text(DOCKERFILE.replace("COPY www", "COPY large /\nCOPY www"))
     (shop / "zlayer.yaml").write_text(f"{FILE}    update: {{min_healthy_time: 0s}}\n")
     ship("one")
     assert "sent      1 new layer, " in ship("two")
-    assert "Layer already exists" in log.read_text()
+    assert ("Layer already exists" in log.read_text(), log.read_text().count(": Pushed")) == (True, 1)
     shutil.rmtree(docker.base / "cache")
     assert "unchanged shop revision 2" in ship("two")
     assert "127.0.0.1" not in docker.run("images", "--digests")

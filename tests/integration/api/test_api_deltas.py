@@ -134,6 +134,26 @@ async def test_an_image_for_two_processors_is_complete(node: Node) -> None:
         assert (blob["size"], blob["mediaType"]) == (blobs[blob["digest"]].stat().st_size, f"{OCI_LAYER}+zstd")
 
 
+async def test_a_compressed_layer_for_another_processor_keeps_its_digest(node: Node) -> None:
+    await node.send("1")
+    own, other = (node.build(version, is_gzip=True) for version in "23")
+    await node.send(join_platforms({str(this_platform()): own, "linux/riscv64": other}))
+    assert {f"sha256:{path.name}" for path in node.list_blobs()} & (own.layers | other.layers) == other.layers
+
+
+async def test_a_delta_that_is_refused_long_before_its_end_costs_a_whole_upload(node: Node) -> None:
+    class Removing(ApiClient):
+        def upload(self, path: str, body: Any, /, **options: Any) -> bytes:
+            if options.get("bases"):
+                shutil.rmtree(node.find_base())
+            return super().upload(path, body, **options)
+
+    await node.send("1")
+    tar = gzip.decompress(layer(build.Entry("new", random.Random(2).randbytes(30 << 20))).data)
+    sent = await node.send(join_layers([make_blob(lambda: iter([tar]))]), kind=Removing)
+    assert (sent.new_layers, sent.whole_bytes) == (1, 0)
+
+
 async def test_sites_and_mounted_folders_send_only_changes(node: Node, tmp_path: Path) -> None:
     (site := tmp_path / "site").mkdir()
     layers = []
@@ -150,6 +170,7 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
     "changed": lambda base: (base / "library").write_bytes(LIBRARY[::-1]),
     "shortened": lambda base: (base / "library").write_bytes(b""),
     "index": lambda base: base.with_suffix(".chunks").write_bytes(b"\xff" * 100),
+    "unreadable": lambda base: (base.with_suffix(".chunks").unlink(), base.with_suffix(".chunks").mkdir()),
 }
 
 

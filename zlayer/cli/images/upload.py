@@ -26,7 +26,7 @@ MIN_COMPRESSED_BYTES = 1 << 16  # smaller blobs are sent as they are
 _COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd")  # the first bytes of gzip and zstd
 _GZIP = 16 + zlib.MAX_WBITS
 _MAX_INLINE_BYTES = 1 << 16  # a config or manifest up to this size needs no request of its own
-_RETRIED = (400, 404, 405, 409, 422)  # refusals of a delta that a whole upload may not get
+_RETRIED = (400, 404, 405, 409, 422, 500)  # refusals of a delta that a whole upload may not get
 
 
 class SentImage(msgspec.Struct, frozen=True):
@@ -68,9 +68,14 @@ def send_image(
     }
     missing = [blob for blob in missing if blob.digest not in replaced]
     deltas, sent_bytes = _DeltaSender(client, name, found.bases, line, compresses=is_built), 0
+    # The node unpacks only the first platform, and may not recognize the others' layers. If their compression depended
+    # on the bases, an unchanged image would get a new digest.
+    unpacked = next(iter(image.platforms.values()), image).layers
     for number, blob in enumerate(missing, 1):
         position = f"{number} of {len(missing)}"
-        if accepts_deltas and (rebuilt := deltas.send(blob, layers[blob.digest].diff_id, position)):
+        diff_id = layers[blob.digest].diff_id
+        may_rebuild = accepts_deltas and (blob.digest == diff_id or blob.digest in unpacked)
+        if may_rebuild and (rebuilt := deltas.send(blob, diff_id, position)):
             replaced[blob.digest] = rebuilt
         else:
             sent_bytes += _send_blob(client, blob, position, line)

@@ -173,7 +173,7 @@ class ProgramBuilder:
         if context is None or not context.output.startswith(b"unix://"):
             return False
         self._known_layers.write_placeholders(key, reference, layout)
-        with suppress(OSError), serve_layout(layout) as address:
+        with suppress(OSError), serve_layout(layout, key) as address:
             name = f"{address}/zlayer-ship:latest"
             try:
                 run(["docker", "tag", image_id, name])

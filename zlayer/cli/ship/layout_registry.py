@@ -9,17 +9,20 @@ import contextlib
 import hashlib
 import http.server
 import json
+import os
 import re
 import secrets
 import socket
 import socketserver
 import threading
+import zlib
 from collections.abc import Iterator
 from http import HTTPStatus
 from pathlib import Path
 
 READ_BYTES = 1 << 20
 IDLE_S = 300.0  # Docker keeps a connection open while it reads a layer from its store
+_PORTS = range(20000, 32768)  # below the ephemeral ports
 _STOP_POLL_S = 0.02
 _TLS_HANDSHAKE = b"\x16"
 _BLOB = re.compile(r"/v2/.+/blobs/sha256:([0-9a-f]{64})")
@@ -28,11 +31,19 @@ _MANIFEST = re.compile(r"/v2/.+/manifests/[^/]+")
 
 
 @contextlib.contextmanager
-def serve_layout(layout: Path) -> Iterator[str]:
-    """Yield the address of a registry that has the blobs of the layout, and adds further ones. Raises OSError."""
+def serve_layout(layout: Path, key: str) -> Iterator[str]:
+    """Yield the address of a registry that has the blobs of the layout, and adds further ones. Raises OSError.
+
+    The same `key` gets the same port, if that is free: for a new address, Docker compresses each layer of up to 10 MiB
+    again.
+    """
     for folder in ("blobs/sha256", "uploads"):
         (layout / folder).mkdir(parents=True, exist_ok=True)
-    with _Server(layout) as server:
+    try:
+        server = _Server(layout, _PORTS[zlib.crc32(os.fsencode(key)) % len(_PORTS)])
+    except OSError:
+        server = _Server(layout, 0)
+    with server:
         thread = threading.Thread(target=server.serve_forever, args=(_STOP_POLL_S,), name="registry")
         thread.start()
         try:
@@ -51,9 +62,10 @@ def write_index(layout: Path, digest: str) -> None:
 
 class _Server(socketserver.ThreadingTCPServer):
     daemon_threads = True
+    allow_reuse_address = True
 
-    def __init__(self, layout: Path) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
+    def __init__(self, layout: Path, port: int) -> None:
+        super().__init__(("127.0.0.1", port), _Handler)
         self.blobs = layout / "blobs" / "sha256"
         self.uploads = layout / "uploads"
 
