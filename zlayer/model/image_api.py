@@ -120,7 +120,7 @@ class ImportRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     documents: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=16)] = ()  # small blobs, which are stored first
 
 
-class OfferedLayer(msgspec.Struct, frozen=True, kw_only=True):
+class OfferedLayer(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A layer that a client has."""
 
     diff_id: str  # digest of the tar file
@@ -128,7 +128,7 @@ class OfferedLayer(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int  # of that blob
 
 
-class LayerLookup(msgspec.Struct, frozen=True, kw_only=True):
+class LayerLookup(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The parts of an image that a client is about to upload."""
 
     reference: str  # the image's name; its tag does not matter

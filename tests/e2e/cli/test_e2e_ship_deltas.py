@@ -130,7 +130,8 @@ def test_a_large_layer_needs_little_memory(instance: Instance, tmp_path: Path) -
         printed = run("push", str(layout), f"shop:{version}")
         shutil.rmtree(layout)
         statuses = printed + Path(f"/proc/{instance.server.pid}/status").read_text()
-        peaks_mb.append([int(kib) * 1024 // 10**6 for kib in re.findall(r"VmHWM:\s+(\d+)", statuses)])
+        field = "VmHWM" if size_mb else "VmRSS"
+        peaks_mb.append([int(kib) * 1024 // 10**6 for kib in re.findall(rf"{field}:\s+(\d+)", statuses)])
     sent = re.search(r"sent only changes: ([\d.]+) MiB.*", printed)
     print(f"peak MB of client and node: {peaks_mb}; {sent[0]}")
     assert float(sent[1]) < LAYER_MB / 100

@@ -13,11 +13,10 @@ from litestar import Controller, Request, Response, delete, get, head, post, put
 from litestar.di import NamedDependency
 from litestar.params import FromPath, FromQuery, JSONBody, QueryParameter, SkipValidation
 
-from zlayer.api.auth.authorization import check_image, check_image_name, limits_of
+from zlayer.api.auth.authorization import check_image, check_image_name, has_route_role, limits_of
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import MACHINE, Deps, NodeDeps, OwnNode, ServerDeps
 from zlayer.api.problems import problems
-from zlayer.api.routes.layers import LayerRoutes
 from zlayer.api.streams.compressed_body import inflate
 from zlayer.api.streams.responses import LiveResponse, OpenStreams
 from zlayer.base.aio import cancel_and_wait
@@ -28,6 +27,7 @@ from zlayer.model.image_api import (
     ImageFault,
     ImageView,
     ImportRequest,
+    LayerLookup,
     LoginRequest,
     PruneRequest,
     PruneResponse,
@@ -38,11 +38,14 @@ from zlayer.model.image_api import (
     PushResponse,
     ReferrerView,
     RemovedView,
+    StoredBlob,
+    StoredLayers,
     VerifyRequest,
 )
 from zlayer.model.node import ARCHITECTURE_LABEL
 from zlayer.model.platform import parse_platform
-from zlayer.node.images import Credential, ImageUse, PullProgress, ReferenceRecord
+from zlayer.node.images import Credential, ImageUse, PullProgress, ReferenceRecord, Sender
+from zlayer.spec import parse_reference
 
 PROGRESS_EVERY_S = 0.5  # pause between two progress lines of a pull
 MAX_LISTED_USERS = 5  # users of an image that an error lists
@@ -259,6 +262,43 @@ class ContentRoutes(Controller):
         return Response(None, status_code=201)
 
 
+class LayerRoutes(Controller):
+    """`/api/v1/layers`: deltas (docs/deltas.md). A limited caller only finds and uses its deployments' layers."""
+
+    path = "/api/v1/layers"
+    tags = ["Images"]  # noqa: RUF012  (Litestar's way to declare it)
+    opt = {"role": "deployer", "scope": "own", "previews": True}  # noqa: RUF012
+
+    @post("/lookup", status_code=200, responses=problems(400, 422))
+    async def look_up_layers(self, deps: Deps, data: JSONBody[LayerLookup], request: Caller) -> StoredLayers:
+        """Find the stored parts of an image, and bases for the missing layers. The parts are kept for some time."""
+        return await deps.node.images.layer_uploads.look_up(_sender_of(request, data.reference), data)
+
+    @get("/chunks", media_type="application/octet-stream", responses=problems(400, 404, 422))
+    async def list_chunks(self, deps: Deps, reference: Reference, bases: FromQuery[str], request: Caller) -> bytes:
+        """Read a hash of 8 bytes for each chunk of the `bases`, which commas separate."""
+        return await deps.node.images.layer_uploads.list_chunks(_sender_of(request, reference), bases.split(","))
+
+    @put("/{diff_id:str}", status_code=201, request_max_body_size=None, responses=problems(400, 404, 409, 413, 422))
+    async def put_layer(
+        self,
+        deps: Deps,
+        diff_id: FromPath[str],
+        reference: Reference,
+        request: Caller,
+        bases: FromQuery[str] = "",
+        tar_bytes: Annotated[int, QueryParameter(ge=0)] = 0,
+        compress: FromQuery[bool] = False,
+    ) -> StoredBlob:
+        """Store a layer from a delta against the `bases`, and return its blob.
+
+        `tar_bytes` is the size of the tar file, if that is known. With `compress`, the blob is compressed by zstd.
+        """
+        sender, names = _sender_of(request, reference), bases.split(",") if bases else []
+        uploads = deps.node.images.layer_uploads
+        return await uploads.receive(sender, diff_id, tar_bytes, names, request.stream(), compresses=compress)
+
+
 @put(
     "/api/v1/registries/{registry:str}/login",
     status_code=204,
@@ -375,6 +415,10 @@ async def _stream_pull(own_node: NodeDeps, reference: str) -> AsyncGenerator[byt
         yield _encode_line(PullLine(image=_image_view(record, record.digest in own_node.image_use().digests)))
     finally:
         await cancel_and_wait(pulling)
+
+
+def _sender_of(request: Caller, reference: str) -> Sender:
+    return Sender(parse_reference(reference), limits_of(request), has_route_role(request))
 
 
 async def _yield_once(body: bytes) -> AsyncGenerator[bytes, None]:
