@@ -266,7 +266,8 @@ def read_document(blob: Blob) -> bytes:
 
 def list_layers(image: LocalImage) -> dict[str, OfferedLayer]:
     """Return the layers by digest; none of an invalid image, which the node will refuse with the reason."""
-    layers, sizes = {}, {blob.digest: blob.size_bytes for blob in image.blobs}
+    layers: dict[str, OfferedLayer] = {}
+    sizes = {blob.digest: blob.size_bytes for blob in image.blobs}
     for part in image.platforms.values() or (image,):
         with suppress(ValueError, KeyError, TypeError):
             diff_ids = json.loads(read_document(part.blobs[0]))["rootfs"]["diff_ids"]
