@@ -16,6 +16,7 @@ from typing import Any
 
 LOADED_BY_NAME = ("apprise.plugins", "lexicon._private.providers")
 EXTRAS = ("mcp",)  # optional packages of the client, which the archive does not contain
+OTHER_ZSTD = "backports" if sys.version_info >= (3, 14) else "compression"  # imported by other versions of Python
 MODULES = ("anyio._backends._asyncio", "boto3", "bz2", "ctypes", "hashlib", "lzma", "sqlite3", "ssl")
 
 
@@ -65,7 +66,7 @@ needed = {*own, *MODULES, *(name for module in own for name in imports_of(module
 for package in LOADED_BY_NAME:
     needed.update(modules_of(package))
 failures = []
-for name in sorted(name for name in needed if name.partition(".")[0] not in EXTRAS):
+for name in sorted(name for name in needed if name.partition(".")[0] not in (*EXTRAS, OTHER_ZSTD)):
     try:
         importlib.import_module(name)
     except ImportError as exc:
