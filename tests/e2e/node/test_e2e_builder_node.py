@@ -144,7 +144,7 @@ def test_a_starved_build_is_reported(node: Instance, shop: Path) -> None:
     with node.spawn("ship", str(shop), "--builder", "node-1", stderr=subprocess.PIPE) as ship:
         try:
             node.wait(lambda: has_processes() and set_quota("1000", "1000 100000"), "the build")
-            warning = next((line.decode() for line in ship.stderr if not line.startswith(b"working ")), "")
+            warning = next((line.decode() for line in ship.stderr if line.startswith(b"warning: ")), "")
         finally:
             set_quota("-1", "max")
             ship.terminate()

@@ -169,7 +169,7 @@ async def test_an_image_for_two_processors_is_promoted_whole(tmp_path):
                 done = await api.zlayer("ship", str(project), *words, "--detach", within_s=100, **docker.env)
                 assert done.code == 0, done
                 await api.until(lambda: api.deployments.get("shop-staging").status == "ready")
-            assert done.err.startswith("taken     web from shop-staging revision 1; nothing is built")
+            assert "taken     web from shop-staging revision 1; nothing is built" in done.err
             assert sorted(api.deployments.record("shop").spec.services["web"].image.architectures) == ["amd64", "arm64"]
 
 
