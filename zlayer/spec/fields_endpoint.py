@@ -107,7 +107,13 @@ TIMEOUTS = _TimeoutsTable(
     "Endpoint timeouts",
     "Timeouts of the proxy for one endpoint.",
     (
-        Field("connect", duration(), "How long it may take to connect to a replica.", "connect_s"),
+        Field(
+            "connect",
+            duration(),
+            "How long it may take to connect to a replica. With the default, an HTTP request waits up to `request` "
+            "for a busy replica that still answers other requests.",
+            "connect_s",
+        ),
         Field(
             "request",
             duration(),
@@ -359,7 +365,8 @@ ENDPOINT = _EndpointTable(
             "collected:\n\n"
             "- one that arrives within a second;\n"
             "- one with Upgrade, Content-Range, Tus-Resumable or an `Upload-` header;\n"
-            "- one without Content-Length, unless it is a form, which then gets that header;\n"
+            "- one without Content-Length, unless it is a form, JSON or XML, or the app has no keep-alive. It then "
+            "gets that header;\n"
             "- one with Expect, unless it is a form or the app has no keep-alive.",
         ),
         Field(

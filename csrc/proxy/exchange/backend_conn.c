@@ -16,6 +16,8 @@
 #include "proxy/records/events.h"
 #include "zl/err.h"
 
+#define CONNECT_DEFAULT_MS 5000u /* of `timeouts.connect` */
+
 void zl_backend_conn_count_pending(struct zl_thread *t, uint32_t slot, bool begins) {
     uint64_t change = begins ? 1 : UINT64_MAX; /* UINT64_MAX subtracts one, by wrapping around */
     zl_count(&zl_counters_upstream_at(t->shared->counters, t->block, slot)->pending, change);
@@ -146,6 +148,7 @@ void zl_backend_conn_close(struct zl_thread *t, struct zl_backend_conn *bc) {
     zl_count(&t->counters->upstream_open, UINT64_MAX); /* minus one */
     zl_thread_uncount_backend_connection(t, bc->slot);
     end_pending(t, bc);
+    zl_reuse_set_unanswered(t, bc, false);
     t->exchanges->wait_queue.freed++;
     zl_loop_retire(&t->loop, &bc->conn.retired, release_backend_conn);
 }
@@ -196,6 +199,20 @@ static uint64_t connect_timeout_ns(struct zl_thread *t, const struct zl_exchange
     return (has_early_check ? ZL_EARLY_CHECK_MS : x->route.connect_ms) * ZL_NS_PER_MS;
 }
 
+/* A kernel drops SYNs while the app's listen queue is full. An app that answers other requests is only busy, so the
+ * last attempt may take as long as a request. */
+struct zl_verdict zl_backend_conn_judge_timeout(struct zl_thread *t, struct zl_backend_conn *bc) {
+    const struct zl_exchange *x = bc->exchange;
+    zl_counter *answered_ns = &zl_counters_backend_at(t->shared->counters, bc->slot)->ewma_at_ns;
+    uint64_t timeout_ns = connect_timeout_ns(t, x);
+    uint64_t next_ns = atomic_load_explicit(answered_ns, memory_order_relaxed) + timeout_ns;
+    if (bc->is_stream || timeout_ns != CONNECT_DEFAULT_MS * ZL_NS_PER_MS || next_ns <= t->loop.now_ns ||
+        next_ns > x->backend.sent_ns + x->route.request_ms * ZL_NS_PER_MS)
+        return zl_verdict(ZL_NEXT_HANDLE_FAILURE, ZL_FAILURE_CONNECT_TIMEOUT);
+    zl_timer_set(&t->loop.wheel, &bc->conn.timer, next_ns);
+    return zl_verdict(ZL_NEXT_WAIT, 0);
+}
+
 struct zl_verdict zl_backend_conn_connect(struct zl_thread *t, struct zl_exchange *x,
                                           const struct zl_snapshot_backend *backend,
                                           const struct zl_snapshot_protocol *protocol) {
@@ -222,6 +239,7 @@ struct zl_verdict zl_backend_conn_connect(struct zl_thread *t, struct zl_exchang
     zl_thread_count_backend_connection(t, bc->slot, bc->key);
     zl_backend_conn_count_pending(t, bc->slot, true);
     bc->is_pending = true;
+    zl_reuse_set_unanswered(t, bc, true);
     if (zl_loop_add(&t->loop, &bc->conn.watch, fd, ZL_LOOP_EDGE, t->exchanges->on_event) != 0) {
         zl_backend_conn_close(t, bc);
         return verdict_of_errno(ENOMEM);

@@ -34,12 +34,14 @@ struct zl_backend_conn {
     uint64_t key;                  /* the backend's */
     uint64_t tls_key;              /* zl_backend_conn_tls_key; 0: not encrypted */
     uint64_t idle_ns;              /* when it was put into the pool */
+    uint32_t idle_limit_ms;        /* how long it may stay there */
     uint32_t slot;                 /* the backend's */
     uint16_t endpoint_slot;        /* of the last response */
     uint8_t state;                 /* enum zl_backend_conn_state */
     bool was_pooled : 1;           /* the connection has served an earlier request */
     bool has_login : 1;            /* a client has authenticated the connection itself (http/connection_login.h) */
     bool is_pending : 1;           /* included in the backend's count of pending connections */
+    bool is_unanswered : 1;        /* new: the app may not have accepted it yet (reuse.h) */
     bool is_stream : 1;            /* part of a struct zl_backend_stream (backend_h2.h) */
     bool is_reset : 1;             /* a stream: closed before the response was complete */
     bool is_refused : 1;           /* a stream: the backend did not process the request */
@@ -61,6 +63,9 @@ struct zl_verdict zl_backend_conn_connect(struct zl_thread *t, struct zl_exchang
 
 /* Continue connecting after an event. Verdicts as above. */
 struct zl_verdict zl_backend_conn_advance(struct zl_thread *t, struct zl_backend_conn *bc);
+
+/* The time for connecting is over. Returns ZL_NEXT_WAIT if the connection gets more. */
+struct zl_verdict zl_backend_conn_judge_timeout(struct zl_thread *t, struct zl_backend_conn *bc);
 
 /* After an event on an idle connection: close it if it became readable, because then it can serve no request. */
 void zl_backend_conn_check_idle(struct zl_thread *t, struct zl_backend_conn *bc);

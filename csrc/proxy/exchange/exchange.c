@@ -389,15 +389,10 @@ void zl_exchange_on_backend_event(struct zl_loop *loop, struct zl_watch *watch, 
 
 void zl_exchange_on_backend_timeout(struct zl_thread *t, struct zl_backend_conn *bc) {
     switch ((enum zl_backend_conn_state)bc->state) {
-    case ZL_BACKEND_CONN_CONNECTING:
-        apply_verdict(t, bc->exchange, zl_verdict(ZL_NEXT_HANDLE_FAILURE, ZL_FAILURE_CONNECT_TIMEOUT));
-        return;
-    case ZL_BACKEND_CONN_ACTIVE: apply_verdict(t, bc->exchange, zl_timeout_judge(t, bc->exchange)); return;
-    case ZL_BACKEND_CONN_IDLE:
-        zl_reuse_note_idle_end(t, bc, true);
-        zl_backend_conn_close_idle(t, bc);
-        return;
-    case ZL_BACKEND_CONN_ABANDONED: zl_rush_queue_close_abandoned(t, bc); return;
-    case ZL_BACKEND_CONN_CLOSED:    return;
+    case ZL_BACKEND_CONN_CONNECTING: apply_verdict(t, bc->exchange, zl_backend_conn_judge_timeout(t, bc)); return;
+    case ZL_BACKEND_CONN_ACTIVE:     apply_verdict(t, bc->exchange, zl_timeout_judge(t, bc->exchange)); return;
+    case ZL_BACKEND_CONN_IDLE:       zl_reuse_check_idle(t, bc); return;
+    case ZL_BACKEND_CONN_ABANDONED:  zl_rush_queue_close_abandoned(t, bc); return;
+    case ZL_BACKEND_CONN_CLOSED:     return;
     }
 }

@@ -21,6 +21,7 @@ struct zl_pool {
     uint16_t *counts;              /* idle connections per backend slot, without reserved ones */
     uint64_t *keepers;             /* per backend slot: the key of a backend that keeps connections (reuse.h) */
     uint64_t replaced_ns;          /* advances with each connection that is replaced without a reset (reuse.c) */
+    uint64_t yielded_ns;           /* the same for those that make room for an unanswered one */
     uint32_t slots;
     struct zl_list idle; /* all idle connections, newest first */
 };

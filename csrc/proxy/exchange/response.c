@@ -78,8 +78,8 @@ void zl_response_release_conn(struct zl_thread *t, struct zl_exchange *x, bool i
         uint64_t crowded_ns = bc->owner != NULL ? LOGIN_IDLE_NS : CROWDED_IDLE_NS;
         bc->state = ZL_BACKEND_CONN_IDLE;
         bc->idle_ns = t->loop.now_ns;
-        zl_timer_set(&t->loop.wheel, &bc->conn.timer,
-                     t->loop.now_ns + (is_backend_at_limit(t, x) ? crowded_ns : IDLE_NS));
+        bc->idle_limit_ms = (uint32_t)((is_backend_at_limit(t, x) ? crowded_ns : IDLE_NS) / ZL_NS_PER_MS);
+        zl_timer_set(&t->loop.wheel, &bc->conn.timer, t->loop.now_ns + ZL_REUSE_CHECK_NS);
         t->exchanges->wait_queue.freed++;
     } else {
         zl_backend_conn_close(t, bc);
@@ -281,6 +281,7 @@ static struct zl_verdict relay_head(struct zl_thread *t, struct zl_exchange *x, 
             head = 0;
             break;
         }
+        zl_reuse_set_unanswered(t, bc, false);
         report_status(t, x, r->status);
         if (x->ticket != NULL || t->loop.now_ns - x->backend.sent_ns >= ZL_RUSH_SLOW_NS)
             zl_rush_queue_note_head(t, x);

@@ -5,9 +5,12 @@
 
 /* A server that keeps connections closes none that was idle for less: gunicorn waits 2 s, uvicorn and Node.js 5 s. */
 #define SURELY_OPEN_NS ZL_NS_PER_S
+#define TRIAL_MS       (SURELY_OPEN_NS / ZL_NS_PER_MS)
+#define STARVED_NS     (100 * ZL_NS_PER_MS)
 #define DISTRUST_NS    (600 * ZL_NS_PER_S)
 #define PROBATION      5000u               /* requests */
 #define REPLACE_NS     (50 * ZL_NS_PER_MS) /* on average, between two connections that are replaced without a reset */
+#define YIELD_NS       (5 * ZL_NS_PER_MS)  /* the same for those of all threads that make room; see replace_conn */
 
 static_assert(ZL_COUNTERS_ENDPOINT_SLOTS <= UINT16_MAX, "a connection stores the slot");
 
@@ -18,6 +21,29 @@ void zl_reuse_note_idle_end(struct zl_thread *t, const struct zl_backend_conn *b
     } else if (!is_open && t->exchanges->pool.keepers[bc->slot] != bc->key) {
         zl_reuse_note_closing(t, bc->endpoint_slot, true);
     }
+}
+
+/* Return whether the connection must make room. The one on trial stays for its second. */
+static bool try_yielding(struct zl_thread *t, const struct zl_backend_conn *bc) {
+    uint64_t *yielded_ns = &t->exchanges->pool.yielded_ns, now_ns = t->loop.now_ns;
+    struct zl_unanswered *waiting = &t->shared->unanswered[bc->slot];
+    if (bc->owner != NULL || bc->idle_limit_ms == TRIAL_MS || *yielded_ns > now_ns + 10 * ZL_NS_PER_S ||
+        atomic_load_explicit(&waiting->count, memory_order_relaxed) == 0 ||
+        now_ns < atomic_load_explicit(&waiting->since_ns, memory_order_relaxed) + STARVED_NS)
+        return false;
+    *yielded_ns = (*yielded_ns > now_ns ? *yielded_ns : now_ns) + YIELD_NS * t->shared->threads;
+    return true;
+}
+
+void zl_reuse_check_idle(struct zl_thread *t, struct zl_backend_conn *bc) {
+    uint64_t end_ns = bc->idle_ns + bc->idle_limit_ms * ZL_NS_PER_MS, now_ns = t->loop.now_ns;
+    if (now_ns < end_ns && !try_yielding(t, bc)) {
+        uint64_t next_ns = now_ns + ZL_REUSE_CHECK_NS + (now_ns - bc->idle_ns) / 8;
+        zl_timer_set(&t->loop.wheel, &bc->conn.timer, next_ns < end_ns ? next_ns : end_ns);
+        return;
+    }
+    zl_reuse_note_idle_end(t, bc, true);
+    zl_backend_conn_close_idle(t, bc);
 }
 
 void zl_reuse_note_lost(struct zl_thread *t, const struct zl_exchange *x) {
@@ -58,8 +84,8 @@ static bool keep_for_trial(struct zl_thread *t, const struct zl_exchange *x, str
     if (pool->tops[bc->slot] != NULL || is_only_conn || !zl_pool_put(pool, bc))
         return false;
     bc->state = ZL_BACKEND_CONN_IDLE;
-    if (bc->conn.timer.deadline_ns > bc->idle_ns + SURELY_OPEN_NS)
-        zl_timer_set(&t->loop.wheel, &bc->conn.timer, bc->idle_ns + SURELY_OPEN_NS);
+    if (bc->idle_limit_ms > TRIAL_MS)
+        bc->idle_limit_ms = TRIAL_MS;
     return true;
 }
 

@@ -26,7 +26,8 @@ struct zl_rush_ticket {
     uint64_t slot_ns;             /* when it got its slot */
     uint64_t sent_ns;             /* abandoned: when the request was sent */
     uint32_t endpoint_slot;
-    uint8_t state; /* enum ticket_state */
+    uint8_t state; /* enum ticket_state; one that needs no slot stays NEW */
+    uint8_t kind;
 };
 
 struct zl_rush_table *zl_rush_table_new(uint64_t now_ns) {
@@ -192,11 +193,17 @@ static bool is_measured(const struct zl_thread *t, const struct zl_exchange *x) 
            b->bytes + b->left <= BODY_MAX_BYTES && may_shed(zl_exchange_find_endpoint(t, x));
 }
 
+static uint8_t kind_of(const struct zl_exchange *x) {
+    const struct zl_record *r = &x->record;
+    return zl_rush_kind_of(r->method, zl_str_of(r->text + r->client_bytes + r->host_bytes, r->kept_bytes));
+}
+
 static struct zl_rush_ticket *new_ticket(struct zl_thread *t, struct zl_exchange *x) {
     struct zl_rush_ticket *ticket = zl_slab_alloc(&t->exchanges->rush.tickets);
     if (ticket == NULL)
         return NULL;
     *ticket = (struct zl_rush_ticket){.thread = t, .exchange = x, .endpoint_slot = x->route.endpoint_slot};
+    ticket->kind = kind_of(x);
     ticket->place.came_ns = t->loop.now_ns;
     zl_list_init(&ticket->node);
     return ticket;
@@ -206,15 +213,16 @@ bool zl_rush_queue_admit(struct zl_thread *t, struct zl_exchange *x) {
     if (x->ticket != NULL || !is_measured(t, x) || (x->ticket = new_ticket(t, x)) == NULL)
         return true;
     struct zl_rush_endpoint *e = lock_endpoint(t, x->route.endpoint_slot);
-    bool has_slot = zl_rush_admit(&e->rush, t->loop.now_ns);
-    x->ticket->state = has_slot ? HAS_SLOT : QUEUED;
+    enum zl_rush_admission admission = zl_rush_admit(&e->rush, x->ticket->kind, t->loop.now_ns);
+    x->ticket->state = admission == ZL_RUSH_HAS_SLOT ? HAS_SLOT : NEW;
     x->ticket->slot_ns = t->loop.now_ns;
-    if (!has_slot) {
+    if (admission == ZL_RUSH_MUST_WAIT) {
+        x->ticket->state = QUEUED;
         x->ticket->place.sender = (uint8_t)zl_spooling_hash_sender(&x->record);
         zl_rush_order_add(&e->queue, &x->ticket->place);
     }
     unlock_endpoint(t, e);
-    return has_slot;
+    return admission != ZL_RUSH_MUST_WAIT;
 }
 
 struct zl_exchange *zl_rush_queue_take_decided(struct zl_thread *t, bool *has_slot) {
@@ -243,7 +251,7 @@ static void count_refusal(struct zl_thread *t, const struct zl_exchange *x) {
 
 static struct zl_rush_request describe_request(const struct zl_exchange *x) {
     uint64_t sent_ns = x->backend.sent_ns;
-    return (struct zl_rush_request){x->ticket != NULL ? x->ticket->place.came_ns : sent_ns, sent_ns, false};
+    return (struct zl_rush_request){x->ticket != NULL ? x->ticket->place.came_ns : sent_ns, sent_ns, false, kind_of(x)};
 }
 
 void zl_rush_queue_note_head(struct zl_thread *t, struct zl_exchange *x) {
@@ -308,8 +316,9 @@ bool zl_rush_queue_abandon(struct zl_thread *t, struct zl_exchange *x, struct zl
 static void end_abandoned(struct zl_thread *t, struct zl_backend_conn *bc, bool has_head) {
     struct zl_rush_endpoint *e = lock_endpoint(t, bc->ticket->endpoint_slot);
     if (has_head)
-        zl_rush_note_head(&e->rush, (struct zl_rush_request){bc->ticket->place.came_ns, bc->ticket->sent_ns, true},
-                          t->loop.now_ns);
+        zl_rush_note_head(
+            &e->rush, (struct zl_rush_request){bc->ticket->place.came_ns, bc->ticket->sent_ns, true, bc->ticket->kind},
+            t->loop.now_ns);
     free_ticket(t, e, bc->ticket);
     unlock_endpoint(t, e);
     zl_list_remove(&bc->idle);

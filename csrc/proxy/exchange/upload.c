@@ -28,14 +28,31 @@ static bool is_resumable(const struct zl_headers *h) {
     return false;
 }
 
+/* Return the Content-Type without its parameters. */
+static struct zl_str find_media_type(const struct zl_headers *h) {
+    const struct zl_header *field = zl_headers_find_name(h, ZL_STR("content-type"));
+    struct zl_str type = field != NULL ? field->value : ZL_STR("");
+    size_t len = 0;
+    while (len < type.len && strchr("; \t", type.ptr[len]) == NULL)
+        len++;
+    return zl_str_of(type.ptr, len);
+}
+
+static bool ends_with(struct zl_str text, struct zl_str end) {
+    return text.len >= end.len && zl_str_eq_nocase(zl_str_of(text.ptr + text.len - end.len, end.len), end);
+}
+
 static bool is_form(const struct zl_headers *h) {
-    static const struct zl_str TYPES[] = {ZL_STR_INIT("multipart/form-data"),
-                                          ZL_STR_INIT("application/x-www-form-urlencoded")};
-    const struct zl_header *type = zl_headers_find_name(h, ZL_STR("content-type"));
-    for (size_t i = 0; type != NULL && i < sizeof TYPES / sizeof TYPES[0]; i++)
-        if (type->value.len >= TYPES[i].len && zl_str_eq_nocase(zl_str_of(type->value.ptr, TYPES[i].len), TYPES[i]))
-            return true;
-    return false;
+    struct zl_str type = find_media_type(h);
+    return ends_with(type, ZL_STR("/form-data")) || ends_with(type, ZL_STR("/x-www-form-urlencoded"));
+}
+
+/* Is the body one value, which an app reads whole before it answers? Spring and Connect have streams of JSON. */
+static bool is_document(const struct zl_headers *h) {
+    struct zl_str type = find_media_type(h);
+    if (ends_with(type, ZL_STR("+json")))
+        return !ends_with(type, ZL_STR("stream+json")) && !ends_with(type, ZL_STR("/connect+json"));
+    return ends_with(type, ZL_STR("/json")) || ends_with(type, ZL_STR("xml")) || is_form(h);
 }
 
 /* With Expect, a client such as one of S3 waits for the app's refusal. Asking the app first and collecting afterwards
@@ -47,9 +64,9 @@ static bool may_continue(const struct zl_thread *t, const struct zl_exchange *x,
 
 bool zl_upload_may_collect(const struct zl_thread *t, const struct zl_exchange *x, const struct zl_request *r,
                            const struct zl_snapshot_endpoint *endpoint) {
-    bool has_end = r->body == ZL_BODY_LENGTH
-                       ? r->body_bytes <= ZL_SPOOLED_MAX_BYTES
-                       : is_form(&r->fields) && zl_headers_find_name(&r->fields, ZL_STR("trailer")) == NULL;
+    bool has_end = r->body == ZL_BODY_LENGTH ? r->body_bytes <= ZL_SPOOLED_MAX_BYTES
+                                             : (is_document(&r->fields) || zl_reuse_is_app_closing(t, x)) &&
+                                                   zl_headers_find_name(&r->fields, ZL_STR("trailer")) == NULL;
     return has_end && !x->request.is_grpc && endpoint->upstream != ZL_UPSTREAM_H2C &&
            zl_spooling_is_allowed(endpoint) && (r->fields.known & ZL_HEADER_BIT(ZL_HEADER_UPGRADE)) == 0 &&
            !is_resumable(&r->fields) && (!x->request.expects_continue || may_continue(t, x, r));

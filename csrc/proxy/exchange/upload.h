@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /* Collects the body of a slow upload before a backend is chosen, so that a slow client does not occupy the backend.
- * A form without a length is always collected, and gets a Content-Length: many apps cannot read chunks. */
+ * A body without a length is collected unless it may be a stream, and gets a Content-Length: to Django and uWSGI, a
+ * body in chunks is empty. */
 #ifndef ZL_PROXY_UPLOAD_H
 #define ZL_PROXY_UPLOAD_H
 

@@ -8,6 +8,7 @@
 #include "proxy/routing/rush.h"
 
 #include <math.h>
+#include <string.h>
 
 #include "base/clock.h"
 
@@ -23,6 +24,7 @@
 #define BEHIND_S       0.5  /* above the start of the rise */
 #define OPEN_GROWTH    8u   /* beside a quarter more */
 #define LOST_MIN       15.0 /* clients that have left, beyond the answers since */
+#define KIND_LOST_MIN  6u   /* the same for one kind of request */
 #define UNSERVED_MIN   20u  /* clients in a row */
 #define UNSERVED_S     1.5  /* before the first probe */
 #define PROBES_MAX     5u   /* without an answer */
@@ -63,6 +65,7 @@ static void start_watching(struct zl_rush *r, uint64_t now_ns) {
     r->base_s = r->peak_s = r->capacity = r->lost = r->left_after_s = r->wasted_s = 0;
     r->rises = r->unserved = r->probes = r->late = 0;
     r->is_behind = r->is_wasting = false;
+    memset(r->lost_by_kind, 0, sizeof r->lost_by_kind);
 }
 
 static void start_limiting(struct zl_rush *r, struct zl_rush_terms terms, uint64_t now_ns) {
@@ -81,6 +84,38 @@ void zl_rush_resume(struct zl_rush *r, struct zl_rush_terms terms, uint64_t now_
     start_limiting(r, terms, now_ns);
     r->left_after_s = terms.patient_s / 1.15;
     r->is_settled = true;
+    memset(r->lost_by_kind, KIND_LOST_MIN, sizeof r->lost_by_kind);
+}
+
+/* --- kinds of requests --- */
+
+uint8_t zl_rush_kind_of(uint8_t method, struct zl_str target) {
+    uint32_t hash = method, name = 0, parts = 0, hyphens = 0;
+    bool is_id = false;
+    for (size_t at = 1; parts < 3; at++) {
+        uint8_t c = at < target.len ? (uint8_t)target.ptr[at] : '?';
+        if (c != '/' && c != '?') {
+            is_id |= (c >= '0' && c <= '9') || (c == '-' && ++hyphens > 1);
+            name = name * 33 + c;
+            continue;
+        }
+        hash = hash * 16777619u + (is_id ? 1 : name);
+        parts += c == '?' ? 3 : 1;
+        name = hyphens = is_id = false;
+    }
+    return (uint8_t)(hash % ZL_RUSH_KINDS);
+}
+
+static bool is_exempt(const struct zl_rush *r, uint8_t kind) {
+    return r->stage == ZL_RUSH_LIMITING && r->lost_by_kind[kind] < KIND_LOST_MIN;
+}
+
+static void count_client(struct zl_rush *r, uint8_t kind, bool has_left) {
+    uint8_t *lost = &r->lost_by_kind[kind];
+    if (has_left && *lost < 2 * KIND_LOST_MIN)
+        ++*lost;
+    if (!has_left && *lost > 0 && (r->stage != ZL_RUSH_LIMITING || is_exempt(r, kind)))
+        --*lost;
 }
 
 /* --- clients --- */
@@ -126,14 +161,16 @@ bool zl_rush_is_hopeless(const struct zl_rush *r, uint64_t came_ns, uint64_t now
            demand_at(r, now_ns) > r->capacity;
 }
 
-bool zl_rush_admit(struct zl_rush *r, uint64_t now_ns) {
+enum zl_rush_admission zl_rush_admit(struct zl_rush *r, uint8_t kind, uint64_t now_ns) {
     r->demand = demand_at(r, now_ns) + 1 / AVERAGE_S;
     r->demand_ns = now_ns;
+    if (is_exempt(r, kind))
+        return ZL_RUSH_NEEDS_NO_SLOT;
     bool has_slot = zl_rush_has_slot(r, now_ns);
     if (has_slot)
         zl_rush_take_slot(r, now_ns);
     r->window.has_queued |= !has_slot;
-    return has_slot;
+    return has_slot ? ZL_RUSH_HAS_SLOT : ZL_RUSH_MUST_WAIT;
 }
 
 void zl_rush_note_shed(struct zl_rush *r, uint64_t now_ns) {
@@ -184,12 +221,14 @@ void zl_rush_note_head(struct zl_rush *r, struct zl_rush_request request, uint64
         r->unserved = r->probes = r->late = 0;
         r->served_ns = now_ns;
         w->served++;
+        count_client(r, request.kind, false);
     } else {
         r->wasted_s = wait_s;
         r->late++;
     }
     if (r->stage == ZL_RUSH_LIMITING) {
-        note_limited_head(r, request, now_ns);
+        if (!is_exempt(r, request.kind))
+            note_limited_head(r, request, now_ns);
         return;
     }
     r->lost = fmax(0, r->lost - 1);
@@ -215,12 +254,17 @@ static void note_limited_left(struct zl_rush *r, struct zl_rush_request request,
 void zl_rush_note_left(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns) {
     if (now_ns < request.came_ns + ZL_RUSH_LEFT_NS)
         return;
-    if (r->stage == ZL_RUSH_LIMITING) {
-        note_limited_left(r, request, now_ns);
-        return;
-    }
     if (r->stage == ZL_RUSH_CALM)
         start_watching(r, now_ns);
+    bool was_exempt = is_exempt(r, request.kind);
+    count_client(r, request.kind, true);
+    if (r->stage == ZL_RUSH_LIMITING) {
+        if (!was_exempt)
+            note_limited_left(r, request, now_ns);
+        else if (!r->is_settled) /* with many kinds, it takes a while until any request is shed */
+            r->needed_ns = now_ns;
+        return;
+    }
     r->window.left++;
     r->unserved++;
     count_lost(r, seconds_between(request.came_ns, now_ns), now_ns);

@@ -8,6 +8,7 @@
  *
  * A limit must not cost an answer that the client would have got without it. rush_search_test.c checks these rules:
  * - It starts only when more clients leave than the app answers.
+ * - It applies only to the kinds of requests whose clients leave: other routes may not need the same workers.
  * - A client that waits longer than the others did is patient. Its request is sent, whatever the limit is.
  * - Requests are refused only after many clients were left to wait, and none was patient.
  * - It ends when it sheds hardly any request. */
@@ -17,10 +18,13 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/str.h"
+
 #define ZL_RUSH_SLOW_NS    UINT64_C(250000000) /* a faster answer has waited in no queue that matters */
 #define ZL_RUSH_LEFT_NS    UINT64_C(500000000) /* a client that leaves earlier has not given up waiting */
 #define ZL_RUSH_WAIT_MS    3000u               /* for a slot; then a request may get a stale response or a 503 */
 #define ZL_RUSH_SLOT_AGE_S 10u                 /* a request that waits longer, such as a long poll, holds no slot */
+#define ZL_RUSH_KINDS      127u
 
 enum zl_rush_stage { ZL_RUSH_CALM, ZL_RUSH_WATCHING, ZL_RUSH_LIMITING };
 
@@ -28,6 +32,7 @@ enum zl_rush_stage { ZL_RUSH_CALM, ZL_RUSH_WATCHING, ZL_RUSH_LIMITING };
 struct zl_rush_request {
     uint64_t came_ns, sent_ns;
     bool has_left; /* its client */
+    uint8_t kind;
 };
 
 /* What has happened since the last decision. */
@@ -65,10 +70,11 @@ struct zl_rush {
     double demand;      /* moving average of the requests per second, */
     uint64_t demand_ns; /* at the last request */
     /* Of all clients; while limiting, of the patient ones. */
-    double lost;         /* rises with each client that leaves, and falls with each answer */
-    double left_after_s; /* moving average of how long they waited before they left */
-    double wasted_s;     /* the wait of the last answer whose client had left */
-    uint64_t losing_ns;  /* since when `lost` is high */
+    double lost;                         /* rises with each client that leaves, and falls with each answer */
+    double left_after_s;                 /* moving average of how long they waited before they left */
+    double wasted_s;                     /* the wait of the last answer whose client had left */
+    uint64_t losing_ns;                  /* since when `lost` is high */
+    uint8_t lost_by_kind[ZL_RUSH_KINDS]; /* like `lost`; a kind that is limited stays so */
     /* Watching: the start of the present rise, and its course. */
     double base_s, peak_s;
     uint64_t base_open, peak_ns;
@@ -108,8 +114,13 @@ struct zl_rush_backends {
 void zl_rush_note_head(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns);
 void zl_rush_note_left(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns);
 
-/* Record a new request. Returns whether it has taken a slot; if not, it must wait for one. */
-bool zl_rush_admit(struct zl_rush *r, uint64_t now_ns);
+/* Return a hash of the method and the route: the first three parts of the path, without IDs and titles. */
+uint8_t zl_rush_kind_of(uint8_t method, struct zl_str target);
+
+enum zl_rush_admission { ZL_RUSH_HAS_SLOT, ZL_RUSH_NEEDS_NO_SLOT, ZL_RUSH_MUST_WAIT };
+
+/* Record a new request, and take a slot for it if it needs one and one is free. */
+enum zl_rush_admission zl_rush_admit(struct zl_rush *r, uint8_t kind, uint64_t now_ns);
 
 /* Record that a waiting request ends without a slot; that it is sent because its client is patient. */
 void zl_rush_note_shed(struct zl_rush *r, uint64_t now_ns);

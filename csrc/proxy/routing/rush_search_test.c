@@ -8,8 +8,9 @@
 
 #include "proxy/routing/rush_simulation.h"
 
-#define WORKLOADS 100
-#define AFTER_S   150.0 /* of ordinary traffic, after the trouble */
+#define WORKLOADS  100
+#define AFTER_S    150.0 /* of ordinary traffic, after the trouble */
+#define BYSTANDERS (GROUPS_MAX - 1)
 
 static bool chance(uint64_t *random, double share) { return draw(random) < share; }
 static double spread(uint64_t *random, double low, double high) { return low * pow(high / low, draw(random)); }
@@ -61,6 +62,23 @@ static void add_troubles(uint64_t *random, struct workload *load, struct group p
     }
 }
 
+/* Add a route that needs no worker, and that clients start to use during the trouble. In most apps, pages have other
+ * paths than the rest; in some, all requests look the same. */
+static void add_routes(uint64_t *random, struct workload *load) {
+    bool has_routes = chance(random, 0.7);
+    uint8_t more_pages = (uint8_t)spread(random, 0.2, 100);
+    for (uint8_t i = 0; has_routes && i < BYSTANDERS; i++) {
+        struct group *g = &load->groups[i];
+        g->kind = g->is_dependent ? GROUPS_MAX : i;
+        g->more_kinds = g->is_dependent ? more_pages : 0;
+    }
+    struct group *g = &load->groups[BYSTANDERS];
+    *g = (struct group){.kind = BYSTANDERS, .work_s = spread(random, 0.02, 20), .to_s = load->trouble_to_s};
+    g->from_s = between(random, g->to_s / 2, g->to_s);
+    g->rate = chance(random, 0.5) ? spread(random, 0.5, 15) : 0;
+    g->timeout_s = g->work_s + 3;
+}
+
 static struct workload draw_workload(uint64_t *random) {
     struct workload load = {.nodes = chance(random, 0.2) ? 3 : 1};
     load.reaction = (enum reaction)(zl_random_next(random) % 3);
@@ -92,6 +110,7 @@ static struct workload draw_workload(uint64_t *random) {
     }
     for (int i = 0; i < 4; i++)
         g[i].to_s = load.trouble_to_s + AFTER_S;
+    add_routes(random, &load);
     return load;
 }
 
@@ -143,6 +162,8 @@ ZL_TEST(shedding_harms_no_healthy_app_and_always_ends) {
         const struct workload load = draw_workload(&random);
         const struct outcome with = simulate(&load, random, true);
         const struct outcome without = simulate(&load, random, false);
+        if (without.groups[BYSTANDERS].served == without.groups[BYSTANDERS].all) /* a stall hits them, too */
+            ZL_EQ(with.groups[BYSTANDERS].served, without.groups[BYSTANDERS].served);
         if (share_served(&without, true) >= 0.95)
             add_harm(&patient, 100 * (1 - share_served(&with, true) / share_served(&without, true)), seed);
         add_harm(&all, 100 * (1 - share_served(&with, false) / share_served(&without, false)), seed);

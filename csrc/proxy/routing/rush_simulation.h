@@ -36,7 +36,8 @@ struct group {
     double timeout_s;  /* of the patient clients */
     double hasty_share, hasty_min_s, hasty_max_s;
     uint32_t retries;
-    bool is_dependent; /* on the slow dependency */
+    uint8_t kind, more_kinds; /* the requests have one of these consecutive kinds */
+    bool is_dependent;        /* on the slow dependency */
     bool is_one_sender;
 };
 
@@ -71,7 +72,8 @@ struct visit {
     uint64_t random;
     double came_s, sent_s, work_s, timeout_s;
     uint32_t attempt, node;
-    bool is_patient, is_queued, is_open, is_working, has_slot, is_over;
+    uint8_t kind;
+    bool is_patient, is_queued, is_open, is_working, is_watched, has_slot, is_over;
 };
 
 enum event_kind { COMES, LEAVES, IS_DONE };
@@ -133,6 +135,7 @@ static inline void add_visit(struct world *w, const struct group *g, uint64_t se
     v->work_s = g->work_max_s > 0 ? fmin(g->work_max_s, -g->work_s * log(draw(&seed))) : g->work_s;
     v->node = w->load->nodes > 1 ? (uint32_t)(zl_random_next(&seed) % w->load->nodes) : 0;
     v->place.sender = g->is_one_sender ? 0 : (uint8_t)zl_random_next(&seed);
+    v->kind = (uint8_t)(g->kind + zl_random_next(&seed) % (g->more_kinds + 1u));
     v->place.came_ns = ns_of(at_s);
     zl_list_init(&v->in_pool);
     schedule(w, v, COMES, at_s);
@@ -194,7 +197,7 @@ static inline void run_app(struct world *w) {
 /* --- proxies --- */
 
 static inline struct zl_rush_request request_of(const struct visit *v) {
-    return (struct zl_rush_request){v->place.came_ns, ns_of(v->sent_s), v->is_over};
+    return (struct zl_rush_request){v->place.came_ns, ns_of(v->sent_s), v->is_over, v->kind};
 }
 
 static inline void send_visit(struct world *w, struct visit *v) {
@@ -241,9 +244,11 @@ static inline void on_coming(struct world *w, struct proxy *p, struct visit *v) 
     schedule(w, v, LEAVES, w->now_s + v->timeout_s);
     if (v->attempt > 0 && v->group->to_s <= w->load->trouble_to_s)
         w->outcome.recovered_s = 0; /* a crowd's retries belong to the trouble */
-    bool is_watched = p->rush.stage != ZL_RUSH_CALM;
-    v->has_slot = is_watched && zl_rush_admit(&p->rush, ns_of(w->now_s));
-    v->is_queued = is_watched && !v->has_slot;
+    v->is_watched = p->rush.stage != ZL_RUSH_CALM;
+    enum zl_rush_admission admission =
+        v->is_watched ? zl_rush_admit(&p->rush, v->kind, ns_of(w->now_s)) : ZL_RUSH_NEEDS_NO_SLOT;
+    v->has_slot = admission == ZL_RUSH_HAS_SLOT;
+    v->is_queued = admission == ZL_RUSH_MUST_WAIT;
     if (v->is_queued)
         zl_rush_order_add(&p->order, &v->place);
     else
@@ -270,7 +275,7 @@ static inline void on_done(struct world *w, struct proxy *p, struct visit *v) {
     stop_work(w, v);
     if (!v->is_open)
         return;
-    if (v->has_slot || ns_of(w->now_s) - ns_of(v->sent_s) >= ZL_RUSH_SLOW_NS)
+    if (v->is_watched || ns_of(w->now_s) - ns_of(v->sent_s) >= ZL_RUSH_SLOW_NS)
         zl_rush_note_head(&p->rush, request_of(v), ns_of(w->now_s));
     close_visit(p, v);
     if (!v->is_over)

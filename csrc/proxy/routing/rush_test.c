@@ -29,6 +29,21 @@ ZL_TEST(so_does_one_whose_requests_differ) {
     ZL_REQUIRE(o.groups[0].served > 36 * 45 && are_most_prompt(o.groups[0]) && are_all_served(o.groups[1]));
 }
 
+ZL_TEST(so_does_one_with_many_routes) {
+    for (uint8_t more = 4; more < ZL_RUSH_KINDS; more += 40)
+        EACH_SEED(o, SHOP, .groups = {PAGES(.rate = 80, .to_s = 120, .more_kinds = more), AFTER(120)},
+                  .judged_from_s = 60)
+    ZL_REQUIRE(o.groups[0].served > 36 * 60 && are_all_served(o.groups[1]));
+}
+
+ZL_TEST(a_route_has_one_kind_whatever_its_ids_titles_and_query_are) {
+#define KIND(target) zl_rush_kind_of(1, ZL_STR(target))
+    ZL_EQ(KIND("/posts/17/edit?a=/b"), KIND("/posts/how-to-cook/edit/more"));
+    ZL_EQ(KIND(""), KIND("/?q=a"));
+    ZL_REQUIRE(KIND("/api/v1/search") != KIND("/api/v1/pay") && KIND("/") != KIND("/17"));
+    ZL_REQUIRE(KIND("/cart") != zl_rush_kind_of(3, ZL_STR("/cart")));
+}
+
 ZL_TEST(three_nodes_share_the_app_without_knowing_of_each_other) {
     EACH_SEED(o, SHOP, .groups = {PAGES(.rate = 80, .to_s = 130), AFTER(130)}, .judged_from_s = 30, .nodes = 3)
     ZL_REQUIRE(o.groups[0].served > 38 * 100 && are_most_prompt(o.groups[0]) && are_all_served(o.groups[1]));
@@ -131,9 +146,9 @@ ZL_TEST(noise_on_short_polls_and_a_second_with_only_longer_ones_are_no_rush) {
     for (uint32_t second = 0; second < 5; second++) {
         uint64_t answered_ns = ns_of(second - waits_s[second]), left_ns = ns_of(second - 7.0);
         for (int poll = 0; poll < 4; poll++)
-            zl_rush_note_head(&r, (struct zl_rush_request){answered_ns, answered_ns, false}, ns_of(second));
+            zl_rush_note_head(&r, (struct zl_rush_request){answered_ns, answered_ns, false, 0}, ns_of(second));
         for (int poll = 0; poll < 12; poll++)
-            zl_rush_note_left(&r, (struct zl_rush_request){left_ns, left_ns, true}, ns_of(second));
+            zl_rush_note_left(&r, (struct zl_rush_request){left_ns, left_ns, true, 0}, ns_of(second));
         zl_rush_decide(&r, (struct zl_rush_backends){.open = 20 * second, .count = 1}, ns_of(second + 1));
     }
     ZL_EQ(r.stage, ZL_RUSH_WATCHING);

@@ -50,6 +50,12 @@ struct zl_reuse {
     _Atomic bool is_risked;  /* one of them is on a reused connection now */
 };
 
+/* A backend's new connections that have no answer yet (exchange/reuse.h). All threads write it; relaxed. */
+struct zl_unanswered {
+    _Atomic uint32_t count;
+    _Atomic uint64_t since_ns; /* since then, none of them has ceased to wait */
+};
+
 /* Shared by all threads. The main thread publishes the routing here. */
 struct zl_shared {
     void *counters;
@@ -67,6 +73,7 @@ struct zl_shared {
     struct zl_spool_store *spool_store;
     struct zl_rush_table *rushes;
     struct zl_reuse reuse[ZL_COUNTERS_ENDPOINT_SLOTS];
+    struct zl_unanswered unanswered[ZL_COUNTERS_BACKEND_SLOTS];
     const struct zl_tls_library *tls;
     /* used if the snapshot has no keys: then TLS sessions cannot be resumed after a restart */
     struct zl_tls_ticket_key ticket_key;

@@ -107,3 +107,25 @@ async def test_a_chunked_form_that_is_refused_never_reaches_the_app(plane: Plane
             writer.write(rest)
             assert (await read_response(reader)).status == status
         assert app.connections == 0
+
+
+@pytest.mark.parametrize(
+    ("content", "connection", "length"),
+    [
+        ("Application/JSON ; charset=utf-8", "keep-alive", "2"),
+        ("application/vnd.api+json", "keep-alive", "2"),
+        ("text/xml", "keep-alive", "2"),
+        ("image/png", "close", "2"),
+        ("application/x-ndjson", "keep-alive", None),
+        ("application/connect+json", "keep-alive", None),
+    ],
+)
+async def test_a_chunked_body_gets_a_length_unless_it_may_be_a_stream(
+    plane: Plane, content, connection, length
+) -> None:
+    async with http_backend(ok(b"ok", f"Connection: {connection}")) as app:
+        plane.serve(route(backend(app.port)))
+        await get(plane.port)
+        head = CHUNKED.replace(FORM.encode(), f"Content-Type: {content}".encode())
+        assert (await ask(plane.port, head + b"2\r\n{}\r\n0\r\n\r\n")).status == 200
+        assert (app.requests[-1].header("content-length"), app.requests[-1].body) == (length, b"{}")

@@ -1,6 +1,7 @@
 """A request that cannot be repeated reuses a connection only if the app keeps connections."""
 
 import asyncio
+import socket
 
 import pytest
 from rig.node.dataplane.proxy import (
@@ -90,3 +91,41 @@ async def test_connection_close_in_the_request_headers_turns_reuse_off_and_keeps
             assert (await ask(plane.port, f"GET / HTTP/1.1\r\nHost: test\r\n{fields}\r\n".encode())).status == 200
         values = [value for request in app.requests for name, value in request.headers if name == "connection"]
         assert (values, app.connections) == (["close", "close", "upgrade"], 3)
+
+
+async def test_idle_connections_give_their_workers_to_new_ones(plane: Plane) -> None:
+    workers = asyncio.Semaphore(2)
+
+    async def serve_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async with workers:
+            while await read_head(reader):
+                await asyncio.sleep(0.2)
+                writer.write(ok())
+
+    async with raw_backend(serve_connection) as port:
+        plane.serve(route(backend(port)))
+        assert {one.status for one in await asyncio.gather(*(get(plane.port) for _ in range(6)))} == {200}
+
+
+async def test_a_request_waits_for_the_full_listen_queue_of_an_app_that_answers(plane: Plane) -> None:
+    loop = asyncio.get_running_loop()
+
+    async def answer(connection: socket.socket) -> None:
+        await loop.sock_recv(connection, 4096)
+        connection.send(ok())
+
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as listener:
+        listener.setblocking(False)
+        plane.serve(route(backend(listener.getsockname()[1])))
+        async with asyncio.timeout(20), asyncio.TaskGroup() as group:
+            first = group.create_task(post(plane))
+            with (await loop.sock_accept(listener))[0] as busy, socket.create_connection(listener.getsockname()):
+                second = group.create_task(post(plane))
+                await asyncio.sleep(4)
+                await answer(busy)
+                await asyncio.sleep(1.5)
+                assert (await first, second.done()) == (200, False)
+                listener.accept()[0].close()
+            with (await loop.sock_accept(listener))[0] as late:
+                await answer(late)
+                assert await second == 200
