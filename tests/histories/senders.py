@@ -14,6 +14,7 @@ import itertools
 import logging
 import random
 import re
+import shutil
 import sqlite3
 import sys
 import tempfile
@@ -162,6 +163,8 @@ class History:
         is_deployer = self._random.random() < 0.5
         clone = self._laptop.clone(self._new("ci"), is_deployer=is_deployer)
         clone.write(dict.fromkeys(self._random.sample([*SOURCES], self._random.randrange(3)), ""))
+        if self._random.random() < 0.25:  # a CI job without git gets an archive
+            shutil.rmtree(clone.path / ".git")
         return clone
 
     def _ship_any(self) -> None:

@@ -3,6 +3,7 @@
 import itertools
 import json
 import re
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
@@ -562,3 +563,44 @@ def test_a_new_build_of_an_outside_folder_needs_a_yes_or_its_own_dockerfile(lapt
     assert "without your consent" in laptop.ship(code=1)
     laptop.ship("--yes")
     laptop.clone("ci").ship()
+
+
+@pytest.mark.parametrize("command", ["chown -R 1001 .", "rm -rf .git"])
+def test_gitignore_applies_where_git_cannot_read_the_checkout(laptop: Sender, server: Server, command: str) -> None:
+    files = {"c/app": "1", "c/old": "1", "c/a.local": "of-production", ".env.staging": "A=1", ".env.preview": "A=1"}
+    start(laptop, "volumes: ['./c:/c:ro']", files)
+    add_environments(laptop)
+    (ci := laptop.clone("ci")).write({"c/app": "2", "c/old": None})
+    for sender in (laptop, ci):
+        subprocess.run(command.split(), cwd=sender.path, check=True)
+    ci.ship()
+    assert server.files(ci.name, "/c") == {"app": "2", "a.local": "of-production"}
+    assert "create c/a.local.staging" in laptop.ship("--env", "staging", code=1)
+    laptop.ship("--preview", "x")
+    assert server.files(f"{ci.name}-preview-x", "/c") == {"app": "1", "old": "1"}
+
+
+def test_ignored_files_follow_a_renamed_folder_and_are_named_when_its_mount_goes(
+    laptop: Sender, server: Server
+) -> None:
+    start(laptop, "volumes: ['./a:/c:ro']", {"a/app": "1", "a/a.local": "0"})
+    ci = laptop.clone("ci")
+    for old, new, text in ("ab1", "bc2"):
+        git(ci.path, "mv", old, new)
+        ci.write({**compose(f"volumes: ['./{new}:/c:ro']"), f"{new}/app": text})
+        ci.ship()
+        assert server.files(ci.name, "/c") == {"app": text, "a.local": "0"}
+    ci.write(compose("init: true"))
+    assert "removes   the server's files in ./c that git ignores" in ci.ship()
+
+
+def test_a_colleagues_ignored_file_is_named_and_an_empty_one_replaces_nothing(laptop: Sender, server: Server) -> None:
+    start(laptop, "volumes: ['./c:/c:ro']", {"c/app": "1", "c/a.local": "0"})
+    (ann := laptop.clone("ann")).write({"c/a.local": "", "c/app": "2"})
+    assert "replaces" not in ann.ship() + ann.ship()
+    ann.write({"c/a.local": "own"})
+    assert "replaces  the server's c/a.local" in ann.type("plan", "zlayer.yaml").said
+    assert ann.type("ship", "--detach", answers="n\n").code != 0
+    assert server.files(ann.name, "/c") == {"app": "2", "a.local": "0"}
+    ann.ship()
+    assert server.files(ann.name, "/c")["a.local"] == "own"

@@ -127,6 +127,8 @@ class Delivery:
                 # Only what the plan has shown is stored, also if another value has changed by the end of the build
                 shown = {name: self._secrets[name] for name, change in plan.secrets.items() if change != "superseded"}
                 self._request = replace(self._request, secrets=shown)
+            if self._files is not None and self._files.foreign_files and self._dialog.can_ask:
+                self._dialog.confirm("Replace the server's files that git ignores with yours?")
             if self._files is not None and (names := ", ".join(self._files.foreign_databases)):
                 self._dialog.confirm(
                     f"The server got {names} from another checkout; to keep that, write it into .zlayerignore. "
@@ -213,7 +215,7 @@ class Delivery:
             built |= self.sites.names
         incomplete = self.source.values.incomplete if self.source.values is not None else ()
         self._files = SourceFiles(
-            spec, self.source.folder, self._dialog, KeptFiles(self._client, spec.name, self._deployed, incomplete)
+            spec, self.source.folder, self._dialog, KeptFiles(self._client, spec, self._deployed, incomplete)
         )
         self._request = replace(self._request, built=built, sent=self._files.names)
 

@@ -2,9 +2,10 @@
 
 import os
 import subprocess
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
+from zlayer.cli.ship.gitignore import select_ignored
 from zlayer.cli.ship.programs import ANSWER_TIMEOUT_S
 
 
@@ -23,8 +24,9 @@ def find_outside(folder: Path, paths: Mapping[str, str]) -> dict[str, Path]:
 
 
 def is_untracked(folder: Path, path: str) -> bool:
-    """Return whether there is a repository, and it tracks nothing at the path."""
-    return ask_git(folder, "ls-files", "-z", "--recurse-submodules", "--", f":(literal){path}") == []
+    """Return whether git tracks nothing at the path; without git, whether `.gitignore` names it."""
+    tracked = ask_git(folder, "ls-files", "-z", "--recurse-submodules", "--", f":(literal){path}")
+    return is_ignored(folder, path) if tracked is None else not tracked
 
 
 def is_tracked(folder: Path, path: str) -> bool:
@@ -34,7 +36,16 @@ def is_tracked(folder: Path, path: str) -> bool:
 
 def is_ignored(folder: Path, path: str) -> bool:
     """Return whether git ignores the path, which need not exist."""
-    return bool(ask_git(folder, "check-ignore", "-z", "--stdin", paths=[path]))
+    return bool(list_ignored(folder, [path]))
+
+
+def list_ignored(folder: Path, paths: Collection[str]) -> list[str]:
+    """Return those of the paths that git ignores, or would ignore if it could read the checkout."""
+    if (ignored := ask_git(folder, "check-ignore", "-z", "--stdin", paths=paths) if paths else []) is not None:
+        return ignored
+    real = folder.resolve()
+    places = {Path(os.path.normpath(real / path.removeprefix(f"{folder}/"))): path for path in paths}
+    return [places[place] for place in select_ignored(find_root(folder), places)]
 
 
 def ask_git(folder: Path, *words: str, paths: Iterable[str] = ()) -> list[str] | None:

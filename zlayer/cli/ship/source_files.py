@@ -36,7 +36,14 @@ from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.known_layers import cache_file
 from zlayer.cli.ship.mounts.build_output import find_built
-from zlayer.cli.ship.mounts.kept_files import KeptFiles, KeptLayers, is_own_update, select_lacking, select_read_only
+from zlayer.cli.ship.mounts.kept_files import (
+    KeptFiles,
+    KeptLayers,
+    is_only_sender,
+    is_own_update,
+    select_lacking,
+    select_read_only,
+)
 from zlayer.cli.ship.mounts.local_files import (
     IGNORE_FILE,
     LEAVE_OUT,
@@ -77,7 +84,7 @@ class SourceFiles:
     """The mounted paths of a deployment. `names`: those of their images by `source`; empty: it has no files here.
 
     `kept`: the paths of which the server keeps files. `records`: for `Origins.paths`. `foreign_databases`: local
-    ones that would replace those of another sender.
+    ones that would replace those of another sender. `foreign_files`: the same for settings and other data.
     """
 
     def __init__(
@@ -93,6 +100,7 @@ class SourceFiles:
         self._withheld: dict[str, set[str]] = {}
         self.kept: list[str] = []
         self.foreign_databases: list[str] = []
+        self.foreign_files: list[str] = []
         self.records: dict[str, SentPath] = {}
         self._paths: dict[str, tuple[Path, dict[str, LocalFile]]] = {}
         self._tracked: dict[str, TrackedFiles] = {}
@@ -109,6 +117,10 @@ class SourceFiles:
                 raise InvalidError(f"cannot read {exc.filename}", where=source, why=why, fix=LEAVE_OUT) from exc
             if image or not self._names_image(source):
                 self.names[source] = image
+        if self.foreign_files:
+            dialog.say(f"replaces  the server's {_list_paths(self.foreign_files)} with yours, which git ignores")
+        if running is not None and (paths := ", ".join(running.list_dropped())):
+            dialog.say(f"removes   the server's files in {paths} that git ignores; `zlayer rollout undo` restores them")
 
     def _names_image(self, source: str) -> bool:
         """A stored file that was read back names its images, and its folder is not the project's."""
@@ -119,12 +131,16 @@ class SourceFiles:
         files = list_files(path, source, self._ignored, suffix_of(self._deployment))
         tracked = self._tracked[source] = TrackedFiles(self._folder, path)
         if self._deployment.branch and files:
-            files = _select_for_preview(files, source, tracked.list_checkout(), self._written, self._dialog)
+            files = _select_for_preview(files, source, tracked, self._written, self._dialog)
         elif self._deployment.environment:
             self._withheld[source] = self._find_productions(source, files)
             files = {name: file for name, file in files.items() if name not in self._withheld[source]}
         _add_hashes(files, path, self._read_cache(path).files, source, self._dialog)
+        foreign: set[str] = set()
         if self._running is not None and self._running.find_image(source):
+            foreign = self._find_foreign(source, files, self._running)
+            # An empty file is a placeholder
+            files = {name: file for name, file in files.items() if file.size_bytes or name not in foreign}
             _drop_empty_dotenv(files, source, tracked)
             for name in sorted(self._find_incomplete(source, self._running) & files.keys()):
                 own = f"{PurePosixPath(source, name)}{files.pop(name).suffix}"
@@ -134,6 +150,9 @@ class SourceFiles:
         checkout = record.checkout
         _add_mount_points(files, source, inner, is_read=all(v.read_only for v in self._mounts if v.source == source))
         if self._running is not None and self._running.find_image(source) and not self._names_image(source):
+            if (last := self._running.find_record(source)) is not None and last.ignored != record.ignored:
+                names = (name for name in sorted(foreign & files.keys()) if not _is_sqlite(path, name, files[name]))
+                self.foreign_files += [str(PurePosixPath(source, name)) for name in names]
             record = self._keep(source, files, record, self._running, is_plain=is_plain)
             self._report_removed(source, files, record, self._running)
         if not record.image and (source in self._bases or not _is_empty(files)):
@@ -174,18 +193,25 @@ class SourceFiles:
         if last is not None and not own.ignored and not running.list_files(source):
             raise _refuse_lost(source)
         gone = running.list_files(source).difference(files, base.names if base is not None else ())
-        gone = tracked.find_ignored(gone) if tracked.has_git else gone
+        gone = tracked.find_ignored(gone) if tracked.knows_ignored else gone
         built = find_built(source, gone)
         names = sorted((name for name in gone if not _LITTER.search(name)), key=lambda name: (name in built, name))
         if paths := [str(PurePosixPath(source, name)) for name in names]:
-            shown = min(len(paths) - 1, _SHOWN_FILES)
-            self._dialog.say(f"removes   the server's {', '.join((*paths[:shown], list_some(paths[shown:])))}")
+            self._dialog.say(f"removes   the server's {_list_paths(paths)}")
+
+    def _find_foreign(self, source: str, files: Mapping[str, LocalFile], running: KeptFiles) -> set[str]:
+        """Return the local settings and data of which the server may have another sender's version."""
+        last = running.find_record(source)
+        if last is None or not last.ignored or is_only_sender(last, _name_checkout(self._folder)):
+            return set()
+        private = _find_private(source, files, self._tracked[source])
+        return private and private & running.list_files(source)
 
     def _find_incomplete(self, source: str, running: KeptFiles) -> set[str]:
         """Return the files of a path that lack a secret here, as far as the server can keep its own."""
         paths = (path for path in map(PurePosixPath, running.incomplete) if path.is_relative_to(source))
         names, tracked = {"/".join(path.relative_to(source).parts) for path in paths}, self._tracked[source]
-        return tracked.find_ignored(names) if tracked.has_git else names & {""}
+        return tracked.find_ignored(names) if tracked.knows_ignored else names & {""}
 
     def _compare_databases(
         self, source: str, top: Path, files: Mapping[str, LocalFile], checkout: str, running: KeptFiles
@@ -230,7 +256,7 @@ class SourceFiles:
             lacking = choose(found, local, added) if may_lack else set()
             return (lacking | (found & incomplete)) - files.keys()
 
-        if not tracked.has_git:
+        if not tracked.knows_ignored:
             is_whole = not files
         elif not running.can_list:  # an older server keeps all or nothing
             is_whole = lacks and all(name.startswith(".git") for name in leaves) and bool(select(["", "any"]))
@@ -320,10 +346,25 @@ def _describe_path(
         source=short_hash(source, inner, read_if_exists(str(folder / IGNORE_FILE))),
         ignored=short_hash(local) if local else "",
         empty_folders=short_hash(empty) if empty else "",
-        checkout=short_hash(ascii((socket.gethostname(), folder.resolve(), folder.stat().st_ino))),
+        checkout=_name_checkout(folder),
     )
     others = (file for name, file in own.items() if name not in ignored and not stat.S_ISLNK(file.mode))
     return record, all(stat.S_IMODE(one.mode) | stat.S_IWGRP in (0o664, 0o775) and one.is_own for one in others)
+
+
+def _name_checkout(folder: Path) -> str:
+    return short_hash(ascii((socket.gethostname(), folder.resolve(), folder.stat().st_ino)))
+
+
+def _list_paths(paths: Sequence[str]) -> str:
+    shown = min(len(paths) - 1, _SHOWN_FILES)
+    return ", ".join((*paths[:shown], list_some(paths[shown:])))
+
+
+def _find_private(source: str, files: Mapping[str, LocalFile], tracked: TrackedFiles) -> set[str]:
+    """Return the ignored files that no build makes."""
+    ignored = tracked.find_ignored(one for one in files if stat.S_ISREG(files[one].mode) and not _LITTER.search(one))
+    return ignored - find_built(source, ignored).keys()
 
 
 def _drop_empty_dotenv(files: dict[str, LocalFile], source: str, tracked: TrackedFiles) -> None:
@@ -361,19 +402,23 @@ def _is_empty(files: Mapping[str, LocalFile]) -> bool:
 def _select_for_preview(
     files: Mapping[str, LocalFile],
     source: str,
-    of_git: Collection[str] | None,
+    tracked: TrackedFiles,
     written: Collection[str],
     dialog: Dialog,
 ) -> dict[str, LocalFile]:
     """Return the entries that a preview gets, and warn of the others, which may be users' data or production's keys.
 
-    `of_git`: None without a repository; only paths that no service writes then count as the app. Raises InvalidError
-    if the source is one file: the app would find a folder in its place.
+    Without git, the app is what no service writes, and is built or not in `.gitignore`. Raises InvalidError if the
+    source is one file: the app would find a folder in its place.
     """
+    of_git = tracked.list_checkout()
+    private = _find_private(source, files, tracked) if of_git is None else ()
 
     def is_given(name: str) -> bool:
         if files[name].suffix or name.endswith(f".{PREVIEW}"):
             return True
+        if name in private:
+            return False
         return not any(map(PurePosixPath(source, name).is_relative_to, written)) if of_git is None else name in of_git
 
     given = set(filter(is_given, files))

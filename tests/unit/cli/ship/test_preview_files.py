@@ -64,7 +64,7 @@ def test_an_ignored_file_that_is_mounted_by_itself_needs_its_own_version(project
 
 def test_without_git_only_paths_that_no_service_writes_are_sent(project: Path) -> None:
     sent = list_sent(read(project, "./:ro", "./www"))
-    assert sent == {".": [".gitignore", "conf", "conf/app.ini", "conf/local.ini", "www"]}
+    assert sent == {".": [".gitignore", "conf", "conf/app.ini", "www"]}
 
 
 def test_a_preview_gets_the_files_of_a_submodule(project: Path) -> None:

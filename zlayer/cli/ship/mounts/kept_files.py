@@ -7,6 +7,7 @@ from typing import NamedTuple
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.mounts.build_output import CONTENT_HASH, find_built
 from zlayer.client.api_client import ApiClient, deployment_path
+from zlayer.model.deployment import Deployment
 from zlayer.model.origins import SentLayer, SentPath, short_hash
 
 _STRAY = re.compile(r"(?:~|\.(?:log|sw[op]|bak|orig|tmp))$")  # editors and tools leave them in any checkout
@@ -25,21 +26,36 @@ class KeptFiles:
     """The mounted paths of the running revision. `incomplete`: see `ValueOrigins`."""
 
     def __init__(
-        self, client: ApiClient, deployment: str, deployed: Deployed, incomplete: Collection[str] = ()
+        self, client: ApiClient, spec: Deployment, deployed: Deployed, incomplete: Collection[str] = ()
     ) -> None:
         self.incomplete = incomplete
-        self._client, self._deployment, self.deployed = client, deployment, deployed
+        self._client, self._deployment, self.deployed = client, spec.name, deployed
         self._layers: dict[str, list[SentLayer]] = {}
         self.can_list = deployed.keeps_origins
+        asked = {(name, one.target): one.source for name, service in spec.services.items() for one in service.volumes}
+        sources, running = set(asked.values()), {one.get("source") for _, one in deployed.mounts}
+        self._unmounted = {
+            one["source"]: asked.get((name, one["target"]))
+            for name, one in deployed.mounts
+            if "source" in one and "name" not in one and one["source"] not in sources
+        }
+        # A read-only path that takes the place of another has been renamed
+        self._former = {new: old for old, new in self._unmounted.items() if new and new not in running}
+
+    def list_dropped(self) -> list[str]:
+        """Return the read-only paths with ignored files that are no longer mounted."""
+        records = {source: self.find_record(source) for source in self._unmounted.keys() - self._former.values()}
+        return sorted(source for source, record in records.items() if record is not None and record.ignored)
 
     def find_image(self, source: str) -> str:
         """Return the running image of a path; empty: it has none."""
+        source = self._former.get(source, source)
         return next((one.get("image", "") for _, one in self.deployed.mounts if one.get("source") == source), "")
 
     def find_record(self, source: str) -> SentPath | None:
         """Return what the sender of the running image has recorded."""
         origins = self.deployed.view.origins
-        record = origins.paths.get(source) if origins is not None else None
+        record = origins.paths.get(self._former.get(source, source)) if origins is not None else None
         return record if record is not None and record.image == self.find_image(source) else None
 
     def find_databases(self, source: str) -> dict[str, tuple[str, str]]:
@@ -85,5 +101,9 @@ def select_lacking(running: set[str], own: Collection[str], added: Collection[st
 
 def is_own_update(last: SentPath | None, own: SentPath, ignored: Iterable[str]) -> bool:
     """Return whether the checkout that gave all running files has `ignored` ones in their place."""
-    is_sender = last is not None and last.added is None and last.checkout == own.checkout
-    return is_sender and not all(map(_STRAY.search, ignored))
+    return is_only_sender(last, own.checkout) and not all(map(_STRAY.search, ignored))
+
+
+def is_only_sender(last: SentPath | None, checkout: str) -> bool:
+    """Return whether the checkout gave all running files."""
+    return last is not None and last.added is None and last.checkout == checkout

@@ -4,7 +4,7 @@ import os
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
-from zlayer.cli.ship.repository import ask_git
+from zlayer.cli.ship.repository import ask_git, find_root, list_ignored
 
 
 class TrackedFiles:
@@ -17,6 +17,9 @@ class TrackedFiles:
         self._paths = ("--", f":(literal)./{self._prefix}")
         index = self._ask("ls-files", "-z", "-t", *self._paths)
         self.has_git = index is not None
+        self.knows_ignored = self.has_git or any(
+            (one / ".gitignore").is_file() for one in (top, folder, find_root(folder))
+        )
         self.names = {line[2:].removeprefix(self._prefix) for line in index or ()}
         self._sparse = {line[2:].removeprefix(self._prefix) for line in index or () if line.startswith("S")}
 
@@ -33,10 +36,9 @@ class TrackedFiles:
         asked = {
             f"./{self._prefix}{name}".rstrip("/"): name
             for name in names
-            if self.has_git and name not in self.names and self.names.isdisjoint(list_parents([name]))
+            if self.knows_ignored and name not in self.names and self.names.isdisjoint(list_parents([name]))
         }
-        found = ask_git(self._folder, "check-ignore", "-z", "--stdin", paths=asked) if asked else None
-        return {asked[path] for path in found or () if path in asked}
+        return {asked[path] for path in list_ignored(self._folder, asked) if path in asked}
 
     def describe(self, sent: Collection[str]) -> dict[str, bool] | None:
         """Return the content of `SENT_TRACKED` for an image with the files `sent`; None: there is no repository.
