@@ -305,3 +305,17 @@ def test_a_new_server_does_not_repeat_the_last_run_of_a_cron(catch_up: str) -> N
         assert check_schedule(spec.services["send"], job.scheduled_at, story.clock.now()).due_at is None
 
     play(steps)
+
+
+def test_a_recovery_from_a_former_address_names_the_new_one() -> None:
+    async def steps(story: Story) -> None:
+        [(name, former)] = story.targets.items()
+        await story.put_target(name, "/new,bucket")
+        await asyncio.sleep(CATCH_UP_S)
+        await story.site.stop()
+        await story.site.restore_state(former, story.key)
+        assert story.site.source.alternatives[-1].split()[-2:] == ["--from", "/new,bucket"]
+        await story.site.start()
+        assert story.targets == {name: former}
+
+    play(steps)

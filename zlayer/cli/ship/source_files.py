@@ -17,8 +17,7 @@ import re
 import shlex
 import socket
 import stat
-import tarfile
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO
@@ -27,7 +26,7 @@ import msgspec
 
 from zlayer.base.files import write_atomically
 from zlayer.base.units import format_size
-from zlayer.cli.images.folder_image import join_layers, make_blob, read_file
+from zlayer.cli.images.folder_image import join_layers, make_blob
 from zlayer.cli.images.local_images import Blob
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.images.upload import CONTENT_PATH, send_image
@@ -44,10 +43,10 @@ from zlayer.cli.ship.mounts.kept_files import (
     select_lacking,
     select_read_only,
 )
+from zlayer.cli.ship.mounts.layers import find_changed, write_layer, write_tracked
 from zlayer.cli.ship.mounts.local_files import (
     IGNORE_FILE,
     LEAVE_OUT,
-    WHITEOUT,
     LocalFile,
     find_path,
     is_excluded,
@@ -61,7 +60,7 @@ from zlayer.cli.ship.mounts.tracked_files import TrackedFiles, list_parents
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
-from zlayer.model.deployment import SENT_PATH, SENT_TRACKED, Deployment
+from zlayer.model.deployment import Deployment
 from zlayer.model.origins import SentPath, short_hash
 from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.volumes import list_some
@@ -289,7 +288,7 @@ class SourceFiles:
         for source, (path, own) in self._paths.items():
             last, files = self._read_cache(path), own
             if self.names[source] not in unsent:
-                if not last.layers or not _find_changed(last.files, files):
+                if not last.layers or not find_changed(last.files, files):
                     self._write_cache(path, _Sent(files, last.layers))  # the next run reuses the hashes
                 continue
             if source in self._bases:
@@ -301,11 +300,11 @@ class SourceFiles:
                 and all(client.exists(f"{CONTENT_PATH}/{digest}") for digest, _ in last.layers)
             ):
                 last = _Sent()
-            changed = _find_changed(last.files, files)
+            changed = find_changed(last.files, files)
             layers = [Blob(digest, size_bytes, _refuse_to_open) for digest, size_bytes in last.layers]
-            layers += [make_blob(partial(_write_layer, path, files, changed))] if changed else []
+            layers += [make_blob(partial(write_layer, path, files, changed))] if changed else []
             tracked = self._tracked[source].describe(files) if stat.S_ISDIR(files[""].mode) else None
-            of_git = [] if tracked is None else [make_blob(partial(_write_tracked, tracked))]
+            of_git = [] if tracked is None else [make_blob(partial(write_tracked, tracked))]
             with StatusLine() as line:
                 sent = send_image(client, join_layers(layers + of_git), self.names[source], line)
             if source not in self._bases:
@@ -461,38 +460,6 @@ def _add_hashes(
     for name in unread:
         with place_of(top, name, files[name]).open("rb") as opened:
             files[name] = files[name]._replace(content=hashlib.file_digest(opened, "sha256").hexdigest()[:32])
-
-
-def _find_changed(before: Mapping[str, LocalFile], now: Mapping[str, LocalFile]) -> list[str]:
-    """Return the new and changed entries, and the topmost removed ones."""
-    changed = [name for name in now if name not in before or before[name].identity != now[name].identity]
-    parents = {name: now.get(name.rpartition("/")[0]) for name in before.keys() - now.keys()}
-    return changed + [name for name, parent in parents.items() if parent is not None and stat.S_ISDIR(parent.mode)]
-
-
-def _write_layer(top: Path, files: Mapping[str, LocalFile], changed: Sequence[str]) -> Iterator[bytes]:
-    """Yield a tar archive of the changed entries and their folders."""
-    for name in sorted({"", *list_parents(changed), *changed}):
-        path, file = PurePosixPath(SENT_PATH, name), files.get(name)
-        if file is None:
-            path, file = path.with_name(f"{WHITEOUT}{path.name}"), LocalFile(stat.S_IFREG, (0, 0))
-        info = tarfile.TarInfo(str(path))
-        info.mode, (info.uid, info.gid), info.size = stat.S_IMODE(file.mode), file.owner, file.size_bytes
-        info.mtime = max(0, file.modified_ns // 10**9)  # web servers make their ETags of it
-        if not stat.S_ISREG(file.mode):
-            info.type, info.linkname = tarfile.DIRTYPE if stat.S_ISDIR(file.mode) else tarfile.SYMTYPE, file.content
-        yield info.tobuf(tarfile.GNU_FORMAT, "utf-8", "surrogateescape")
-        if file.size_bytes:
-            yield from read_file(place_of(top, name, file), file.size_bytes)
-            yield bytes(-file.size_bytes % tarfile.BLOCKSIZE)
-    yield bytes(2 * tarfile.BLOCKSIZE)
-
-
-def _write_tracked(tracked: Mapping[str, bool]) -> Iterator[bytes]:
-    """Yield a tar archive with the file SENT_TRACKED."""
-    info, content = tarfile.TarInfo(SENT_TRACKED), msgspec.json.encode(tracked)
-    info.size = len(content)
-    yield info.tobuf(tarfile.GNU_FORMAT) + content + bytes(-len(content) % tarfile.BLOCKSIZE + 2 * tarfile.BLOCKSIZE)
 
 
 def _refuse_lost(source: str) -> InvalidError:

@@ -11,6 +11,7 @@ import contextlib
 import logging
 import socket
 from collections.abc import Sequence
+from urllib.parse import quote
 
 import msgspec
 
@@ -22,12 +23,10 @@ from zlayer.data.images.server_uploads import ServerUploads
 from zlayer.data.state.backups import Backups
 from zlayer.errors import DataBackupError, ZlayerError
 from zlayer.link import Nodes
-from zlayer.link.work import (
-    SaveState,
-)
+from zlayer.link.work import ListSnapshots, SaveState
 from zlayer.model.ids import NodeId
 from zlayer.model.image import Upload
-from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, is_temporary
+from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, Repository, is_temporary
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.node.agent import TargetImages
 from zlayer.store import CLUSTER, Tables, WatchCache
@@ -37,6 +36,7 @@ log = logging.getLogger(__name__)
 KEY = (CLUSTER_REPOSITORY, STATE)
 NEVER_LATE_S = 1e9  # each backup is copied at once, so only a failure is a problem
 MAX_WAIT_S = 3600.0
+MARK_S = 60.0  # a former address is often unreachable
 SETTLE_S = 5.0  # a deploy changes the needed images in several steps, which cause one copy
 
 
@@ -76,10 +76,13 @@ class StateUploads:
         self._contents: dict[str, object] = {}  # `_content` then
         self._uploads: dict[str, Sequence[Upload]] = {}  # the images then
         self._homes: dict[str, object] = {}  # `_list_homes` then
+        self._repositories: dict[str, Repository] = {}  # by target: where its last copy went
+        self._moved: dict[str, Repository] = {}  # the same before a change of its address
 
     async def turn(self) -> None:
         """One turn of the leader's loop: wait until the state is to be copied, then copy it."""
         await self._cache.reached(1)
+        await self._mark_former_addresses()
         plans, now = self._tables.data_plans, self._clock.now()
         stored = await plans.get(*KEY)
         plan = stored.value or DataPlan(line="", since=now, interval_s=NEVER_LATE_S)
@@ -129,13 +132,32 @@ class StateUploads:
                     _, repository = await self._targets.open(target, CLUSTER_REPOSITORY)
                     tags = state_tags(self._targets.lineage, target, socket.gethostname())
                     repository = msgspec.structs.replace(repository, tags=(*repository.tags, *tags))
-                    async with contextlib.aclosing(self._backups.read_current()) as chunks:
-                        await self._nodes.ask(self._nodes.own, SaveState(repository=repository), chunks)
+                    await self._save(repository)
                 except ZlayerError as exc:
                     what = f"the cluster's state was not copied to {target}"
                     raise DataBackupError(what, why=exc.summary, fix=exc.fix) from exc
                 self._occasions[target], self._contents[target], self._homes[target] = occasion, content, homes
+                if (former := self._repositories.get(target, repository)).address != repository.address:
+                    self._moved[target] = former
+                self._repositories[target] = repository
             return image_error
+
+    async def _save(self, repository: Repository) -> None:
+        async with contextlib.aclosing(self._backups.read_current()) as chunks:
+            await self._nodes.ask(self._nodes.own, SaveState(repository=repository), chunks)
+
+    async def _mark_former_addresses(self) -> None:
+        """Leave a last state that names the target's new address: a runbook may still have the former one."""
+        for view in (view for view in self._targets.list() if view.name in self._moved):
+            former = self._moved.pop(view.name)
+            try:
+                async with asyncio.timeout(MARK_S):
+                    await self._nodes.ask(self._nodes.own, ListSnapshots(repository=former))  # fails if it was deleted
+                    await self._save(
+                        msgspec.structs.replace(former, tags=(*former.tags, f"moved:{quote(view.address)}"))
+                    )
+            except (ZlayerError, TimeoutError) as exc:
+                log.info("former address not marked", extra={"target": view.name, "why": str(exc)})
 
     async def _copy_images(self, target: str, *, is_due: bool) -> bool:
         """Copy the images if they have changed; with `is_due`, check the target in any case. Return whether they have

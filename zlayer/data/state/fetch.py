@@ -3,6 +3,7 @@
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
+from urllib.parse import unquote
 
 from zlayer.data.backups.branches_core import describe_branch, find_branches, find_watched, newest_states
 from zlayer.data.backups.repositories import repository_password
@@ -53,6 +54,10 @@ async def fetch_branch(
             + "".join(f"\n    {describe_branch(one)}\n      {command} {one.writer}" for one in branches),
         )
     state = states[branch or branches[0].writer] if states else None  # without one, `fetch_state` explains
+    alternatives = list(_name_alternatives(state, states.values(), command)) if state and not branch else []
+    for moved in {*map(unquote, state.values("moved") if state else ())} - {address}:
+        warning = "warning: this target has moved, and lacks all later data. Unless its new address is lost, type:"
+        alternatives += [warning, f"    zlayer backup restore --from {shlex.quote(moved)}{options}"]
     source = StateSource(
         address=address,
         credentials=credentials,
@@ -60,7 +65,7 @@ async def fetch_branch(
         snapshot=state.id if state else "latest",
         wrote_at={writer: one.at for writer, one in states.items()} | {one.writer: one.wrote_at for one in branches},
         branch=describe_branch(find_branches([state])[0]) if state and len(states) > 1 else "",
-        alternatives=tuple(_name_alternatives(state, states.values(), command)) if state and not branch else (),
+        alternatives=tuple(alternatives),
     )
     return await fetch_state(open_for_reading(address, credentials, key), folder, source.snapshot), source
 

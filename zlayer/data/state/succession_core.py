@@ -30,7 +30,7 @@ class StateSource(msgspec.Struct, frozen=True, kw_only=True):
     snapshot: str
     wrote_at: Mapping[str, float]  # by writer: its last snapshot there
     branch: str = ""  # describes the writer of the state, if the target has several
-    alternatives: tuple[str, ...] = ()  # lines that name the states which this one has superseded
+    alternatives: tuple[str, ...] = ()  # lines that name other states which the operator may have meant
 
     def __repr__(self) -> str:
         return f"StateSource({self.address!r})"
