@@ -111,7 +111,9 @@ async def _play(history: History, buckets: Buckets, folder: Path, done: list[str
         rows = await read_rows(story.site)
         story.saved = rows if story.is_continuous else story.saved
         if is_checked and name == "drill":
-            losses += _list_losses(story, "before the listing after a drill", rows)
+            # The drill's `--at` has settled an earlier fork, which production reports until its next listing
+            early = _list_losses(story, "before the listing after a drill", rows)
+            losses += (loss._replace(is_reported=False) for loss in early)
         await story.pass_time(LISTING_S)
         _check_status(story)
         _check_targets(story)
