@@ -56,6 +56,7 @@ class ApiDeps(ServerDeps, frozen=True, kw_only=True):
             uploads=None,
             logins=None,
             discover_databases=None,
+            folder_losses=None,
             sqlite=None,
             continuous=None,
             moments=None,

@@ -24,6 +24,7 @@ from zlayer.data.continuous.moment_copies import MomentCopies
 from zlayer.data.continuous.moment_proofs import MomentProofs
 from zlayer.data.continuous.moment_restores import MomentRestores
 from zlayer.data.databases.discovery import discover_databases
+from zlayer.data.databases.folder_losses import FolderLosses
 from zlayer.data.databases.logins import Logins
 from zlayer.data.databases.major_upgrades import MajorUpgrades
 from zlayer.data.databases.passwords import Passwords
@@ -93,6 +94,7 @@ class Data(msgspec.Struct, frozen=True, kw_only=True):
     uploads: ServerUploads | None = None  # None only in programs for earlier releases
     logins: Logins | None = None  # the same
     discover_databases: Callable[[Deployment], Awaitable[Deployment]] | None = None  # the same
+    folder_losses: FolderLosses | None = None  # the same
     sqlite: SqliteLosses | None = None  # the same
     continuous: ContinuousBackups | None = None  # the same
     moments: Moments | None = None  # the same
@@ -208,6 +210,7 @@ def build_data(tables: Tables, admission: Admission, state_backups: Backups, par
         listings=listings,
         recoveries=Recoveries(copies, moments, listings),
         moments=Moments(moments, MomentProofs(copies), ChangeSearch(copies)),
+        folder_losses=FolderLosses(tables, cache, parts.images),
         sqlite=SqliteLosses(tables, cache, nodes),
         discover_databases=partial(discover_databases, tables, cache, nodes, parts.images),
         logins=Logins(tables, cache, parts.clock, nodes, admission, parts.secrets.read_values),

@@ -188,7 +188,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     isolated: str = ""  # container of a crashed attempt, kept for inspection; empty: none
     # the image declares volumes, so the replica must stop before the next one with its number starts
     keeps_data: bool = False
-    unmounted_databases: tuple[str, ...] = ()  # paths of some SQLite files that the container has outside its volumes
+    unmounted_databases: tuple[str, ...] = ()  # some SQLite files and PostgreSQL lock files outside the volumes
     is_unconfirmed: bool = False  # it must answer its first request again before an old replica stops
     error: Answer | None = None  # the last answer of a healthy replica, if it is an error
     # the node admits and counts connections that do not pass the proxy (model.direct_path); earlier releases do not

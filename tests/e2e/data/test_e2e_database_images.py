@@ -42,10 +42,10 @@ def postgres(images: Path, password: str, folder: str = "/srv", **env: str) -> d
     return server(f"oci:{images}:own-postgres", 5432, folder, POSTGRES_PASSWORD=password, **env)
 
 
-def deploy(node: Instance, **services: object) -> str:
+def deploy(node: Instance, *options: str, **services: object) -> str:
     file = node.base / "shop.yaml"
     file.write_text(json.dumps({"version": "v1", "deployment": "shop", "expand": True, "services": services}))
-    return node.zlayer("deploy", str(file), timeout_s=300).stdout
+    return node.zlayer("deploy", str(file), *options, timeout_s=300).stdout
 
 
 def log_in(node: Instance, service: str) -> str:
@@ -60,6 +60,37 @@ def test_an_image_with_its_own_pgdata_gets_the_password_of_another_secret(node: 
     first = log_in(node, "db")
     deploy(node, db=postgres(images, "$R:second"))
     assert log_in(node, "db") != first
+
+
+def test_data_outside_the_volume_is_reported_and_moves_into_a_new_one(node: Instance, images: Path) -> None:
+    service = postgres(images, "$R:db", "/var/lib/postgresql/data")
+    deploy(node, "--yes", db=service)
+    db = Database(node, "shop")
+    db.ask("create table a as select 7")
+    node.wait(lambda: "/srv/pg is in no volume" in node.zlayer("status", check=False).stdout, "the warning", 60)
+    assert "would lose its rows" in node.zlayer("restart", db.name, check=False).stderr
+    assert "in no volume" in node.zlayer("backup", "create", db.name, check=False).stderr
+    assert "revision 1 " in deploy(node, db=service)
+    deploy(node, db=service | {"volumes": [*service["volumes"], {"name": "pg-data", "target": "/srv/pg"}]})
+    node.zlayer("restart", db.name, timeout_s=300)
+    assert db.ask("table a", "-At") == "7"
+
+
+def test_a_restricted_login_is_advised_reads_later_tables_and_outlasts_older_data(node: Instance, images: Path) -> None:
+    url = "postgres://web:present@db/postgres"
+    job = {"rtype": "job", "image": {"name": f"oci:{images}:own-postgres"}, "env": {"URL": url}}
+    deploy(node, db=postgres(images, "$R:db"), report=job | {"command": {"entrypoint": ["true"]}})
+    db = Database(node, "shop")
+    db.ask("create role web login password 'earlier'; create role master login")
+    table = """create table T (n int); alter table T enable row level security; create policy p on T using (n = 1);
+ALTER TABLE T OWNER TO master;\nGRANT SELECT ON T TO web;\n"""
+    dump = table.replace(" T ", " a ") + table.replace(" T ", " b ") + "alter table a force row level security;\n"
+    dump += "ALTER DEFAULT PRIVILEGES FOR ROLE master GRANT SELECT ON TABLES TO web;\n"
+    assert b"connect as web" in db.type("db", "load", db.name, "--yes", piped=dump.encode()).stderr
+    db.ask("create table later ()")
+    db.succeed("exec", db.name, "--", "psql", url, "-c", "table later")
+    db.succeed("restore", db.name, "--undo", "--yes")
+    db.succeed("exec", db.name, "--", "psql", url, "-c", "")
 
 
 def test_the_template_of_an_image_does_not_count_as_loaded(node: Instance, images: Path) -> None:

@@ -8,8 +8,11 @@ import pytest
 from zlayer.config import SpecLimits
 from zlayer.control.admission.misplaced_data_core import find_second_servers
 from zlayer.data import require_database
+from zlayer.data.databases.client_logins_core import find_client_logins
 from zlayer.data.databases.discovery import discover_databases
+from zlayer.data.databases.folder_losses import FolderLosses
 from zlayer.data.databases.other_versions_core import Series, find_series_change
+from zlayer.data.databases.passwords_core import advise_recognition
 from zlayer.errors import InvalidError
 from zlayer.model.databases.recognition import find_engine
 from zlayer.model.image import ImageConfig
@@ -123,3 +126,57 @@ def test_only_another_format_of_valkey_is_a_change(data, image, is_change):
     database = find_databases(parsed("valkey/valkey", "/data", ""))["data"]
     assert bool(find_series_change("shop", None, database, Series(*data.split()), Series(*image.split()))) == is_change
     assert find_format("redis", b"VALKEY080") == "rdb"
+
+
+USUAL = "/var/lib/postgresql/data"
+
+
+@pytest.mark.parametrize(
+    ("is_deployed", "image", "target", "env", "loss"),
+    [
+        (False, "other", USUAL, "", "outside its volume"),
+        (False, "usual", USUAL, "PGDATA: /pg", "outside its volume"),
+        (False, "other", "/pg", "", ""),
+        (True, "other", USUAL, "", "without its data"),
+        (True, "other", "/pg", "", "without its data"),
+        (True, "other", "/pg/main", "", ""),
+        (True, "other", USUAL, f"PGDATA: {USUAL}", ""),
+        (True, "newer", "/pg", "", ""),
+    ],
+)
+async def test_pgdata_must_be_in_the_volume_and_point_to_the_data(monkeypatch, is_deployed, image, target, env, loss):
+    async def find_config(asked):
+        folder, major = {"usual": (USUAL, "15"), "other": ("/pg/main", "15"), "newer": ("/pg/18", "18")}[asked.name]
+        return ImageConfig(architecture="amd64", os="linux", env={"PGDATA": folder, "PG_MAJOR": major})
+
+    monkeypatch.setattr("zlayer.data.databases.folder_losses.find_running", lambda *_, **__: [])
+    volumes = {("shop", "data"): SimpleNamespace(value=SimpleNamespace(node="node-1"))}
+    parts = SimpleNamespace(volumes=volumes, snapshot=dict, find_config=find_config)
+    before = parsed("usual", USUAL, "") if is_deployed else None
+    found = await FolderLosses(parts, parts, parts).find(before, parsed(image, target, env))
+    assert [loss in one.what for one in found] == [True] * bool(loss)
+
+
+async def test_the_advice_for_an_unrecognized_database_lets_it_rotate():
+    old, new = (parsed("ours:1", "/srv", f"POSTGRES_PASSWORD: $R:db, {more}") for more in ("", "A: b"))
+    assert "add any variable" in advise_recognition(old, old.services["db"], "shop/db")
+    before = DeploymentRecord(spec=old, revision=1, created_at=1.0, updated_at=1.0)
+    spec = await discover(new, {"env": {"PGDATA": "/srv/pg"}}, (), before)
+    assert stored_passwords(spec, spec.services["db"])
+    assert not advise_recognition(spec, spec.services["db"], "shop/db")
+
+
+@pytest.mark.parametrize(
+    ("env", "is_found"),
+    [
+        ("URL: $S:url", True),
+        ("URL: 'postgresql+asyncpg://app:${S:word}@db/shop'", True),
+        ("PGHOST: db, PGUSER: app, PGPASSWORD: $S:word", True),
+        ("URL: 'postgres://app:${E:WORD}@db/shop'", False),
+        ("URL: 'postgres://app:x@db.example.com/shop'", False),
+    ],
+)
+def test_the_logins_of_a_client_are_found(env, is_found):
+    secrets = {"url": "postgres://app:a%2Fb@db:5432/shop", "word": "a/b"}
+    found = find_client_logins(parsed("app", "/srv", env).services["db"], secrets, ["db"])
+    assert list(found) == [("app", "a/b")] * is_found

@@ -10,6 +10,7 @@ from zlayer.api.auth.authorization import check_deployment, limits_of, visible_t
 from zlayer.api.auth.callers import caller_name, log_write
 from zlayer.api.deps import Deps
 from zlayer.api.problems import problems
+from zlayer.api.routes.losses import check_restart
 from zlayer.api.routes.major_upgrades import undo_last_upgrade
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, start_stream
 from zlayer.control import CallerLimits
@@ -218,6 +219,8 @@ async def restore_data(
     replicas whose own volumes have files keep them.
     """
     _check_moment(data.at, data.backup or data.source)
+    if not data.is_beside and (record := deps.admission.find_record(deployment.lower())) is not None:
+        await check_restart(deps, record.spec, (service,), {})
     if data.source:
         other, _, name = data.source.partition("/")
         if data.is_beside or not other or not name:

@@ -26,6 +26,7 @@ from zlayer.api.response_cache import ResponseCache
 from zlayer.api.routes.deploy_checks import CheckedDeploy, check_deploy
 from zlayer.api.routes.image_digests import resolve_current_images
 from zlayer.api.routes.losses import (
+    check_restart,
     describe_as_warnings,
     needs_upgrade,
     require_confirmation,
@@ -253,6 +254,7 @@ class DeploymentRoutes(Controller):
         )
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
         digests, kept = await choose_restart_images(deps, spec, digests)
+        await check_restart(deps, spec, spec.services, digests)
         record = await deps.admission.restart_all(name, digests=digests, if_revision=revision, **author)
         log_write(request, "restart", record.spec.name, revision=record.revision)
         return msgspec.structs.replace(deps.deployments.get(name), warnings=warnings + kept)

@@ -3,14 +3,14 @@
 Plans, deploys and undos all use `find_losses`. For another kind of loss, add a function to `_FINDERS`.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
 import msgspec
 
 from zlayer.api.deps import ServerDeps
 from zlayer.base.redact import hide_passwords
 from zlayer.data import describe_upgrade, find_undo_losses
-from zlayer.errors import LossNotConfirmedError, UpgradeNotConfirmedError
+from zlayer.errors import ConflictError, LossNotConfirmedError, UpgradeNotConfirmedError
 from zlayer.model.deployment import Deployment
 from zlayer.model.plan import Loss
 from zlayer.model.records import DeploymentRecord
@@ -36,6 +36,20 @@ async def find_losses(
     for what no confirmation makes possible."""
     transition = Transition(before=deps.admission.find_record(after.key), after=after, unbuilt=unbuilt, is_undo=is_undo)
     return tuple([loss for find in _FINDERS for loss in await find(deps, transition)])
+
+
+async def check_restart(deps: ServerDeps, spec: Deployment, names: Collection[str], digests: Mapping[str, str]) -> None:
+    """Raise ConflictError if one of these services is a database that would restart without its rows."""
+    replace, folders = msgspec.structs.replace, deps.data.folder_losses
+    services = {
+        name: replace(
+            one, restarts=one.restarts + 1, image=replace(one.image, digest=digests.get(name) or one.image.digest)
+        )
+        for name, one in spec.services.items()
+        if name in names
+    }
+    if folders is not None and (losses := await folders.find(spec, replace(spec, services=services))):
+        raise ConflictError(losses[0].what, fix=f"{losses[0].fix}; then deploy the file")
 
 
 def require_confirmation(losses: Sequence[Loss], *, accepts_losses: bool, upgrades_data: bool, is_undo: bool) -> None:
@@ -78,7 +92,10 @@ def describe_as_warnings(losses: Sequence[Loss]) -> tuple[str, ...]:
 
 
 async def _find_in_specs(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:
-    return deps.admission.find_losses(transition.after)
+    losses, folders = deps.admission.find_losses(transition.after), deps.data.folder_losses
+    before = transition.before.spec if transition.before is not None else None
+    of_images = await folders.find(before, transition.after, transition.unbuilt) if folders is not None else ()
+    return [*losses, *(one for one in of_images if all(one.what != known.what for known in losses))]
 
 
 async def _find_sqlite_losses(deps: ServerDeps, transition: Transition) -> Sequence[Loss]:

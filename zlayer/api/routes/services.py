@@ -15,6 +15,7 @@ from zlayer.api.deps import Deps, Limits, ServerDeps, container_ref
 from zlayer.api.preconditions import if_match
 from zlayer.api.problems import problems
 from zlayer.api.routes.image_digests import resolve_current_images
+from zlayer.api.routes.losses import check_restart
 from zlayer.api.routes.major_upgrades import choose_restart_images
 from zlayer.api.streams.logs import LogQuery, check_lines, log_text
 from zlayer.api.streams.responses import LiveResponse, OpenStreams, while_connected
@@ -117,6 +118,7 @@ class ServiceRoutes(Controller):
             digests, warnings = await choose_restart_images(deps, alone, digests)
         author = {"by": caller_name(request), "traceparent": request.headers.get("traceparent", "")}
         digest = digests.get(service, "")
+        await check_restart(deps, spec, (service,), digests)
         await deps.admission.restart(deployment, service, digest=digest, if_revision=revision, **author)
         details = deps.deployments.service(deployment, service)
         log_write(request, "restart", details.deployment, service=service, revision=details.revision)

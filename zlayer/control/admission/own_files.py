@@ -9,7 +9,7 @@ from zlayer.store import replica_views, service_key
 
 
 def unmounted_database_warnings(stored: StoredState, asked: Deployment) -> Iterator[str]:
-    """Yield a warning for each SQLite database of a running replica that no volume of the file would contain."""
+    """Yield a warning for each database of a running replica that no volume of the file would contain."""
     all_views = replica_views(stored.cache, stored.tables)
     for name, service in asked.services.items():
         views = (

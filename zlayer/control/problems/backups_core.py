@@ -193,7 +193,7 @@ def find_unprotected_data(status: ClusterStatus, _now: float) -> Iterator[Findin
 
 
 def find_unmounted_databases(status: ClusterStatus, _now: float) -> Iterator[Finding]:
-    """Yield the services whose containers have an SQLite database outside their volumes."""
+    """Yield the services whose containers have a database outside their volumes."""
     for deployment, observed in status.records.items():
         for service, views in observed.views.items():
             statuses = (view.status for view in views if view.status and view.allocation.desired != "stopped")

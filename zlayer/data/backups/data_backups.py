@@ -43,6 +43,7 @@ from zlayer.link.work import (
     SaveData,
 )
 from zlayer.model.allocation import Allocation, AllocationStatus
+from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.records import Decision
 from zlayer.model.storage.continuous import ContinuousRecord
@@ -57,6 +58,8 @@ from zlayer.model.storage.data import (
     TargetRecord,
 )
 from zlayer.model.storage.generations import Stamp
+from zlayer.model.storage.own_files import POSTGRES_LOCK, describe_unmounted
+from zlayer.model.storage.written_data import runs_postgres
 from zlayer.store import Found, Record, Tables, WatchCache, replica_views, service_key
 
 log = logging.getLogger(__name__)
@@ -300,6 +303,7 @@ class DataBackups:
         if activity := self.find_switch(deployment, service):
             raise ConflictError(f"{deployment}/{service} {activity}", fix="wait until this has finished")
         spec, is_running = places[0].spec, places[0].status is not None
+        _check_data_folder(spec, places[0].status)
         holdings, plan = (
             self.holdings(deployment, service),
             self._cache.find(self._tables.data_plans, *service_key(deployment, service)).value,
@@ -477,3 +481,11 @@ class DataBackups:
         if service not in record.value.spec.services:
             names = ", ".join(record.value.spec.services)
             raise NotFoundError(f"there is no service {deployment}/{service}", why=f"there are: {names}")
+
+
+def _check_data_folder(spec: Service, status: AllocationStatus | None) -> None:
+    """Raise ConflictError if the only volume of a database lacks its data. Further volumes still need their backup."""
+    for path in status.unmounted_databases if status is not None else ():
+        if path.endswith(POSTGRES_LOCK) and runs_postgres(spec) and sum(not one.read_only for one in spec.volumes) == 1:
+            what, fix = describe_unmounted(path)
+            raise ConflictError(what, fix=fix)

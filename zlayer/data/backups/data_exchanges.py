@@ -342,6 +342,12 @@ def _is_unfinished(record: RestoreRecord) -> bool:
 
 def check_restored_passwords(name: str, backup: str, refused: Sequence[str]) -> None:
     """Raise DataBackupError if a database with older data refuses a present password. `name`: DEPLOYMENT/SERVICE."""
+    if refused and refused[0].startswith("login "):
+        raise DataBackupError(
+            f"{name} has the data of {backup}, but refuses the {refused[0]}, which a service uses",
+            why="in this data, that role is missing or may not log in",
+            fix=f"create that login in `zlayer db shell {name}`; or go back: zlayer restore {name} --undo",
+        )
     if refused:
         store = "write it there" if refused[0].startswith("env.") else f"zlayer secret set {refused[0]}"
         raise DataBackupError(

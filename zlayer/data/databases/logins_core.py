@@ -15,7 +15,9 @@ from zlayer.model.storage.written_data import Database, Login, secret_in
 Answer = Literal["accepted", "refused", "absent", "unknown"]
 
 # For an unknown user, MySQL pretends any plugin, also one that is not loaded
-_REFUSED = re.compile(r"authentication ?failed|does not exist|access denied|unknown database|plugin", re.IGNORECASE)
+_REFUSED = re.compile(
+    r"authentication ?failed|permitted to log in|does not exist|access denied|unknown database|plugin", re.IGNORECASE
+)
 _ABSENT = re.compile(r"can't connect|connection refused|the database system is|lost connection", re.IGNORECASE)
 
 PRINT_VARIABLE = f'{MYSQL_SETTING}case $1 in MYSQL_*) either "${{1#MYSQL_}}" ;; *) setting "$1" ;; esac'  # $1: its name

@@ -4,7 +4,9 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from zlayer.data.backups.data_places import DataPlaces
-from zlayer.data.databases.passwords_core import define_account, find_accounts, why_not_changed
+from zlayer.data.databases.client_logins_core import find_client_logins
+from zlayer.data.databases.logins_core import read_answer
+from zlayer.data.databases.passwords_core import advise_recognition, define_account, find_accounts, why_not_changed
 from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import run_command
 from zlayer.errors import ConflictError, ForbiddenError, HostError
@@ -13,9 +15,11 @@ from zlayer.link.work import (
     FindDatabases,
 )
 from zlayer.model.allocation import AllocationStatus
+from zlayer.model.databases.postgres import SET_CLIENT_PASSWORD
 from zlayer.model.databases.recognition import with_places_of
 from zlayer.model.databases.traits import NEW_VALUE, WANTED_VALUE, Account
 from zlayer.model.deployment import Deployment, Service, env_source
+from zlayer.model.edge.zone import ZONE
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.host_folders import folder_keys
 from zlayer.model.storage.volumes import VolumeKey, bound_volumes, is_image_volume
@@ -62,7 +66,8 @@ class Passwords:
                             what,
                             why=why or "the database refuses the present value",
                             fix=f"change it there first: {start}`zlayer exec -it {name} -- {account.client}`, and "
-                            f"type `{account.statement}`. Then store the same value: zlayer secret set {secret}",
+                            f"type `{account.statement}`. Then store the same value: zlayer secret set {secret}"
+                            + advise_recognition(deployment, spec, secret),
                         )
 
     def find_locked_out(self, secret: str) -> tuple[str, ...]:
@@ -86,7 +91,8 @@ async def restore_passwords(
     tables: Tables, cache: WatchCache, nodes: Nodes, deployment: str, service: str, read_values: ReadValues
 ) -> Sequence[str]:
     """After a database has got older data: replace each earlier password by the present one. Return the changed
-    secrets whose present value it still refuses, and `env.VARIABLE` for a password that the file has as text."""
+    secrets whose present value it still refuses, `env.VARIABLE` for a password that the file has as text, and
+    `login USER` for another login of a client."""
     record = cache.find(tables.deployments, deployment.lower()).value
     spec = record.spec.services.get(service) if record is not None else None
     running = find_running(tables, cache, deployment, spec, is_current=False) if spec is not None else []
@@ -109,7 +115,25 @@ async def restore_passwords(
             for account in accounts if await _has_database(tables, cache, nodes, deployment, spec) else ():
                 if not await set_password(nodes, running[0], account, values[version], others):
                     refused.append(secret)
+    server = find_database(spec)
+    if server is not None and server.engine == "postgres":
+        for user, password in (await _read_client_logins(record.spec, server, read_values)).items():
+            login = {"ROLE": user.encode(), NEW_VALUE: password.encode()}
+            if read_answer(await try_script(nodes, running[0], SET_CLIENT_PASSWORD, login)) == "refused":
+                refused.append(f"login {user}")
     return refused
+
+
+async def _read_client_logins(spec: Deployment, server: Database, read_values: ReadValues) -> dict[str, str]:
+    """Return the passwords of other users than the server's own. If clients disagree, the present one is not known."""
+    name, found = server.service.name, dict[str, set[str]]()
+    hosts = (name, f"{name}.service", f"{name}.global", f"{name}.{spec.key}", f"{name}.{spec.key}.{ZONE}")
+    for client in (one for one in spec.services.values() if one.name != name):
+        values = {secret: (await read_values(secret)).get(version) for secret, version in client.secrets.items()}
+        texts = {secret: value.decode(errors="replace") for secret, value in values.items() if value is not None}
+        for user, password in find_client_logins(client, texts, hosts):
+            found.setdefault(user, set()).add(password)
+    return {user: min(known) for user, known in found.items() if len(known) == 1 and user != server.login.user}
 
 
 def find_former_passwords(

@@ -12,6 +12,7 @@ from zlayer.model.databases import ACCOUNTS, ENGINES
 from zlayer.model.databases.traits import Account
 from zlayer.model.deployment import Deployment, Service, env_source
 from zlayer.model.storage.stored_passwords import stored_passwords
+from zlayer.model.storage.written_data import find_database_mount
 
 
 def find_accounts(spec: Service, secret: str) -> Iterator[Account]:
@@ -47,3 +48,14 @@ def why_not_changed(spec: Deployment, service: Service, secret: str, value: byte
         if other.key != spec.key and any(secret in one.secrets for one in users):
             return f"{other.name} uses it, too, and would be locked out by a roll-back of {spec.name}"
     return ""
+
+
+def advise_recognition(spec: Deployment, service: Service, secret: str) -> str:
+    """Return a further sentence of advice for a database that an earlier release did not recognize, else nothing."""
+    is_generated = secret in spec.generated and f"$S:{secret}" in service.env.values()
+    if not is_generated or service.data_place or find_database_mount(service):
+        return ""
+    return (
+        f". Or add any variable to `env` of {service.name}, and deploy: zlayer then restarts it, "
+        "finds its data folder, and can change this password itself"
+    )

@@ -12,7 +12,7 @@ from zlayer.link.work import FindSqlite
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.ids import NodeId
 from zlayer.model.plan import Loss
-from zlayer.model.storage.own_files import added_volumes
+from zlayer.model.storage.own_files import POSTGRES_LOCK, added_volumes
 from zlayer.model.storage.volumes import VolumeKey
 from zlayer.store import Tables, WatchCache, replica_views, service_key
 
@@ -51,7 +51,8 @@ class SqliteLosses:
                     if (await measure_volume(self._nodes, node, key)).is_empty:
                         continue
             name = f"{spec.name}/{service.name}"
-            what = f"{name} would lose its SQLite database {hidden}: the volume {volume.name} has earlier data"
+            lost = "PostgreSQL data" if hidden.endswith(POSTGRES_LOCK) else f"SQLite database {hidden}"
+            what = f"{name} would lose its {lost}: the volume {volume.name} has earlier data"
             fix = f"to keep that database, give the volume a new name; to save it: zlayer cp {name}:{volume.target} ."
             return [Loss(kind="volume", name=volume.name or "", what=what, fix=fix, confirmed_by="accepts_losses")]
         return []

@@ -15,6 +15,19 @@ set log_statement = none; set log_min_duration_statement = -1; set log_min_error
 alter role current_user password :'wanted';
 end
 """
+# Gives $ROLE the password NEW_VALUE, unless it is the service's own user. Its errors are those of the last login.
+SET_CLIENT_PASSWORD = f"""\
+{POSTGRES_LOGIN}[ "$ROLE" != "$PGUSER" ] || exit 0
+for _ in 1 2 3 4 5 6 7 8 9 10; do pg_isready -q -h "$1" && break; sleep 2; done
+log_in() {{ PGPASSWORD=${NEW_VALUE} psql -Xw -h "$1" -U "$ROLE" -d postgres -c ''; }}
+log_in "$1" 2>/dev/null && exit
+psql -Xqw -d postgres -v ON_ERROR_STOP=1 -v role="$ROLE" 2>/dev/null <<'end'
+set log_statement = none; set log_min_duration_statement = -1; set log_min_error_statement = panic;
+\\set wanted `printf %s "${NEW_VALUE}"`
+alter role :"role" password :'wanted';
+end
+log_in "$1"
+"""
 _NAMES = "user=$(setting POSTGRES_USER); user=${user:-postgres}; name=$(setting POSTGRES_DB)\n"
 # For the data of another deployment: adds the user, and renames the application's database if there is only one
 ADOPT_POSTGRES = f"""\

@@ -32,8 +32,8 @@ _SECURED = """(select oid, relowner, relacl, relforcerowsecurity from pg_class
 where relrowsecurity and oid in (select polrelid from pg_policy))"""
 # The roles that policies are evidently meant for, the clearest first. Providers also grant rights to administrators,
 # which own tables.
-_RESTRICTED = f"""(select relowner as role, 1 as rank from {_SECURED} t where relforcerowsecurity
-union select unnest(polroles), 2 from pg_policy
+_RESTRICTED = f"""(select relowner as role, 2 as rank from {_SECURED} t where relforcerowsecurity
+union select unnest(polroles), 1 from pg_policy
 union select grantee, 3 from {_SECURED} t, aclexplode(relacl)
     where grantee not in (select relowner from pg_class where relkind in ('r', 'p')))"""
 # A restricted role keeps its objects: the views and routines of a superuser would show all rows to every login.
@@ -47,7 +47,8 @@ select format('alter default privileges %s grant %s on %s to %s',
     case defaclobjtype when 'r' then 'tables' when 'S' then 'sequences' else 'functions' end,
     coalesce(nullif(grantee, 0)::regrole::text, 'public'))
 from pg_default_acl, aclexplode(defaclacl)
-where defaclrole = any(:'former') and defaclobjtype in ('r', 'S', 'f') and grantee <> defaclrole
+where (defaclrole in {_LOADING} or defaclrole in (select role from {_RESTRICTED} r))
+and defaclobjtype in ('r', 'S', 'f') and grantee <> defaclrole
 and exists (select from pg_class where relowner = defaclrole and defaclnamespace in (0, relnamespace)) \\gexec
 select format('alter large object %s owner to current_user', oid)
 from pg_largeobject_metadata where lomowner = any(:'former') \\gexec
@@ -64,12 +65,17 @@ _DEMOTE = f"select format('alter role %s nosuperuser', oid::regrole) from {_LOAD
 _DROP_UNUSED = f"""select format('drop role %I', rolname) from {_PLACEHOLDERS} p
 where oid not in (select refobjid from pg_shdepend union all select unnest(array[roleid, member]) from pg_auth_members)
 \\gexec"""
+# An owner sees all rows of a table without FORCE. It only counts if a policy names it and there is no other role.
 _ROW_SECURITY = f"""\
-with restricted as (
-    select rolname, rolcanlogin, min(rank) as rank from pg_roles left join {_RESTRICTED} r on oid = role
+with candidates as (
+    select rolname, rolcanlogin, min(rank) as rank, exists (select from {_SECURED} t
+        where not relforcerowsecurity and pg_has_role(rolname, relowner, 'usage')) as is_exempt
+    from pg_roles left join {_RESTRICTED} r on oid = role
     where (role is not null or rolcanlogin and exists (select from {_SECURED} t
         where has_table_privilege(rolname, t.oid, 'select') and not pg_has_role(rolname, relowner, 'usage')))
-    and not (rolsuper or rolbypassrls) and rolname !~ '^pg_' group by 1, 2)
+    and not (rolsuper or rolbypassrls) and rolname !~ '^pg_' group by 1, 2),
+restricted as (
+    select * from candidates where not is_exempt or rank = 1 and true = all(select is_exempt from candidates))
 select json_build_object(
     'user', current_user,
     'tables', array(select oid::regclass::text from {_SECURED} t order by 1 limit 100),

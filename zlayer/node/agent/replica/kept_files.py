@@ -85,7 +85,9 @@ class KeptFiles:
                     self._left.remove()
             except OSError as exc:
                 log.warning("files of the replaced replica not removed", extra={"why": str(exc)})
-            return find_sqlite_files(self._upper())
+            # A server without any volume is meant to be temporary
+            has_volume = bool(own) or state.assignment.service.writes_to_host
+            return find_sqlite_files(self._upper(), with_postgres=has_volume)
 
         self._record.note_databases(await asyncio.to_thread(search))
 

@@ -15,6 +15,7 @@ import msgspec
 
 from zlayer.base import files
 from zlayer.base.volume_paths import list_volume, open_folder, open_path, remove_entry
+from zlayer.model.storage.own_files import POSTGRES_LOCK
 from zlayer.node.agent.volumes.image_volumes import image_volume_name
 from zlayer.node.images import ImageEntry, look_up
 
@@ -101,14 +102,18 @@ class _EntryWithVolumes(ImageEntry, frozen=True):
         return None if found is None else _EntryWithVolumes(found.path, found.places, self.image_volumes)
 
 
-def find_sqlite_files(upper: Path) -> tuple[str, ...]:
+def find_sqlite_files(upper: Path, *, with_postgres: bool = False) -> tuple[str, ...]:
     """Return the paths in the container of some SQLite databases that it has written, outside of folders for caches.
-    Blocks. The container may change its files meanwhile, so no link is followed."""
+    Blocks. The container may change its files meanwhile, so no link is followed.
+
+    `with_postgres`: also return the lock files of PostgreSQL.
+    """
     found = []
     with contextlib.suppress(OSError), open_folder(upper) as root:
         for parts in _list_candidates(root):
             with contextlib.suppress(OSError), open_path(root, parts[:-1]) as folder:
-                if _is_sqlite(parts[-1], folder) and (path := "/" + "/".join(parts)).isprintable():
+                is_database = with_postgres if parts[-1] == POSTGRES_LOCK else _is_sqlite(parts[-1], folder)
+                if is_database and (path := "/" + "/".join(parts)).isprintable():
                     found.append(path)
     return tuple(sorted(found)[:MAX_DATABASES])
 
@@ -122,7 +127,8 @@ def _list_candidates(root: int) -> Iterator[tuple[str, ...]]:
                 if (left := left - 1) < 0:
                     return
                 if not entry.is_dir(follow_symlinks=False):
-                    yield from [(*parts, entry.name)] if entry.name.endswith(_SQLITE_SUFFIXES) else []
+                    if entry.name.endswith(_SQLITE_SUFFIXES) or entry.name == POSTGRES_LOCK:
+                        yield (*parts, entry.name)
                 elif entry.name not in _SCRATCH:
                     folders.append((*parts, entry.name))
 
