@@ -75,6 +75,11 @@ class Project:
                 raise MeasureError(f"{self._folder} is deployed, but its page is not served")
         return client.live_at - started_at, (self._count_link_bytes() - before_bytes) / 1e6
 
+    def keep_image(self) -> None:
+        """Give the image a second name. Otherwise containerd may collect its base layer during the next build, which
+        then fails (moby/buildkit issue 6521 has the error)."""
+        self._docker.run("build", "--provenance=false", "--tag", "kept", str(self._folder))
+
     def _count_link_bytes(self) -> int:
         rows = (line.split() for line in Path(f"/proc/{self._server.pid}/net/dev").read_text().splitlines())
         return sum(int(row[1]) + int(row[9]) for row in rows if row[0].startswith("link"))
@@ -127,6 +132,7 @@ class ChangeCase:
         with both_projects(plan.folder / self.name) as (own, peer):
             peer.build(LAYERS / "go-line.1.tar")
             peer.deploy()
+            peer.keep_image()
             yield [
                 Measured("zlayer", partial(self._measure, "zlayer", own, (1, 2))),
                 Measured("registry", partial(self._measure, "registry", peer, (2,))),
@@ -155,7 +161,7 @@ class BytesCase:
     def contestants(self, plan: Plan) -> Iterator[Sequence[Contestant]]:
         """Run one round of the ChangeCase, unless it has run."""
         link_mb = self._timed.link_mb
-        if not link_mb:
+        if len(link_mb) < (1 if plan.is_alone else 2):
             run_case(self._timed, msgspec.structs.replace(plan, rounds=1))
         yield [Measured(name, partial(Sample, link_mb[name])) for name in ("zlayer", "registry") if name in link_mb]
 

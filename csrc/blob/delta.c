@@ -17,7 +17,7 @@
 #define MAGIC        UINT32_C(0x31444c5a) /* "ZLD1" */
 #define BLOCK_BYTES  ((size_t)256 << 10)
 #define WINDOW_BYTES (8u << 20) /* the most that a delta's zstd frames may need */
-#define BLOB_LEVEL   3          /* about the size of gzip's default, in a tenth of its time */
+#define BLOB_LEVEL   2          /* about the size of gzip's default; level 3 takes nearly twice the time */
 /* Work of one step. Between two steps, the caller can cancel the upload or check the disk. */
 #define STEP_BYTES (8u << 20)
 #define STEP_TURNS 16384
