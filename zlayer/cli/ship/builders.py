@@ -5,8 +5,8 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from functools import cached_property
 from pathlib import Path
 from typing import Protocol
 
@@ -72,15 +72,18 @@ def choose_program(client: ApiClient, name: str = "") -> Builder:
     """Return the program called `name`, else the first one that answers. Raises MissingToolError."""
     silent: dict[str, str] = {}
     for program in (name,) if name else PROGRAMS:
-        answer = answer_of([program, "version"])
+        questions = [(program, "version"), *((INSPECT_BUILDER, INSPECT_CONTEXT) if program == "docker" else ())]
+        with ThreadPoolExecutor() as threads:
+            answer, *details = threads.map(answer_of, questions)
         if answer is None:
             continue
         if answer.code == 0:
             for other, why in silent.items():
                 click.echo(f"warning: {other} does not answer, so {program} builds: {printable(why)}", err=True)
             # Debian's package podman-docker calls podman `docker`
-            is_podman = program == "docker" and b"podman" in answer.output.lower()
-            return ProgramBuilder("podman" if is_podman else program, answer.output, KnownLayers(client))
+            if program == "docker" and b"podman" in answer.output.lower():
+                return ProgramBuilder("podman", answer.output, KnownLayers(client))
+            return ProgramBuilder(program, answer.output, KnownLayers(client), *details)
         silent[program] = " ".join(last_lines(answer.output, 1))
     if silent:
         raise MissingToolError(
@@ -98,22 +101,26 @@ def choose_program(client: ApiClient, name: str = "") -> Builder:
 class ProgramBuilder:
     """A program of this machine: docker, podman, buildah or nerdctl."""
 
-    def __init__(self, program: str, version_output: bytes, known_layers: KnownLayers) -> None:
+    def __init__(
+        self,
+        program: str,
+        version_output: bytes,
+        known_layers: KnownLayers,
+        builder: Finished | None = None,
+        context: Finished | None = None,
+    ) -> None:
+        """`builder`, `context`: docker's answers to INSPECT_BUILDER and INSPECT_CONTEXT; None for other programs."""
         self.name = program
         self.export_s = 0.0
         self._version_output = version_output
         self._known_layers = known_layers
+        self._docker_builder = None if builder is None else builder.output
+        self._is_daemon_local = context is not None and context.output.startswith(b"unix://")
 
     def build(self, order: BuildOrder, line: StatusLine, opened: ExitStack) -> BuiltImage:
         """Build one image, which exists until `opened` is closed. Raises BuildFailedError."""
         images = {platform: self._build_for(platform, order, line, opened) for platform in order.platforms}
         return join_built(images)
-
-    @cached_property
-    def _docker_builder(self) -> bytes | None:
-        """Docker's description of its builder; None for other programs."""
-        answer = answer_of(INSPECT_BUILDER) if self.name == "docker" else None
-        return None if answer is None else answer.output
 
     def _build_for(self, platform: str, order: BuildOrder, line: StatusLine, opened: ExitStack) -> LocalImage:
         folder = Path(
@@ -169,8 +176,7 @@ class ProgramBuilder:
     ) -> bool:
         """Export only the layers that the node lacks from docker's store. Return False if that fails: a daemon
         on another machine, in a virtual machine or in its own network does not reach this loopback address."""
-        context = answer_of(INSPECT_CONTEXT) if sys.platform == "linux" else None
-        if context is None or not context.output.startswith(b"unix://"):
+        if sys.platform != "linux" or not self._is_daemon_local:
             return False
         self._known_layers.write_placeholders(key, reference, layout)
         with suppress(OSError), serve_layout(layout, key) as address:
