@@ -4,6 +4,7 @@ on the server and `docker compose up` there. changes.sh makes the layers."""
 import contextlib
 import gzip
 import os
+import re
 import secrets
 import shlex
 import shutil
@@ -34,6 +35,12 @@ LAPTOP: dict[str, object] = {
     "insecure-registries": [f"{PEER_ADDRESS}:{REGISTRY_PORT}"],
     "proxies": {"https-proxy": "http://127.0.0.1:9", "no-proxy": PEER_ADDRESS},
 }
+STAGES = {  # in the output of `zlayer --verbose ship`
+    "s for Docker's export": r"built .*, (\d+) s",
+    "ms for the hashes": r"GET /api/v1/layers/chunks.* in (\d+) ms",
+    "ms for the delta": r"PUT /api/v1/layers/.* in (\d+) ms",
+    "ms to unpack": r"POST /api/v1/images/import.* in (\d+) ms",
+}
 # httpd ignores SIGTERM as process 1, which would cost Compose 10 s
 DOCKERFILE = f"""\
 FROM scratch
@@ -52,6 +59,7 @@ class Project:
     def __init__(self, folder: Path, docker: DockerEngine, argv: list[str], server: Namespaces) -> None:
         self._folder, self._docker, self._argv, self._server = folder, docker, argv, server
         self._page = ""
+        self.output = ""  # of the last command
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "Dockerfile").write_text(DOCKERFILE)
         (folder / "base.tar").write_bytes(gzip.decompress(build.base_layer().data))
@@ -70,7 +78,8 @@ class Project:
         client, before_bytes = Client(self._server, self._page.encode()), self._count_link_bytes()
         with client.running():
             started_at = time.monotonic()
-            output_of(self._docker.space.enter([*_with_env(self._docker), *self._argv]), timeout_s=2 * COMMAND_S)
+            argv = [*_with_env(self._docker), "sh", "-c", 'exec "$@" 2>&1', "sh", *self._argv]
+            self.output = output_of(self._docker.space.enter(argv), timeout_s=2 * COMMAND_S)
             if not client.is_live.wait(COMMAND_S):
                 raise MeasureError(f"{self._folder} is deployed, but its page is not served")
         return client.live_at - started_at, (self._count_link_bytes() - before_bytes) / 1e6
@@ -142,7 +151,8 @@ class ChangeCase:
         for version in versions:
             project.build(LAYERS / f"{self._change}.{version}.tar")
             took_s, self.link_mb[name] = project.deploy()
-        return Sample(took_s)
+        stages = {stage: re.search(pattern, project.output) for stage, pattern in STAGES.items()}
+        return Sample(took_s, {stage: float(match[1]) for stage, match in stages.items() if match})
 
 
 class BytesCase:

@@ -89,6 +89,8 @@ def _response_spec(status: int) -> ResponseSpec:
 
 def problem_response(request: Request[Any, Any, Any], exc: Exception) -> Response[Problem]:
     """Handle exceptions of all routes."""
+    if isinstance(exc, HTTPException) and exc.detail == "client disconnected prematurely":  # Litestar's status is 500
+        exc = errors.InvalidError("the client disconnected before the end of its request")
     problem = to_problem(exc, request_id_of(request))
     if problem.status >= 500 and problem.status != 503:
         log.error(

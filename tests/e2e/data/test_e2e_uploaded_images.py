@@ -134,17 +134,20 @@ class DeltaClient(ApiClient):
     is_remote = True
 
 
+def send_built(node: Instance, page: str, library: bytes) -> SentImage:
+    layout, content = (
+        node.base / f"layout-{page}",
+        layer(BUSYBOX, build.Entry("lib", library), file("www/index.html", page)),
+    )
+    build.write_layout(layout, [image(content, Cmd=COMMAND)])
+    with open_images(layout, this_platform()) as images, contextlib.closing(DeltaClient(str(node.socket))) as client:
+        return send_image(client, images[0], "zlayer.local/shop/web", StatusLine(), is_built=True)
+
+
 def send_delta_and_remove_base(node: Instance) -> str:
     """Return the name of an image that serves `delta`, and whose base was collected."""
-    library, sent = build.Entry("lib", os.urandom(BASE_BYTES)), list[SentImage]()
-    for page in ("base", "delta"):
-        layout = node.base / f"layout-{page}"
-        build.write_layout(layout, [image(layer(BUSYBOX, library, file("www/index.html", page)), Cmd=COMMAND)])
-        with (
-            open_images(layout, this_platform()) as images,
-            contextlib.closing(DeltaClient(str(node.socket))) as client,
-        ):
-            sent.append(send_image(client, images[0], "zlayer.local/shop/web", StatusLine(), is_built=True))
+    library = os.urandom(BASE_BYTES)
+    sent = [send_built(node, page, library) for page in ("base", "delta")]
     assert sent[1].sent_bytes < 5000
     node.zlayer("images", "rm", sent[0].name)
     assert [path.read_text() for path in node.data.glob("**/layers/*/www/index.html")] == ["delta"]
@@ -177,6 +180,16 @@ def test_an_image_from_a_delta_rolls_back_and_is_restored_without_its_base(insta
     target.wait_for(name.partition(":")[2])
     target.replace_machine()
     node.wait(lambda: node.get()[1] == b"delta", "the app")
+
+
+@pytest.mark.long
+def test_the_running_image_is_a_base_beside_the_newest_one(instance: Instance) -> None:
+    instance.start()
+    library = os.urandom(BASE_BYTES)
+    name = send_built(instance, "running", library).name
+    instance.deploy(deployment("shop", web=service(replicas=1, stop={"grace": "0s"}) | {"image": {"name": name}}))
+    send_built(instance, "broken", b"")
+    assert send_built(instance, "fixed", library).sent_bytes < 5000
 
 
 def test_an_undo_to_a_revision_without_its_image_is_refused_until_it_is_pushed_again(node: Instance) -> None:

@@ -9,7 +9,8 @@ import random
 import shutil
 import struct
 import sys
-from collections.abc import AsyncIterator, Callable
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,15 +18,18 @@ import pytest
 from rig.api.remote import Answer, Remote, reached
 from rig.control.control_plane import serving
 from rig.node.image_rig import build, image, layer
+from rig.waiting import until
 
 from zlayer.cli.images.delta import encode_delta
 from zlayer.cli.images.folder_image import join_layers, list_site, make_blob, make_image
 from zlayer.cli.images.local_images import OCI_LAYER, LocalImage, join_platforms, open_images
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.cli.images.upload import SentImage, send_image
-from zlayer.client.api_client import ApiClient
+from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.transport import TlsTransport
+from zlayer.errors import ImageError
 from zlayer.model.platform import this_platform
+from zlayer.node.images.pull import Puller
 
 pytestmark = pytest.mark.root
 
@@ -203,6 +207,41 @@ async def test_removed_images_leave_no_layer_index_or_blob(node: Node) -> None:
     for sent in images:
         await node.remote.plane.request("DELETE", f"/api/v1/images?reference={sent.name}")
     assert ([path.name for path in layers.iterdir()], node.list_blobs()) == ([".lock"], set())
+
+
+async def test_a_layer_without_room_is_sent_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    await node.send("1")
+    sizes = []
+
+    def refuse(puller: Puller, work: str, size_bytes: int) -> object:
+        sizes.append(size_bytes)
+        raise ImageError("the disk is full")
+
+    monkeypatch.setattr(Puller, "guarding", refuse)
+    with pytest.raises(ApiError, match="disk is full"):
+        await node.send("2")
+    assert sizes == [len(tar_of("2"))]
+
+
+async def test_a_cut_connection_leaves_no_file_and_logs_no_error(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+    def cut() -> Iterator[bytes]:
+        yield b"ZLD1"
+        assert has_started.wait(30)
+        raise LookupError
+
+    class Cutting(ApiClient):
+        def upload(self, path: str, body: Any, /, **options: Any) -> bytes:
+            return super().upload(path, cut(), **options)
+
+    has_started = threading.Event()
+    sending = asyncio.create_task(node.send("1", kind=Cutting))
+    await until(node.list_blobs, "the temporary file")
+    has_started.set()
+    with pytest.raises(LookupError):
+        await sending
+    await until(lambda: not node.list_blobs(), "its removal")
+    await node.send("1")
+    assert "request failed" not in caplog.text
 
 
 def instructions(*values: int) -> bytes:

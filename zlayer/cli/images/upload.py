@@ -16,6 +16,7 @@ from zlayer.cli.images.local_images import Blob, LocalImage, list_layers, read_d
 from zlayer.cli.images.status_line import StatusLine
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.responses import decode_response
+from zlayer.errors import ImageError
 from zlayer.model.image_api import ImageView, ImportRequest, LayerLookup, StoredBlob, StoredLayers
 from zlayer.spec.reference import tag_with_digest
 
@@ -27,6 +28,7 @@ _COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd")  # the first bytes of gzip and 
 _GZIP = 16 + zlib.MAX_WBITS
 _MAX_INLINE_BYTES = 1 << 16  # a config or manifest up to this size needs no request of its own
 _RETRIED = (400, 404, 405, 409, 422, 500)  # refusals of a delta that a whole upload may not get
+_NO_ROOM = f"urn:zlayer:problem:{ImageError.code}"
 
 
 class SentImage(msgspec.Struct, frozen=True):
@@ -168,7 +170,7 @@ class _DeltaSender:
                     compress=self._compresses,
                 )
         except ApiError as exc:
-            if exc.status not in _RETRIED:
+            if exc.status not in _RETRIED or exc.problem_type == _NO_ROOM:
                 raise
             self._bases = ""
             return None

@@ -209,14 +209,18 @@ class LayerUploads:
             yield from (entry.digest for entry in index.manifests if entry.digest != record.digest)
 
     def _choose_bases(self, sender: Sender, images: list[_Image], lookup: LayerLookup, present: set[str]) -> list[str]:
-        """Return the layers of the previous image that the new image replaces, as far as their hashes can pay."""
+        """Return the layers of the previous images that the new image replaces, as far as their hashes can pay."""
         missing_bytes = sum(layer.size_bytes for layer in lookup.layers if layer.diff_id not in present)
         if missing_bytes < _MIN_MISSING_BYTES or not images or _distance(sender.reference, images[0].reference) > 2:
             return []
-        # The image of a mounted folder keeps its layers, and adds one with the changed files
-        ids = [
-            one for one in layer_ids(images[0].diff_ids) if one.diff_id not in present or _is_mount(sender.reference)
+        in_use = {f"sha256:{name}" for name in self._puller.layers.list_in_use()}
+        # After a rollback or a failed deploy, the running image is not the newest one
+        stacks = [
+            layer_ids(one.diff_ids) for one in images if one.reference.repository == images[0].reference.repository
         ]
+        running = next((stack for stack in stacks if all(map(in_use.intersection, stack))), ())
+        # The image of a mounted folder keeps its layers, and adds one with the changed files
+        ids = [one for one in (*running, *stacks[0]) if one.diff_id not in present or _is_mount(sender.reference)]
         layers: Iterator[StoredLayer] = filter(None, map(self._puller.layers.find, reversed(ids)))
         bases, left_chunks = [], missing_bytes // _MISSING_BYTES_PER_CHUNK
         for folder, record in dict(layers).items():

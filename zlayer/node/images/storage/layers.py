@@ -333,6 +333,10 @@ class LayerStore:
             sync_folder(self._folder)
             temporary.discard(temporary.rename_away(aside))
 
+    def list_in_use(self) -> frozenset[str]:
+        """Return the names of the layer folders that containers use."""
+        return layers_in_use(self._containers)
+
     def unused(self, needed: Collection[str]) -> list[str]:
         """Return the names of layer folders that no container uses, and whose diff id or chain id is not in
         `needed`."""
