@@ -74,7 +74,7 @@ async def ship(api: ControlPlane, project: Path, *words: str, **env: str) -> End
     ("kind", "buildx", "calls"),
     [
         ("docker", REFUSE, ["version", "buildx", "build", "context", "save"]),
-        ("oci", "cp {folder}/saved.tar image.tar", ["version", "buildx"]),
+        ("oci", "cp {folder}/saved.tar image.tar", ["version", "buildx", "context"]),
     ],
 )
 async def test_images_of_both_kinds_of_docker_are_sent(
@@ -86,7 +86,7 @@ async def test_images_of_both_kinds_of_docker_are_sent(
         done = await ship(api, project, "--host", "shop.example.com", **found)
         assert (done.code, done.out) == (0, "my-shop revision 1\n"), done
         called = (call.split()[0] for call in (tmp_path / "calls").read_text().splitlines())
-        assert [*dict.fromkeys(called)] == calls
+        assert set(called) == set(calls)  # three of them run at the same time
         assert "host: shop.example.com, port: 8000" in (project / "zlayer.yaml").read_text()
         [stored] = (await api.get("/api/v1/images")).json
         assert stored["name"] == f"zlayer.local/my-shop/web:{stored['digest'][7:19]}"
