@@ -14,6 +14,7 @@
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/exchange/timeouts.h"
 #include "proxy/exchange/tunnel.h"
+#include "proxy/exchange/upload.h"
 #include "proxy/records/events.h"
 #include "proxy/routing/ejection.h"
 #include "proxy/routing/versions.h"
@@ -281,6 +282,8 @@ static struct zl_verdict relay_head(struct zl_thread *t, struct zl_exchange *x, 
             head = 0;
             break;
         }
+        if (bc->is_unanswered)
+            zl_upload_note_server(t, x, &r->fields);
         zl_reuse_set_unanswered(t, bc, false);
         report_status(t, x, r->status);
         if (x->ticket != NULL || t->loop.now_ns - x->backend.sent_ns >= ZL_RUSH_SLOW_NS)

@@ -38,6 +38,10 @@ static struct zl_str find_media_type(const struct zl_headers *h) {
     return zl_str_of(type.ptr, len);
 }
 
+static bool starts_with(struct zl_str text, struct zl_str start) {
+    return text.len >= start.len && zl_str_eq_nocase(zl_str_of(text.ptr, start.len), start);
+}
+
 static bool ends_with(struct zl_str text, struct zl_str end) {
     return text.len >= end.len && zl_str_eq_nocase(zl_str_of(text.ptr + text.len - end.len, end.len), end);
 }
@@ -52,7 +56,24 @@ static bool is_document(const struct zl_headers *h) {
     struct zl_str type = find_media_type(h);
     if (ends_with(type, ZL_STR("+json")))
         return !ends_with(type, ZL_STR("stream+json")) && !ends_with(type, ZL_STR("/connect+json"));
-    return ends_with(type, ZL_STR("/json")) || ends_with(type, ZL_STR("xml")) || is_form(h);
+    return ends_with(type, ZL_STR("/json")) || ends_with(type, ZL_STR("xml")) || ends_with(type, ZL_STR("/pdf")) ||
+           starts_with(type, ZL_STR("image/")) || is_form(h);
+}
+
+void zl_upload_note_server(struct zl_thread *t, const struct zl_exchange *x, const struct zl_headers *fields) {
+    const struct zl_header *server = zl_headers_find_name(fields, ZL_STR("server"));
+    bool is_wsgi = server != NULL && starts_with(server->value, ZL_STR("gunicorn"));
+    if (!x->is_asking)
+        atomic_store_explicit(&t->shared->reuse[x->route.endpoint_slot].wsgi_key, is_wsgi ? x->record.endpoint_key : 0,
+                              memory_order_relaxed);
+}
+
+/* Should a body without a length get one? That drops trailers, and S3 clients may sign their Transfer-Encoding. */
+static bool needs_length(const struct zl_thread *t, const struct zl_exchange *x, const struct zl_headers *h) {
+    uint64_t wsgi_key = atomic_load_explicit(&t->shared->reuse[x->route.endpoint_slot].wsgi_key, memory_order_relaxed);
+    return (is_document(h) || zl_reuse_is_app_closing(t, x) || (wsgi_key != 0 && wsgi_key == x->record.endpoint_key)) &&
+           zl_headers_find_name(h, ZL_STR("trailer")) == NULL &&
+           zl_headers_find_name(h, ZL_STR("x-amz-content-sha256")) == NULL;
 }
 
 /* With Expect, a client such as one of S3 waits for the app's refusal. Asking the app first and collecting afterwards
@@ -64,9 +85,7 @@ static bool may_continue(const struct zl_thread *t, const struct zl_exchange *x,
 
 bool zl_upload_may_collect(const struct zl_thread *t, const struct zl_exchange *x, const struct zl_request *r,
                            const struct zl_snapshot_endpoint *endpoint) {
-    bool has_end = r->body == ZL_BODY_LENGTH ? r->body_bytes <= ZL_SPOOLED_MAX_BYTES
-                                             : (is_document(&r->fields) || zl_reuse_is_app_closing(t, x)) &&
-                                                   zl_headers_find_name(&r->fields, ZL_STR("trailer")) == NULL;
+    bool has_end = r->body == ZL_BODY_LENGTH ? r->body_bytes <= ZL_SPOOLED_MAX_BYTES : needs_length(t, x, &r->fields);
     return has_end && !x->request.is_grpc && endpoint->upstream != ZL_UPSTREAM_H2C &&
            zl_spooling_is_allowed(endpoint) && (r->fields.known & ZL_HEADER_BIT(ZL_HEADER_UPGRADE)) == 0 &&
            !is_resumable(&r->fields) && (!x->request.expects_continue || may_continue(t, x, r));

@@ -8,6 +8,9 @@
 #include "proxy/exchange/spooling.h"
 #include "proxy/exchange/verdict.h"
 
+/* Learn the app's server from the first response on a connection. */
+void zl_upload_note_server(struct zl_thread *t, const struct zl_exchange *x, const struct zl_headers *fields);
+
 /* Return whether this request, whose body is incomplete or chunked, may be collected. */
 bool zl_upload_may_collect(const struct zl_thread *t, const struct zl_exchange *x, const struct zl_request *r,
                            const struct zl_snapshot_endpoint *endpoint);

@@ -90,9 +90,9 @@ void zl_rush_resume(struct zl_rush *r, struct zl_rush_terms terms, uint64_t now_
 /* --- kinds of requests --- */
 
 uint8_t zl_rush_kind_of(uint8_t method, struct zl_str target) {
-    uint32_t hash = method, name = 0, parts = 0, hyphens = 0;
+    uint32_t hash = method, name = 0, hyphens = 0;
     bool is_id = false;
-    for (size_t at = 1; parts < 3; at++) {
+    for (size_t at = 1;; at++) {
         uint8_t c = at < target.len ? (uint8_t)target.ptr[at] : '?';
         if (c != '/' && c != '?') {
             is_id |= (c >= '0' && c <= '9') || (c == '-' && ++hyphens > 1);
@@ -100,10 +100,10 @@ uint8_t zl_rush_kind_of(uint8_t method, struct zl_str target) {
             continue;
         }
         hash = hash * 16777619u + (is_id ? 1 : name);
-        parts += c == '?' ? 3 : 1;
+        if (c == '?')
+            return (uint8_t)(hash % ZL_RUSH_KINDS);
         name = hyphens = is_id = false;
     }
-    return (uint8_t)(hash % ZL_RUSH_KINDS);
 }
 
 static bool is_exempt(const struct zl_rush *r, uint8_t kind) {

@@ -114,7 +114,7 @@ struct zl_rush_backends {
 void zl_rush_note_head(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns);
 void zl_rush_note_left(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns);
 
-/* Return a hash of the method and the route: the first three parts of the path, without IDs and titles. */
+/* Return a hash of the method and the route: the path without IDs and titles. */
 uint8_t zl_rush_kind_of(uint8_t method, struct zl_str target);
 
 enum zl_rush_admission { ZL_RUSH_HAS_SLOT, ZL_RUSH_NEEDS_NO_SLOT, ZL_RUSH_MUST_WAIT };

@@ -38,9 +38,9 @@ ZL_TEST(so_does_one_with_many_routes) {
 
 ZL_TEST(a_route_has_one_kind_whatever_its_ids_titles_and_query_are) {
 #define KIND(target) zl_rush_kind_of(1, ZL_STR(target))
-    ZL_EQ(KIND("/posts/17/edit?a=/b"), KIND("/posts/how-to-cook/edit/more"));
+    ZL_EQ(KIND("/posts/17/edit?a=/b"), KIND("/posts/how-to-cook/edit"));
     ZL_EQ(KIND(""), KIND("/?q=a"));
-    ZL_REQUIRE(KIND("/api/v1/search") != KIND("/api/v1/pay") && KIND("/") != KIND("/17"));
+    ZL_REQUIRE(KIND("/api/v1/shop/search") != KIND("/api/v1/shop/pay") && KIND("/") != KIND("/17"));
     ZL_REQUIRE(KIND("/cart") != zl_rush_kind_of(3, ZL_STR("/cart")));
 }
 
