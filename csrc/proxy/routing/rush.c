@@ -25,6 +25,7 @@
 #define OPEN_GROWTH    8u   /* beside a quarter more */
 #define LOST_MIN       15.0 /* clients that have left, beyond the answers since */
 #define KIND_LOST_MIN  6u   /* the same for one kind of request */
+#define KIND_ROW_MIN   12u  /* answers with rising waits */
 #define UNSERVED_MIN   20u  /* clients in a row */
 #define UNSERVED_S     1.5  /* before the first probe */
 #define PROBES_MAX     5u   /* without an answer */
@@ -65,7 +66,7 @@ static void start_watching(struct zl_rush *r, uint64_t now_ns) {
     r->base_s = r->peak_s = r->capacity = r->lost = r->left_after_s = r->wasted_s = 0;
     r->rises = r->unserved = r->probes = r->late = 0;
     r->is_behind = r->is_wasting = false;
-    memset(r->lost_by_kind, 0, sizeof r->lost_by_kind);
+    memset(r->kinds, 0, sizeof r->kinds);
 }
 
 static void start_limiting(struct zl_rush *r, struct zl_rush_terms terms, uint64_t now_ns) {
@@ -84,7 +85,8 @@ void zl_rush_resume(struct zl_rush *r, struct zl_rush_terms terms, uint64_t now_
     start_limiting(r, terms, now_ns);
     r->left_after_s = terms.patient_s / 1.15;
     r->is_settled = true;
-    memset(r->lost_by_kind, KIND_LOST_MIN, sizeof r->lost_by_kind);
+    for (uint32_t kind = 0; kind < ZL_RUSH_KINDS; kind++)
+        r->kinds[kind].lost = KIND_LOST_MIN;
 }
 
 /* --- kinds of requests --- */
@@ -107,15 +109,27 @@ uint8_t zl_rush_kind_of(uint8_t method, struct zl_str target) {
 }
 
 static bool is_exempt(const struct zl_rush *r, uint8_t kind) {
-    return r->stage == ZL_RUSH_LIMITING && r->lost_by_kind[kind] < KIND_LOST_MIN;
+    return r->stage == ZL_RUSH_LIMITING && r->kinds[kind].lost < KIND_LOST_MIN;
 }
 
 static void count_client(struct zl_rush *r, uint8_t kind, bool has_left) {
-    uint8_t *lost = &r->lost_by_kind[kind];
+    uint8_t *lost = &r->kinds[kind].lost;
     if (has_left && *lost < 2 * KIND_LOST_MIN)
         ++*lost;
     if (!has_left && *lost > 0 && (r->stage != ZL_RUSH_LIMITING || is_exempt(r, kind)))
         --*lost;
+}
+
+/* A crowd that moves on to the next page shows in the waits long before its clients leave. */
+static void note_exempt_head(struct zl_rush_kind *kind, double wait_s) {
+    if (kind->row == 0 || wait_s < (1 - 2 * RISE_PART) * kind->last_s) {
+        kind->first_s = (float)wait_s;
+        kind->row = 0;
+    }
+    kind->last_s = (float)wait_s;
+    kind->row += wait_s > kind->first_s + RISE_S || kind->row == 0;
+    if (kind->row >= KIND_ROW_MIN && wait_s >= HEADROOM * kind->first_s + BEHIND_S)
+        kind->lost = KIND_LOST_MIN;
 }
 
 /* --- clients --- */
@@ -229,6 +243,8 @@ void zl_rush_note_head(struct zl_rush *r, struct zl_rush_request request, uint64
     if (r->stage == ZL_RUSH_LIMITING) {
         if (!is_exempt(r, request.kind))
             note_limited_head(r, request, now_ns);
+        else if (r->is_settled)
+            note_exempt_head(&r->kinds[request.kind], wait_s);
         return;
     }
     r->lost = fmax(0, r->lost - 1);

@@ -8,7 +8,7 @@
  *
  * A limit must not cost an answer that the client would have got without it. rush_search_test.c checks these rules:
  * - It starts only when more clients leave than the app answers.
- * - It applies only to the kinds of requests whose clients leave: other routes may not need the same workers.
+ * - It applies only to the kinds of requests that lose clients or fall behind: others may not need the same workers.
  * - A client that waits longer than the others did is patient. Its request is sent, whatever the limit is.
  * - Requests are refused only after many clients were left to wait, and none was patient.
  * - It ends when it sheds hardly any request. */
@@ -63,6 +63,13 @@ struct zl_rush_terms {
     uint64_t refusing_ns; /* until then, requests are refused after ZL_RUSH_WAIT_MS */
 };
 
+/* The evidence that one kind of request is overloaded. A kind that is limited stays so. */
+struct zl_rush_kind {
+    float first_s, last_s; /* waits of a row of answers of which none was much faster than the one before */
+    uint8_t row;
+    uint8_t lost; /* rises with each client that leaves, and falls with each one that is served */
+};
+
 struct zl_rush {
     uint8_t stage; /* enum zl_rush_stage */
     struct zl_rush_window window, last;
@@ -70,11 +77,11 @@ struct zl_rush {
     double demand;      /* moving average of the requests per second, */
     uint64_t demand_ns; /* at the last request */
     /* Of all clients; while limiting, of the patient ones. */
-    double lost;                         /* rises with each client that leaves, and falls with each answer */
-    double left_after_s;                 /* moving average of how long they waited before they left */
-    double wasted_s;                     /* the wait of the last answer whose client had left */
-    uint64_t losing_ns;                  /* since when `lost` is high */
-    uint8_t lost_by_kind[ZL_RUSH_KINDS]; /* like `lost`; a kind that is limited stays so */
+    double lost;         /* rises with each client that leaves, and falls with each answer */
+    double left_after_s; /* moving average of how long they waited before they left */
+    double wasted_s;     /* the wait of the last answer whose client had left */
+    uint64_t losing_ns;  /* since when `lost` is high */
+    struct zl_rush_kind kinds[ZL_RUSH_KINDS];
     /* Watching: the start of the present rise, and its course. */
     double base_s, peak_s;
     uint64_t base_open, peak_ns;

@@ -36,6 +36,12 @@ ZL_TEST(so_does_one_with_many_routes) {
     ZL_REQUIRE(o.groups[0].served > 36 * 60 && are_all_served(o.groups[1]));
 }
 
+ZL_TEST(the_limit_follows_a_crowd_to_its_next_page) {
+    EACH_SEED(o, SHOP,
+              .groups = {PAGES(.rate = 80, .to_s = 40), PAGES(.rate = 80, .from_s = 40, .to_s = 100, .kind = 1)})
+    ZL_REQUIRE(o.groups[1].served > 38 * 60);
+}
+
 ZL_TEST(a_route_has_one_kind_whatever_its_ids_titles_and_query_are) {
 #define KIND(target) zl_rush_kind_of(1, ZL_STR(target))
     ZL_EQ(KIND("/posts/17/edit?a=/b"), KIND("/posts/how-to-cook/edit"));
