@@ -68,7 +68,9 @@ def test_data_outside_the_volume_is_reported_and_moves_into_a_new_one(node: Inst
     db = Database(node, "shop")
     db.ask("create table a as select 7")
     node.wait(lambda: "/srv/pg is in no volume" in node.zlayer("status", check=False).stdout, "the warning", 60)
-    assert "would lose its rows" in node.zlayer("restart", db.name, check=False).stderr
+    for command in ("restart", "stop"):
+        assert "would lose its rows" in node.zlayer(command, db.name, check=False).stderr
+    assert "would lose its rows" in db.refuse(b"create table b ();")
     assert "in no volume" in node.zlayer("backup", "create", db.name, check=False).stderr
     assert "revision 1 " in deploy(node, db=service)
     deploy(node, db=service | {"volumes": [*service["volumes"], {"name": "pg-data", "target": "/srv/pg"}]})
@@ -87,7 +89,8 @@ ALTER TABLE T OWNER TO master;\nGRANT SELECT ON T TO web;\n"""
     dump = table.replace(" T ", " a ") + table.replace(" T ", " b ") + "alter table a force row level security;\n"
     dump += "ALTER DEFAULT PRIVILEGES FOR ROLE master GRANT SELECT ON TABLES TO web;\n"
     assert b"connect as web" in db.type("db", "load", db.name, "--yes", piped=dump.encode()).stderr
-    db.ask("create table later ()")
+    db.ask("create table later ()", "-U", "master")
+    assert db.ask("create view leak as table a; select has_table_privilege('web', 'leak', 'select')", "-qAt") == "f"
     db.succeed("exec", db.name, "--", "psql", url, "-c", "table later")
     db.succeed("restore", db.name, "--undo", "--yes")
     db.succeed("exec", db.name, "--", "psql", url, "-c", "")

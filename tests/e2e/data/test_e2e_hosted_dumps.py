@@ -182,3 +182,16 @@ def test_a_load_keeps_other_commits_and_gives_working_views_and_policies(node: I
     assert load_at_a_terminal(db, dump)[0] == 0
     assert (db.ask("table total", "-At"), db.ask("table a", "-At", "-U", "web")) == ("2", "1")
     assert db.ask("select rolname from pg_roles where rolname !~ '^pg_' order by 1", "-At") == "postgres\nweb"
+
+
+def test_the_advice_skips_a_role_for_staff_and_restores_a_membership(node: Instance, tmp_path: Path) -> None:
+    db = start_debians(node, tmp_path)
+    db.ask("create role web login; create role office login")
+    dump = SECURED + b"GRANT SELECT ON a TO web;\nGRANT SELECT ON a TO office;\n"
+    dump += b"CREATE POLICY staff ON a TO office USING (true);\n"
+    dump += b"CREATE POLICY few ON a AS RESTRICTIVE TO tenants USING (false);\n"
+    code, refusal = load_at_a_terminal(db, dump)
+    assert (code, "connect as web" in refusal) == (1, True), refusal
+    db.succeed(*shlex.split(re.search(r"a member: zlayer (.*)", refusal)[1]))
+    assert load_at_a_terminal(db, dump)[0] == 0
+    assert db.ask("select count(*) from a", "-At", "-U", "web") == "0"

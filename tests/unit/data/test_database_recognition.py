@@ -155,6 +155,10 @@ async def test_pgdata_must_be_in_the_volume_and_point_to_the_data(monkeypatch, i
     before = parsed("usual", USUAL, "") if is_deployed else None
     found = await FolderLosses(parts, parts, parts).find(before, parsed(image, target, env))
     assert [loss in one.what for one in found] == [True] * bool(loss)
+    if before is not None:
+        renamed = {"former": msgspec.structs.replace(before.services["db"], name="former")}
+        before = msgspec.structs.replace(before, services=renamed)
+        assert await FolderLosses(parts, parts, parts).find(before, parsed(image, target, env)) == found
 
 
 async def test_the_advice_for_an_unrecognized_database_lets_it_rotate():

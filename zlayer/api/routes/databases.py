@@ -11,6 +11,7 @@ from litestar.params import FromPath, FromQuery
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import Deps
 from zlayer.api.problems import problems
+from zlayer.api.routes.losses import check_restart
 from zlayer.data import describe_commands, read_login, require_database
 from zlayer.errors import InvalidError
 from zlayer.model.storage.data import DatabaseCommands, DatabaseLogin, DumpLoaded
@@ -59,6 +60,7 @@ async def load_dump(
     names policies that the service's superuser bypasses. With `accepts_losses=false`, such a dump is refused until
     a restricted role can log in.
     """
+    await check_restart(deps, deps.deployments.record(deployment).spec, (service,), {})
     log_write(request, "load-dump", deployment, service=service)
     return await deps.data.restores.load(deployment, service, _read_body(request), accepts_exposure=accepts_losses)
 

@@ -79,6 +79,8 @@ class ServiceRoutes(Controller):
     ) -> ServiceDetails:
         """Set the number of replicas. For a service with a fixed scale, this lasts until the next deploy."""
         revision = if_match(request)
+        if data.replicas == 0:
+            await check_restart(deps, deps.deployments.record(deployment).spec, (service,), {})
         await deps.admission.scale(deployment, service, data.replicas, data.reason, if_revision=revision)
         details = deps.deployments.service(deployment, service)
         fields = {"service": service, "replicas": data.replicas, "revision": details.revision}

@@ -78,7 +78,8 @@ class DumpRestore:
         answer = self._parts.nodes.stream(new.node, call, self._chunks)
         self._open_calls.push_async_callback(answer.aclose)
         self._loaded = msgspec.json.decode(await anext(answer), type=DumpLoaded)
-        if (security := self._loaded.row_security) and not (security.has_login or self._accepts_exposure):
+        security = self._loaded.row_security
+        if security and (security.empty_groups or not security.has_login) and not self._accepts_exposure:
             advice = advise_login(security, f"{self._deployment}/{service.name}")
             fix = f"add --yes if the app filters its rows itself. Otherwise, first {advice}"
             raise LossNotConfirmedError("the dump was not loaded", why=describe_exposure(security), fix=fix)

@@ -36,7 +36,9 @@ class FolderLosses:
         """Return the losses. `unbuilt`: services whose images do not exist yet."""
         deployed = with_places_of(before, after).services if before is not None else {}
         services = (one for one in after.services.values() if one.name not in unbuilt and not after.branch)
-        found = await asyncio.gather(*(self._find(after, deployed.get(one.name), one) for one in services))
+        gone = [one for one in deployed.values() if one.name not in after.services and runs_postgres(one)]
+        pairs = ((deployed.get(one.name) or _find_renamed(gone, one), one) for one in services)
+        found = await asyncio.gather(*(self._find(after, old, new) for old, new in pairs))
         return [loss for loss in found if loss is not None]
 
     async def _find(self, spec: Deployment, old: Service | None, new: Service) -> Loss | None:
@@ -87,6 +89,11 @@ class FolderLosses:
         env = image.env if image is not None else {"PGDATA": find_image(service.image.name)[1]}
         folder = service.env.get("PGDATA") or env.get("PGDATA", "")
         return posixpath.normpath(folder) if folder.startswith("/") else "", env.get("PG_MAJOR", "")
+
+
+def _find_renamed(gone: Sequence[Service], new: Service) -> Service | None:
+    sources = set(map(_source, new.volumes))
+    return next((old for old in gone if (mount := find_database_mount(old)) and _source(mount) in sources), None)
 
 
 def _source(mount: Volume) -> str:

@@ -37,6 +37,7 @@ union select unnest(polroles), 1 from pg_policy
 union select grantee, 3 from {_SECURED} t, aclexplode(relacl)
     where grantee not in (select relowner from pg_class where relkind in ('r', 'p')))"""
 # A restricted role keeps its objects: the views and routines of a superuser would show all rows to every login.
+# For the same reason, the superuser does not get the default privileges of an owner whom the policies restrict.
 # REASSIGN OWNED locks all objects in one transaction, so the numerous kinds go first, one at a time.
 _HAND_OVER = f"""\
 set session_replication_role = replica; -- disables event triggers
@@ -48,8 +49,12 @@ select format('alter default privileges %s grant %s on %s to %s',
     coalesce(nullif(grantee, 0)::regrole::text, 'public'))
 from pg_default_acl, aclexplode(defaclacl)
 where (defaclrole in {_LOADING} or defaclrole in (select role from {_RESTRICTED} r))
+and defaclrole not in (select relowner from {_SECURED} t where relforcerowsecurity)
 and defaclobjtype in ('r', 'S', 'f') and grantee <> defaclrole
 and exists (select from pg_class where relowner = defaclrole and defaclnamespace in (0, relnamespace)) \\gexec
+-- Such an owner runs the migrations, which it could do at the source as the owner of the database
+select distinct format('grant usage, create on schema %s to %s', relnamespace::regnamespace, relowner::regrole)
+from pg_class where relforcerowsecurity and relowner <> all(:'former') \\gexec
 select format('alter large object %s owner to current_user', oid)
 from pg_largeobject_metadata where lomowner = any(:'former') \\gexec
 select format('alter table %s owner to current_user', oid::regclass)
@@ -66,21 +71,30 @@ _DROP_UNUSED = f"""select format('drop role %I', rolname) from {_PLACEHOLDERS} p
 where oid not in (select refobjid from pg_shdepend union all select unnest(array[roleid, member]) from pg_auth_members)
 \\gexec"""
 # An owner sees all rows of a table without FORCE. It only counts if a policy names it and there is no other role.
+# A role for staff, whose own policy lifts the others, comes last.
 _ROW_SECURITY = f"""\
 with candidates as (
     select rolname, rolcanlogin, min(rank) as rank, exists (select from {_SECURED} t
-        where not relforcerowsecurity and pg_has_role(rolname, relowner, 'usage')) as is_exempt
+        where not relforcerowsecurity and pg_has_role(rolname, relowner, 'usage')) as is_exempt,
+    exists (select from pg_policy own join pg_policy other using (polrelid)
+        where to_regrole(quote_ident(rolname)) = any(own.polroles) and not other.polroles && own.polroles
+        and pg_get_expr(own.polqual, polrelid) = 'true' and other.polpermissive and other.polcmd in ('*', 'r')
+    ) as is_staff
     from pg_roles left join {_RESTRICTED} r on oid = role
     where (role is not null or rolcanlogin and exists (select from {_SECURED} t
         where has_table_privilege(rolname, t.oid, 'select') and not pg_has_role(rolname, relowner, 'usage')))
     and not (rolsuper or rolbypassrls) and rolname !~ '^pg_' group by 1, 2),
 restricted as (
-    select * from candidates where not is_exempt or rank = 1 and true = all(select is_exempt from candidates))
+    select *, row_number() over (order by is_staff, not rolcanlogin, rank, rolname) as place
+    from candidates where not is_exempt or rank = 1 and true = all(select is_exempt from candidates))
 select json_build_object(
     'user', current_user,
     'tables', array(select oid::regclass::text from {_SECURED} t order by 1 limit 100),
-    'roles', array(select quote_ident(rolname) from restricted order by not rolcanlogin, rank, 1 limit 10),
-    'has_login', exists (select from restricted where rolcanlogin))
+    'roles', array(select quote_ident(rolname) from restricted order by place limit 10),
+    'empty_groups', array(select quote_ident(rolname) from pg_roles where not rolcanlogin
+        and oid in (select unnest(polroles) from pg_policy where not polpermissive)
+        and oid not in (select roleid from pg_auth_members) order by 1 limit 10),
+    'has_login', exists (select from restricted where rolcanlogin and place = 1))
 where exists {_SECURED}"""
 
 
