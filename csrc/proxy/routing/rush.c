@@ -127,7 +127,8 @@ static void note_exempt_head(struct zl_rush_kind *kind, double wait_s) {
         kind->row = 0;
     }
     kind->last_s = (float)wait_s;
-    kind->row += wait_s > kind->first_s + RISE_S || kind->row == 0;
+    if (kind->row == 0 || (kind->row < KIND_ROW_MIN && wait_s > kind->first_s + RISE_S))
+        kind->row++;
     if (kind->row >= KIND_ROW_MIN && wait_s >= HEADROOM * kind->first_s + BEHIND_S)
         kind->lost = KIND_LOST_MIN;
 }
