@@ -116,7 +116,8 @@ ZL_TEST(an_upload_that_is_aborted_while_its_frame_waits_ends_only_its_stream) {
     struct zl_exchange *x =
         ZL_CONTAINER_OF(zl_list_first(&p->thread.clients->all), struct zl_client, conn.retired.node)->exchange;
     struct zl_backend_h2 *h2 = ZL_CONTAINER_OF(x->backend.conn, struct zl_backend_stream, backend_conn)->h2;
-    for (int i = 0; i < 400 && !zl_conn_has_unsent(&h2->conn); i++) { /* the backend reads nothing */
+    /* The backend reads nothing. Its socket may fill just at the end of a frame. */
+    for (int i = 0; i < 400 && !(zl_conn_has_unsent(&h2->conn) && x->backend.conn->conn.out.len > 0); i++) {
         fuzz_send(clients[0], BODY, sizeof BODY);
         fuzz_turn(p);
     }
