@@ -88,7 +88,8 @@ async def check_deploy(
     await deps.secrets.check_logins(spec)
     await deps.certificates.zones.check_auto_hosts(spec)
     secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check)
-    secrets |= await deps.secrets.compare(spec, data.secret_hashes)
+    if data.secret_hashes:
+        secrets |= await deps.secrets.compare(spec, data.secret_hashes)
     losses = await find_losses(deps, spec, unbuilt=unbuilt) + conflicts
     return CheckedDeploy(
         spec=spec,
