@@ -31,7 +31,7 @@ _LOCAL_LEVEL = -1000  # nearly a copy: a unix socket is faster than any compress
 _SIZE = re.compile(rb" *([0-7]+)[ \0]*")
 
 _Read = Callable[[int], bytes]
-_Pieces = Iterator[tuple[bytes | memoryview, bool]]  # each with whether it is a chunk
+_Pieces = Iterator[tuple[bytes | memoryview, bool]]  # parts of a tar file; True: a chunk, False: literal bytes
 
 
 def number_chunks(hashes: bytes) -> dict[bytes, int]:

@@ -239,8 +239,8 @@ def _is_mount(reference: Reference) -> bool:
 
 
 def _distance(new: Reference, stored: Reference) -> int:
-    """Return 0 for the same repository, 1 for the same service in production or in one of its environments, 2 for
-    another service of the deployment, and 3 for all other images."""
+    """Rank a stored image as a base for the new image. 0: same repository; 1: same service, across production and an
+    environment; 2: same deployment; 3: unrelated."""
     if (new.registry, new.repository) == (stored.registry, stored.repository):
         return 0
     shorter, longer = sorted((new.deployment, stored.deployment), key=len)
