@@ -434,6 +434,8 @@ static double choose_limit(struct zl_rush *r, double least, uint64_t now_ns) {
     bool is_app_idle = fmax(now.rate, r->rate) < BUSY_PART * r->capacity &&
                        (is_losing(r) ? now.wait_s : w->fastest_s) < r->left_after_s / 3;
     if (is_app_idle && w->has_queued && STEP_UP * now.wait_s > r->terms.target_s) {
+        if (r->cuts > 0 && w->fastest_s > r->terms.target_s && now.wait_s > BUSY_PART * r->before_cuts.wait_s)
+            set_target(r, HEADROOM * now.wait_s); /* the cuts have lowered only the throughput */
         r->cuts = 0;
         return fmax(now.limit, count_slots(r, now_ns)) * fmin(LEAP, r->capacity / fmax(now.rate, r->rate));
     }

@@ -168,7 +168,7 @@ ZL_TEST(shedding_harms_no_healthy_app_and_always_ends) {
             add_harm(&patient, 100 * (1 - share_served(&with, true) / share_served(&without, true)), seed);
         add_harm(&all, 100 * (1 - share_served(&with, false) / share_served(&without, false)), seed);
         add_harm(&refusals, with.last_refusal_s - with.recovered_s, seed);
-        add_harm(&shed, with.last_shed_s - with.recovered_s, seed);
+        add_harm(&shed, with.last_shed_s - with.recovered_s - with.backlog_s, seed);
         limited += with.first_limit_s > 0;
         gain += share_served(&with, false) - share_served(&without, false);
     }

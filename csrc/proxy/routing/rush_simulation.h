@@ -63,6 +63,7 @@ struct outcome {
     double last_refusal_s;              /* a 503 */
     double last_shed_s;                 /* when the last client came that was refused or left the proxy's queue */
     double recovered_s;                 /* after the trouble, the app's queues were empty for the first time */
+    double backlog_s; /* how long all its workers needed for the requests that waited in the proxies then */
 };
 
 struct visit {
@@ -181,6 +182,16 @@ static inline void stop_work(struct world *w, struct visit *v) {
     zl_list_remove(&v->in_pool);
 }
 
+static inline double measure_backlog_s(const struct world *w) {
+    double work_s[POOLS] = {0};
+    for (const struct proxy *p = w->proxies; p < w->proxies + NODES_MAX; p++)
+        for (struct zl_list *at = p->order.all.next; at != &p->order.all; at = at->next) {
+            const struct visit *v = ZL_CONTAINER_OF(at, struct visit, place.in_all);
+            work_s[v->group->pool] += v->work_s / fmax(1, w->load->workers[v->group->pool]);
+        }
+    return fmax(work_s[MAIN_POOL], work_s[OTHER_POOL]);
+}
+
 static inline void run_app(struct world *w) {
     if (w->now_s >= w->load->stall_from_s && w->now_s < w->load->stall_to_s)
         return;
@@ -190,8 +201,10 @@ static inline void run_app(struct world *w) {
             start_work(w, ZL_CONTAINER_OF(zl_list_pop_front(&w->pools[pool]), struct visit, in_pool));
         has_queue |= !zl_list_is_empty(&w->pools[pool]);
     }
-    if (!has_queue && w->outcome.recovered_s == 0 && w->now_s >= w->load->trouble_to_s)
+    if (!has_queue && w->outcome.recovered_s == 0 && w->now_s >= w->load->trouble_to_s) {
         w->outcome.recovered_s = w->now_s;
+        w->outcome.backlog_s = measure_backlog_s(w);
+    }
 }
 
 /* --- proxies --- */

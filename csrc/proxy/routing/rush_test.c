@@ -184,6 +184,25 @@ ZL_TEST(a_slow_dependency_is_no_rush) {
     ZL_REQUIRE(o.first_limit_s == 0);
 }
 
+ZL_TEST(a_limit_ends_if_the_app_needs_a_little_longer_than_the_target) {
+    const struct workload load = {.workers[MAIN_POOL] = 26,
+                                  .slow_from_s = 48,
+                                  .slow_to_s = 118,
+                                  .slow_ramp_s = 10,
+                                  .slow_s = 6.7,
+                                  .groups = {{.rate = 6.2,
+                                              .to_s = 300,
+                                              .pool = MAIN_POOL,
+                                              .work_s = 1.9,
+                                              .is_dependent = true,
+                                              .timeout_s = 10,
+                                              .hasty_share = 0.35,
+                                              .hasty_min_s = 5.4,
+                                              .hasty_max_s = 6.2}}};
+    for (uint64_t seed = 0; seed < 100; seed++)
+        ZL_REQUIRE(simulate(&load, seed, true).last_shed_s < load.slow_to_s + 60);
+}
+
 ZL_TEST(a_queue_of_mostly_patient_clients_is_no_rush) {
     EACH_SEED(o, SHOP,
               .groups = {PAGES(.rate = 10, .to_s = 40),
