@@ -153,12 +153,15 @@ async def test_pgdata_must_be_in_the_volume_and_point_to_the_data(monkeypatch, i
     volumes = {("shop", "data"): SimpleNamespace(value=SimpleNamespace(node="node-1"))}
     parts = SimpleNamespace(volumes=volumes, snapshot=dict, find_config=find_config)
     before = parsed("usual", USUAL, "") if is_deployed else None
+    written = before and SimpleNamespace(server=find_databases(before)["data"].layout)
+    monkeypatch.setattr("zlayer.data.databases.folder_losses.find_written", lambda *_: written)
     found = await FolderLosses(parts, parts, parts).find(before, parsed(image, target, env))
     assert [loss in one.what for one in found] == [True] * bool(loss)
     if before is not None:
         renamed = {"former": msgspec.structs.replace(before.services["db"], name="former")}
         before = msgspec.structs.replace(before, services=renamed)
         assert await FolderLosses(parts, parts, parts).find(before, parsed(image, target, env)) == found
+        assert await FolderLosses(parts, parts, parts).find(None, parsed(image, target, env)) == found, "after down"
 
 
 async def test_the_advice_for_an_unrecognized_database_lets_it_rotate():

@@ -16,9 +16,10 @@ from zlayer.model.databases.recognition import find_image, find_mount, with_plac
 from zlayer.model.deployment import Deployment, Service, Volume
 from zlayer.model.plan import Loss
 from zlayer.model.storage.own_files import POSTGRES_LOCK, describe_unmounted, is_mounted
-from zlayer.model.storage.written_data import find_database_mount, runs_postgres
+from zlayer.model.storage.written_data import find_database_mount, find_databases, runs_postgres
 from zlayer.model.workload import fingerprint
 from zlayer.store import Tables, WatchCache
+from zlayer.store.written_data import find_written
 
 _STARTS_SERVER = re.compile(r"^$|^-|entrypoint\.sh|(^|[;&\n]|\bexec|-c)\s*postgres\b")
 _NAMES_FOLDER = re.compile(r"(?<!\S)-D|data[_-]directory|PGDATA=")
@@ -43,13 +44,15 @@ class FolderLosses:
 
     async def _find(self, spec: Deployment, old: Service | None, new: Service) -> Loss | None:
         name = f"{spec.name}/{new.name}"
-        if new.follows or new.copy_of or not any(one and runs_postgres(one) for one in (old, new)):
+        removed = self._find_removed(spec, new) if old is None else None
+        if new.follows or new.copy_of or not (removed or any(one and runs_postgres(one) for one in (old, new))):
             return None
         if old is not None and (lock := self._find_discarded(spec, old, new)):
             warning, fix = describe_unmounted(lock)
             return _loss(new.name, f"{name} would lose its rows: {warning}", fix)
         if not may_change_version(new, old):
             return None
+        old = old or removed
         folder, major = await self._read_folder(new)
         former, former_major = await self._read_folder(old) if old is not None and folder else ("", "")
         mount = find_mount(old, former) if old is not None else None
@@ -63,6 +66,13 @@ class FolderLosses:
             what = f"{name} would keep its data in {folder} (PGDATA), outside its volume {_source(unused)}"
             return _loss(_source(unused), what, f"write in {new.name}: {_write(unused, folder)}")
         return None
+
+    def _find_removed(self, spec: Deployment, new: Service) -> Service | None:
+        """Return the server that last ran on a volume of a new service, for example before `zlayer down`."""
+        others = {volume for volume, one in find_databases(spec).items() if one.service.name != new.name}
+        names = (one.name for one in new.volumes if one.name and one.name not in others and not one.read_only)
+        records = (find_written(self._tables, self._cache, (spec.key, name)) for name in names)
+        return next((one.server for one in records if one is not None and one.server is not None), None)
 
     def _find_discarded(self, spec: Deployment, old: Service, new: Service) -> str:
         """Return the lock file of a data folder that would be deleted with its container; empty: there is none."""

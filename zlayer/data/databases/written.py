@@ -78,8 +78,8 @@ class WrittenData:
         if volume.value is None:
             return True
         former = stored.value if stored.value is not None and stored.value.describes(volume.value) else None
-        image = service.image.digest or service.image.name
-        if former is not None and (former.image, former.login) == (image, database.login):
+        image, server = service.image.digest or service.image.name, database.layout
+        if former is not None and (former.image, former.login, former.server) == (image, database.login, server):
             return True
         replica = next((one for one in find_running(tables, self._cache, key[0], service) if one.is_ready), None)
         is_replaced = stored.value is not None and former is None and bool(database.passwords)
@@ -92,7 +92,12 @@ class WrittenData:
         facts = former if former is not None and former.image == image else None
         facts = facts or await read_server(self._nodes, replica, database.engine)
         record = msgspec.structs.replace(
-            facts, login=database.login, former_logins=others, image=image, replaced_at=volume.value.replaced_at
+            facts,
+            login=database.login,
+            former_logins=others,
+            image=image,
+            replaced_at=volume.value.replaced_at,
+            server=server,
         )
         guards = (tables.data_written.compare(stored), tables.volumes.compare(volume))
         return bool(await self._cache.write(tables, guards, (tables.data_written.op_put(key, record),)))

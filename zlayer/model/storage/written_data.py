@@ -41,6 +41,7 @@ class WrittenRecord(msgspec.Struct, frozen=True, kw_only=True):
     former_logins: tuple[Login, ...] = ()  # which backups and former copies may have; the newest first
     image: str = ""  # the digest or name of the image from which the facts were read
     replaced_at: float = 0.0  # `VolumeRecord.replaced_at` of this data
+    server: Service | None = None  # `Database.layout`
 
     def describes(self, volume: VolumeRecord | None) -> bool:
         """Return whether the volume still has the data of this record."""
@@ -87,6 +88,15 @@ class Database(msgspec.Struct, frozen=True, kw_only=True):
             for name, value in self.passwords.items()
         }
         return Login(user=user, database=database, passwords=passwords)
+
+    @property
+    def layout(self) -> Service | None:
+        """Those fields of a PostgreSQL service that decide where in its volume the data is."""
+        service, mount = self.service, find_database_mount(self.service)
+        if self.engine != "postgres" or mount is None:
+            return None
+        env = {name: value for name, value in service.env.items() if name == "PGDATA"}
+        return Service(name=service.name, image=service.image, command=service.command, env=env, volumes=(mount,))
 
 
 def secret_in(value: str) -> str:
