@@ -7,10 +7,12 @@ tools=$PWD/build/newest
 command -v micromamba >/dev/null || { echo "This needs micromamba on the PATH, to install from conda-forge." >&2; exit 1; }
 [ -x "$tools/bin/python3.14" ] || micromamba create -q -y -p "$tools" -c conda-forge gcc=15 python=3.14 pip
 
-# Headers, libraries and linker are those of the system.
+# Headers, libraries and linker are those of the system. Its assembler may be too old for GCC 15.
+mkdir -p "$tools/assembler"
+ln -sf "$("$tools/bin/gcc" -print-prog-name=as)" "$tools/assembler/as"
 triplet=$(cc -print-multiarch)
 make -s -C csrc -j2 VARIANT=newest CFLAGS='-Werror -g0' all \
-  CC="$tools/bin/gcc --sysroot=/ -isystem /usr/include/$triplet -B/usr/lib/$triplet -B/usr/bin"
+  CC="$tools/bin/gcc --sysroot=/ -isystem /usr/include/$triplet -B$tools/assembler -B/usr/lib/$triplet -B/usr/bin"
 
 # The native modules of the checkout use the stable ABI, so they load as they are.
 "$tools/bin/python" -m pip install -q --root-user-action ignore --no-deps --require-hashes -r requirements.lock
