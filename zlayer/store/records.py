@@ -66,15 +66,18 @@ class Records(Generic[T]):
         version: int = 1,
         upgrade: Upgrade | None = None,
         is_batched: bool = False,
+        ignored: bytes = b"",
     ) -> None:
         """`version` and `upgrade` are an alternative to `upgrades`, for a type that can be read in its current version
-        and the one before it. `is_batched`: the writer collects changes, so the watch cache need not."""
+        and the one before it. `is_batched`: the writer collects changes, so the watch cache need not.
+        `ignored`: an invalid field that an earlier release may have written."""
         if version > 1:
             upgrades = (*[_refuse] * (version - 2), upgrade or _refuse)
         self.prefix = join_key(*split_key(prefix)) + "/"
         self.kind = kind
         self.is_batched = is_batched
         self._store = store
+        self._ignored = ignored
         self._format = Format(kind, *upgrades)
         self._encoder = msgspec.json.Encoder()
         self._head = b'{"v":%d,"d":' % self._format.version
@@ -144,7 +147,10 @@ class Records(Generic[T]):
         return split_key(store_key.removeprefix(self.prefix))
 
     def encode(self, value: T) -> bytes:
-        return self._stored(self._encoder.encode(value))
+        """Raises ValueError if a field has the wrong type. Once stored, that would stop all readers of the table."""
+        data = self._encoder.encode(value)
+        self._format.decode(data, self._format.version, self.prefix)
+        return self._stored(data)
 
     def _stored(self, data: bytes) -> bytes:
         data = self._head + data + b"}"
@@ -157,7 +163,8 @@ class Records(Generic[T]):
         """Return the record's value. Raises RecordUnreadableError, or FormatTooNewError for a newer schema version."""
         try:
             envelope = self._envelopes.decode(kv.value if kv.value[:1] == b"{" else _unpacked(kv.value))
-            return self._format.decode(envelope.d, envelope.v, f"the record {kv.key}")
+            data = bytes(envelope.d).replace(self._ignored, b"") if self._ignored else envelope.d
+            return self._format.decode(data, envelope.v, f"the record {kv.key}")
         except (msgspec.MsgspecError, ValueError) as exc:
             raise RecordUnreadableError(
                 f"cannot read the record {kv.key}",

@@ -148,7 +148,7 @@ class Tables:
         self.data_repositories = Records(store, "data/repositories", RepositoryRecord)
         self.data_backups = Records(store, "data/backups", DataBackup)
         self.data_plans = Records(store, "data/plans", DataPlan)
-        self.data_continuous = Records(store, "data/continuous", ContinuousRecord)
+        self.data_continuous = Records(store, "data/continuous", ContinuousRecord, ignored=b'"policy":null,')
         self.data_restores = Records(store, "data/restores", RestoreRecord)
         self.data_upgrades = Records(store, "data/upgrades", UpgradeRecord)
         self.data_written = Records(store, "data/written", WrittenRecord)

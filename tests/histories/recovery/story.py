@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import itertools
+import random
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
@@ -220,6 +221,11 @@ class Story:
         require(await read_rows(self.site) == self.saved, "the upgrade has lost rows")
 
     async def rename(self) -> None:
+        """Rename the service at any moment of the loops' turns, while they still follow another edit."""
+        await asyncio.sleep(random.Random(asyncio.get_running_loop().time()).uniform(0.0, 5.0))
+        edited = shop(self.service, self._image, "stop: {drain: 9s}", is_continuous=self.is_continuous)
+        await self.site.control.admission.admit(edited)
+        await asyncio.sleep(0.01)
         await self.deploy("main" if self.service == "db" else "db", self._image)
 
     async def recreate(self) -> None:

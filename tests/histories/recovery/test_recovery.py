@@ -32,6 +32,7 @@ SAMPLE = [
     History(("load", "older_state"), False),
     History(("upgrade", "undo"), True, 1),
     History(("rename", "restore_moment"), True, 1),
+    History(("wipe", "empty_target", "rename"), True, 2),
     History(("takeover", "restore"), False, 1),
     History(("add_target", "remove_target", "drill"), False, 2),
     History(("move_target", "empty_target", "lose_repository"), True),

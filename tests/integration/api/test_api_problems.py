@@ -86,3 +86,10 @@ async def test_ten_times_the_services_cost_at_most_fifteen_times_the_cpu(tmp_pat
             lists[count] = api.deps().problems
             assert len(lists[count].list().problems) > count // 2  # none has a backup
         assert_linear(lambda count: partial(list_often, lists[count]), 200, max_growth=15)
+
+
+async def test_an_unreadable_record_is_an_error(tmp_path):
+    async with serving(tmp_path, controllers=False) as api:
+        await api.cache.write(api.tables, (), [api.tables.data_continuous.op_put_json(("shop", "db"), b"[]")])
+        shown = await api.zlayer("status")
+        assert (shown.code, "cannot read the record data/continuous/shop/db" in shown.out) == (1, True)

@@ -10,8 +10,9 @@ from zlayer.base.clock import Clock
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.finder_core import find_problems
 from zlayer.control.problems.history_core import Records, list_problems, update_history
-from zlayer.control.problems.kinds_core import Finding, Observation
+from zlayer.control.problems.kinds_core import Finding, Observation, Problem
 from zlayer.control.status.status import Deployments
+from zlayer.errors import RecordUnreadableError
 from zlayer.model.api import CertificateView
 from zlayer.model.node import NodeStats
 from zlayer.model.problems import ProblemList
@@ -54,7 +55,14 @@ class Problems:
     def observe(self) -> Observation:
         """Run all finders."""
         further = chain.from_iterable(finder() for finder in self._sources.finders)
-        return find_problems(self._read_status(), self._clock.now(), further)
+        try:
+            return find_problems(self._read_status(), self._clock.now(), further)
+        except RecordUnreadableError as exc:
+            summary = f"{exc.what}, so backups or deploys may have stopped, and other problems are not found"
+            problem = Problem(
+                kind="record", subject="store", severity="error", summary=summary, cause=exc.why, command=exc.fix
+            )
+            return Observation({problem.id: problem}, undecided=self._history().keys())
 
     def changed(self) -> Wakeup:
         """Return a new Wakeup for the changes that may start or end a problem. Nodes' reports are not among them: they

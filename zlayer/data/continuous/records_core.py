@@ -16,7 +16,9 @@ SLACK_S = 30.0  # an upload may take so long before its changes count as waiting
 def with_targets(
     record: ContinuousRecord, wanted: Sequence[str], existing: Collection[str], policy: ContinuousPolicy | None
 ) -> ContinuousRecord:
-    """Return the record with an active entry for each wanted target. Other entries stay while their target exists."""
+    """Return the record with an active entry for each wanted target. Other entries stay while their target exists.
+    Without a policy, no target is wanted: the service may have been removed since `wanted` was read."""
+    wanted = wanted if policy is not None else ()
     known = {one.target: one for one in record.targets}
     active = [
         msgspec.structs.replace(known.get(name) or TargetChanges(target=name), is_active=True, policy=policy)
