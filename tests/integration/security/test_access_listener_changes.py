@@ -113,3 +113,9 @@ async def test_an_empty_address_closes_the_listener(moving: Moving) -> None:
     remote, old = moving.remote, moving.remote.port
     remote.want("")
     await until(lambda: is_closed(old))
+
+
+async def test_the_address_of_another_machine_is_named_as_the_cause(moving: Moving) -> None:
+    moving.remote.want("203.0.113.9:3669")
+    await until(lambda: moving.remote.listening.problem != "")
+    assert "one of this machine's addresses" in moving.remote.listening.problem

@@ -9,6 +9,7 @@ used, the old one stays.
 
 import asyncio
 import contextlib
+import errno
 import logging
 import os
 import socket
@@ -206,7 +207,9 @@ class TcpListener:
                 f"{self._name}: cannot listen on port {port}",
                 where=host,
                 why=exc.strerror or str(exc),
-                fix=f"find the program that uses it: ss -ltnp sport = :{port}",
+                fix="write one of this machine's addresses into /etc/zlayer/config.yaml, then: systemctl reload zlayer"
+                if exc.errno == errno.EADDRNOTAVAIL
+                else f"find the program that uses it: ss -ltnp sport = :{port}",
             )
         except ZlayerError as exc:
             problem = exc
