@@ -17,5 +17,6 @@ make -s -C csrc -j2 VARIANT=newest CFLAGS='-Werror -g0' all \
 # The native modules of the checkout use the stable ABI, so they load as they are.
 "$tools/bin/python" -m pip install -q --root-user-action ignore --no-deps --require-hashes -r requirements.lock
 echo "$PWD" >"$tools/lib/python3.14/site-packages/zlayer.pth"
+cp tests/rig/conda_calls.py "$tools/lib/python3.14/site-packages/sitecustomize.py"
 sed "1s|.*|#!$tools/bin/python|" .venv/bin/zlayer | install /dev/stdin "$tools/bin/zlayer"
 "$tools/bin/python" -m pytest -q -n 2 --again-alone -m 'not long and not root' tests/unit

@@ -20,7 +20,7 @@ from zlayer.base.changed_blocks import (
     CopyListing,
     write_changed_blocks,
 )
-from zlayer.base.pipelines import NICENESS, PACK, PIECE_BYTES, Pipeline
+from zlayer.base.pipelines import NICENESS, PACK, PIECE_BYTES, Pipeline, open_scratch_file
 from zlayer.base.volume_paths import open_folder
 from zlayer.errors import HostError
 
@@ -109,7 +109,7 @@ class PassSender:
                     self.block_bytes += len(piece)
                     yield _frame(piece)
         yield _frame(b"")
-        names = os.memfd_create("unchanged", os.MFD_CLOEXEC)
+        names = open_scratch_file("unchanged")
         try:
             await self._in_thread(_write_all, names, changes.left_out)
             command = [*PACK, "--anchored", "--no-wildcards", *(f"--exclude=./{name}" for name in LEFT_OUT)]

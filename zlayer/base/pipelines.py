@@ -5,6 +5,7 @@ import contextlib
 import fcntl
 import os
 import shutil
+import tempfile
 from collections.abc import Sequence
 
 from zlayer.base.process import Child, stop_process_group
@@ -19,13 +20,21 @@ COMMON = ("--numeric-owner", "--acls", "--xattrs", "--xattrs-include=*", "--file
 PACK = ("tar", "--create", "--format=posix", "--pax-option=delete=atime,delete=ctime", "--sparse", *COMMON)
 
 
+def open_scratch_file(name: str) -> int:
+    """Return the descriptor of a file without a path."""
+    with contextlib.suppress(AttributeError):  # `import docker` may run on conda's Python, which lacks this call
+        return os.memfd_create(name, os.MFD_CLOEXEC)
+    with tempfile.TemporaryFile(prefix=name) as file:
+        return os.dup(file.fileno())
+
+
 class Pipeline:
     """Runs one or two programs as a pipeline, with one end open to this process. Leaving the context kills them."""
 
     def __init__(self, niceness: int = NICENESS) -> None:
         self._niceness = niceness
         self._children: list[Child] = []
-        self._errors = os.memfd_create("errors", os.MFD_CLOEXEC)
+        self._errors = open_scratch_file("errors")
         self._open_end = -1
 
     async def __aenter__(self) -> "Pipeline":
