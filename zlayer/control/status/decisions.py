@@ -1,6 +1,7 @@
 """Stores the events that `zlayer events` shows: what was decided and why, for each deployment and service. The newest
 ones are kept, and repeats become one record with a count."""
 
+import builtins
 import logging
 from collections.abc import AsyncIterator, Sequence
 
@@ -35,7 +36,7 @@ class Decisions:
             puts = {put.key: put for put in map(self._tables.op_put_decision, decisions[at : at + size])}
             await self._store.txn((), [*puts.values()])
 
-    async def list(self, deployment: str = "", service: str = "", *, limit: int = 200) -> list[Decision]:
+    async def list(self, deployment: str = "", service: str = "", *, limit: int = 200) -> builtins.list[Decision]:
         """Return the newest `limit` decisions, oldest first: all, those of a deployment with its services, or those of
         one service."""
         records = self._tables.decisions

@@ -1,6 +1,7 @@
 """The images of a node: what other packages call to pull, find, push, remove and collect images."""
 
 import asyncio
+import builtins
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
@@ -278,15 +279,15 @@ class Images:
         """Check a credential at its registry, and store it on this node. Raises ImageError, OSError."""
         await self._registries.login(registry, credential)
 
-    async def tags(self, repository: str, credential: Credential | None = None) -> list[str]:
+    async def tags(self, repository: str, credential: Credential | None = None) -> builtins.list[str]:
         """Return the tags of `registry/repository`. Raises ReferenceInvalidError, ImageError."""
         return await self._registries.tags(repository, credential)
 
-    async def repositories(self, registry: str) -> list[str]:
+    async def repositories(self, registry: str) -> builtins.list[str]:
         """Return the repositories of a registry, if it lists them. Raises ImageError."""
         return await self._registries.repositories(registry)
 
-    async def referrers(self, reference: str) -> list[Descriptor]:
+    async def referrers(self, reference: str) -> builtins.list[Descriptor]:
         """Return the artifacts at the registry that refer to an image, such as signatures. Raises
         ReferenceInvalidError, ImageError."""
         return await self._registries.referrers(reference)
@@ -439,7 +440,7 @@ class Images:
         self.on_change()
         return image
 
-    async def list(self) -> list[ReferenceRecord]:
+    async def list(self) -> builtins.list[ReferenceRecord]:
         """Return the records of all stored references, sorted by reference."""
         await self.open()
         return await in_thread(self._references.list)

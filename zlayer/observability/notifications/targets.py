@@ -1,5 +1,6 @@
 """The targets of messages: adds, lists, removes and tests them. Addresses are sealed, and no method returns one."""
 
+import builtins
 import secrets
 import time
 
@@ -35,7 +36,7 @@ class NoticeTargets:
         self._clock = clock
         self._node = node
 
-    def list(self) -> list[NoticeTargetView]:
+    def list(self) -> builtins.list[NoticeTargetView]:
         """Return all targets by name."""
         targets = self._cache.snapshot(self._tables.notice_targets)
         return [self._view(record.value) for _, record in sorted(targets.items())]

@@ -1,6 +1,7 @@
 """The references that this node stores: one small file for each, replaced atomically, and named by a hash of the
 reference's key."""
 
+import builtins
 import hashlib
 import logging
 import os
@@ -169,7 +170,7 @@ class ReferenceIndex:
         sync_folder(self._folder)
         return True
 
-    def list(self) -> list[ReferenceRecord]:
+    def list(self) -> builtins.list[ReferenceRecord]:
         """Return all records, sorted by key."""
         records = [self._read(path) for path in self._files()]
         return sorted((record for record in records if record is not None), key=lambda record: record.reference)
