@@ -26,10 +26,10 @@ pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 PORT = 9876
 SHORT_TIMES = """
 import zlayer.node.agent.data.restic as restic, zlayer.data.backups.data_core as core
-import zlayer.data.backups.data_schedule as schedule
+import zlayer.data.backups.data_schedule as schedule, zlayer.data.backups.recovery_core as recovery
 restic.Restic.__init__.__kwdefaults__["stall_s"] = 4.0
 restic.CHECK_EVERY_S = schedule.START_S = core.QUICK_RETRY_S = core.RETRY_S = 0.5
-core.next_time = lambda line, zone, after: after + 3.0
+core.next_time = recovery.next_time = lambda line, zone, after: after + 3.0
 core.LATE_SCHEDULES = 1000.0
 """
 
