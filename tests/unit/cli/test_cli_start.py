@@ -62,7 +62,7 @@ def test_the_prepared_help_page_needs_no_module_that_a_release_starts_without() 
 
 
 def test_status_imports_no_slow_module_that_it_does_not_need() -> None:
-    code = "import sys, zlayer.cli.status.status; print(*sys.modules)"
+    code = "import sys; first = {*sys.modules}; import zlayer.cli.status.status; print(*sys.modules.keys() - first)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=20)
     loaded = {*done.stdout.split()}
     assert "zlayer.cli.status.status" in loaded
