@@ -148,11 +148,10 @@ class Records(Generic[T]):
 
     def encode(self, value: T) -> bytes:
         """Raises ValueError if a field has the wrong type. Once stored, that would stop all readers of the table."""
-        data = self._encoder.encode(value)
-        self._format.decode(data, self._format.version, self.prefix)
-        return self._stored(data)
+        return self._stored(self._encoder.encode(value))
 
     def _stored(self, data: bytes) -> bytes:
+        self._format.decode(data, self._format.version, self.prefix)
         data = self._head + data + b"}"
         return data if len(data) <= _PLAIN_BYTES else zlib.compress(data, 1)
 
@@ -170,7 +169,7 @@ class Records(Generic[T]):
                 f"cannot read the record {kv.key}",
                 where=f"revision {kv.mod_revision}",
                 why=str(exc) or type(exc).__name__,
-                fix="restore a backup of the store, or delete the record and apply its file again",
+                fix="restore an earlier state: zlayer backup restore --help",
             ) from exc
 
 
