@@ -46,6 +46,21 @@ def test_the_first_backup_and_each_new_secret_are_proven_at_once(server: Instanc
     server.zlayer("down", "own")
 
 
+def test_an_added_volume_is_backed_up_after_its_rollout_also_without_proofs(server: Instance) -> None:
+    def list_volumes() -> list[list[str]]:
+        return [[part["name"] for part in one["parts"]] for one in server.json("backup", "ls", "grown/app")]
+
+    backup, more = {"proof": {"every": "never"}}, {"name": "more", "target": "/more"}
+    other = checked("true", volumes=[more], backup={"schedule": "never"})
+    server.deploy(deployment("grown", other=other))
+    server.deploy(deployment("grown", other=other, app=checked("true", backup=backup)))
+    server.wait(list_volumes, "the first backup", 120)
+    server.deploy(deployment("grown", other=other, app=checked("true", backup=backup, volumes=[*FILES, more])))
+    server.wait(lambda: len(list_volumes()) > 1, "the next backup", 60)
+    assert list_volumes() == [["files", "more"], ["files"]]
+    server.zlayer("down", "grown")
+
+
 def test_a_backup_on_which_the_service_is_not_healthy_fails(server: Instance) -> None:
     server.deploy(deployment("sick", app=checked("! test -e /files/broken", backup={"schedule": "never"})))
     broken = server.data / "volumes/sick/files/broken"

@@ -84,6 +84,19 @@ def test_a_plain_restore_does_not_take_the_backup_of_the_mistake(step: Callable[
     play(steps)
 
 
+def test_a_service_that_gets_its_former_name_back_is_recovered_with_the_rows_since() -> None:
+    async def steps(story: Story) -> None:
+        for step in (story.rename, story.backup, story.rename):
+            await step()
+        await asyncio.sleep(CATCH_UP_S)
+        await story.site.control.backups.copy_state(*story.targets)  # as the backup of any other service does
+        await story.site.stop()
+        await restore_all(site := await story.restore_state(story.new_machine()))
+        assert await read_rows(site) == story.saved
+
+    play(steps)
+
+
 def test_a_recovery_names_the_data_from_before_an_empty_start() -> None:
     async def steps(story: Story) -> None:
         rows = story.saved

@@ -102,8 +102,10 @@ class DataBackups:
         return backups
 
     def _stored(self, deployment: str, service: str) -> Sequence[DataBackup]:
-        by_service = self._cache.memoize("backups by service", (self._tables.data_backups,), self._index_backups)
-        return sort_backups(by_service.get(service_key(deployment, service), ()), self._clock.now())
+        return sort_backups(self._by_service().get(service_key(deployment, service), ()), self._clock.now())
+
+    def _by_service(self) -> Mapping[tuple[str, ...], Sequence[DataBackup]]:
+        return self._cache.memoize("backups by service", (self._tables.data_backups,), self._index_backups)
 
     def _index_backups(self, _: object) -> Mapping[tuple[str, ...], Sequence[DataBackup]]:
         by_service: dict[tuple[str, ...], list[DataBackup]] = {}
@@ -111,6 +113,13 @@ class DataBackups:
             if not record.value.is_expired:
                 by_service.setdefault(key[:2], []).append(record.value)
         return by_service
+
+    def _index_leftovers(self, _: object) -> Mapping[str, Sequence[DataBackup]]:
+        by_deployment: dict[str, list[DataBackup]] = {}
+        for (deployment, service), backups in self._by_service().items():
+            if self.places.find_service(deployment, service) is None:
+                by_deployment.setdefault(deployment, []).extend(backups)
+        return by_deployment
 
     def find_changes(self, deployment: str, service: str) -> ContinuousRecord:
         """Return the record of a service's continuous backup, with the histories that it had under other names."""
@@ -128,12 +137,16 @@ class DataBackups:
     def holdings(self, deployment: str, service: str) -> Holdings:
         """Return what the targets have of a service. Asks no target."""
         volumes = (stored.value for stored in self.generations.list_volumes(deployment, service))
+        tables = self._tables.deployments, self._tables.data_backups
+        leftovers = self._cache.memoize("leftovers by deployment", tables, self._index_leftovers)
         return Holdings(
             is_released=any(0 < one.released_at == one.replaced_at for one in volumes),
             lineage=self.targets.lineage,
             generation=self.generations.of_service(deployment, service),
             backups=self._stored(deployment, service),
             moments=list_moments(self.find_changes(deployment, service)),
+            spec=self.places.find_service(deployment, service),
+            leftovers=leftovers.get(deployment.lower(), ()),
             now=self._clock.now(),
         )
 

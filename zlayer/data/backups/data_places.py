@@ -9,7 +9,7 @@ from zlayer.model.allocation import AllocationStatus, AllocationView
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.storage.data import WITHOUT_DATA
-from zlayer.model.storage.host_folders import data_folders, folder_keys
+from zlayer.model.storage.host_folders import data_folders, data_volume_names, folder_keys
 from zlayer.model.storage.major_upgrades import UPGRADING
 from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_keys
@@ -115,6 +115,16 @@ class DataPlaces:
             for view in live
         )
         return any(at is None or at <= now < at + spec.health.start_grace_s for at in starts)
+
+    def is_adding_volume(self, deployment: str, service: str) -> bool:
+        """Return whether a backup would still be made of a replica that lacks one of the service's volumes."""
+        spec = self.find_service(deployment, service)
+        try:
+            return spec is not None and any(
+                data_volume_names(spec) - data_volume_names(place.spec) for place in self.find(deployment, service)
+            )
+        except ConflictError:
+            return False
 
     def is_unused(self, deployment: str, service: str) -> bool:
         """Return whether the service is stopped, and no node has data of it."""

@@ -65,7 +65,9 @@ class DataSchedule:
         plans = await self._update_plans(policies, now)
         changed_at = self._backups.targets.changed_at
         due_at = {key: next_attempt(plans[key], target_changed_at=changed_at, now=now) for key in policies}
-        due_at |= {key: now for key in policies if not plans[key].failures and self._backups.find_due(*key)}
+        for key in policies:
+            if due_at[key] > now and not plans[key].failures and self._backups.find_due(*key):
+                due_at[key] = now + START_S if self._backups.places.is_adding_volume(*key) else now
         due = {key for key, at in due_at.items() if at <= now and self._can_begin(key, now)}
         changed = [key for key in policies if self._is_untested(key, plans[key], policies[key])]
         untested = {key for key in changed if self._backups.places.is_settled(*key, must_be_ready=True)}

@@ -6,8 +6,9 @@ from collections.abc import Collection, Iterable, Sequence
 
 import msgspec
 
-from zlayer.data.backups.data_core import FUTURE_S
+from zlayer.data.backups.data_core import FUTURE_S, definition_of, find_missing_volumes
 from zlayer.model.cron_times import next_time
+from zlayer.model.deployment import Service
 from zlayer.model.storage.continuous import ContinuousRecord
 from zlayer.model.storage.data import DataBackup
 from zlayer.model.storage.generations import UNSTAMPED, Generation
@@ -25,6 +26,8 @@ class Holdings(msgspec.Struct, frozen=True, kw_only=True):
     is_released: bool = False  # an operator has given up its volume, which has got no data back since
     backups: Sequence[DataBackup] = ()
     moments: Sequence[Covering] = ()  # the continuous backups of each target, ordered by history
+    spec: Service | None = None  # None: it is not deployed
+    leftovers: Sequence[DataBackup] = ()  # of the deployment's former services; one may be this service, renamed
     now: float
 
     def at_targets(self, names: Collection[str]) -> "Holdings":
@@ -72,14 +75,14 @@ def choose_recovery(holdings: Holdings) -> Source | None:
 
 
 def has_present_data(holdings: Holdings) -> bool:
-    """Return whether a recovery would take the generation that the service has now."""
+    """Return whether a recovery would take the data that the service has now."""
     source = choose_recovery(holdings)
-    return source is not None and _is_present(source, holdings.generation)
+    return source is not None and _is_present(source, holdings.generation) and not _is_outdated(source, holdings)
 
 
 def is_due(holdings: Holdings, line: str) -> bool:
     """Return whether a recovery would miss the present data, or the last time of the schedule `line`."""
-    if (source := choose_recovery(holdings)) is None or not _is_present(source, holdings.generation):
+    if (source := choose_recovery(holdings)) is None or not has_present_data(holdings):
         return True
     at = _stored(source).at
     return at > holdings.now + FUTURE_S or (next_time(line, "UTC", at) or math.inf) <= holdings.now
@@ -131,3 +134,13 @@ def _stored(source: Source) -> Stamped:
 def _is_present(source: Source, generation: Generation) -> bool:
     stored = _stored(source)
     return stored.at >= generation.at if stored.stamp is None else stored.stamp.generation == generation.id
+
+
+def _is_outdated(source: Source, holdings: Holdings) -> bool:
+    """Return whether a backup lacks a volume that was added since, or the data has a newer one under another name."""
+    if not isinstance(source, DataBackup) or (spec := holdings.spec) is None:
+        return False
+    if find_missing_volumes(source, spec) and source.definition != definition_of(spec):
+        return True
+    newer = (one for one in holdings.leftovers if source.at < one.at <= holdings.now)
+    return any(_is_present(one, holdings.generation) and holdings.lineage.depth_of(one) >= 0 for one in newer)
