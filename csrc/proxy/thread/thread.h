@@ -73,8 +73,8 @@ struct zl_shared {
     struct zl_compressor *compressor;
     struct zl_spool_store *spool_store;
     struct zl_rush_table *rushes;
-    struct zl_reuse reuse[ZL_COUNTERS_ENDPOINT_SLOTS];
-    struct zl_unanswered unanswered[ZL_COUNTERS_BACKEND_SLOTS];
+    struct zl_reuse *reuse;           /* per endpoint slot; unused pages take no memory */
+    struct zl_unanswered *unanswered; /* per backend slot */
     const struct zl_tls_library *tls;
     /* used if the snapshot has no keys: then TLS sessions cannot be resumed after a restart */
     struct zl_tls_ticket_key ticket_key;

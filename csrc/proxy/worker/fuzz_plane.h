@@ -54,6 +54,8 @@ enum fuzz_deaf {
 
 struct fuzz_plane {
     struct zl_shared shared;
+    struct zl_reuse reuse[ZL_COUNTERS_ENDPOINT_SLOTS];
+    struct zl_unanswered unanswered[ZL_COUNTERS_BACKEND_SLOTS];
     struct zl_tls_library tls;
     struct zl_thread thread;
     struct zl_listener listener;
@@ -135,6 +137,8 @@ static inline struct fuzz_plane *fuzz_plane_of(uint8_t upstream) {
     p->shared.progress_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
     ZL_FUZZ_REQUIRE(zl_quota_init(&p->shared.quota) == ZL_OK && zl_tls_library_init(&p->tls) == ZL_OK);
     p->shared.tls = &p->tls;
+    p->shared.reuse = p->reuse;
+    p->shared.unanswered = p->unanswered;
     p->shared.rushes = zl_rush_table_new(0);
     p->shared.spool_store = zl_spool_store_new(FUZZ_SPOOL_MEMORY_BYTES, p->shared.counters, 0);
     zl_spool_store_set_file(p->shared.spool_store, memfd_create("spools", MFD_CLOEXEC), FUZZ_SPOOL_DISK_BYTES, 0);

@@ -484,6 +484,13 @@ static int start_log(struct process *p) {
     return error == ZL_OK ? zl_log_start(p->log) : error;
 }
 
+static int allocate_tables(struct zl_shared *shared) {
+    shared->rushes = zl_rush_table_new(zl_clock_now_ns());
+    shared->reuse = calloc(ZL_COUNTERS_ENDPOINT_SLOTS, sizeof *shared->reuse);
+    shared->unanswered = calloc(ZL_COUNTERS_BACKEND_SLOTS, sizeof *shared->unanswered);
+    return shared->rushes == NULL || shared->reuse == NULL || shared->unanswered == NULL ? ZL_ENOMEM : ZL_OK;
+}
+
 static int start_spool_store(struct process *p) {
     uint64_t share = p->shared.memory_limit.max_bytes / SPOOL_MEMORY_SHARE;
     uint64_t bytes = share != 0 && share < SPOOL_MEMORY_BYTES ? share : SPOOL_MEMORY_BYTES;
@@ -527,8 +534,8 @@ static int set_up(struct process *p, const struct zl_worker_options *options) {
     int error = receive_setup(p);
     if (error == ZL_OK)
         error = zl_quota_init(&p->shared.quota);
-    if (error == ZL_OK && (p->shared.rushes = zl_rush_table_new(zl_clock_now_ns())) == NULL)
-        error = ZL_ENOMEM;
+    if (error == ZL_OK)
+        error = allocate_tables(&p->shared);
     if (error == ZL_OK)
         error = start_spool_store(p);
     if (error == ZL_OK)
@@ -577,6 +584,8 @@ int zl_worker_run(const struct zl_worker_options *options) {
     }
     zl_spool_store_free(p.shared.spool_store);
     zl_rush_table_free(p.shared.rushes);
+    free(p.shared.reuse);
+    free(p.shared.unanswered);
     free(p.data_threads);
     free(p.threads);
     /* zl_log_fini returns false if the writer thread is blocked; then the exit of the process ends it */

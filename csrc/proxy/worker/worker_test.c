@@ -159,6 +159,8 @@ static void start_plane(struct plane *p) {
     close(counters_fd);
     ZL_EQ(zl_quota_init(&p->shared.quota), ZL_OK);
     p->shared.rushes = zl_rush_table_new(0);
+    p->shared.reuse = calloc(ZL_COUNTERS_ENDPOINT_SLOTS, sizeof *p->shared.reuse);
+    p->shared.unanswered = calloc(ZL_COUNTERS_BACKEND_SLOTS, sizeof *p->shared.unanswered);
     p->shared.spool_store = zl_spool_store_new(0, p->shared.counters, 0);
     p->shared.threads = THREADS;
     p->shared.max_connections = 1000;
@@ -229,6 +231,8 @@ ZL_TEST(no_request_fails_while_snapshots_are_replaced) {
     zl_sockets_fini(&p.sockets);
     close(p.shared.progress_fd);
     zl_rush_table_free(p.shared.rushes);
+    free(p.shared.reuse);
+    free(p.shared.unanswered);
     zl_spool_store_free(p.shared.spool_store);
     zl_quota_fini(&p.shared.quota);
     munmap(p.shared.counters, p.counters_bytes);
