@@ -26,7 +26,7 @@ from rig.node.dataplane.proxy import (
     running_plane,
     until,
 )
-from rig.node.dataplane.request_recorder import LANES, Seen, play_all, recorders, requests_in, serve_lanes
+from rig.node.dataplane.request_recorder import LANES, Seen, chunked_end, play_all, recorders, requests_in, serve_lanes
 
 from zlayer.base.clock import SteadyClock
 from zlayer.config import ProxyLimits
@@ -49,6 +49,7 @@ VERSIONS = re.compile(r"(#define ZL_(?:LINK|COUNTERS|SNAPSHOT|RING)_VERSION +)\d
 # was sent.
 NOW_TAKEN = re.compile(rb"\A\S+ \S*(?:/\.\.?[ /]|[\x80-\xff])")
 NOW_ANSWERED = re.compile(rb"[89]\d{18}\r|[7-9a-f][0-9a-f]{15}\r")
+CHUNKED = b"\r\nTransfer-Encoding: chunked"
 HAS_NO_HOST = re.compile(rb"(?<=Host: )(?=\r)")
 OF_THE_MOMENT = re.compile(rb"(?:Via: 1\.[01] zlayer|X-Request-Id: [0-9a-f]{32})\r\n")
 SAYS_VERSION = re.compile(r"ZL_(LINK|COUNTERS|SNAPSHOT|RING)_VERSION")
@@ -311,6 +312,18 @@ async def test_a_worker_without_caches_needs_no_more_memory_than_that_release(
     assert is_sanitized() or used_kib[0] <= 1.05 * used_kib[1]
 
 
+def _with_length(raw: bytes) -> bytes:
+    """Return a complete chunked request with the same content and its length; any other as it is."""
+    head, _, rest = raw.partition(b"\r\n\r\n")
+    if CHUNKED not in head or chunked_end(rest, loose=False) != len(rest):
+        return raw
+    content = b""
+    while size := int(re.match(rb"[0-9a-fA-F]+", rest)[0], 16):
+        rest = rest.partition(b"\r\n")[2]
+        content, rest = content + rest[:size], rest[size + 2 :]
+    return head.replace(CHUNKED, b"\r\nContent-Length: %d" % len(content)) + b"\r\n\r\n" + content
+
+
 async def _answers(odds: list[Odd]) -> list[Seen]:
     ports = [free_port() for _ in range(LANES)]
     async with recorders() as backends:
@@ -337,6 +350,8 @@ async def test_unusual_requests_get_the_same_responses_as_in_the_first_release(
             continue  # the proxy now waits for the rest of a body before it involves the backend
         got = [[OF_THE_MOMENT.sub(b"", raw) for raw in seen.got] for seen in (then, now)]
         got[0] = [HAS_NO_HOST.sub(b"127.0.0.1", raw) for raw in got[0]]
+        if got[0] != got[1]:  # an app that closes its connections now gets a Content-Length
+            got[0] = [*map(_with_length, got[0])]
         if (then.status, then.is_taken, got[0]) != (now.status, now.is_taken, got[1]):
             changed.append(f"{odd.raw[:160]!r}: {then.status} {got[0]!r:.300} is now {now.status} {got[1]!r:.300}")
     assert not changed, "\n".join(changed)
