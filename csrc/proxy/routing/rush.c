@@ -305,6 +305,12 @@ static bool is_watch_over(const struct zl_rush *r, double elapsed_s) {
     return elapsed_s >= (r->window.heads >= (is_nobody_served(r) ? 1 : WINDOW_HEADS) ? WINDOW_S : WINDOW_MAX_S);
 }
 
+/* While nobody is served, only the few probes are answered. Each one that does not count delays the limit by seconds.
+ */
+static double least_rise_s(const struct zl_rush *r) {
+    return fmax(RISE_S, (is_nobody_served(r) && r->left_after_s < LONG_WAIT_S ? RISE_PART / 4 : RISE_PART) * r->peak_s);
+}
+
 static void follow_rise(struct zl_rush *r, uint64_t open, double elapsed_s, uint64_t now_ns) {
     double fastest_s = r->window.fastest_s, rate = r->window.heads / elapsed_s;
     if (r->base_s == 0 || fastest_s < r->base_s || fastest_s < STEP_DOWN * r->peak_s ||
@@ -314,7 +320,7 @@ static void follow_rise(struct zl_rush *r, uint64_t open, double elapsed_s, uint
         r->base_open = open;
         r->rises = 0;
         r->capacity = rate;
-    } else if (fastest_s >= r->peak_s + fmax(RISE_S, RISE_PART * r->peak_s)) {
+    } else if (fastest_s >= r->peak_s + least_rise_s(r)) {
         r->peak_s = fastest_s;
         r->peak_ns = now_ns;
         r->rises++;

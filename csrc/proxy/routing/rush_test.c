@@ -90,6 +90,17 @@ ZL_TEST(an_app_that_answers_no_cancelled_request_is_protected_after_a_stall) {
     ZL_REQUIRE(o.groups[0].served > 7 * 60);
 }
 
+ZL_TEST(after_a_stall_the_first_answers_to_probes_start_the_limit) {
+    const struct workload load = {
+        .workers[MAIN_POOL] = 1, .groups = {PAGES(.rate = 20, .to_s = 40)}, .reaction = CLOSES, .stall_to_s = 6};
+    uint32_t in_time = 0;
+    for (uint64_t seed = 1; seed <= 20; seed++) {
+        double limit_s = simulate(&load, seed, true).first_limit_s;
+        in_time += limit_s > 0 && limit_s < 20;
+    }
+    ZL_REQUIRE(in_time >= 18);
+}
+
 ZL_TEST(a_limit_that_only_lowers_the_throughput_is_raised) {
     /* The database becomes slow in a rush: 80 workers still answer 40 requests a second. */
     EACH_SEED(
