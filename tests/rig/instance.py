@@ -197,7 +197,8 @@ class Instance:
         """Run `zlayer uninstall`, which removes everything that the instance created; return its output."""
         argv = ["uninstall", "--yes", *self.folders(), "--instance", self.tag, *self.uninstall_words]
         with tempfile.TemporaryFile() as output:
-            status = self._in_space(argv, output, warm=True).wait(timeout=120)
+            # Tests leave over 20,000 files. On a disk that discards blocks at once, even `rm` needs 3 ms for each
+            status = self._in_space(argv, output, warm=True).wait(timeout=360)
             output.seek(0)
             text = output.read().decode()
             assert status == 0, f"uninstall failed: {text}"

@@ -216,9 +216,9 @@ def test_dockers_own_store_pushes_only_new_layers(shared: Instance, docker: Dock
         return done.stderr
 
     (shop / "zlayer.yaml").write_text(f"{FILE}    update: {{min_healthy_time: 0s}}\n")
-    ship("one")
-    assert "sent      1 new layer, " in ship("two")
+    ship("first push")  # the node still has the layers of the other tests
+    assert "sent      1 new layer, " in ship("second push")
     assert ("Layer already exists" in log.read_text(), log.read_text().count(": Pushed")) == (True, 1)
     shutil.rmtree(docker.base / "cache")
-    assert "unchanged shop revision 2" in ship("two")
+    assert "unchanged shop revision 2" in ship("second push")
     assert "127.0.0.1" not in docker.run("images", "--digests")
