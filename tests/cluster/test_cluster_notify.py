@@ -11,9 +11,7 @@ PORT = 9876
 SERVICES = 8
 
 
-QUICK = with_limits(
-    check_s=0.5, group_s=3.0, service_after_s=6.0, service_absent_s=2.0, node_after_s=3.0, node_absent_s=3.0
-)
+QUICK = {"check_s": 0.5, "group_s": 3.0, "service_after_s": 6.0, "service_absent_s": 2.0, "node_absent_s": 3.0}
 
 
 def test_a_lost_node_with_many_services_is_two_messages() -> None:
@@ -22,7 +20,7 @@ def test_a_lost_node_with_many_services_is_two_messages() -> None:
         channel = server.space.socket()
         channel.bind(("127.0.0.1", PORT))
         with WebReceiver(channel) as hook:
-            server.preparation = QUICK
+            server.preparation = with_limits(**QUICK, node_after_s=3.0)
             cluster.start()
             server.zlayer("node", "cordon")
             data = [{"name": "data", "target": "/data"}]  # keeps the services on their node
@@ -56,8 +54,9 @@ def test_the_next_leader_sends_what_the_lost_one_did_not() -> None:
         channel = third.space.socket()
         channel.bind((third.address, PORT))
         with WebReceiver(channel) as hook:
+            # Nodes keep their real delay: until its lease ends, a lost server looks like one with outdated routing
             for machine in cluster.machines:
-                machine.preparation = QUICK
+                machine.preparation = with_limits(**QUICK)
             cluster.start_servers(3)
             leader = next(machine for machine in (first, second, third) if machine.name == _leader(first))
             others = [machine for machine in cluster.machines if machine is not leader]
@@ -75,7 +74,7 @@ def test_the_next_leader_sends_what_the_lost_one_did_not() -> None:
                 return [problem["id"] for message in hook.messages for problem in message["problems"]]
 
             others[0].wait(lambda: "service/shop/echo" in reported(), "the message of the next leader", 60)
-            others[0].wait(lambda: f"node/{leader.name}" in reported(), "the message about the lost leader", 60)
+            others[0].wait(lambda: f"node/{leader.name}" in reported(), "the message about the lost leader", 120)
             assert sorted(reported()) == sorted({"service/shop/echo", f"node/{leader.name}"})
             assert {message["node"] for message in hook.messages} <= {machine.name for machine in others}
 
