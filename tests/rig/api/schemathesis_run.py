@@ -103,8 +103,9 @@ async def short_streams(plane: ControlPlane) -> AsyncIterator[None]:
 
     async def end() -> None:
         while True:
+            streams = [*plane.app.streams._open]  # one that opens meanwhile may lack its first line
             await asyncio.sleep(STREAM_S)
-            for ended in plane.app.streams._open:
+            for ended in streams:
                 ended.set()
 
     ending = asyncio.create_task(end())
