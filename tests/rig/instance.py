@@ -197,8 +197,7 @@ class Instance:
         """Run `zlayer uninstall`, which removes everything that the instance created; return its output."""
         argv = ["uninstall", "--yes", *self.folders(), "--instance", self.tag, *self.uninstall_words]
         with tempfile.TemporaryFile() as output:
-            # Tests leave over 20,000 files. On a disk that discards blocks at once, even `rm` needs 3 ms for each
-            status = self._in_space(argv, output, warm=True).wait(timeout=360)
+            status = self._in_space(argv, output, warm=True).wait(timeout=120)
             output.seek(0)
             text = output.read().decode()
             assert status == 0, f"uninstall failed: {text}"
