@@ -73,13 +73,13 @@ export function report({ ask, once, arrive }) {
 
 // --- Real overload: the gain must stay ---
 
-// Twice the capacity of 10 a second. From second 40, the crowd is on another page, and 85 % of the capacity are served
-export function overload({ ask, arrive }, query = "workers=2&deaf", page) {
-  arrive(20, 5, 100, (d, at) => ask(at < 40 ? "_early" : "page", 0.2, 5, query, page));
+// Twice the capacity of 10 a second. From second 40, 85 % of the capacity are served
+export function overload({ ask, arrive }, query = "workers=2&deaf") {
+  arrive(20, 5, 100, (d, at) => ask(at < 40 ? "_early" : "page", 0.2, 5, query));
   arrive(3, 105, 120, () => ask("after", 0.2, 5, "workers=2"));
 }
-// The same on one page of a plain Node.js server, and both workers are busy for the first 6 s
-export function stall(tools) { overload(tools, "workers=2", "page"); for (const at of [4.8, 4.9]) tools.once(at, () => tools.ask("_report", 6, 100, "workers=2")); }
+// The same with a plain Node.js server, and both workers are busy for the first 6 s
+export function stall(tools) { overload(tools, "workers=2"); for (const at of [4.8, 4.9]) tools.once(at, () => tools.ask("_report", 6, 100, "workers=2")); }
 // An overload of 30 s, in an app where 60 users hold long polls. Judged from 95 s after its end
 export function aftermath({ ask, arrive, repeat, sleep }) {
   arrive(20, 25, 55, () => ask("_crowd", 0.2, 5, "workers=2"));

@@ -32,8 +32,8 @@ async function play(host, [port, h2Port], seed, scene) {
     return () => stream.close(http2.constants.NGHTTP2_CANCEL);
   };
   // The app needs `seconds`; the client leaves after `patience`. Gives the status, "left" or "cut". For `query`, see queues.cjs
-  const ask = async (kind, seconds, patience = 100, query = "", page = kind) => {
-    const at = now(), path = `/${page}?ms=${Math.round(seconds * 1000)}&${query}`;
+  const ask = async (kind, seconds, patience = 100, query = "") => {
+    const at = now(), path = `/${kind}?ms=${Math.round(seconds * 1000)}&${query}`;
     let timer;
     const result = await new Promise((end) => {
       const leave = (path.includes("&h2") ? overH2 : overH1)(path, end);
