@@ -15,6 +15,7 @@ from zlayer.client import Client
 from zlayer.client.transport import UnixTransport
 from zlayer.control.problems.kinds_core import Problem
 from zlayer.control.problems.problems import Problems
+from zlayer.store.protocol import Put
 
 PROBLEMS = (
     Problem(kind="image", subject="shop/web", severity="notice", summary="web:1 has a newer image", deployment="shop"),
@@ -90,6 +91,7 @@ async def test_ten_times_the_services_cost_at_most_fifteen_times_the_cpu(tmp_pat
 
 async def test_an_unreadable_record_is_an_error(tmp_path):
     async with serving(tmp_path, controllers=False) as api:
-        await api.cache.write(api.tables, (), [api.tables.data_continuous.op_put_json(("shop", "db"), b"[]")])
+        unreadable = Put(api.tables.data_continuous.store_key(("shop", "db")), b'{"v":1,"d":[]}')
+        await api.cache.write(api.tables, (), [unreadable])
         shown = await api.zlayer("status")
         assert (shown.code, "cannot read the record data/continuous/shop/db" in shown.out) == (1, True)
