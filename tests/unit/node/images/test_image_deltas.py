@@ -111,3 +111,8 @@ def test_a_link_that_replaced_a_part_of_the_base_is_not_followed(tmp_path: Path,
     (base / replaced).symlink_to((base / replaced).rename(tmp_path / "outside"))
     with pytest.raises(ConflictError, match="has changed on the disk"):
         rebuild(tmp_path, bytes(100), [base], [delta])
+
+
+def test_source_code_for_another_machine_is_compressed() -> None:
+    content = io.BytesIO(Path(__file__).read_bytes())
+    assert sum(map(len, encode_delta(content.read, {}, is_remote=True))) < len(content.getvalue()) / 2
