@@ -53,8 +53,11 @@ def is_thread_sanitized() -> bool:
 
 def free_port() -> int:
     """Return an unused loopback port below the ephemeral range, which backends and clients use."""
+    # Nothing holds the port until the test uses it, so each worker of pytest has its own share of the range.
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    ports = range(15000 + worker, 32000, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
     while True:
-        port = secrets.choice(range(15000, 32000))
+        port = secrets.choice(ports)
         if port in _given:
             continue
         _given.add(port)
