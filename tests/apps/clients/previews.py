@@ -412,10 +412,9 @@ class Previews(App):
         return sum(int(line.split()[1]) for line in lines if line.startswith(("RssAnon:", "RssShmem:"))) * 1024 / 1e6
 
     def _find_remains(self) -> dict[str, list[str]]:
-        """Return everything that has the name of a preview. Events and solved problems are history, and stay."""
+        """Return everything that has the name of a preview. Events are history, and stay."""
         with contextlib.closing(sqlite3.connect(f"file:{self.server.data}/store.sqlite?mode=ro", uri=True)) as store:
-            records = store.execute("select live.key, value from live join changes using (id)")
-            keys = [key for key, value in records if not _is_history(key, value)]
+            keys = [key for (key,) in store.execute("select key from live") if not key.startswith("decisions/")]
         lists = {
             "records": keys,
             "volumes": self._list("volume", "ls"),
@@ -426,12 +425,6 @@ class Previews(App):
         marks = ("shop-preview-", ".preview.example.net")
         named = {kind: [one for one in found if any(mark in one for mark in marks)] for kind, found in lists.items()}
         return {**named, "layers": [str(path) for path in self.server.data.glob("layers/*/app/BRANCH")]}
-
-
-def _is_history(key: str, value: bytes) -> bool:
-    if key.startswith("problems/"):
-        return json.loads(value)["d"]["problem"]["solved_at"] is not None
-    return key.startswith("decisions/")
 
 
 def _url(branch: str) -> str:

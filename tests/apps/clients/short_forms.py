@@ -275,7 +275,7 @@ class Shop(WithoutCompose):
         )
         assert image_mb >= IMAGE_MB
         assert layer.read_bytes().startswith(GZIP_OR_ZSTD)
-        assert layer.stat().st_size / 2**20 < source_mb / 2  # the node compresses what its unix socket receives
+        assert float(sent[1]) < source_mb / 2
         assert failed == 0
         assert live_s[0] <= LIVE_LIMIT_S
 
