@@ -32,6 +32,15 @@ restic.CHECK_EVERY_S = schedule.START_S = core.QUICK_RETRY_S = core.RETRY_S = 0.
 core.next_time = recovery.next_time = lambda line, zone, after: after + 3.0
 core.LATE_SCHEDULES = 1000.0
 """
+# No restic starts while the file exists
+PAUSE = """
+import asyncio, os
+async def enter_after_pause(self, enter=restic.ResticProcess.__aenter__):
+    while os.path.exists("{base}/pause"):
+        await asyncio.sleep(0.05)
+    return await enter(self)
+restic.ResticProcess.__aenter__ = enter_after_pause
+"""
 
 
 @pytest.fixture
@@ -41,6 +50,7 @@ def hook(instance: Instance) -> Iterator[WebReceiver]:
     channel.bind(("127.0.0.1", PORT))
     with WebReceiver(channel) as made:
         instance.preparation = with_limits(check_s=0.2, group_s=0.5, retry_first_s=0.5) + SHORT_TIMES
+        instance.preparation += PAUSE.format(base=instance.base)
         instance.start()
         instance.zlayer("notify", "add", "hook", f"http://127.0.0.1:{PORT}/")
         yield made
@@ -51,6 +61,13 @@ def files(replicas: int = 1) -> str:
     their own."""
     volume = {"name": "files", "target": "/files", "per_replica": replicas > 1}
     return deployment("lab", echo=service(replicas=replicas, volumes=[volume]))
+
+
+def is_restic(pid: int) -> bool:
+    try:
+        return b"restic" in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+    except OSError:  # it has exited
+        return False
 
 
 def contents(instance: Instance) -> list[str]:
@@ -105,8 +122,11 @@ def test_each_problem_of_a_target_is_one_message_and_one_when_it_is_solved(
         instance.wait(lambda: "data backups: 1 of 1 good" in instance.zlayer("status", check=False).stdout, "it")
 
         def restart(secret: str) -> None:
+            (instance.base / "pause").touch()  # a refused connection would be another problem
+            instance.wait(lambda: not any(map(is_restic, instance.space.processes())), "the end of restic", 60)
             server.stop()
             server.start(secret)
+            (instance.base / "pause").unlink()
 
         def fill() -> None:
             instance.inside("sh", "-c", f"cat /dev/zero >{ballast} 2>/dev/null || true")
