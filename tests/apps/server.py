@@ -7,6 +7,7 @@ a name server that leads all names below example.com and example.net to the serv
 import contextlib
 import ctypes
 import os
+import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -157,6 +158,21 @@ class Server(Instance):
         if argv[0] not in ("exec", "certificate") and argv[:2] != ("backup", "key"):
             print(text)
         return done.stdout
+
+    def type_on_laptop(self, *argv: str, folder: Path, env: dict[str, str] | None = None, code: int = 0) -> str:
+        """Run `zlayer` on another machine, and return all its output without line breaks."""
+        variables = env or self.laptop_variables("laptop")
+        done = run_warm(argv, folder=folder, timeout_s=COMMAND_LIMIT_S, inside=self.outside.pid, env=variables)
+        text = f"laptop: zlayer {' '.join(argv)} exited with {done.returncode}\n{done.stderr}{done.stdout}"
+        assert done.returncode == code, text
+        print(text)
+        return " ".join((done.stderr + done.stdout).split())
+
+    def open_api(self) -> None:
+        """Let other machines reach the API."""
+        with (self.config / "config.yaml").open("a") as config:
+            config.write(f"api_listen: {ADDRESS}\n")
+        os.kill(self.server_pid(), signal.SIGHUP)  # as `systemctl reload` does
 
     def laptop_variables(self, user: str) -> dict[str, str]:
         """Return the variables of a user on another machine, who builds with the same Docker Engine."""

@@ -5,7 +5,6 @@ import json
 import os
 import shlex
 import shutil
-import signal
 import sqlite3
 import subprocess
 import time
@@ -18,11 +17,10 @@ import yaml
 from rig.cli.mcp_client import CLIENT, PACKAGES
 from rig.instance import PYTHON
 from rig.security.issuer import MAIN, PULL_REQUEST, REQUEST_SECRET, Issuer
-from rig.warm import run_warm
 
 from apps.app import NO_EXAMPLES, App, run_client
 from apps.images.publish import write_to_registry
-from apps.server import ADDRESS, CLIENT_ADDRESS, COMMAND_LIMIT_S
+from apps.server import CLIENT_ADDRESS, COMMAND_LIMIT_S
 from zlayer.node.runtime.protocol import CONTAINER_ID
 
 DATA_MB = 1000
@@ -89,9 +87,7 @@ class Previews(App):
         self._commit()
         for image in self.images():
             write_to_registry(self.server.storage, image)
-        with (self.server.config / "config.yaml").open("a") as config:
-            config.write(f"api_listen: {ADDRESS}\n")
-        os.kill(self.server.server_pid(), signal.SIGHUP)  # as `systemctl reload` does
+        self.server.open_api()
         self.server.start_docker()
         self.server.type("secret", "set", "preview-users", "--grant", "shop-preview", piped=":".join(LOGIN))
         self.deploy_file()
@@ -274,13 +270,7 @@ class Previews(App):
     # -- the developer ---------------------------------------------------------------------------------------------
 
     def _laptop(self, *argv: str, env: dict[str, str] | None = None, code: int = 0) -> str:
-        """Run `zlayer` in the project's folder on another machine, and return its output without line breaks."""
-        variables, inside = env or self.server.laptop_variables("laptop"), self.server.outside.pid
-        done = run_warm(argv, folder=self.file.parent, timeout_s=COMMAND_LIMIT_S, inside=inside, env=variables)
-        text = f"laptop: zlayer {' '.join(argv)} exited with {done.returncode}\n{done.stderr}{done.stdout}"
-        assert done.returncode == code, text
-        print(text)
-        return " ".join((done.stderr + done.stdout).split())
+        return self.server.type_on_laptop(*argv, folder=self.file.parent, env=env, code=code)
 
     def _refused(self, *argv: str, env: dict[str, str] | None = None) -> str:
         return self._laptop(*argv, env=env, code=1)

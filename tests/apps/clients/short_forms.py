@@ -5,6 +5,7 @@ import itertools
 import json
 import re
 import secrets
+import shlex
 import shutil
 import threading
 import time
@@ -243,15 +244,18 @@ class Shop(WithoutCompose):
         self.use()
 
     def sources(self) -> None:
-        """Give the image a layer with a few megabytes of source code, as a real project has."""
+        """Give the image a layer with a few megabytes of source code, as a real project has. Invite a laptop."""
+        self.server.open_api()
         self._sql("drop table if exists history")
         shutil.copytree(ROOT / "zlayer", self.file.parent / "shop" / "vendor", ignore=_other_than_python)
         (self.file.parent / "shop" / "urls.py").write_text(URLS.read_text() + GREETING)
         self.dockerfiles[0].write_text(f"{self.dockerfiles[0].read_text()}COPY shop /app/shop\n")
         self.deploy_file()
+        invitation = self.server.type("ctx", "invite", "ann", "--deployment", self.name)
+        self.server.type_on_laptop(*shlex.split(invitation)[1:], folder=self.file.parent)
 
     def changed_line(self) -> None:
-        """Change one line and ship it under load."""
+        """Change one line and ship it under load, from the laptop: uploads by the unix socket are not compressed."""
         urls, text = self.file.parent / "shop" / "urls.py", f"hello{secrets.token_hex(4)}"
         urls.write_text(URLS.read_text() + GREETING.replace("hello", text))
         blobs, live_s = self._blobs(), []
@@ -263,8 +267,8 @@ class Shop(WithoutCompose):
         started_at = time.monotonic()
         with self._requests(request) as results:
             started_at = time.monotonic()
-            self.deploy_file()
-        sent = re.search(r"sent +1 new layer, ([\d.]+) MiB", self.server.last_errors)
+            shipped = self.server.type_on_laptop("ship", str(self.file), folder=self.file.parent)
+        sent = re.search(r"sent +1 new layer, ([\d.]+) MiB", shipped)
         assert sent is not None
         layer = max(self._blobs() - blobs, key=lambda path: path.stat().st_size)
         source_mb = sum(path.stat().st_size for path in urls.parent.rglob("*.py")) / 2**20
