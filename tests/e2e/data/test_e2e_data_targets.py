@@ -1,5 +1,6 @@
 """Targets for backups: S3 with problems that the operator is told about, and SFTP."""
 
+import fcntl
 import os
 import random
 import signal
@@ -32,13 +33,13 @@ restic.CHECK_EVERY_S = schedule.START_S = core.QUICK_RETRY_S = core.RETRY_S = 0.
 core.next_time = recovery.next_time = lambda line, zone, after: after + 3.0
 core.LATE_SCHEDULES = 1000.0
 """
-# No restic starts while the file exists
+# No restic starts while a test holds the lock
 PAUSE = """
-import asyncio, os
+import asyncio, fcntl
 async def enter_after_pause(self, enter=restic.ResticProcess.__aenter__):
-    while os.path.exists("{base}/pause"):
-        await asyncio.sleep(0.05)
-    return await enter(self)
+    with open("{base}/pause", "w") as lock:
+        await asyncio.wait_for(asyncio.to_thread(fcntl.flock, lock, fcntl.LOCK_SH), 120)
+        return await enter(self)
 restic.ResticProcess.__aenter__ = enter_after_pause
 """
 
@@ -122,11 +123,11 @@ def test_each_problem_of_a_target_is_one_message_and_one_when_it_is_solved(
         instance.wait(lambda: "data backups: 1 of 1 good" in instance.zlayer("status", check=False).stdout, "it")
 
         def restart(secret: str) -> None:
-            (instance.base / "pause").touch()  # a refused connection would be another problem
-            instance.wait(lambda: not any(map(is_restic, instance.space.processes())), "the end of restic", 60)
-            server.stop()
-            server.start(secret)
-            (instance.base / "pause").unlink()
+            with (instance.base / "pause").open("w") as lock:  # a refused connection would be another problem
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                instance.wait(lambda: not any(map(is_restic, instance.space.processes())), "the end of restic", 60)
+                server.stop()
+                server.start(secret)
 
         def fill() -> None:
             instance.inside("sh", "-c", f"cat /dev/zero >{ballast} 2>/dev/null || true")
