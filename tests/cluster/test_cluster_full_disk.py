@@ -17,7 +17,6 @@ def test_a_full_disk_is_reported_by_every_status_command() -> None:
         disk = Disk(second.space, second.data)
         try:
             cluster.start_servers(3)
-            first.wait(lambda: first.cluster_status()["may_fail"] == 1, "three to vote")
             first.deploy(deployment("shop", web=service(replicas=3)))
             with disk.full():
                 first.wait(lambda: "is full" in first.zlayer("node", "ls").stdout, "the node's report")
@@ -40,7 +39,6 @@ def test_replicas_placed_before_a_full_disk_is_reported_start_on_other_nodes() -
         disk = Disk(second.space, second.data)
         try:
             cluster.start_servers(3)
-            first.wait(lambda: first.cluster_status()["may_fail"] == 1, "three to vote")
             with disk.full():
                 first.deploy(deployment("shop", web=service(replicas=6)))
                 assert {replica["node"] for replica in first.replicas("shop/web")} == {"node-1", "node-3"}

@@ -120,14 +120,11 @@ class Cluster:
             machine.join_with(self.token("--server"), "--server", "--advertise", machine.address)
             machine.wait(machine._is_ready, f"{machine.name} to be ready")
         if count >= 3:  # a new server gets its vote some seconds after it is ready; until then, none may be lost
-            self.server.wait(lambda: self._count_voters() >= 3, "three servers to vote", 60)
+            self.server.wait(lambda: self.server.cluster_status()["may_fail"] >= 1, "three servers to vote", 60)
         for machine in workers:
             machine.join_with(self.token(by=servers[-1]))
         for machine in workers:
             machine.wait(machine._is_ready, f"{machine.name} to be ready")
-
-    def _count_voters(self) -> int:
-        return sum(server["state"] == "votes" for server in self.server.cluster_status()["servers"])
 
     def token(self, *more: str, by: Machine | None = None) -> str:
         """Create a join token on a server."""
