@@ -1,4 +1,4 @@
-"""Postpones imports that a library makes for functions which zlayer does not use."""
+"""Postpones imports for functions which a node rarely or never uses."""
 
 import contextlib
 import importlib
@@ -6,6 +6,8 @@ import sys
 from collections.abc import Iterator
 from types import ModuleType
 from typing import Any
+
+RARELY_USED = ("bz2", "csv", "idna", "lzma", "pdb", "tomllib", "yaml")  # together they need 1.7 MB
 
 
 @contextlib.contextmanager

@@ -35,3 +35,17 @@ print("yaml" in sys.modules, litestar.openapi.plugins.yaml.dump([1]).strip(), "y
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=30)
     assert done.stdout.splitlines() == ["1 False False", "False - 1 True"], done.stderr
+
+
+def test_rarely_used_modules_stay_unloaded_at_the_start_and_work_later() -> None:
+    code = """
+import sys
+from zlayer.cli.deferred_imports import RARELY_USED, deferring
+with deferring(*RARELY_USED):
+    import zlayer.daemon.lifecycle
+print([name for name in RARELY_USED if name in sys.modules])
+import yarl
+print(yarl.URL("https://bücher.example").raw_host)
+"""
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=30)
+    assert done.stdout.splitlines() == ["[]", "xn--bcher-kva.example"], done.stderr

@@ -17,7 +17,7 @@ from click.core import ParameterSource
 from zlayer.base.ca_bundles import import_aiohttp
 from zlayer.base.privileges import check_privileges
 from zlayer.base.settings import PREFIX, Settings, SourcedValue
-from zlayer.cli.deferred_imports import deferring
+from zlayer.cli.deferred_imports import RARELY_USED, deferring
 from zlayer.cli.lazy import SETTINGS
 from zlayer.cli.settings.serve_options import OPTIONS
 from zlayer.cli.settings.sources import sources_of_process, with_origin
@@ -69,8 +69,8 @@ def serve(**options: Any) -> None:
     # grpc reads this variable at import. The node's children call exec at once, so they need no support for fork.
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
     gc.disable()  # collecting during the imports takes a sixth of their time
-    import_aiohttp()
-    with deferring("pdb", "yaml"):  # Litestar imports these modules, which need 1.2 MB
+    with deferring(*RARELY_USED):
+        import_aiohttp()
         from zlayer.daemon.heap import limit_malloc_arenas
         from zlayer.daemon.lifecycle import serve as run_server
         from zlayer.observability import setup_logging
