@@ -12,14 +12,6 @@ def read_authority(machine: Machine) -> str:
     return (machine.data / "member" / "authority.pem").read_text()
 
 
-def set_secret(machine: Machine, name: str) -> None:
-    """Each etcd restarts. A write that is under way at that moment is reported as unconfirmed, and is repeated."""
-    done = machine.zlayer("secret", "set", name, piped="x", check=False)
-    if done.returncode != 0:
-        assert "it may still be written" in done.stderr, done
-        machine.zlayer("secret", "set", name, piped="x")
-
-
 def test_servers_trust_only_the_new_authority_and_lose_no_data() -> None:
     with cluster_of(3) as cluster:
         first, second, third = cluster.machines
@@ -32,7 +24,7 @@ def test_servers_trust_only_the_new_authority_and_lose_no_data() -> None:
             again = third.zlayer("cluster", "rotate-ca", check=False)
             assert (again.returncode, "already being replaced" in again.stderr) == (1, True)
             for number in range(20):
-                set_secret(third, f"s{number}")
+                third.zlayer("secret", "set", f"s{number}", piped="x")
             third.wait(
                 lambda: before not in read_authority(first) + read_authority(second) + read_authority(third),
                 "the former to go",

@@ -105,8 +105,9 @@ class ChangeWriter:
     async def write(self, change: Change[T]) -> bool:
         """Write a change and return when the cache shows it. False: a guard failed, and the cache shows the other
         writer's change."""
-        writes = [*change.writes, *map(self._tables.op_put_decision, change.decisions)]
-        return not writes or await self._cache.write(self._tables, change.guards, writes) > 0
+        events = [*map(self._tables.op_put_decision, change.decisions)]
+        writes, receipt = [*change.writes, *events], events[0] if events else None
+        return not writes or await self._cache.write(self._tables, change.guards, writes, receipt=receipt) > 0
 
 
 def conflict_error(subject: str) -> ConflictError:

@@ -19,8 +19,9 @@ from zlayer.base.aio import Wakeup, supervise
 from zlayer.base.clock import Clock
 from zlayer.config import LoopLimits, StoreLimits
 from zlayer.errors import CompactedError, FormatTooNewError, RecordUnreadableError, StoreUnavailableError
+from zlayer.store.exactly_once import write_exactly_once
 from zlayer.store.pacing_core import next_wakeup_at
-from zlayer.store.protocol import Compare, KeyValue, Operation, Revision, Store, WatchBatch
+from zlayer.store.protocol import Compare, KeyValue, Operation, Put, Revision, Store, WatchBatch
 from zlayer.store.records import Found, Record, Records
 from zlayer.store.tables import Tables
 
@@ -239,7 +240,13 @@ class WatchCache:
     # -- for writers ---------------------------------------------------------------------------------------------------
 
     async def write(
-        self, tables: Tables, guards: Sequence[Compare], writes: Sequence[Operation], *, must_show: bool = True
+        self,
+        tables: Tables,
+        guards: Sequence[Compare],
+        writes: Sequence[Operation],
+        *,
+        must_show: bool = True,
+        receipt: Put | None = None,
     ) -> Revision:
         """Write if all guards hold, and wait until the snapshots contain the change, so that the next decision takes it
         into account.
@@ -249,9 +256,16 @@ class WatchCache:
 
         The write goes to the store of `tables`, not to the followed one: a leader has its own Store, which refuses
         writes after it has lost the election. Raises StoreError; see `reached` for a timeout. With `must_show=False`, a
-        timeout is only logged: for callers that can report the result only once.
+        timeout is only logged: for callers that can report the result only once. With a `receipt`, which is one of the
+        `writes`, a write whose response was lost is repeated (exactly_once.py).
         """
-        result = await tables.store.txn(guards, writes)
+        if receipt is None:
+            result = await tables.store.txn(guards, writes)
+        else:
+            since, timeout_s = self._revision, self._limits.call_timeout_s
+            result = await write_exactly_once(
+                tables.store, guards, writes, receipt=receipt, since=since, timeout_s=timeout_s
+            )
         try:
             await self.reached(result.revision)
         except StoreUnavailableError as exc:

@@ -11,6 +11,8 @@ from typing import Literal, Protocol, Self, TypeAlias
 
 import msgspec
 
+from zlayer.errors import StoreUnavailableError
+
 Revision: TypeAlias = int
 FIRST_REVISION: Revision = 1  # revision of an empty store, as in etcd
 
@@ -145,6 +147,10 @@ class Watch(Protocol):
 
 
 # -- the store ---------------------------------------------------------------------------------------------------------
+
+
+class UnconfirmedWriteError(StoreUnavailableError):
+    """A write was sent to an etcd member, and got no response. It may have run, or may still run."""
 
 
 class Store(Protocol):

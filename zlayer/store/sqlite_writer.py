@@ -92,7 +92,7 @@ class Writer:
                 "the store did not confirm a write",
                 where=str(self._path),
                 why=f"no answer within {self._limits.call_timeout_s:g} s; it may still be written",
-                fix="read the key before trying again, and check the load of the machine's disk",
+                fix="check whether the change was made before you repeat it, and check the load of the machine's disk",
             ) from None
         finally:
             job.abandoned = True

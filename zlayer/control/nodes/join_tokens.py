@@ -10,7 +10,7 @@ from zlayer.model.cluster_api import NewToken, TokenRequest, TokenView
 from zlayer.model.security.certificate_records import place_of
 from zlayer.model.security.sealed import Sealer
 from zlayer.security.keys import SIGNING_KEY_BYTES, Authority, JoinToken, ReadToken, fingerprint_of, sign_token
-from zlayer.store import CLUSTER, JOIN_KEY, Operation, Record, SqliteStore, Tables, WatchCache
+from zlayer.store import CLUSTER, JOIN_KEY, Record, SqliteStore, Tables, WatchCache
 
 MAX_LIFE_S = 365 * 86400.0
 _ID_BYTES = 8
@@ -86,9 +86,9 @@ class JoinTokens:
         )
         expired = [record.value.id for record in await self._token_records() if record.value.expires_at <= now]
         deletions = map(self._tables.tokens.op_delete, expired[:_MAX_DELETED])
-        writes: list[Operation] = [self._tables.tokens.op_put(claims.id, record), *deletions]
+        put = self._tables.tokens.op_put(claims.id, record)
         # Return the token even if the cache does not show it yet: it cannot be shown again
-        await self._cache.write(self._tables, (), writes, must_show=False)
+        await self._cache.write(self._tables, (), (put, *deletions), must_show=False, receipt=put)
         return NewToken(token=text, id=claims.id, expires_at=claims.expires_at, servers=servers, service=claims.service)
 
     async def list(self) -> Sequence[TokenView]:

@@ -47,6 +47,7 @@ from zlayer.store import (
     Compare,
     Delete,
     Operation,
+    Put,
     Tables,
     WatchCache,
     read_sealed_secret,
@@ -112,7 +113,9 @@ class Secrets:
             if before is not None:
                 self._check_users(before, after)
             guards = (self._tables.secrets.compare(stored), no_deploy)
-            if await self._cache.write(self._tables, guards, [self._tables.secrets.op_put(name, after), *writes]):
+            put = self._tables.secrets.op_put(name, after)
+            new_value = next((write for write in writes if isinstance(write, Put)), None)
+            if await self._cache.write(self._tables, guards, [put, *writes], receipt=new_value):
                 return self._view_of(after), bool(writes)
         raise conflict_error(f"secret {name}")
 

@@ -186,7 +186,7 @@ class Access:
         )
         put = self._tables.access_keys.op_put(record.id, record)
         # Return the key even if the cache is late, because its text cannot be requested again.
-        await self._cache.write(self._tables, (), (put,), must_show=False)
+        await self._cache.write(self._tables, (), (put,), must_show=False, receipt=put)
         return NewApiKey(key=secret_text, view=_key_view(record))
 
     def list_keys(self) -> Sequence[ApiKeyView]:

@@ -16,6 +16,7 @@ from zlayer.config import StoreLimits
 from zlayer.errors import CompactedError, InvalidError, LeaseExpiredError, StoreError, StoreUnavailableError
 from zlayer.model.cluster import EtcdTls
 from zlayer.store.etcd.calls import Method
+from zlayer.store.protocol import UnconfirmedWriteError
 
 Request = TypeVar("Request", bound=Message)
 Answer = TypeVar("Answer", bound=Message)
@@ -90,8 +91,8 @@ class EtcdClient:
     ) -> Answer:
         """Call a method. Repeat it after a failure if it cannot be executed twice. With `at`, only call that member.
 
-        Raises LeaseExpiredError, CompactedError, InvalidError, and StoreUnavailableError. The message of the latter
-        says whether a write may have been executed.
+        Raises LeaseExpiredError, CompactedError, InvalidError, and StoreUnavailableError. The latter is an
+        UnconfirmedWriteError if a write may have been executed.
         """
         loop = asyncio.get_running_loop()
         deadline, pause_s = loop.time() + (timeout_s or self.limits.call_timeout_s), PAUSE_FIRST_S
@@ -204,12 +205,12 @@ def _why(exc: grpc.aio.AioRpcError) -> str:
     return exc.details() or exc.code().name
 
 
-def _unconfirmed(endpoint: str, exc: grpc.aio.AioRpcError) -> StoreUnavailableError:
-    return StoreUnavailableError(
+def _unconfirmed(endpoint: str, exc: grpc.aio.AioRpcError) -> UnconfirmedWriteError:
+    return UnconfirmedWriteError(
         "the store did not confirm a write",
         where=endpoint,
         why=f"{_why(exc)}; it may still be written",
-        fix="read the key before trying again",
+        fix="check whether the change was made before you repeat it",
     )
 
 
