@@ -25,7 +25,8 @@ STEPS = (0.25, 0.5, 1.0, 2.0, 5.0, 10.0, 25.0)  # distances between the marks of
 def chart_of(result: Result) -> str:
     """Return the chart as SVG."""
     rows = [(case, name) for case in result.cases for name in case.ratio]
-    reach = max([case.ratio_q3[name] for case, name in rows] + [max(c.must.values()) for c in result.cases if c.must])
+    goals = [goal for case in result.cases for goal in case.must.values()]
+    reach = max([1.0, *goals, *(case.ratio_q3[name] for case, name in rows)])
     step = next((one for one in STEPS if reach / one <= 12), STEPS[-1])
     scale = (WIDTH - LEFT - RIGHT) / (reach * 1.05)
     height = TOP + ROW * len(rows) + 16

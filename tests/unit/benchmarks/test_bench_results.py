@@ -109,6 +109,12 @@ def test_the_chart_is_well_formed_and_draws_each_ratio() -> None:
     assert sum("fill-opacity" in node.attrib for node in picture.iter()) == len(SMALL.ratio)
 
 
+def test_a_run_without_peers_and_goals_has_a_chart_without_bars() -> None:
+    alone = case_result("scheduler", "deploy-1000-services", "cpu_ms/service", rounds([10.0]))
+    picture = ElementTree.fromstring(chart_of(run_of(alone)))  # noqa: S314  (our own picture)
+    assert not any("fill-opacity" in node.attrib for node in picture.iter())
+
+
 @pytest.mark.parametrize(("benchmark", "case"), [(name, case) for name, cases in GOALS.items() for case in cases])
 def test_every_goal_takes_part_in_its_cases_result(benchmark: str, case: str) -> None:
     found = case_result(
