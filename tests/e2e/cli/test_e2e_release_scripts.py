@@ -1,11 +1,12 @@
-"""Scripts that succeed with the last release succeed with this checkout, and have the same effects.
+"""Scripts that succeed with the last releases succeed with this checkout, and have the same effects.
 
 Each file in `scripts` runs without a terminal, on a new node of each build and with that build's command line. A script
 passes its observations to `see`. There are no expected values: the release is the oracle. Never edit a script to make
-the checkout pass.
+the checkout pass. A script whose first line is `# Since VERSION` does not run with the releases before that.
 """
 
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -20,14 +21,14 @@ from rig.instance import Instance
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1500)]
 
-LAST_RELEASE = "53ff6525"
+RELEASES = {"0.3.0": "53ff6525", "0.4.0": "811053a3"}
 SCRIPTS = Path(__file__).parent / "scripts"
 SCRIPT_S = 600
 
 
 @pytest.fixture(scope="module")
-def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return earlier_release(tmp_path_factory.mktemp("release"), LAST_RELEASE)
+def releases(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
+    return [earlier_release(tmp_path_factory.mktemp(commit), commit) for commit in RELEASES.values()]
 
 
 @pytest.fixture(scope="module")
@@ -62,9 +63,13 @@ def run_script(name: str, program: Path, postgres: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", sorted(path.stem for path in SCRIPTS.glob("*.sh")))
-def test_a_script_has_the_same_effects_as_with_the_last_release(name: str, release: Path, postgres: str) -> None:
+def test_a_script_has_the_same_effects_as_with_the_last_releases(
+    name: str, releases: list[Path], postgres: str
+) -> None:
+    since = re.match(r"# Since (\S+)", (SCRIPTS / f"{name}.sh").read_text())
+    oracles = releases[list(RELEASES).index(since[1]) :] if since else releases
     with ThreadPoolExecutor() as pool:
-        before, now = pool.map(lambda program: run_script(name, program, postgres), (release, ROOT))
-    print(*before, sep="\n")
-    assert any(before)
-    assert now == before
+        now, *before = pool.map(lambda program: run_script(name, program, postgres), (ROOT, *oracles))
+    print(*now, sep="\n")
+    assert any(now)
+    assert before == [now] * len(oracles)

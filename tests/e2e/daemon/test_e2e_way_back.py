@@ -64,7 +64,8 @@ def test_the_release_without_backups_needs_no_restore(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("commit", "version"), [("6c3f2ec7", "0.1.0"), ("d4f9d75b", "0.1.0"), ("4e13353f", "0.2.0"), ("53ff6525", "0.3.0")]
+    ("commit", "version"),
+    [("6c3f2ec7", "0.1.0"), ("d4f9d75b", "0.1.0"), ("4e13353f", "0.2.0"), ("53ff6525", "0.3.0"), ("811053a3", "0.4.0")],
 )
 def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str, version: str) -> None:
     old = earlier_release(tmp_path, commit)

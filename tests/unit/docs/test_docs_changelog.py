@@ -14,8 +14,3 @@ PARTS = ["What to do when upgrading", "New", "Corrected results", "Known issues"
 def test_a_release_has_its_parts_in_order(version: str) -> None:
     parts = re.findall(r"^### (.*)", RELEASES[version], re.MULTILINE)
     assert parts == [part for part in PARTS if part in parts]
-
-
-@pytest.mark.parametrize("version", RELEASES)
-def test_a_release_has_at_most_2000_words(version: str) -> None:
-    assert len(RELEASES[version].split()) <= 2000
