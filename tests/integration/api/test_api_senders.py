@@ -284,13 +284,31 @@ def test_a_remark_is_printed_once(laptop: Sender) -> None:
     assert [line.split()[0] for line in laptop.ship().splitlines()] == ["target", laptop.name]
 
 
-def test_an_ignored_override_is_left_out_and_errors_name_compose_file(laptop: Sender, server: Server) -> None:
+def test_errors_about_a_second_file_name_compose_file(laptop: Sender) -> None:
     override = "services: {web: {hostname: %s}}"
     laptop.write({"compose.prod.yaml": override % "prod", "compose.override.yaml": override % "dev"})
     assert "COMPOSE_FILE=" in laptop.ship("compose.prod.yaml", code=1)
     assert "COMPOSE_FILE=" in laptop.ship("-f", "compose.prod.yaml", code=2)
-    assert "compose.override.yaml is not in" in start(laptop, "hostname: own", {".gitignore": "*override*"})
-    assert server.service(laptop.name).hostname == "own"
+
+
+@pytest.mark.parametrize(
+    ("choice", "hostname"),
+    [
+        ({"answers": "\n\ny\n"}, "override"),
+        ({"answers": "\nn\n"}, "base"),
+        ({"exported": {"COMPOSE_FILE": "compose.yaml:compose.override.yaml"}}, "override"),
+        ({"exported": {"COMPOSE_FILE": "compose.yaml"}}, "base"),
+    ],
+)
+def test_the_user_chooses_once_whether_an_ignored_override_applies(laptop: Sender, choice, hostname: str) -> None:
+    override = {"compose.override.yaml": "services: {web: {hostname: override}}", ".gitignore": "*override*"}
+    laptop.write(compose("hostname: base") | override)
+    commit_all(laptop.path)
+    assert laptop.ship("--yes", code=1).count("COMPOSE_FILE=compose.yaml") == 2
+    assert (laptop.server.revision(laptop.name), (laptop.path / "zlayer.yaml").exists()) == (0, False)
+    laptop.ship(**choice)
+    laptop.ship()
+    assert (laptop.server.revision(laptop.name), laptop.server.service(laptop.name).hostname) == (1, hostname)
 
 
 @pytest.mark.parametrize("command", ["ship", "deploy"])

@@ -8,6 +8,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
+import click
 import msgspec
 
 from zlayer.cli.images.images import TRANSFER_TIMEOUT_S
@@ -92,7 +93,7 @@ def read_compose_source(
     hosts = find_hosts(project.made_from is not None) if find_hosts is not None else ()
     is_first = project.made_from is not None and client is not None and not reader.deployed.is_running
     if is_first and find_hosts is not None and client is not None and client.is_remote:
-        project = _without_ignored_override(project)
+        project = _choose_override(project, dialog)
     at_root, origins = _move_to_root(project), reader.deployed.origins
     if origins is not None and origins.compose_file == at_root.compose.files[0]:
         project = at_root
@@ -275,12 +276,22 @@ def _find_files(file: Path) -> tuple[str, ...]:
     return named if file.name in named[:1] else usual if file.name in usual[:1] else (file.name,)
 
 
-def _without_ignored_override(project: _Project) -> _Project:
-    """An override file that git ignores is one developer's, unless COMPOSE_FILE names it."""
-    files = project.compose.files
-    if len(files) == 2 and not named_files(str(project.folder), read_if_exists, os.environ):
-        files = files[:1] if is_ignored(project.folder, files[1]) else files
-    return project._replace(compose=Compose(files=files))
+def _choose_override(project: _Project, dialog: Dialog) -> _Project:
+    """Ask whether an override file that git ignores is production's or a developer's: either guess can expose the app.
+    Raises InvalidError without a terminal."""
+    files, folder = project.compose.files, project.folder
+    if len(files) != 2 or named_files(str(folder), read_if_exists, os.environ) or not is_ignored(folder, files[1]):
+        return project
+    if not dialog._replace(yes=False).can_ask:  # --yes does not choose
+        raise InvalidError(
+            f"{files[1]} may have the settings of production, or of a developer",
+            where=str(folder),
+            why="docker compose reads it, but git ignores it",
+            fix=f"to deploy it: COMPOSE_FILE={':'.join(files)} zlayer ship; to leave it out: "
+            f"COMPOSE_FILE={files[0]} zlayer ship. {FILE} keeps your choice",
+        )
+    is_merged = click.confirm(f"git ignores {files[1]}. Does it have production's settings?", default=None, err=True)
+    return project if is_merged else project._replace(compose=Compose(files=files[:1]))
 
 
 def _move_to_root(project: _Project) -> _Project:
