@@ -123,6 +123,13 @@ def advise_on_machine(builder_output: bytes | None, output: bytes, platforms: tu
     return f"install qemu-user-static, which runs programs for {platforms[0]} on {platforms[1]}"
 
 
+def advise_on_snap(program: str, context: Path, home: Path) -> str:
+    """Return the advice for a failed build by a snap that cannot read the context; empty if it can."""
+    if context.is_relative_to(home) and not str(context).startswith(f"{home}/."):
+        return ""
+    return f"the snap of {program} reads only {home}, without its hidden folders: move the project there"
+
+
 def _options(order: BuildOrder, platform: str) -> list[str]:
     options = ["--platform", platform, "--file", str(order.file), "--tag", order.name]
     options += ["--target", order.target] if order.target else []

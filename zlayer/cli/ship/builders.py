@@ -27,6 +27,7 @@ from zlayer.cli.ship.build_core import (
     PROGRAMS,
     BuildOrder,
     advise_on_machine,
+    advise_on_snap,
     advise_on_syntax,
     build_command,
     build_into_layout,
@@ -63,6 +64,7 @@ class Builder(Protocol):
 
     name: str
     export_s: float  # the time so far for reading built images out of the builder's store
+    scratch: Path | None  # the folder for temporary files that it reads or writes; None: any
 
     def build(self, order: BuildOrder, line: StatusLine, opened: ExitStack) -> BuiltImage:
         """Build one image, which exists until `opened` is closed. Raises BuildFailedError."""
@@ -112,6 +114,7 @@ class ProgramBuilder:
         """`builder`, `context`: docker's answers to INSPECT_BUILDER and INSPECT_CONTEXT; None for other programs."""
         self.name = program
         self.export_s = 0.0
+        self.scratch = _find_snap_folder(program)
         self._version_output = version_output
         self._known_layers = known_layers
         self._docker_builder = None if builder is None else builder.output
@@ -123,9 +126,8 @@ class ProgramBuilder:
         return join_built(images)
 
     def _build_for(self, platform: str, order: BuildOrder, line: StatusLine, opened: ExitStack) -> LocalImage:
-        folder = Path(
-            opened.enter_context(tempfile.TemporaryDirectory(prefix="zlayer-ship-", dir=folder_for_large_files()))
-        )
+        parent = self.scratch or folder_for_large_files()
+        folder = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="zlayer-ship-", dir=parent)))
 
         if "," in str(order.file):  # podman and buildah read the path as a list of files
             link = folder / order.file.name.replace(",", "")
@@ -165,6 +167,8 @@ class ProgramBuilder:
             platforms, is_mac = (platform, str(this_platform())), sys.platform == "darwin"
             fix = advise_on_machine(self._docker_builder, finished.output, platforms, is_mac=is_mac)
             fix = fix or advise_on_syntax(self.name, self._version_output, finished.output)
+            if self.scratch is not None:
+                fix = fix or advise_on_snap(self.name, order.context, Path.home().resolve())
             raise _failure(self.name, order, finished, fix)
         image = opened.enter_context(open_images(result, parse_platform(platform), is_one=True))[0]
         if result.is_dir():
@@ -233,6 +237,16 @@ def _failure(program: str, order: BuildOrder, finished: Finished, fix: str) -> B
         why=f"{program} exited with {finished.code}",
         fix=fix or f"correct {order.file.name}, and type the same again",
     )
+
+
+def _find_snap_folder(program: str) -> Path | None:
+    """Return the folder that a snap may write, its SNAP_USER_COMMON; None: the program is no snap. A snap has its own
+    /tmp and no /var/tmp, and its command is a link to the program `snap`."""
+    if Path(shutil.which(program) or program).resolve().name != "snap":
+        return None
+    folder = Path.home() / "snap" / program / "common"
+    folder.mkdir(parents=True, exist_ok=True)
+    return folder
 
 
 def _how_to_install(program: str) -> str:

@@ -79,7 +79,7 @@ class ImageBuilds:
         if self._builder is None:
             self._builder = choose_builder(self._client, self._wanted)
         started_at, earlier_export_s = time.monotonic(), self._builder.export_s
-        with tempfile.TemporaryDirectory(prefix="zlayer-secrets-") as secrets:
+        with tempfile.TemporaryDirectory(prefix="zlayer-secrets-", dir=self._builder.scratch) as secrets:
             order = make_order(name, build, folder, platforms, Path(secrets), self._variables)
             warnings = context_warning(order.context, str(order.file)), secrets_warning(order, self._secret_files)
             for warning in warnings:

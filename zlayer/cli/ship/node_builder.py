@@ -4,6 +4,7 @@ import io
 import shutil
 import tempfile
 from contextlib import ExitStack
+from pathlib import Path
 from typing import BinaryIO
 
 import click
@@ -51,6 +52,7 @@ class NodeBuilder:
         self._client = client
         self.name = node
         self.export_s = 0.0  # the export is part of the build
+        self.scratch: Path | None = None
 
     def build(self, order: BuildOrder, line: StatusLine, opened: ExitStack) -> BuiltImage:
         """Build one image. Raises BuildFailedError, InvalidError, ApiError."""
