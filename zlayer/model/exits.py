@@ -8,6 +8,8 @@ from typing import Literal
 
 import msgspec
 
+INIT_STEP = "init step"  # starts the reason of an exit with the cause `init`
+
 EndCause = Literal["", "ended", "stopped", "never-started", "init", "gone", "cut-off", "shut-down"]
 """Why an attempt ended. ended: its process exited on its own, or was killed for lack of memory. stopped: it was told to
 stop. never-started: image, container or network were not available. init: an init step failed. gone: the machine was

@@ -51,6 +51,12 @@ def test_a_deploy_runs_a_job_and_the_command_line_runs_it_again(shared: Instance
     assert len(shared.json("job", "ls", "shop/migrate")) == 2
 
 
+def test_a_deploy_prints_the_end_of_a_failed_init_steps_output(shared: Instance) -> None:
+    step = {"id": "migrate", "uses": "init.run", "with": {"command": "echo no such table; echo '}'; exit 1"}}
+    done = shared.deploy(deployment("shop", web=service("web:v1", init={"steps": [step]})), check=False)
+    assert (done.returncode, done.stderr.count("  | no such table\n  | }\n")) == (1, 1), done.stderr
+
+
 def test_metrics_count_the_runs(shared: Instance) -> None:
     before = [shared.metric(name) for name in METRICS]
     register = {"job": {"on_deploy": "register"}}

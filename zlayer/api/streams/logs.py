@@ -171,7 +171,10 @@ def _source_name(allocation: Allocation, query: LogQuery) -> str:
 
 
 def _is_started(view: AllocationView) -> bool:
-    return view.status is not None and view.status.started_at is not None
+    """Return whether the attempt has a log: that of its process, or of an init step that has failed."""
+    if (status := view.status) is None:
+        return False
+    return status.started_at is not None or (status.exit is not None and status.exit.cause == "init")
 
 
 def _has_tried(view: AllocationView) -> bool:

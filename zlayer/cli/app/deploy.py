@@ -28,6 +28,7 @@ from zlayer.client.deploy import replica_to_check, service_of, wait_for_replicas
 from zlayer.errors import DeployFailedError, TimedOutError, ZlayerError
 from zlayer.model.api import DeploymentDetails, DeploymentProgress, ReplicaView, ServiceDetails
 from zlayer.model.decision import Decision
+from zlayer.model.exits import INIT_STEP
 from zlayer.model.job_api import RunDetails
 from zlayer.model.problems import ProblemList
 
@@ -272,7 +273,7 @@ class _CrashLogs:
     def _has_crashed(self, replica: ReplicaView) -> bool:
         should_run = replica.revision == self._revision and replica.desired == "running" and not replica.is_ready
         should_run = should_run and not replica.is_completed
-        return should_run and replica.exit_code is not None
+        return should_run and _has_exited(replica)
 
 
 class _JobLogs:
@@ -308,8 +309,13 @@ class _JobLogs:
         return []
 
 
+def _has_exited(replica: ReplicaView) -> bool:
+    """Return whether the replica's process has exited, or an init step, which writes to the same log, has failed."""
+    return replica.exit_code is not None or replica.exit_reason.startswith(INIT_STEP)
+
+
 def _print_log(client: ApiClient, deployment: str, replica: ReplicaView, print_line: Callable[[str], None]) -> None:
-    if replica.started_at is None and replica.exit_code is None:
+    if replica.started_at is None and not _has_exited(replica):
         return  # the replica's process never ran, so it has no log
     path = service_path(deployment, service_of(replica), "/logs")
     _print_log_end(client, path, {"allocation": replica.allocation}, print_line)

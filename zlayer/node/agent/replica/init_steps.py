@@ -17,6 +17,7 @@ from zlayer.base.redact import hide_passwords
 from zlayer.errors import InitFailedError, NetworkError, NotFoundError
 from zlayer.model.allocation import Assignment
 from zlayer.model.deployment import Command, InitStep, RunCommand, WaitHttp, WaitTcp
+from zlayer.model.exits import INIT_STEP
 from zlayer.model.ids import ContainerId, step_container_id
 from zlayer.model.network import Attachment
 from zlayer.node.agent.container.container_network import reserve_network
@@ -111,7 +112,7 @@ class InitSteps:
                 outcome = await self._wait_for(step, step.action, attachment)
         container = step_container(record.state)
         following, verdict = after_try(before, step, ok=outcome.ok)
-        text = f"init step {step.id}: {outcome.message}"
+        text = f"{INIT_STEP} {step.id}: {outcome.message}"
         if verdict == "failed":
             raise InitFailedError(text)
         is_warning = not outcome.ok and step.on_failure != "continue"
