@@ -6,43 +6,34 @@ The plain endpoint stays. So the app works when the authority refuses, and at th
 from collections.abc import Collection
 from typing import Any
 
-import msgspec
-import yaml
-
 from zlayer.cli.public_address import host_from_here, public_address
-from zlayer.cli.ship.deployment_file import Source
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.model.api import NodeView, ServiceDetails
 from zlayer.model.edge.address_hosts import address_of, is_public_address, url_host
-from zlayer.spec import write_plain
 
 ENDPOINT = "https-address"
 _PRIVATE = "the app gets plain HTTP: the server has no public IP address, only {}. HTTPS needs a host name"
 
 
-def with_address_site(client: ApiClient, source: Source) -> Source:
-    """Return a new file with an HTTPS endpoint beside its plain one, or with a remark if the address is private.
-    Nothing changes without ACME, or for a compose project, which keeps the ports that it publishes."""
-    if source.made_from is None or source.compose_files:
-        return source
-    whole: dict[str, Any] = yaml.safe_load(source.text)
-    endpoints = next(iter(whole["services"].values()))["endpoints"]
+def add_address_site(client: ApiClient, endpoints: list[dict[str, Any]]) -> tuple[str, ...]:
+    """Add an HTTPS endpoint beside a new service's plain one, or return a remark if the address is private. Nothing
+    changes without ACME."""
     if "host" in endpoints[0]:
-        return source
+        return ()
     try:
         node = client.get("/api/v1/node", NodeView)
     except ApiError:  # the caller's role does not include the node
-        return source
+        return ()
     if not node.has_acme:
-        return source
+        return ()
     reached = host_from_here(client.transport.where) if client.is_remote else ""
     # Behind NAT, the server knows only its private address
     address = next(filter(is_public_address, (reached, node.public_host)), "")
     if not address:
-        return msgspec.structs.replace(source, remarks=(*source.remarks, _PRIVATE.format(node.public_host)))
+        return (_PRIVATE.format(node.public_host),)
     host = url_host(str(address_of(address)))
     endpoints.append({**endpoints[0], "name": ENDPOINT, "protocol": "https", "host": host, "redirect_https": False})
-    return msgspec.structs.replace(source, text=write_plain(whole, is_short=True))
+    return ()
 
 
 def working_addresses(service: ServiceDetails, certified: Collection[str]) -> list[str]:

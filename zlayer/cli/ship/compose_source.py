@@ -13,7 +13,7 @@ import msgspec
 
 from zlayer.cli.images.images import TRANSFER_TIMEOUT_S
 from zlayer.cli.ship.deployed import Deployed, has_image, read_deployed
-from zlayer.cli.ship.deployment_file import FILE, Source
+from zlayer.cli.ship.deployment_file import FILE, Source, check_is_new, read_text
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.environment_files import (
     describe_copied_passwords,
@@ -28,7 +28,6 @@ from zlayer.cli.ship.missing_values import find_doubtful, refuse_new_variables, 
 from zlayer.cli.ship.older_servers import lacks_compose_fields
 from zlayer.cli.ship.outside_files import OutsideFiles
 from zlayer.cli.ship.repository import find_root, is_ignored, is_tracked
-from zlayer.cli.ship.source import check_is_new, is_compose, read_text
 from zlayer.cli.ship.visible_secrets import describe_visible_secrets
 from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.client.api_client import ApiClient, ApiError
@@ -43,7 +42,7 @@ from zlayer.model.origins import Origins, short_hash
 from zlayer.model.previews import PREVIEW
 from zlayer.model.storage.database_ports import database_port
 from zlayer.model.storage.written_data import find_database, secret_in
-from zlayer.spec import Compose, Located, Parsed, read_compose, read_located, write_plain
+from zlayer.spec import Compose, Located, Parsed, SpecInvalidError, read_compose, read_located, write_plain
 
 _OVERRIDE = "warning: {} is merged with {}, as by docker compose. If it is for development, remove it in " + FILE
 _NOT_READ = f"is not in `compose` of {FILE}, although docker compose reads it. If it is for production, add it there"
@@ -158,7 +157,7 @@ class _ProjectReader:
             remarks += self._check_images(project.made_from, converted.needs, parse(converted.text))
         elif tuple(hosts.values()) != compose.hosts:
             own = _replace_compose(own, msgspec.structs.replace(compose, hosts=converted.hosts), project.path)
-        short = msgspec.structs.replace(short, own_text=own)
+        short = msgspec.structs.replace(short, own_text=own, files={project.path: own} if own != project.text else {})
 
         def complete(result: Converted) -> Source:
             return _complete(short, result, parse(result.text), self.deployed, self._outside.production.own)
@@ -476,3 +475,15 @@ def warn_if_stale(file: Path, dialog: Dialog = ASKING) -> None:
     if newer := [path.name for path in paths if path.is_file() and path.stat().st_mtime > written_at]:
         fix = f"write `compose: [{names[0]}]` there, and keep of its services only what compose cannot say"
         dialog.say(f"warning: {newer[0]} has changed, but {FILE} does not read it. Try: {fix}")
+
+
+def is_compose(text: str) -> bool:
+    """Return whether the text is a compose file. Invalid YAML is not: the parser of deployment files explains it."""
+    try:
+        whole = read_located(text, source="", limits=SpecLimits()).value
+    except SpecInvalidError:
+        return False
+    if not isinstance(whole, dict) or {"deployment", "compose"} & whole.keys():
+        return False
+    is_ours = "version" in whole and whole["version"].value == "v1"
+    return not is_ours and bool({"services", "include"} & whole.keys())

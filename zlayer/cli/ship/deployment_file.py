@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from zlayer.base.files import decode_text
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
@@ -33,6 +34,7 @@ class Source(msgspec.Struct, frozen=True, dict=True):
     environment: str = ""  # the entry of the file's `environments` to ship
     branch: str = ""  # of a preview
     deployed: Deployed | None = None  # None: it was not read yet
+    files: Mapping[Path, str] = {}  # the texts that `zlayer ship` writes into the project
     # Of a compose project:
     own_text: str = ""  # the short file at `path`. `text` has the converted services, too
     compose_files: tuple[str, ...] = ()
@@ -81,11 +83,22 @@ class Source(msgspec.Struct, frozen=True, dict=True):
         """Return the name of the file that the environment reads in place of one with variables or a secret."""
         return f"{name}.{self.environment}" if self.environment else name
 
-    def without_kept_files(self) -> "Source":
-        """Return a new file without the field KEEP_FILES."""
-        return msgspec.structs.replace(self, text=self.text.replace(f"\n    {KEEP_FILES}: true\n", "\n"))
-
     @property
     def folder(self) -> Path:
         """The absolute path of the file's folder."""
         return self.path.absolute().parent
+
+
+def read_text(file: Path) -> str:
+    """Return the text of a deployment file or compose file. Raises InvalidError."""
+    try:
+        return decode_text(file.read_bytes())
+    except UnicodeDecodeError as exc:
+        raise InvalidError(f"{file} is not UTF-8 text", why=str(exc), fix="save it as UTF-8") from exc
+
+
+def check_is_new(file: Path) -> None:
+    """Check that a file made from `file` would replace no other. Raises InvalidError."""
+    target = file.absolute().parent / FILE
+    if target.exists():
+        raise InvalidError(f"{target} exists already", fix=f"zlayer ship {target}, or remove it to make it again")

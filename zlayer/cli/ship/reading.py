@@ -1,52 +1,97 @@
-"""Reads the file that a caller names: a deployment file or a compose project."""
+"""The one reader of projects: finds the kind of a folder or file, and returns its deployment file."""
 
-import re
+import importlib
 from pathlib import Path
+from typing import NamedTuple, cast
 
 from zlayer.base.files import decode_text
 from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.dialog import ASKING, Dialog
-from zlayer.cli.spec.files import display_name, is_stdin, read_bytes
+from zlayer.cli.ship.kinds.kind import Kind, NewProject, Reading
+from zlayer.cli.spec.files import display_name, read_bytes
 from zlayer.client.api_client import ApiClient
-from zlayer.errors import DeployFailedError
+from zlayer.errors import DeployFailedError, NotFoundError
 from zlayer.model.previews import ANY_BRANCH, PREVIEW
 
-_OWN_KEY = re.compile(rb"^deployment:", re.MULTILINE)
+
+class KindRow(NamedTuple):
+    """A kind of project. Its module is imported when it is needed, which keeps `zlayer deploy` quick."""
+
+    module: str  # in `kinds`
+    usual_file: str
+    needs_ship: bool = False  # its deployment file has to be written
+
+    def load(self) -> Kind:
+        """Import the module."""
+        return cast(Kind, importlib.import_module(f"zlayer.cli.ship.kinds.{self.module}"))
+
+
+# A folder is of the first kind that finds a file in it. A file is of the last kind that reads it.
+KINDS = (
+    KindRow("deployment", FILE),
+    KindRow("compose", "compose.yaml"),
+    KindRow("dockerfile", "Dockerfile", needs_ship=True),
+    KindRow("site", "index.html", needs_ship=True),
+)
+
+
+def find_file(asked: Path | None) -> Path:
+    """Return the file that was asked for, or the one that marks a folder's kind. Raises NotFoundError."""
+    path = asked or Path()
+    if not path.exists():
+        raise NotFoundError(
+            f"there is no file {path}", fix="zlayer ship FILE, or FOLDER with a Dockerfile or index.html"
+        )
+    if not path.is_dir():
+        return path
+    names = {file.name for file in path.iterdir() if file.is_file()}
+    for row in KINDS:
+        if name := row.load().find_file(path, names):
+            return path / name
+    raise _refuse_folder(path)
+
+
+def read_project(reading: Reading) -> Source:
+    """Return the project's deployment file, and print its remarks. Raises ZlayerError."""
+    rows = (row for row in reversed(KINDS) if reading.find_hosts is not None or not row.needs_ship)
+    project = next(found for row in rows if (found := row.load().read(reading)) is not None)
+    if isinstance(project, NewProject):
+        from zlayer.cli.ship.new_project import complete_project  # slow to import
+
+        project = complete_project(project, reading)
+    for remark in project.remarks:
+        reading.dialog.say(remark)
+    return project
 
 
 def read_file(
-    file: Path, client: ApiClient, environment: str = "", dialog: Dialog = ASKING, content: bytes | None = None
+    file: Path, client: ApiClient | None, environment: str = "", dialog: Dialog = ASKING, content: bytes | None = None
 ) -> Source:
-    """Return the deployment file. `content`: in place of the file's. Raises DeployFailedError if it is no text, and
-    what `read_project` raises."""
+    """Like `read_project`, for a command that writes no files. `content`: in place of the file's. Without a `client`,
+    the caller parses the bytes of a plain file itself, and so reports a wrong encoding with its line."""
     content = read_bytes(file) if content is None else content
-    if (project := read_project(file, content, client, environment, dialog)) is not None:
-        return project
+    branch = ANY_BRANCH if environment == PREVIEW and client is None else ""
+    source = read_project(
+        Reading(file=file, content=content, client=client, environment=environment, branch=branch, dialog=dialog)
+    )
     try:
-        return Source(Path(display_name(file)), decode_text(content), environment=environment)
+        if client is not None and source.merged is None:
+            decode_text(content)
     except UnicodeDecodeError as exc:
         raise DeployFailedError(
             f"{display_name(file)} is not UTF-8 text", why=str(exc), fix="save it as UTF-8"
         ) from exc
+    return source
 
 
-def read_project(
-    file: Path, content: bytes, client: ApiClient | None, environment: str = "", dialog: Dialog = ASKING
-) -> Source | None:
-    """Return the project of a compose file, or of a deployment file with `compose`, and print its remarks; None for
-    other files. Raises InvalidError, NotFoundError, SpecError, ApiError."""
-    if _OWN_KEY.search(content) and b"compose" not in content and file.name != FILE:
-        return None
-    from zlayer.cli.ship.compose_source import read_compose_source, warn_if_stale  # slow to import
-    from zlayer.cli.ship.source import is_compose
+def _refuse_folder(folder: Path) -> NotFoundError:
+    from zlayer.cli.ship.kinds.site import INDEX, find_output  # slow to import
 
-    text = decode_text(content, errors="replace")
-    if (is_stdin(file) or not file.exists()) and is_compose(text):
-        return None  # the parser explains it
-    branch = ANY_BRANCH if environment == PREVIEW and client is None else ""
-    project = read_compose_source(file, text, client, (environment, branch), dialog=dialog)
-    if project is None:
-        warn_if_stale(file, dialog)
-    for remark in project.remarks if project is not None else ():
-        dialog.say(remark)
-    return project
+    fix = f"write a Dockerfile there, or name the folder that has one. For files without {INDEX}, write "
+    output = find_output(folder)
+    return NotFoundError(
+        "there is nothing to ship",
+        where=str(folder.absolute()),
+        why=f"the folder has none of {', '.join(row.usual_file for row in KINDS[:-1])} and {KINDS[-1].usual_file}",
+        fix=f"for the static site: zlayer ship {output}" if output else f"{fix}`static: FOLDER` in {FILE}",
+    )

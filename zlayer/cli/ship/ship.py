@@ -4,32 +4,30 @@ import shlex
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
 import click
 import msgspec
 
-from zlayer.base.files import decode_text, write_atomically
+from zlayer.base.files import write_atomically
 from zlayer.cli.app.consent import ALLOW_MACHINE, YES
 from zlayer.cli.app.deploy import follow_deploy
 from zlayer.cli.app.plan import show_plan
 from zlayer.cli.connection import connect
 from zlayer.cli.output import printable
 from zlayer.cli.parameters import check_environment, environment_option
-from zlayer.cli.ship.address_site import with_address_site
-from zlayer.cli.ship.compose_source import read_compose_source, warn_if_stale
 from zlayer.cli.ship.delivery import Delivery
-from zlayer.cli.ship.deployed import has_image, read_deployed
-from zlayer.cli.ship.deployment_file import KEEP_FILES, Source
+from zlayer.cli.ship.deployed import has_image
+from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.git_note import git_branch
 from zlayer.cli.ship.image_builds import ImageBuilds
-from zlayer.cli.ship.older_servers import lacks_compose_fields
+from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.orders import shared_builds
+from zlayer.cli.ship.reading import find_file, read_project
 from zlayer.cli.ship.report import ShipReport
-from zlayer.cli.ship.source import find_file, read_source
 from zlayer.cli.spec.convert_steps import describe_rights, first_steps
 from zlayer.client.api_client import ApiClient
 from zlayer.convert import service_name
@@ -148,7 +146,18 @@ def ship(
     builds = ImageBuilds(client, builder)
     path = find_file(file)
     branch = git_branch(path.parent) if preview == CURRENT_BRANCH else preview or ""
-    source = _read(path, hosts, port, builds, (environment, branch), client, dialog)
+    reading = Reading(
+        file=path,
+        client=client,
+        environment=environment,
+        branch=branch,
+        dialog=dialog,
+        find_hosts=partial(_find_hosts, hosts),
+        find_port=partial(_find_port, port, builds, path),
+    )
+    source = read_project(reading)
+    if source.made_from is None and source.merged is None:
+        _check_options(source, hosts[-1] if hosts else None, port)
     if source.made_from is not None and (environment or images_from):
         fix = f"ship it once without --env, --from and --preview; then add `environments` to {source.path.name}"
         raise InvalidError(f"{source.made_from} has no environments", fix=fix)
@@ -164,7 +173,7 @@ def ship(
     steps = _first_steps(source, allows_machine=allow_machine)
     if not steps and source.made_from is not None and client.has_deployment(name):
         dialog.confirm(f"There is a deployment {name} already. Replace it?")
-    with _written_file(source):
+    with _written_files(source):
         delivery = deliver(allows_machine=allow_machine)  # mounted paths may contain the written file
         if steps := steps and _first_steps(delivery.source, allows_machine=allow_machine):
             command = "zlayer ship" + " --allow-machine" * (allow_machine or _MACHINE in steps)
@@ -179,13 +188,7 @@ def ship(
         _report(client, accepted, delivery, detach=detach)
     finally:
         if source.made_from is not None:
-            is_beside = source.folder.resolve() == source.made_from.resolve().parent or not source.compose_files
-            place = f" {shlex.quote(str(source.path.parent))}" * (
-                bool(source.compose_files) and source.folder.resolve() != Path.cwd() and is_beside
-            )
-            dialog.say(
-                f"wrote {source.path.name if is_beside else source.path}: keep it in git. Next time: zlayer ship{place}"
-            )
+            dialog.say(_describe_written(source, source.made_from))
     return 0
 
 
@@ -216,57 +219,24 @@ def _confirm_unbuilt(client: ApiClient, source: Source, dialog: Dialog) -> None:
             dialog.confirm(f"{text}. Pull {image} from its registry instead?")
 
 
-def _read(
-    file: Path,
-    hosts: tuple[str, ...],
-    port: int | None,
-    builds: ImageBuilds,
-    target: tuple[str, str],
-    client: ApiClient,
-    dialog: Dialog,
-) -> Source:
-    """Return the deployment file. Asks for the host of a new one at a terminal. `target`: environment and branch.
+def _find_hosts(hosts: tuple[str, ...], is_new: bool) -> tuple[str, ...]:
+    """Return the hosts of the options. A terminal is asked for that of a new project."""
+    if is_new and not hosts and sys.stdin.isatty():
+        hosts = (str(click.prompt(HOST_QUESTION, default="", show_default=False, err=True)).strip(),)
+    return tuple(filter(None, hosts))
 
-    Raises InvalidError.
-    """
 
-    def find_hosts(is_new: bool) -> tuple[str, ...]:
-        if is_new and not hosts and sys.stdin.isatty():
-            answer = str(click.prompt(HOST_QUESTION, default="", show_default=False, err=True)).strip()
-            return (answer,) if answer else ()
-        return tuple(filter(None, hosts))
-
-    def find_host() -> str:
-        if not hosts and sys.stdin.isatty():
-            return str(click.prompt(HOST_QUESTION, default="", show_default=False, err=True)).strip()
-        return hosts[-1] if hosts else ""
-
-    def find_port(exposed: list[int]) -> int:
-        ports = [port] if port else exposed or builds.exposed_ports(file)
-        if not ports:
-            raise InvalidError(
-                "the port of the program is unknown",
-                where=str(file),
-                why="it has no EXPOSE",
-                fix="zlayer ship --port PORT, on which the program listens in its container",
-            )
-        return next((one for one in ports if one in WEB_PORTS), ports[0])
-
-    source = with_address_site(client, read_source(file, find_host, find_port))
-    read = partial(read_compose_source, file, source.text, client, target, find_hosts, dialog=dialog)
-    if source.made_from is None and (project := read()) is not None:
-        source = project
-    elif source.made_from is None:
-        source = msgspec.structs.replace(source, environment=target[0], branch=target[1])
-        _check_options(source, hosts[-1] if hosts else None, port)
-        warn_if_stale(source.path)
-    elif KEEP_FILES in source.text:
-        deployed = read_deployed(client, source.parse().name, "", "")
-        source = source.without_kept_files() if lacks_compose_fields(client, source, deployed) else source
-        source = msgspec.structs.replace(source, deployed=deployed)
-    for remark in source.remarks:
-        dialog.say(remark)
-    return source
+def _find_port(port: int | None, builds: ImageBuilds, dockerfile: Path, exposed: list[int]) -> int:
+    """Return the port of a new service. Raises InvalidError."""
+    ports = [port] if port else exposed or builds.exposed_ports(dockerfile)
+    if not ports:
+        raise InvalidError(
+            "the port of the program is unknown",
+            where=str(dockerfile),
+            why="it has no EXPOSE",
+            fix="zlayer ship --port PORT, on which the program listens in its container",
+        )
+    return next((one for one in ports if one in WEB_PORTS), ports[0])
 
 
 def _check_options(source: Source, host: str | None, port: int | None) -> None:
@@ -280,25 +250,30 @@ def _check_options(source: Source, host: str | None, port: int | None) -> None:
 
 
 @contextmanager
-def _written_file(source: Source) -> Iterator[None]:
-    """Write a new deployment file, or one with a new host, and undo that if the block fails: then nothing was deployed.
+def _written_files(source: Source) -> Iterator[None]:
+    """Write the new and changed files, and undo that if the block fails: then nothing was deployed.
 
-    It is written before the build, because it may be in the build's context. The next build finds the same files.
+    They are written before the build, because they may be in its context. The next build finds the same files.
     """
-    before = source.path.read_bytes() if source.made_from is None else None
-    if before is not None and source.own_text in ("", decode_text(before)):
+    with ExitStack() as undo:
+        for path, text in source.files.items():
+            before, mode = (path.read_bytes(), path.stat().st_mode & 0o777) if path.exists() else (None, 0o644)
+            write_atomically(path, text.encode(), mode=mode)
+            if before is None:
+                undo.callback(path.unlink, missing_ok=True)
+            else:
+                undo.callback(write_atomically, path, before, mode=mode)
         yield
-        return
-    mode = 0o644 if before is None else source.path.stat().st_mode & 0o777
-    write_atomically(source.path, (source.own_text or source.text).encode(), mode=mode)
-    try:
-        yield
-    except BaseException:
-        if before is None:
-            source.path.unlink(missing_ok=True)
-        else:
-            write_atomically(source.path, before, mode=mode)
-        raise
+        undo.pop_all()
+
+
+def _describe_written(source: Source, made_from: Path) -> str:
+    """The next command needs the folder if the files are beside a `made_from` in another one."""
+    folder = source.folder.resolve()
+    is_beside = folder == made_from.resolve().parent
+    names = ", ".join(path.name if is_beside or path.is_absolute() else str(path) for path in source.files)
+    place = f" {shlex.quote(str(made_from.parent))}" * (is_beside and folder != Path.cwd())
+    return f"wrote {names}: keep {'it' if len(source.files) == 1 else 'them'} in git. Next time: zlayer ship{place}"
 
 
 def _first_steps(source: Source, *, allows_machine: bool = False) -> str:
@@ -314,8 +289,8 @@ def _first_steps(source: Source, *, allows_machine: bool = False) -> str:
 
 def _print_dry_run(source: Source, *, builds_images: bool) -> bool:
     """Print the new deployment file, and what would be stored and built. Return whether the node can plan it."""
-    if source.made_from is not None:
-        click.echo(f"would write {source.path}:\n{source.own_text or source.text}")
+    for path, text in source.files.items() if source.made_from is not None else ():
+        click.echo(f"would write {path}:\n{text}")
     if source.secrets:
         click.echo(f"would store the secrets {', '.join(source.secrets)}")
     for build, services in shared_builds(source.parse()) if builds_images else ():

@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from zlayer.cli.connection import connect
-from zlayer.cli.ship.reading import read_project
+from zlayer.cli.ship.reading import read_file
 from zlayer.cli.spec.files import folder_of, read_utf8
 from zlayer.client.error_pages import read_error_pages
 from zlayer.config import SpecLimits
@@ -60,8 +60,8 @@ def export(form: str, source: str, output: Path | None) -> None:
 def _read_file(file: Path) -> Deployment:
     """Raises SpecError, InvalidError."""
     content, folder = read_utf8(file), folder_of(file)
-    if (project := read_project(file, content, None)) is not None:
-        return project.parse()
+    if (merged := read_file(file, None, content=content).merged) is not None:
+        return merged.require()
     pages = read_error_pages(content.decode(errors="replace"), folder)
     return parse(content, source=str(file), limits=SpecLimits(), folder=folder, error_pages=pages).require()
 

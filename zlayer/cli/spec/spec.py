@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 
 from zlayer.cli.parameters import environment_option
-from zlayer.cli.ship.reading import read_project
+from zlayer.cli.ship.reading import read_file
 from zlayer.cli.spec.files import display_name, folder_of, read_utf8
 from zlayer.cli.spec.source_lines import echo_mistakes
 from zlayer.client.error_pages import read_error_pages
@@ -98,12 +98,12 @@ def _parse(file: Path, environment: str = "") -> Parsed | None:
     content = read_utf8(file)
     folder = folder_of(file)
     try:
-        project = read_project(file, content, None, environment)
+        merged = read_file(file, None, environment, content=content).merged
     except SpecInvalidError as exc:
         echo_mistakes(map(str, exc.mistakes), display_name(file), content.decode(errors="replace"))
         return None
-    if project is not None:
-        return _with_warnings(project.parsed)
+    if merged is not None:
+        return _with_warnings(merged)
     pages = read_error_pages(content.decode(errors="replace"), folder)
     parsed = parse(
         content,

@@ -2,27 +2,39 @@
 
 import os
 import subprocess
+import sys
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from zlayer.cli.ship.compose_source import read_compose_source
+from zlayer.cli.ship import reading
 from zlayer.cli.ship.context_secrets import list_secret_files, secrets_warning
 from zlayer.cli.ship.context_size import LARGE_BYTES, context_warning
+from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.git_note import git_note
 from zlayer.cli.ship.image_builds import _sent_text
+from zlayer.cli.ship.kinds.kind import NewProject, Reading
 from zlayer.cli.ship.orders import make_order
-from zlayer.cli.ship.source import Source, find_file, read_source
+from zlayer.cli.ship.reading import find_file, read_project
 from zlayer.errors import InvalidError, NotFoundError
 
 COMPOSE = "services:\n  web: {build: ., ports: ['8080:80']}\n"
 
 
 def read(file: Path, host: str = "") -> Source:
-    source = read_source(file, lambda: host, lambda exposed: exposed[0])
-    project = read_compose_source(file, source.text, None, find_hosts=lambda _: [host] * bool(host))
-    return project or source
+    return read_project(Reading(file=file, find_hosts=lambda _: [host] * bool(host)))
+
+
+def test_a_new_kind_needs_one_module_and_one_row(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    services, files = {"web": {"image": {"build": "."}}}, {tmp_path / "Dockerfile": "FROM a"}
+    project = NewProject(folder=tmp_path, services=services, files=files)
+    monkeypatch.setitem(
+        sys.modules, "zlayer.cli.ship.kinds.go", Mock(find_file=lambda *_: "go.mod", read=lambda _: project)
+    )
+    monkeypatch.setattr(reading, "KINDS", (*reading.KINDS, reading.KindRow("go", "go.mod", needs_ship=True)))
+    source = read(find_file(tmp_path))
+    assert ([*source.parse().services], source.files) == (["web"], {tmp_path / "zlayer.yaml": source.text, **files})
 
 
 def test_the_deployment_file_comes_before_compose_file_and_dockerfile(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from zlayer.cli.ship.compose_source import read_compose_source
-from zlayer.cli.ship.source import Source
+from zlayer.cli.ship.deployment_file import Source
 from zlayer.config import SpecLimits
 from zlayer.data.databases.seeds_core import find_recipes
 from zlayer.errors import ConflictError, InvalidError

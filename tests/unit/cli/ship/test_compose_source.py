@@ -8,8 +8,8 @@ from click.testing import CliRunner
 
 from zlayer.cli.main import cli
 from zlayer.cli.ship.compose_source import read_compose_source, warn_if_stale
+from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.mounts.local_files import find_sent_text
-from zlayer.cli.ship.source import Source
 from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.config import SpecLimits
 from zlayer.convert import Direct, Disk, convert

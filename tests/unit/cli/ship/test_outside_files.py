@@ -7,8 +7,8 @@ import pytest
 from rig.cli.git import commit_all
 
 from zlayer.cli.ship.compose_source import read_compose_source
+from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import Dialog
-from zlayer.cli.ship.source import Source
 from zlayer.errors import InvalidError
 from zlayer.model.origins import OriginsView
 

@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from zlayer.cli.images.folder_image import list_site, make_image
+from zlayer.cli.ship.kinds.kind import Reading
+from zlayer.cli.ship.reading import find_file, read_project
 from zlayer.cli.ship.site_core import find_immutable, find_mistakes, find_unhashed
 from zlayer.cli.ship.sites import Sites, _list_checked
-from zlayer.cli.ship.source import find_file, read_source
 from zlayer.errors import InvalidError, NotFoundError
 from zlayer.model.deployment import Deployment, Endpoint, ImageSpec, Service
 from zlayer.model.edge.static import Static
@@ -29,7 +30,7 @@ def write(*names: str):
 
 
 def source_of(folder: str):
-    return read_source(find_file(Path(folder)), lambda: "shop.example.com", lambda _: 0)
+    return read_project(Reading(file=find_file(Path(folder)), find_hosts=lambda _: ["shop.example.com"]))
 
 
 def layers_of(folder: Path):

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from rig.cli.git import clone, commit_all, git
 
+from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.mounts.tracked_files import TrackedFiles
-from zlayer.cli.ship.source import Source
 from zlayer.cli.ship.source_files import SourceFiles
 
 

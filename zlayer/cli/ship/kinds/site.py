@@ -1,18 +1,44 @@
-"""Writes the deployment file for a folder with index.html."""
+"""A folder with index.html, which becomes a static site."""
 
 import os
+from collections.abc import Collection
 from pathlib import Path
 
 from zlayer.cli.images.folder_image import list_site
+from zlayer.cli.ship.deployment_file import FILE, Source, read_text
+from zlayer.cli.ship.kinds.kind import NewProject, Reading
+from zlayer.cli.ship.new_project import SERVICE, describe_endpoint
 from zlayer.cli.ship.site_core import FALLBACK_PAGE, find_fallback, find_immutable
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import Deployment
+from zlayer.spec import read_compose
 
 INDEX = "index.html"
 START_PAGES = (INDEX, "index.htm", FALLBACK_PAGE)  # each marks a folder as a site
 # Folders that site generators write, and delete before the next build
 _OUTPUTS = ("dist", "build", "out", "public", "_site", "site", "_build", ".output", "output")
 _PROJECT_FILES = ("package.json", "composer.json", "Gemfile", "Trunk.toml")
+
+
+def find_file(_folder: Path, names: Collection[str]) -> str | None:
+    """See `Kind`."""
+    return next((name for name in START_PAGES if name in names), None)
+
+
+def read(reading: Reading) -> Source | NewProject | None:
+    """See `Kind`. The project's deployment file counts if it publishes the site."""
+    if reading.file.name not in START_PAGES:
+        return None
+    site = reading.file.parent
+    project = find_project(site)
+    if not (file := project / FILE).exists():
+        static, endpoint = describe_site(site, project), describe_endpoint(reading) | {"expose": "public"}
+        return NewProject(folder=project, services={SERVICE: {"static": static, "endpoints": [endpoint]}})
+    text = read_text(file)
+    if read_compose(text, str(file)) is None and has_site(Source(file, text).parse(), project, site):
+        return Source(file, text, environment=reading.environment, branch=reading.branch)
+    fix = f"add a service with `static: {os.path.relpath(site, project)}` to it, then: zlayer ship {file}"
+    raise InvalidError(f"{file} exists already, and does not publish {site}", fix=fix)
 
 
 def find_project(site: Path) -> Path:

@@ -1,0 +1,58 @@
+"""A folder with a Dockerfile, which becomes one service."""
+
+import posixpath
+import re
+from collections.abc import Collection
+from pathlib import Path
+
+from zlayer.base.files import decode_text
+from zlayer.cli.ship.deployment_file import FILE, KEEP_FILES, check_is_new
+from zlayer.cli.ship.kinds.kind import NewProject, Reading
+from zlayer.cli.ship.new_project import SERVICE, describe_endpoint
+from zlayer.cli.ship.orders import DOCKERFILES
+from zlayer.convert import exposed_ports
+from zlayer.convert.dockerfile import read_stages
+
+_UNUSED_DOTENV = (
+    f".env does not set variables of the container: write them below `env` in {FILE}, and store passwords with "
+    "`zlayer secret import`"
+)
+
+
+def find_file(_folder: Path, names: Collection[str]) -> str | None:
+    """See `Kind`."""
+    return next((name for name in DOCKERFILES if name in names), None)
+
+
+def read(reading: Reading) -> NewProject | None:
+    """See `Kind`."""
+    file, folder = reading.file, reading.file.absolute().parent
+    if not _is_dockerfile(file):
+        return None
+    check_is_new(file)
+    build = "." if file.name in DOCKERFILES else {"context": ".", "file": file.name}
+    endpoint = describe_endpoint(reading)
+    endpoint |= {"port": reading.find_port(exposed_ports(file.read_bytes())), "expose": "public"}
+    service = {"image": {"build": build}, "endpoints": [endpoint], KEEP_FILES: True}
+    if volumes := _name_volumes(file):
+        service["volumes"] = [{"name": name, "target": path} for name, path in volumes.items()]
+    remarks = (_UNUSED_DOTENV,) if (folder / ".env").is_file() else ()
+    return NewProject(folder=folder, services={SERVICE: service}, remarks=remarks)
+
+
+def _is_dockerfile(path: Path) -> bool:
+    """Return whether a file is a Dockerfile, by its name: `Dockerfile`, `Dockerfile.prod`, `web.dockerfile`."""
+    name, kinds = path.name.lower(), [kind.lower() for kind in DOCKERFILES]
+    return any(name == kind or name.startswith(f"{kind}.") or name.endswith(f".{kind}") for kind in kinds)
+
+
+def _name_volumes(file: Path) -> dict[str, str]:
+    """Return the path of each VOLUME by a name for it."""
+    stages = read_stages(decode_text(file.read_bytes(), errors="replace"))
+    paths = (posixpath.normpath(path) for stage in stages for path in stage.volumes if path.startswith("/"))
+    volumes: dict[str, str] = {}
+    for path in dict.fromkeys(path for path in paths if path != "/"):
+        ends = ("-".join(path.split("/")[-count:]) for count in range(1, path.count("/") + 1))
+        names = (re.sub(r"[^A-Za-z0-9_.-]+", "-", end).strip("-._")[:63] for end in ends)
+        volumes[next((name for name in names if name and name not in volumes), f"data-{len(volumes)}")] = path
+    return volumes
