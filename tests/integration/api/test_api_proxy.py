@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
+from rig.api.remote import reached
 from rig.control.control_plane import ControlPlane, serving, shop
 from rig.node.dataplane.proxy import Plane, backend, free_port, get, http_backend, ok, route, routing, until
 
@@ -19,8 +20,8 @@ from zlayer.node.dataplane import DataPlaneCollector
 
 
 @asynccontextmanager
-async def proxied(api: ControlPlane, allocation: str = "shop.web.1") -> AsyncIterator[None]:
-    """Send five requests to `/hello` through a data plane."""
+async def proxied(api: ControlPlane, allocation: str = "shop.web.1", target: str = "/hello") -> AsyncIterator[None]:
+    """Send five requests through a data plane."""
     plane, port = api.dataplane, free_port()
     api.proxy_folder.mkdir()
     keeper = Plane(api.proxy_folder, 1)
@@ -30,7 +31,7 @@ async def proxied(api: ControlPlane, allocation: str = "shop.web.1") -> AsyncIte
             await plane.start()
             await plane.apply(routing(port, route(backend(up.port, name=allocation))), NodeCertificates())
             for _ in range(5):
-                assert (await get(port, "/hello", host="shop.example")).status == 200
+                assert (await get(port, target, host="shop.example")).status == 200
             counters = plane.counters
             assert counters is not None
             slot = plane.endpoint_slots["test", "web", "http"]
@@ -69,6 +70,18 @@ async def test_top_slow_and_trace_show_the_requests(tmp_path: Path) -> None:
         missing = await api.zlayer("proxy", "trace", "--host", "nobody.example")
         assert missing.code != 0
         assert "the proxy has no such request" in missing.err
+
+
+async def test_a_reader_neither_sees_nor_searches_queries(tmp_path: Path) -> None:
+    async with serving(tmp_path) as api, reached(api) as remote, proxied(api, target="/reset?token=abc"):
+
+        async def targets(role: str, path: str) -> set[str]:
+            answer = await remote.get(f"/api/v1/proxy/requests?path={path}", await remote.token(role))
+            return {request["target"] for request in answer.json}
+
+        assert await targets("operator", "/reset%3Ftoken=a") == {"/reset?token=abc"}
+        assert await targets("reader", "/reset") == {"/reset"}
+        assert await targets("reader", "/reset%3Ftoken=a") == set()
 
 
 async def test_replicas_have_the_same_names_as_in_the_status(tmp_path: Path) -> None:

@@ -116,6 +116,12 @@ def check_may_deploy(request: Request[Any, Any, Any], spec: Deployment) -> None:
         check_deployment(request, spec.name)
 
 
+def may_read_queries(request: Request[Any, Any, Any]) -> bool:
+    """Return whether the caller may see the query strings of visitors' requests, which may contain their tokens."""
+    principal = request.scope.get(PRINCIPAL)
+    return not isinstance(principal, Principal) or principal.may("operator")
+
+
 def may_store_secrets(request: Request[Any, Any, Any]) -> bool:
     """Return whether the caller may use the routes that change secrets."""
     principal = request.scope.get(PRINCIPAL)

@@ -5,6 +5,7 @@ from typing import Annotated, Any
 from litestar import Request, get, post
 from litestar.params import FromQuery, JSONBody, QueryParameter
 
+from zlayer.api.auth.authorization import may_read_queries
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import MACHINE, OwnNode
 from zlayer.api.problems import problems
@@ -81,6 +82,7 @@ async def upgrade_proxy(
 )
 def list_requests(
     own_node: OwnNode,
+    request: Request[Any, Any, Any],
     trace: FromQuery[str] = "",
     endpoint: FromQuery[str] = "",
     host: FromQuery[str] = "",
@@ -90,7 +92,8 @@ def list_requests(
 ) -> list[ProxyRequest]:
     """List recent requests, the newest or the `slowest` first.
 
-    `trace` is a trace id, span id or request id. `endpoint`, `host` and `path` select by prefix.
+    `trace` is a trace id, span id or request id. `endpoint`, `host` and `path` select by prefix. Targets have
+    their query only for the roles operator and admin.
     """
     return proxy_requests(
         own_node.proxy,
@@ -101,6 +104,7 @@ def list_requests(
         host=host,
         path=path,
         slowest=slowest,
+        has_queries=may_read_queries(request),
     )
 
 

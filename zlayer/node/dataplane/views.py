@@ -4,6 +4,8 @@ import asyncio
 import time
 from collections.abc import Callable, Iterator, Mapping
 
+import msgspec
+
 from zlayer.base.aio import in_thread
 from zlayer.base.clock import Clock
 from zlayer.base.series_file import wait_for_minute
@@ -134,10 +136,12 @@ def proxy_requests(
     host: str = "",
     path: str = "",
     slowest: bool = False,
+    has_queries: bool = True,
 ) -> list[ProxyRequest]:
     """Return requests from the flight recorder: the latest first, or the slowest.
 
-    `trace`: a trace id, span id or request id. `endpoint`, `host` and `path` are prefixes. Raises DataPlaneError.
+    `trace`: a trace id, span id or request id. `endpoint`, `host` and `path` are prefixes. Without `has_queries`,
+    targets end before `?`, also for `path`, by which a caller could guess a query. Raises DataPlaneError.
     """
     if not plane.watcher.has_recorder:
         raise DataPlaneError("the data plane's flight recorder cannot be read", fix=_FIX)
@@ -154,10 +158,15 @@ def proxy_requests(
             and request.target.startswith(path)
         )
 
-    matches = [request for request in plane.watcher.requests() if is_wanted(request)]
+    recorded = plane.watcher.requests()
+    matches = list(filter(is_wanted, recorded if has_queries else map(_without_query, recorded)))
     matches.sort(key=lambda request: (request.end_us or 0) if slowest else request.start_ns, reverse=True)
     offset_s = clock.now() - time.monotonic()
     return [_view(plane, request, offset_s) for request in matches[:limit]]
+
+
+def _without_query(request: Request) -> Request:
+    return msgspec.structs.replace(request, target=request.target.partition("?")[0])
 
 
 def _view(plane: DataPlane, request: Request, offset_s: float) -> ProxyRequest:
