@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from rig.api.browser import browsing
-from rig.api.remote import reached
+from rig.api.remote import Remote, reached
 from rig.control.control_plane import serving, shop
 from rig.security.issuer import ADA, CLIENT, Issuer
 
@@ -94,3 +94,12 @@ async def test_a_person_signs_in_with_a_provider_and_out_again(tmp_path: Path) -
                 await browser.run(f"{button}.click()")
                 await browser.until("document.body?.innerText.includes('eve@elsewhere.example has no access')")
                 assert await browser.faults() == []
+                await browser.open("about:blank")  # a tab that has kept a token which the server now refuses
+                await browser.open(f"https://localhost:{remote.port}/ui/#token={await revoked_token(remote)}")
+                await browser.until(f"{button} !== undefined && document.body.innerText.includes('revoked')")
+
+
+async def revoked_token(remote: Remote) -> str:
+    token = await remote.token("reader")
+    await remote.plane.access.revoke(token, "root")
+    return token

@@ -17,8 +17,12 @@ export class ApiError extends Error {
 export class NoResponseError extends Error {}
 
 export const token = {
+  refusal: null, // the error with which the API refused the last token
   get: () => sessionStorage.getItem(TOKEN_KEY) ?? "",
-  set: (text) => sessionStorage.setItem(TOKEN_KEY, text),
+  set: (text) => {
+    token.refusal = null;
+    sessionStorage.setItem(TOKEN_KEY, text);
+  },
   forget: () => sessionStorage.removeItem(TOKEN_KEY),
 };
 
@@ -81,7 +85,12 @@ async function ask(path, query, signal, request = {}) {
   else ahead_ms = 0;
   if (answer.ok) return answer;
   if ([502, 504].includes(answer.status)) throw new NoResponseError(); // a proxy in front of the node sent this status
-  throw new ApiError(answer.status, await answer.json().catch(() => ({})));
+  const error = new ApiError(answer.status, await answer.json().catch(() => ({})));
+  if (error.status === 401 && secret && secret === token.get()) {
+    token.forget(); // even the routes of the sign-in refuse a request with an invalid token
+    token.refusal = error;
+  }
+  throw error;
 }
 
 async function reading(read) {

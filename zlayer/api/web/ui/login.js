@@ -12,10 +12,10 @@ export function report(error) {
   message = error === null ? "" : error instanceof ApiError ? error.message : "The node does not respond.";
 }
 
-// `refusal`: the API's error with status 401. `entered` is called when a token is valid.
-export function login(refusal, entered, redraw) {
-  const hadToken = token.get() !== "";
-  const text = message || (hadToken ? `${refusal.message}${refusal.fix ? `: ${refusal.fix}` : ""}` : "");
+// `entered` is called when a token is valid.
+export function login(entered, redraw) {
+  const { refusal } = token;
+  const text = message || (refusal ? `${refusal.message}${refusal.fix ? `: ${refusal.fix}` : ""}` : "");
   const submit = async (event) => {
     event.preventDefault();
     const field = event.currentTarget.elements.token;

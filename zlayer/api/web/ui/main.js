@@ -66,7 +66,7 @@ function render() {
   const view = VIEWS[place.name];
   document.title = isSignedOut ? "Sign in – zlayer" : `${view.title(place.parts)} – zlayer`;
   const content = isSignedOut
-    ? login(live.authError, onSignedIn, scheduleDraw)
+    ? login(onSignedIn, scheduleDraw)
     : h("main", { id: "main", key: location.hash }, view.view(live, place.parts, scheduleDraw));
   show(document.body, [
     h("a", { class: "skip", href: "#main", onclick: skip }, "Skip to the content"),
