@@ -15,6 +15,7 @@ FILES = {
     "e2e/api/test_c.py": {"api": ""},
 }
 PROMISES = (  # a real test of each main promise of the README
+    "e2e/api/test_e2e_dashboard_tour.py::test_an_operator_sees_services",
     "e2e/cli/test_e2e_machine_add.py::test_two_empty_servers_become_a_cluster",
     "e2e/data/test_e2e_lost_minute.py::test_a_new_machine_recovers",
     "cluster/test_cluster_chaos.py::test_a_new_leader_decides",

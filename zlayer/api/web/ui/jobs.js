@@ -2,7 +2,7 @@
 
 import { runNow } from "./actions.js";
 import { h } from "./dom.js";
-import { runs } from "./feeds.js";
+import { CRONS, runs } from "./feeds.js";
 import { ago, formatDuration, time, until } from "./format.js";
 import { breakable, empty, errorNotice, heading, link, loading, state, table } from "./parts.js";
 
@@ -39,6 +39,20 @@ export function jobTable(live) {
     { name: "Message", kind: "text", cell: (one) => one.last_run?.message ?? "" },
   ];
   return table("Jobs", columns, found, (one) => one.name);
+}
+
+// The schedule and the last run of a job or cron, as entries for `facts`.
+export function runFacts(live, { deployment, name }) {
+  const job = `${deployment}.${name}`;
+  live.addFeeds([CRONS, runs(job)]);
+  const cron = live.value(CRONS.key)?.find((one) => one.name === job);
+  const stored = live.value(runs(job).key);
+  const last = stored?.[0];
+  return [
+    ["Schedule", cron && schedule(cron)],
+    ["Next run", cron && next(cron)],
+    ["Last run", last ? [state(last.status), ` ${ago(last.created_at)} `, link(`logs/${deployment}/${name}/${last.run}`, "Logs")] : stored && "never"],
+  ];
 }
 
 const schedule = (cron) => (cron ? [h("code", null, cron.schedule), ` ${cron.timezone}`] : "–");

@@ -8,6 +8,7 @@ import { h } from "./dom.js";
 import { NODES, PROBLEMS, TRAFFIC, VOLUMES, backups, deployment, revisions, slowest, variables } from "./feeds.js";
 import { marks, memoryFigure, trafficFigures } from "./figures.js";
 import { age, ago, bytes, cores, latency, time } from "./format.js";
+import { runFacts } from "./jobs.js";
 import { addresses, empty, errorNotice, facts, heading, link, loading, place, section, state, table } from "./parts.js";
 import { problemList } from "./problems.js";
 import { serviceState } from "./states.js";
@@ -52,10 +53,10 @@ export function view(live, [name, service], redraw) {
         },
         redraw,
       ),
-    section("Replicas", found.instances.length ? replicas(found.instances) : empty("No replicas.")),
+    found.rtype === "service" && section("Replicas", found.instances.length ? replicas(found.instances) : empty("No replicas.")),
     dataSections(live, found),
     hasTraffic && section("Slowest recent requests", requests(live.value(`slowest ${id}`), found.instances)),
-    section("Configuration", configuration(found, commitOf(live.value(`revisions ${name}`) ?? [], found.revision))),
+    section("Configuration", configuration(live, found, commitOf(live.value(`revisions ${name}`) ?? [], found.revision))),
     environment(live.value(`variables ${id}`)),
   ];
 }
@@ -152,8 +153,7 @@ function environment(found) {
   ];
 }
 
-function configuration(found, commit) {
-  const { scale } = found;
+function configuration(live, found, commit) {
   const places = found.endpoints.map((one) => h("li", { key: one.name }, `${one.name}: `, place(one)));
   return facts(
     [
@@ -161,8 +161,7 @@ function configuration(found, commit) {
       ["Commit", commit && h("code", null, commit)],
       ["Endpoints", places.length ? h("ul", { class: "plain" }, places) : ""],
       ["Cache", found.endpoints.filter((one) => one.cache).map(cacheShare).join("; ")],
-      ["Desired replicas", scale ? `${found.desired_replicas}: ${scale.reason}` : found.desired_replicas],
-      ["Load per replica", (scale?.targets ?? []).map(target).join(", ")],
+      ...(found.rtype === "service" ? scaleFacts(found) : runFacts(live, found)),
       [
         "Labels",
         Object.entries(found.labels).map(([name, value]) =>
@@ -172,6 +171,11 @@ function configuration(found, commit) {
     ].filter(([, value]) => !Array.isArray(value) || value.length),
   );
 }
+
+const scaleFacts = ({ scale, desired_replicas }) => [
+  ["Desired replicas", scale ? `${desired_replicas}: ${scale.reason}` : desired_replicas],
+  ["Load per replica", (scale?.targets ?? []).map(target).join(", ")],
+];
 
 function cacheShare({ name, cache: { requests, hits } }) {
   return requests ? `${name}: ${Math.floor((100 * hits) / requests)}% hits of ${requests} requests` : `${name}: no requests yet`;
