@@ -24,7 +24,7 @@ from zlayer.model.cluster import (
 from zlayer.model.edge.cache import PurgeRecord
 from zlayer.model.edge.dns_zones import AddressReport, DnsHostRecord
 from zlayer.model.editions import EditionRecord
-from zlayer.model.election import LeaderRecord
+from zlayer.model.election import ElectionRecord, LeaderRecord
 from zlayer.model.image import UpdatesRecord, UploadsRecord
 from zlayer.model.jobs import JobRecord, RunRecord
 from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
@@ -133,6 +133,7 @@ class Tables:
         self.server_keys = Records(store, "keys/servers", ServerKeyRecord)
         self.authority_change = Records(store, "members/authority", AuthorityChange)
         self.authority_steps = Records(store, "members/steps", AuthorityStep)
+        self.member_restart = Records(store, "members/restart", ElectionRecord)
         self.traces = Records(store, "traces", TraceCursor)
         self.access_keys = Records(store, "access/keys", ApiKeyRecord)
         self.access_revoked = Records(store, "access/revoked", RevokedRecord)

@@ -8,6 +8,9 @@ from zlayer.model.cluster import MemberRecord
 
 QUOTA_BYTES = 2 << 30  # etcd refuses writes beyond this size; a thousand services need about ten MiB
 REQUEST_BYTES = 4 << 20  # a transaction as large as StoreLimits allows, including its overhead
+# etcd keeps the entries since its last snapshot in memory. With the default of 3.4 and 3.5, 100,000, the reports of an
+# idle cluster take over 400 MiB.
+SNAPSHOT_ENTRIES = 5000
 
 
 class MemberFiles:
@@ -45,6 +48,11 @@ def quota_option(record: MemberRecord) -> str:
     stop writes for which the voters have space.
     """
     return f"--quota-backend-bytes={QUOTA_BYTES if record.is_first or record.is_voter else 2 * QUOTA_BYTES}"
+
+
+def snapshot_option() -> str:
+    """Return the option that limits a member's log in memory."""
+    return f"--snapshot-count={SNAPSHOT_ENTRIES}"
 
 
 def build_command(
@@ -100,4 +108,5 @@ def build_command(
         "log-level": "warn",
         **({"force-new-cluster": "true"} if is_forced else {}),
     }
-    return [program.path, *(f"--{name}={value}" for name, value in options.items()), quota_option(record)]
+    words = (f"--{name}={value}" for name, value in options.items())
+    return [program.path, *words, quota_option(record), snapshot_option()]

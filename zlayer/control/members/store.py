@@ -13,10 +13,11 @@ import msgspec
 from zlayer.base.aio import supervise
 from zlayer.base.clock import Clock
 from zlayer.config import Config
-from zlayer.control.members.command_core import MemberFiles, member_url, quota_option
+from zlayer.control.members.command_core import MemberFiles, member_url, quota_option, snapshot_option
 from zlayer.control.members.credentials import client_tls, renew_certificate
 from zlayer.control.members.local_member import write_member
-from zlayer.control.members.process import MemberProcess, check_filled
+from zlayer.control.members.process import MemberProcess, check_filled, find_program, last_version
+from zlayer.control.members.restarts import restart_in_turn
 from zlayer.control.members.upkeep import Upkeep, add_member, list_members
 from zlayer.control.members.voters_core import Member
 from zlayer.errors import ForbiddenError, HostError, StoreUnavailableError
@@ -75,7 +76,11 @@ class MemberStore(EtcdStore):
         except BaseException:
             await self.close()
             raise
-        turns = {"etcd": self._restart_when_exited, "members": self._maintain_members}
+        turns = {
+            "etcd": self._restart_when_exited,
+            "members": self._maintain_members,
+            "etcd options": self._follow_options,
+        }
         self._tasks = [
             asyncio.create_task(supervise(name, turn, self._clock, self._loop_limits), name=name)
             for name, turn in turns.items()
@@ -141,6 +146,20 @@ class MemberStore(EtcdStore):
             async with asyncio.timeout(SETTLED_S):
                 await self._process.ended()
             raise HostError("etcd exits right after its start", why=self._process.last_words())
+
+    async def _follow_options(self) -> None:
+        """Restart an etcd that an earlier release has started without a limit for its log."""
+        await self._clock.sleep(CHECK_INTERVAL_S)
+        if not self._process.has_option(snapshot_option()):
+            await find_program(
+                await asyncio.to_thread(last_version, self.files)
+            )  # raises if etcd could not start again
+            await restart_in_turn(self, self.record.node, self._restart_outdated)
+
+    async def _restart_outdated(self) -> None:
+        if not self._process.has_option(snapshot_option()):  # etcd may only have been starting
+            log.info("restarting etcd with the options of this release")
+            await self.restart_member()
 
     async def _maintain_members(self) -> None:
         await self._check_membership()

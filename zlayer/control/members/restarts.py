@@ -1,0 +1,42 @@
+"""Lets the servers restart their etcd members one at a time, and only while all members are healthy."""
+
+import time
+from collections.abc import Awaitable, Callable
+
+from zlayer.control.members.upkeep import STATUS_S, list_members
+from zlayer.errors import StoreUnavailableError
+from zlayer.model.election import ElectionRecord
+from zlayer.store import CLUSTER, Tables
+from zlayer.store.etcd import EtcdClient, EtcdStore
+from zlayer.store.etcd import messages_pb2 as pb
+from zlayer.store.etcd.calls import RANGE
+
+LOCK_S = 120.0  # longer than a member may take to stop and start; frees the lock of a killed server
+
+
+async def restart_in_turn(store: EtcdStore, node: str, restart: Callable[[], Awaitable[None]]) -> None:
+    """Call `restart`, unless another member restarts or is unhealthy. Raises StoreError, and what `restart` raises."""
+    tables = Tables(store)
+    # A replacement of the authority restarts the members in its own order
+    if (await tables.authority_change.get(CLUSTER)).value is not None or not await _are_all_healthy(store.client):
+        return
+    lease, lock = await store.lease_grant(LOCK_S), ElectionRecord(holder=node, since=time.time())
+    has_lock = await tables.member_restart.put(CLUSTER, lock, if_revision=0, lease=lease)
+    if has_lock and await _are_all_healthy(store.client):  # another member may have restarted since the first check
+        await restart()
+    await store.lease_revoke(lease)
+
+
+async def _are_all_healthy(client: EtcdClient) -> bool:
+    """Return whether all members answer, and each voter has caught up. A member reports its status also without a
+    quorum, but then serves no linearizable read."""
+    members = await list_members(client)
+    if not all(member.answers for member in members):
+        return False
+    try:
+        for member in members:
+            if not member.is_learner:
+                await client.call(RANGE, pb.RangeRequest(key=b"health"), at=member.place, timeout_s=STATUS_S)
+    except StoreUnavailableError:
+        return False
+    return True
