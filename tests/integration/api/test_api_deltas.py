@@ -296,3 +296,17 @@ async def test_a_limited_token_gets_the_same_answers_as_without_the_foreign_laye
     await node.send(local, name)
     assert await ask(limited) == before
     assert all(own != other for own, other in zip((await ask(admin))[4:], before[4:], strict=True))
+
+
+async def test_a_preview_key_cannot_name_the_image_with_the_files_of_production(node: Node) -> None:
+    plane = node.remote.plane
+    await plane.use_newest_edition()
+    body = {"name": "ci", "role": "reader", "deployments": ["shop"], "previews": True}
+    key = (await plane.request("POST", "/api/v1/access/keys", body)).json["key"]
+    node.token = deployer = await node.remote.token("deployer", "shop")
+    await node.send(node.build("1"), MOUNT)
+    (stored,) = (await plane.request("GET", "/api/v1/images")).json
+    asked = {"reference": "zlayer.local/shop-preview-x/web:1", "digest": stored["digest"]}
+    for token, status in ((key, 404), (deployer, 200)):
+        assert (await node.remote.request("HEAD", f"/api/v1/content/{stored['digest']}", token=token)).status == status
+        assert (await node.remote.request("POST", "/api/v1/images/import", asked, token=token)).status == status

@@ -59,7 +59,7 @@ class BuildRoutes(Controller):
         node = _find_builder(deps, builder, is_deployer=has_route_role(request))
         log_write(request, "build-image", "", node=node.name)
         answer = deps.nodes.stream(node.id, BuildImage(), (sender := _Sender(request.stream())).chunks())
-        lines = await start_stream(_stream_lines(answer, sender, deps.node.images, limits_of(request)))
+        lines = await start_stream(_stream_lines(answer, sender, deps.node.images, request))
         live: Response[Any] = LiveResponse(lines, streams, "application/x-ndjson")
         return live
 
@@ -107,7 +107,7 @@ def _find_builder(deps: ServerDeps, name: str, *, is_deployer: bool) -> NodeReco
 
 
 async def _stream_lines(
-    answer: AsyncGenerator[bytes, None], sender: _Sender, images: Images, deployments: tuple[str, ...]
+    answer: AsyncGenerator[bytes, None], sender: _Sender, images: Images, request: Request[Any, Any, Any]
 ) -> AsyncGenerator[bytes, None]:
     """Yield the lines of the response. An error before the first line is raised, so that it sets the status."""
     has_begun = False
@@ -116,7 +116,7 @@ async def _stream_lines(
             async for kind, body in frames:
                 if kind == FrameKind.IMAGE:
                     image = msgspec.json.decode(body, type=BuiltImage)
-                    await _receive_blobs(image, frames, sender, images, deployments)
+                    await _receive_blobs(image, frames, sender, images, request)
                     yield _encode_line(BuildLine(image=image))
                 else:
                     yield _encode_line(BuildLine(output=body.decode(errors="replace")))
@@ -129,13 +129,18 @@ async def _stream_lines(
 
 
 async def _receive_blobs(
-    image: BuiltImage, frames: Frames, sender: _Sender, images: Images, deployments: tuple[str, ...]
+    image: BuiltImage, frames: Frames, sender: _Sender, images: Images, request: Request[Any, Any, Any]
 ) -> None:
     """Store the blobs of the image that are missing here. Raises ImageError, InvalidError."""
-    missing = [blob for blob in image.blobs if not await images.has_blob(blob.digest, deployments)]
+    deployments, is_deployer = limits_of(request), has_route_role(request)
+    missing = [
+        blob for blob in image.blobs if not await images.has_blob(blob.digest, deployments, may_read_mounts=is_deployer)
+    ]
     sender.wanted.set_result([blob.digest for blob in missing])
     for blob in missing:
-        await images.receive(blob.digest, blob.size_bytes, _read_blob(frames, blob.size_bytes), deployments)
+        await images.receive(
+            blob.digest, blob.size_bytes, _read_blob(frames, blob.size_bytes), deployments, may_read_mounts=is_deployer
+        )
 
 
 async def _read_blob(frames: Frames, size_bytes: int) -> AsyncIterator[bytes]:

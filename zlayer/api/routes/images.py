@@ -221,8 +221,12 @@ class ImageRoutes(Controller):
         check_image_name(request, data.reference)
         for body in data.documents:
             digest = f"sha256:{hashlib.sha256(body).hexdigest()}"
-            await own_node.images.receive(digest, len(body), _yield_once(body), limits_of(request))
-        await own_node.images.name(data.reference, data.digest, limits_of(request))
+            await own_node.images.receive(
+                digest, len(body), _yield_once(body), limits_of(request), may_read_mounts=has_route_role(request)
+            )
+        await own_node.images.name(
+            data.reference, data.digest, limits_of(request), may_read_mounts=has_route_role(request)
+        )
         record, _, _ = await own_node.images.inspect(data.reference)
         log_write(request, "import-image", "", reference=record.reference)
         return _image_view(record, in_use=False)
@@ -241,7 +245,7 @@ class ContentRoutes(Controller):
 
         A caller that is limited to some deployments only finds blobs of their images, and blobs that it sent.
         """
-        if not await deps.node.images.has_blob(digest, limits_of(request)):
+        if not await deps.node.images.has_blob(digest, limits_of(request), may_read_mounts=has_route_role(request)):
             raise NotFoundError(f"blob {digest} is not stored on this node")
 
     @put("/{digest:str}", status_code=201, request_max_body_size=None, responses=problems(400, 422))
@@ -258,7 +262,9 @@ class ContentRoutes(Controller):
                 "a blob needs its length", why="Content-Length or inflated_bytes is missing or not a number"
             )
         content = inflate(request.stream()) if inflated_bytes else request.stream()
-        await deps.node.images.receive(digest, int(length), content, limits_of(request))
+        await deps.node.images.receive(
+            digest, int(length), content, limits_of(request), may_read_mounts=has_route_role(request)
+        )
         return Response(None, status_code=201)
 
 

@@ -25,7 +25,7 @@ from zlayer.node.images.architectures import read_architectures, read_config, re
 from zlayer.node.images.documents import Descriptor
 from zlayer.node.images.layer_uploads import LayerUploads
 from zlayer.node.images.layouts import StoredSource
-from zlayer.node.images.limited_uploads import LimitedUploads
+from zlayer.node.images.limited_uploads import LimitedUploads, UploadScope
 from zlayer.node.images.maintenance.garbage_collection import NOTHING, Collected, GarbageCollector
 from zlayer.node.images.maintenance.maintenance import Maintenance
 from zlayer.node.images.peers.peers import Peers
@@ -374,19 +374,27 @@ class Images:
             raise ImageNotStoredError(f"{image.reference} is not stored on this node", fix="try again")
         return layers
 
-    async def has_blob(self, digest: str, deployments: tuple[str, ...] = ()) -> bool:
+    async def has_blob(self, digest: str, deployments: tuple[str, ...] = (), *, may_read_mounts: bool = True) -> bool:
         """Whether the blob is stored. Garbage collection keeps the blob from now on, because a client is uploading
         its image.
 
         `deployments`: the names that the client is limited to, in lower case; it only finds content of their images.
+        `may_read_mounts`: see `UploadScope`.
         """
         await self.open()
         await self.uploads.keep(digest, deployments)
-        is_visible = not deployments or await in_thread(partial(self._limited_uploads.may_use, deployments, digest))
+        scope = UploadScope(deployments, may_read_mounts)
+        is_visible = not deployments or await in_thread(partial(self._limited_uploads.may_use, scope, digest))
         return is_visible and await in_thread(partial(self._content.has, digest))
 
     async def receive(
-        self, digest: str, size_bytes: int, pieces: AsyncIterator[bytes], deployments: tuple[str, ...] = ()
+        self,
+        digest: str,
+        size_bytes: int,
+        pieces: AsyncIterator[bytes],
+        deployments: tuple[str, ...] = (),
+        *,
+        may_read_mounts: bool = True,
     ) -> None:
         """Store a blob that a client uploads. `deployments`: see `has_blob`. Raises DigestMismatchError,
         ManifestInvalidError, OSError."""
@@ -396,9 +404,11 @@ class Images:
             async with self._puller.guarding("the push", size_bytes):
                 await self._puller.receive(digest, size_bytes, pieces, reads_all=bool(deployments))
         if deployments:
-            self._limited_uploads.note_sent(deployments, digest)
+            self._limited_uploads.note_sent(UploadScope(deployments, may_read_mounts), digest)
 
-    async def name(self, reference: str, digest: str, deployments: tuple[str, ...] = ()) -> StoredImage:
+    async def name(
+        self, reference: str, digest: str, deployments: tuple[str, ...] = (), *, may_read_mounts: bool = True
+    ) -> StoredImage:
         """Make an uploaded manifest an image of this name: unpack its layers, and store the reference.
 
         `deployments`: see `has_blob`; the client must have sent everything that their images lack. Raises
@@ -413,10 +423,10 @@ class Images:
         record = ReferenceRecord(reference=key, digest=digest, resolved=digest, platform="", pulled_at=0.0)
         source = StoredSource(self._root, record, self._limits)
         allow = self._sources.allow(parsed, None)
-        check_layer = None
+        check_layer, scope = None, UploadScope(deployments, may_read_mounts)
         if deployments:
-            await in_thread(partial(self._limited_uploads.check_manifest, deployments, digest))
-            check_layer = partial(self._limited_uploads.check_layer, deployments)
+            await in_thread(partial(self._limited_uploads.check_manifest, scope, digest))
+            check_layer = partial(self._limited_uploads.check_layer, scope)
         pull = partial(
             self._puller.pull,
             key,

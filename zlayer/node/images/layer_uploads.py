@@ -15,7 +15,7 @@ import msgspec
 from zlayer.errors import ConflictError, DigestMismatchError, ImageError, InvalidError, NotFoundError, TooLargeError
 from zlayer.model.image_api import LayerLookup, StoredBlob, StoredLayers
 from zlayer.node.images.documents import Index, Manifest, parse_document
-from zlayer.node.images.limited_uploads import LimitedUploads
+from zlayer.node.images.limited_uploads import LimitedUploads, UploadScope, is_mount
 from zlayer.node.images.pull import Puller
 from zlayer.node.images.shared_tasks import in_thread
 from zlayer.node.images.storage.chunks import RebuiltBlob, drop_indexes, read_hashes
@@ -41,6 +41,11 @@ class Sender(NamedTuple):
     reference: Reference  # the image's name; its tag does not matter
     deployments: tuple[str, ...]  # the names that the client is limited to, in lower case; empty: no limit
     may_read_mounts: bool  # False for a client that may deploy only previews, which do not get all mounted files
+
+    @property
+    def scope(self) -> UploadScope:
+        """The images that the client may read."""
+        return UploadScope(self.deployments, self.may_read_mounts)
 
 
 class _Image(NamedTuple):
@@ -150,7 +155,7 @@ class LayerUploads:
                 finally:
                     await in_thread(rebuilt.close)
         if sender.deployments:
-            self._limited.note_sent(sender.deployments, digest)
+            self._limited.note_sent(sender.scope, digest)
         blob = StoredBlob(digest=digest, size_bytes=blob_bytes, media_type=f"{_TAR}+zstd" if compresses else _TAR)
         self._remember(sender, diff_id, blob)
         return blob
@@ -184,7 +189,7 @@ class LayerUploads:
             self._puller.holds.release(bases)
 
     def _select_stored(self, sender: Sender, digests: set[str]) -> set[str]:
-        usable = self._limited.select_usable(sender.deployments, digests) if sender.deployments else digests
+        usable = self._limited.select_usable(sender.scope, digests) if sender.deployments else digests
         return set(filter(self._content.has, usable))
 
     def _list_images(self, sender: Sender) -> list[_Image]:
@@ -192,8 +197,7 @@ class LayerUploads:
         images = []
         for record in sorted(self._puller.references.list(), key=lambda record: -record.since):
             reference = parse_key(record.reference)[0]
-            is_foreign = sender.deployments and reference.deployment not in sender.deployments
-            if not record.is_sent or is_foreign or (_is_mount(reference) and not sender.may_read_mounts):
+            if not (record.is_sent and sender.scope.may_read(reference)):
                 continue
             with contextlib.suppress(ImageError):  # a damaged image must not stop the upload of another one
                 # Layers for other processors are not unpacked here, so nothing has checked their diff ids
@@ -220,7 +224,7 @@ class LayerUploads:
         ]
         running = next((stack for stack in stacks if all(map(in_use.intersection, stack))), ())
         # The image of a mounted folder keeps its layers, and adds one with the changed files
-        ids = [one for one in (*running, *stacks[0]) if one.diff_id not in present or _is_mount(sender.reference)]
+        ids = [one for one in (*running, *stacks[0]) if one.diff_id not in present or is_mount(sender.reference)]
         layers: Iterator[StoredLayer] = filter(None, map(self._puller.layers.find, reversed(ids)))
         bases, left_chunks = [], missing_bytes // _MISSING_BYTES_PER_CHUNK
         for folder, record in dict(layers).items():
@@ -231,11 +235,7 @@ class LayerUploads:
 
 
 def _key(sender: Sender, diff_id: str) -> tuple[object, ...]:
-    return sender.deployments, sender.may_read_mounts, sender.reference.repository, diff_id
-
-
-def _is_mount(reference: Reference) -> bool:
-    return reference.repository.startswith(f"{reference.deployment}/files/")
+    return sender.scope, sender.reference.repository, diff_id
 
 
 def _distance(new: Reference, stored: Reference) -> int:
@@ -246,4 +246,4 @@ def _distance(new: Reference, stored: Reference) -> int:
     shorter, longer = sorted((new.deployment, stored.deployment), key=len)
     if longer.startswith(f"{shorter}-") and new.repository.partition("/")[2] == stored.repository.partition("/")[2]:
         return 1
-    return 2 if longer and shorter == longer and not _is_mount(new) and not _is_mount(stored) else 3
+    return 2 if longer and shorter == longer and not is_mount(new) and not is_mount(stored) else 3

@@ -6,6 +6,7 @@ these checks, it would give access to layers of other deployments. All methods e
 """
 
 from collections.abc import Iterable
+from typing import NamedTuple
 
 import msgspec
 
@@ -18,8 +19,26 @@ from zlayer.node.images.storage.content import ContentStore
 from zlayer.node.images.storage.layers import LayerStore
 from zlayer.node.images.storage.reader import ImageReader
 from zlayer.node.images.storage.references import ReferenceIndex, parse_key
+from zlayer.spec import Reference
 
 _READ_BYTES = 1 << 20
+
+
+class UploadScope(NamedTuple):
+    """The images that a caller may read."""
+
+    deployments: tuple[str, ...]  # the names that the caller is limited to, in lower case; empty: no limit
+    may_read_mounts: bool  # False for a caller that may deploy only previews, which do not get all mounted files
+
+    def may_read(self, reference: Reference) -> bool:
+        """Return whether the caller may use the content of this image."""
+        is_own = not self.deployments or reference.deployment in self.deployments
+        return is_own and (self.may_read_mounts or not is_mount(reference))
+
+
+def is_mount(reference: Reference) -> bool:
+    """Return whether the image has the files of a project's mounted path."""
+    return reference.repository.startswith(f"{reference.deployment}/files/")
 
 
 class _OwnContent(msgspec.Struct, frozen=True):
@@ -30,10 +49,7 @@ class _OwnContent(msgspec.Struct, frozen=True):
 
 
 class LimitedUploads:
-    """Remembers in memory what limited callers sent. After a restart, they have to send it again.
-
-    `deployments`: the names that the caller is limited to, in lower case.
-    """
+    """Remembers in memory what limited callers sent. After a restart, they have to send it again."""
 
     def __init__(
         self,
@@ -50,27 +66,27 @@ class LimitedUploads:
         self._reader = reader
         self._clock = clock
         self._limits = limits
-        self._sent: dict[tuple[tuple[str, ...], str], float] = {}  # caller's deployments and digest → Unix time
+        self._sent: dict[tuple[UploadScope, str], float] = {}  # by caller and digest: Unix time
 
-    def note_sent(self, deployments: tuple[str, ...], digest: str) -> None:
+    def note_sent(self, scope: UploadScope, digest: str) -> None:
         """Record that a caller sent the whole blob."""
         now = self._clock.now()
         earliest = now - self._limits.upload_lease_s
         self._sent = {key: at for key, at in self._sent.items() if at > earliest}
-        self._sent[deployments, digest] = now
+        self._sent[scope, digest] = now
 
-    def may_use(self, deployments: tuple[str, ...], digest: str) -> bool:
+    def may_use(self, scope: UploadScope, digest: str) -> bool:
         """Return whether the caller sent the blob, or an image of the caller's deployments has it."""
-        return (deployments, digest) in self._sent or digest in self._own_content(deployments).digests
+        return (scope, digest) in self._sent or digest in self._own_content(scope).digests
 
-    def select_usable(self, deployments: tuple[str, ...], digests: Iterable[str]) -> set[str]:
+    def select_usable(self, scope: UploadScope, digests: Iterable[str]) -> set[str]:
         """Return the blobs for which `may_use` is true."""
-        own = self._own_content(deployments).digests
-        return {digest for digest in digests if digest in own or (deployments, digest) in self._sent}
+        own = self._own_content(scope).digests
+        return {digest for digest in digests if digest in own or (scope, digest) in self._sent}
 
-    def check_manifest(self, deployments: tuple[str, ...], digest: str) -> None:
+    def check_manifest(self, scope: UploadScope, digest: str) -> None:
         """Raise ImageNotFoundError unless the caller may use the manifest or index and everything that it names."""
-        own, pending, checked = self._own_content(deployments).digests, [digest], set[str]()
+        own, pending, checked = self._own_content(scope).digests, [digest], set[str]()
         while pending:
             document_digest = pending.pop()
             if document_digest in checked:
@@ -78,7 +94,7 @@ class LimitedUploads:
             checked.add(document_digest)
             if len(checked) > MAX_DOCUMENTS:
                 raise ManifestInvalidError(f"{digest} names more than {MAX_DOCUMENTS} manifests")
-            self._require(deployments, own, (document_digest,))
+            self._require(scope, own, (document_digest,))
             body = self._content.read(document_digest, max_bytes=self._limits.max_manifest_bytes)
             if body is None:
                 raise _not_sent(document_digest)
@@ -86,11 +102,11 @@ class LimitedUploads:
             if isinstance(document, Index):
                 pending += [entry.digest for entry in document.manifests]
             else:
-                self._require(deployments, own, (document.config.digest, *(layer.digest for layer in document.layers)))
+                self._require(scope, own, (document.config.digest, *(layer.digest for layer in document.layers)))
 
-    def check_layer(self, deployments: tuple[str, ...], diff_id: str, blob: str) -> None:
+    def check_layer(self, scope: UploadScope, diff_id: str, blob: str) -> None:
         """Raise DigestMismatchError unless the blob unpacks to the layer with this diff id, which is stored already."""
-        if (diff_id, blob) in self._own_content(deployments).layers:
+        if (diff_id, blob) in self._own_content(scope).layers:
             return
         unpacked = self._layers.begin(diff_id, alone=True)
         try:
@@ -103,15 +119,15 @@ class LimitedUploads:
         finally:
             unpacked.close()
 
-    def _require(self, deployments: tuple[str, ...], own: frozenset[str], digests: Iterable[str]) -> None:
+    def _require(self, scope: UploadScope, own: frozenset[str], digests: Iterable[str]) -> None:
         for digest in digests:
-            if digest not in own and (deployments, digest) not in self._sent:
+            if digest not in own and (scope, digest) not in self._sent:
                 raise _not_sent(digest)
 
-    def _own_content(self, deployments: tuple[str, ...]) -> _OwnContent:
+    def _own_content(self, scope: UploadScope) -> _OwnContent:
         digests, layers = set[str](), set[tuple[str, str]]()
         for record in self._references.list():
-            if parse_key(record.reference)[0].deployment not in deployments:
+            if not scope.may_read(parse_key(record.reference)[0]):
                 continue
             digests |= {record.digest, record.resolved}
             documents = self._reader.documents(record)
