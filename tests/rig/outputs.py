@@ -39,6 +39,7 @@ COMMANDS: Mapping[str, tuple[str, ...]] = {
     "devctl token decode": ("JWT --json",),
     "zlayer access key ls": ("",),
     "zlayer access log": ("",),
+    "zlayer access token ls": ("",),
     "zlayer access trust ls": ("",),
     "zlayer backup ls": ("", SERVICE),
     "zlayer backup target ls": ("",),

@@ -41,7 +41,14 @@ from zlayer.model.records import (
     ScaleRecord,
     VirtualAddress,
 )
-from zlayer.model.security.access import AccessSigningRecord, ApiKeyRecord, IssuerKeysRecord, RevokedRecord, TrustRecord
+from zlayer.model.security.access import (
+    AccessSigningRecord,
+    AccessTokenRecord,
+    ApiKeyRecord,
+    IssuerKeysRecord,
+    RevokedRecord,
+    TrustRecord,
+)
 from zlayer.model.security.certificate_records import (
     AccountRecord,
     AuthorityRecord,
@@ -136,6 +143,7 @@ class Tables:
         self.member_restart = Records(store, "members/restart", ElectionRecord)
         self.traces = Records(store, "traces", TraceCursor)
         self.access_keys = Records(store, "access/keys", ApiKeyRecord)
+        self.access_tokens = Records(store, "access/tokens", AccessTokenRecord)
         self.access_revoked = Records(store, "access/revoked", RevokedRecord)
         self.access_signing = Records(store, "keys/access", AccessSigningRecord)
         self.access_trust = Records(store, "access/trust", TrustRecord)

@@ -17,6 +17,7 @@ from zlayer.control.jobs.cron_core import check_schedule
 from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ConflictError
 from zlayer.model.jobs import JobRecord
+from zlayer.model.security.access import ApiKeyRecord
 from zlayer.model.storage.data import DataRestoreRequest
 from zlayer.spec import parse
 
@@ -331,5 +332,18 @@ def test_a_recovery_from_a_former_address_names_the_new_one() -> None:
         assert story.site.source.alternatives[-1].split()[-2:] == ["--from", "/new,bucket"]
         await story.site.start()
         assert story.targets == {name: former}
+
+    play(steps)
+
+
+def test_a_removed_api_key_does_not_return_with_a_recovery() -> None:
+    async def steps(story: Story) -> None:
+        await story.site.tables.access_keys.put("k", ApiKeyRecord(id="k", name="bob", sha256="", roles=("admin",)))
+        await story.backup()
+        await asyncio.sleep(CATCH_UP_S)
+        await story.site.tables.access_keys.delete("k")
+        await asyncio.sleep(CATCH_UP_S)
+        await story.recovery()
+        assert not await story.site.tables.access_keys.all()
 
     play(steps)

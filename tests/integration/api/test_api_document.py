@@ -56,6 +56,7 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "GET /api/v1/access/invitations",
         "POST /api/v1/access/invitations",
         "POST /api/v1/access/tokens",
+        "GET /api/v1/access/tokens",
         "POST /api/v1/access/revoke",
         "POST /api/v1/access/rotate",
         "GET /api/v1/access/keys",

@@ -29,6 +29,12 @@ def log_write(request: Request[Any, Any, Any], action: str, deployment: str, **f
     scope.setdefault(WRITTEN, {}).update(action=action, deployment=deployment, **fields)
 
 
+def principal_of(request: Request[Any, Any, Any]) -> Principal | None:
+    """Return the caller; None if it is anonymous."""
+    principal = request.scope.get(PRINCIPAL)
+    return principal if isinstance(principal, Principal) else None
+
+
 def caller_key(request: Request[Any, Any, Any]) -> str:
     """Return a string that identifies the caller: the user on the unix socket, else the token or API key."""
     principal = request.scope.get(PRINCIPAL)

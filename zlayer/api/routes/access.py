@@ -6,13 +6,14 @@ from typing import Annotated, Any
 from litestar import Controller, Request, delete, get, post
 from litestar.params import FromPath, JSONBody, QueryParameter
 
-from zlayer.api.auth.callers import caller_name, log_write
+from zlayer.api.auth.callers import caller_name, log_write, principal_of
 from zlayer.api.deps import MACHINE, Deps, ServerDeps
 from zlayer.api.problems import problems
 from zlayer.errors import InvalidError, NotServedError, UnauthorizedError
 from zlayer.model.security.access import (
     AccessToken,
     AccessTokenRequest,
+    AccessTokenView,
     ApiKeyRequest,
     ApiKeyView,
     ApiPlace,
@@ -48,17 +49,22 @@ class AccessRoutes(Controller):
     async def create_access_token(self, data: JSONBody[AccessTokenRequest], deps: Deps, request: Caller) -> AccessToken:
         """Issue a token for the API over TCP.
 
-        The token's text is only in this response.
+        The token's text is only in this response. It ends with the caller's API key or grant.
         """
-        token = await deps.access.create_token(data, caller_name(request))
+        token = await deps.access.create_token(data, caller_name(request), principal_of(request))
         log_write(request, "create-access-token", "", token=token.id, to=token.name, role=data.role)
         return token
+
+    @get("/tokens", responses=problems())
+    async def list_access_tokens(self, deps: Deps) -> list[AccessTokenView]:
+        """List the valid tokens that users have created, by name, without their text."""
+        return list(await deps.access.list_tokens())
 
     @post("/revoke", status_code=200, responses=problems(400, 401, 404, 413, 415))
     async def revoke_access_token(
         self, data: JSONBody[RevokeTokenRequest], deps: Deps, request: Caller
     ) -> RevokedToken:
-        """Revoke a token, given by its id or its text."""
+        """Revoke a token or an API key, given by its id or its text."""
         revoked = await deps.access.revoke(data.token, caller_name(request))
         log_write(request, "revoke-access-token", "", token=revoked.id)
         return revoked
@@ -91,7 +97,7 @@ class AccessRoutes(Controller):
 
         The key's text is only in this response.
         """
-        key = await deps.access.create_key(data, caller_name(request))
+        key = await deps.access.create_key(data, caller_name(request), principal_of(request))
         log_write(request, "create-api-key", "", key=key.view.id, to=key.view.name, role=data.role)
         return key
 
@@ -102,7 +108,7 @@ class AccessRoutes(Controller):
         The response also has the addresses of the API and the fingerprint of its CA.
         """
         place = await _find_api(deps)
-        key = await deps.access.create_key(data, caller_name(request))
+        key = await deps.access.create_key(data, caller_name(request), principal_of(request))
         log_write(request, "invite", "", key=key.view.id, to=key.view.name, role=data.role)
         return NewInvitation(key=key, places=place.places, ca_fingerprint=place.ca_fingerprint)
 

@@ -143,6 +143,7 @@ class DeploymentRoutes(Controller):
             admitted = await _admit(checked, data, deps, revision, author)
         for secret in (staged.after for staged in checked.submission.secrets):
             log_write(request, "put-secret", "", secret=secret.name, version=secret.version, may_use=secret.may_use)
+            log_write(request, "put-secret", "", **{f"secret:{secret.name}": secret.version})  # a field for each
         admitted = msgspec.structs.replace(admitted, is_changed=admitted.is_changed or bool(upgrades))
         _log_admitted(request, admitted)
         endpoints = [endpoint for service in deployment.services.values() for endpoint in service.endpoints]

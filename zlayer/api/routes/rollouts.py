@@ -19,6 +19,7 @@ from zlayer.control import CallerLimits, before_current, describe_revisions, des
 from zlayer.data import Author
 from zlayer.errors import ConflictError
 from zlayer.model.api import DeploymentDetails
+from zlayer.model.deployment import Deployment
 from zlayer.model.plan import PlanView, RevisionView, RolloutRequest, UndoRequest
 from zlayer.model.records import RevisionRecord
 
@@ -83,7 +84,7 @@ async def undo_revision(
     revision, limits, to = if_match(request), CallerLimits(limits_of(request)), data.to
     await _require_images(deps, name, to)
     planned = deps.admission.preview_undo(name, to=to, if_revision=revision, limits=limits)
-    spec, restores = planned.record.spec, planned.record.restores
+    spec, restores, before = planned.record.spec, planned.record.restores, deps.deployments.record(name).spec
     losses = await find_losses(deps, spec, is_undo=True) if planned.is_changed else ()
     if planned.is_changed and not needs_upgrade(losses):  # data from before an upgrade has the passwords of that time
         await check_passwords(deps, spec)
@@ -99,7 +100,17 @@ async def undo_revision(
         details,
         is_changed=admitted.is_changed or bool(upgrades),
         upgrades=upgrades,
-        warnings=describe_as_warnings(losses),
+        warnings=describe_as_warnings(losses) + _describe_former_secrets(before, admitted.record.spec),
+    )
+
+
+def _describe_former_secrets(before: Deployment, after: Deployment) -> tuple[str, ...]:
+    """Return a warning for each secret whose rotation a rollback undoes: a former colleague may know that value."""
+    present = dict(sorted(pair for service in before.services.values() for pair in service.secrets.items()))
+    restored = (pair for service in after.services.values() for pair in service.secrets.items())
+    return tuple(
+        f"the secret {name} has its former value again. If that must not be used: zlayer secret rotate {name}"
+        for name in sorted({name for name, version in restored if version < present.get(name, 0)})
     )
 
 

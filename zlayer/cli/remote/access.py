@@ -2,7 +2,7 @@
 
 import sys
 import time
-from urllib.parse import quote
+from collections.abc import Sequence
 
 import click
 
@@ -10,15 +10,15 @@ from zlayer.cli.connection import connect, node_option
 from zlayer.cli.families import see_also
 from zlayer.cli.output import Rows, format_age, format_local_time, output_option, print_response
 from zlayer.cli.parameters import DURATION
+from zlayer.cli.remote.revocation import Credentials
 from zlayer.cli.remote.trust import trust
 from zlayer.model.security.access import (
     AccessToken,
     AccessTokenRequest,
+    AccessTokenView,
     ApiKeyRequest,
     ApiKeyView,
     NewApiKey,
-    RevokedToken,
-    RevokeTokenRequest,
     RotateRequest,
     SigningKeyView,
     WriteEntry,
@@ -26,6 +26,7 @@ from zlayer.model.security.access import (
 
 PATH = "/api/v1/access"
 ROLES = click.Choice(["admin", "operator", "deployer", "reader"])
+_OBJECTS = ("url", "host", "to", "provider", "secret", "key", "token", "rule", "grant", "target", "node", "reference")
 
 role_option = click.option(
     "--role",
@@ -76,6 +77,8 @@ def token() -> None:
 def create_token(role: str, deployments: tuple[str, ...], ttl: float, name: str) -> None:
     """Create a token. Only the token goes to standard output, and it is never shown again.
 
+    If you use an API key or have signed in, the token ends with your key or your grant.
+
     \b
     Examples:
       zlayer access token create
@@ -86,10 +89,23 @@ def create_token(role: str, deployments: tuple[str, ...], ttl: float, name: str)
     token = connect().send("POST", f"{PATH}/tokens", request, AccessToken)
     until = format_local_time(token.expires_at)
     click.echo(
-        f"For {token.name}: {_describe_rights(token.roles, token.deployments)}, until {until}. Its id: {token.id}",
+        f"For {token.name}: {describe_rights(token.roles, token.deployments)}, until {until}. Its id: {token.id}",
         err=True,
     )
     click.echo(token.token)
+
+
+@token.command("ls")
+@output_option
+def list_tokens(output: str) -> None:
+    """List the valid tokens of `zlayer access token create`. Those from before zlayer 0.5.0 have no record.
+
+    \b
+    Example:
+      zlayer access token ls
+    """
+    raw = connect().raw("GET", f"{PATH}/tokens")
+    print_response(raw, output, list[AccessTokenView], _token_table, lambda views: [view.id for view in views])
 
 
 @access.group(epilog=see_also("access key"))
@@ -118,7 +134,7 @@ def create_key(name: str, role: str, deployments: tuple[str, ...], ttl: float | 
     request = ApiKeyRequest(name=name, role=role, deployments=deployments, ttl_s=ttl or 0.0)  # type: ignore[arg-type]
     created = connect().send("POST", f"{PATH}/keys", request, NewApiKey)
     click.echo(
-        f"For {name}: {_describe_rights(created.view.roles, created.view.deployments)}. Its id: {created.view.id}",
+        f"For {name}: {describe_rights(created.view.roles, created.view.deployments)}. Its id: {created.view.id}",
         err=True,
     )
     click.echo(created.key)
@@ -146,25 +162,17 @@ def remove_key(keys: tuple[str, ...]) -> None:
     \b
     Examples:
       zlayer access key rm ci
-      zlayer access key rm 5f0c21d8a9b3e417
+      zlayer access key rm 9d41e07b66c2a3f8
     """
-    client = connect()
-    known = client.get(f"{PATH}/keys", list[ApiKeyView])
+    credentials = Credentials(connect())
     for text in keys:
-        ids = [entry.id for entry in known if entry.name == text] or [text]
-        if len(ids) > 1:
-            raise click.UsageError(
-                f"{len(ids)} keys have the name {text}: name one by its ID, see zlayer access key ls"
-            )
-        key_id = ids[0]
-        client.raw("DELETE", f"{PATH}/keys/{quote(key_id, safe='')}")
-        click.echo(f"{key_id} removed")
+        credentials.revoke(text, is_key=True)
 
 
 @access.command()
 @click.argument("text", metavar="TOKEN")
 def revoke(text: str) -> None:
-    """Revoke a token. Give its ID, or `-` and the token itself on standard input.
+    """Revoke a token or an API key. Give its ID, or `-` and its text on standard input.
 
     \b
     Examples:
@@ -173,8 +181,7 @@ def revoke(text: str) -> None:
     """
     if text == "-":
         text = sys.stdin.read(1 << 16)  # no token is longer
-    revoked = connect().send("POST", f"{PATH}/revoke", RevokeTokenRequest(token=text), RevokedToken)
-    click.echo(f"{revoked.id} revoked")
+    Credentials(connect()).revoke(text.strip(), is_key=False)
 
 
 @access.command(epilog=see_also("access rotate"))
@@ -230,22 +237,29 @@ def _log_table(data: list[WriteEntry]) -> Rows:
             str(entry.status or "cut"),
             entry.action,
             "/".join(filter(None, (entry.deployment, entry.details.get("service", ""))))
-            or next(filter(None, map(entry.details.get, ("url", "host", "to", "provider"))), "-"),
+            or next(filter(None, map(entry.details.get, _OBJECTS)), "-"),
         )
         for entry in data
     ]
 
 
-def _describe_rights(roles: tuple[str, ...], deployments: tuple[str, ...]) -> str:
+def describe_rights(roles: tuple[str, ...], deployments: tuple[str, ...]) -> str:
     return f"{', '.join(roles)} of {', '.join(deployments) or 'everything'}"
 
 
-def _table(data: list[ApiKeyView]) -> Rows:
+def _token_table(data: list[AccessTokenView]) -> Rows:
+    header, rows = _table(data)
+    bases = (view.ends_with for view in data)
+    ends = (f"key {basis.key}" if basis.key else f"grant of {basis.person}" if basis.person else "-" for basis in bases)
+    return (*header, "ENDS WITH"), [(*row, end) for row, end in zip(rows, ends, strict=True)]
+
+
+def _table(data: Sequence[ApiKeyView | AccessTokenView]) -> Rows:
     return ("ID", "NAME", "ROLE", "DEPLOYMENTS", "AGE", "BY", "EXPIRES"), [
         (
             key.id,
             key.name,
-            ", ".join(key.roles),
+            ", ".join(key.roles) + ("+previews" if isinstance(key, ApiKeyView) and key.previews else ""),
             ", ".join(key.deployments) or "all",
             format_age(key.made_at),
             key.by or "-",

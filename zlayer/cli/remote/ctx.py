@@ -15,7 +15,7 @@ from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_local_time, names_of, output_option, print_response
 from zlayer.cli.parameters import DURATION
 from zlayer.cli.public_address import api_places_from_here
-from zlayer.cli.remote.access import deployment_option, role_option
+from zlayer.cli.remote.access import deployment_option, describe_rights, role_option
 from zlayer.client.address import read_authority, transport_to
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.contexts import LOCAL, Context, Contexts, check_name, edit_contexts
@@ -128,8 +128,9 @@ def sign_in_again(name: str | None, provider: str) -> None:
 )
 @click.option("--sign-in", "is_open", is_flag=True, help="Without a key: people sign in, see `zlayer sign-in`.")
 @click.option("--previews", is_flag=True, help="The key only reads its deployments, but deploys their previews.")
+@click.option("--name", "owner", default="", help="The person who gets the key, for lists and logs. [ctx NAME]")
 def invite(
-    name: str | None, role: str, deployments: tuple[str, ...], ttl: float, is_open: bool, previews: bool
+    name: str | None, role: str, deployments: tuple[str, ...], ttl: float, is_open: bool, previews: bool, owner: str
 ) -> None:
     """Print a command that gives another machine access to this node. It is shown only once.
 
@@ -139,13 +140,15 @@ def invite(
     \b
     Examples:
       zlayer ctx invite
-      zlayer ctx invite prod --role deployer --deployment shop --ttl 30d
+      zlayer ctx invite prod --name ada --role deployer --deployment shop --ttl 30d
       zlayer ctx invite prod --sign-in
       zlayer ctx invite agent --deployment shop --previews
     """
     has_role = click.get_current_context().get_parameter_source("role") != click.core.ParameterSource.DEFAULT
     if previews and (is_open or has_role or not deployments):
         raise click.UsageError("--previews needs --deployment, and takes neither --role nor --sign-in")
+    if owner and is_open:
+        raise click.UsageError("--name names a key, and --sign-in creates none")
     client = connect()
     context_name = name or client.get("/api/v1/node", NodeView).node.partition(".")[0]
     check_name(context_name)
@@ -158,7 +161,7 @@ def invite(
         click.echo(f"Type this on each laptop, which must reach {' or '.join(places)}.", err=True)
         click.echo(f"zlayer ctx add {context_name} {write_invitation(invitation)}")
         return
-    request = ApiKeyRequest(name=f"ctx {context_name}", role=role, deployments=deployments, ttl_s=ttl)  # type: ignore[arg-type]
+    request = ApiKeyRequest(name=owner or f"ctx {context_name}", role=role, deployments=deployments, ttl_s=ttl)  # type: ignore[arg-type]
     if previews:
         request = msgspec.structs.replace(request, role="reader", previews=True)
     created = client.send("POST", "/api/v1/access/invitations", request, NewInvitation)
@@ -171,6 +174,7 @@ def invite(
         expires_at=view.expires_at or None,
     )
     click.echo(f"Type this on the laptop, which must reach {' or '.join(places)}. Its key: {view.id}", err=True)
+    click.echo(f"For {view.name}: {describe_rights(view.roles, view.deployments)}.", err=True)
     _print_end(view.expires_at)
     click.echo(f"zlayer ctx add {context_name} {write_invitation(invitation)}")
 

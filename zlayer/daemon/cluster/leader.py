@@ -77,6 +77,7 @@ def _other_loops(server: Server, store: Store) -> Turns:
         **server.data.loops(store),
         **({} if isinstance(server.store, SqliteStore) else {"notices": notice_loop(server, tables).turn}),
         "issuer keys": IssuerKeyFetcher(tables, server.cache, WallClock()).turn,
+        "revoked keys": server.access.remove_revoked_keys,
         "introductions": partial(server.cluster_link.introduce, tables),
         "edition": partial(raise_edition, tables, server.cache, changed, node.clock),
     }

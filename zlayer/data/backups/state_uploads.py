@@ -1,9 +1,10 @@
 """Copies the cluster's state to every target for services' data, so that a new machine needs only one target and the
 recovery key.
 
-The leader runs `turn` in a loop, which follows the daily backups of the state, each deploy of an uploaded image, and
-the volumes on other nodes, which outlast this server. Each backup of data calls `copy`, so that its target has the
-secrets and deployments of that time. The uploaded images are copied before the state that needs them.
+The leader runs `turn` in a loop, which follows the daily backups of the state, each deploy of an uploaded image, each
+change of who has access, and the volumes on other nodes, which outlast this server. Each backup of data calls `copy`,
+so that its target has the secrets and deployments of that time. The uploaded images are copied before the state that
+needs them.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ import contextlib
 import logging
 import socket
 from collections.abc import Sequence
+from typing import Any
 from urllib.parse import quote
 
 import msgspec
@@ -29,7 +31,7 @@ from zlayer.model.image import Upload
 from zlayer.model.storage.data import CLUSTER_REPOSITORY, STATE, DataPlan, Repository, is_temporary
 from zlayer.model.storage.volumes import is_image_volume
 from zlayer.node.agent import TargetImages
-from zlayer.store import CLUSTER, Tables, WatchCache
+from zlayer.store import CLUSTER, Records, Tables, WatchCache
 
 log = logging.getLogger(__name__)
 
@@ -63,7 +65,12 @@ class StateUploads:
         self._nodes = nodes
         self._clock = clock
         self._node = node
+        self._access: tuple[Records[Any], ...] = (
+            *(tables.access_keys, tables.access_revoked, tables.access_signing),
+            *(tables.access_trust, tables.access_grants, tables.tokens),
+        )
         self._changed = cache.changed(
+            *self._access,
             tables.backups,
             tables.data_targets,
             tables.image_uploads,
@@ -75,7 +82,7 @@ class StateUploads:
         self._occasions: dict[str, object] = {}  # `_occasion` at the last copy that this process made
         self._contents: dict[str, object] = {}  # `_content` then
         self._uploads: dict[str, Sequence[Upload]] = {}  # the images then
-        self._homes: dict[str, object] = {}  # `_list_homes` then
+        self._urgent: dict[str, object] = {}  # `_list_urgent` then
         self._repositories: dict[str, Repository] = {}  # by target: where its last copy went
         self._moved: dict[str, Repository] = {}  # the same before a change of its address
 
@@ -107,8 +114,8 @@ class StateUploads:
         await self._cache.write(self._tables, (plans.compare(stored),), (plans.op_put(KEY, result),))
 
     async def _is_behind(self, target: str) -> bool:
-        is_moved = self._homes.get(target) != self._list_homes()
-        return is_moved or self._uploads.get(target) != await self._list_uploads(target)
+        has_changed = self._urgent.get(target) != self._list_urgent()
+        return has_changed or self._uploads.get(target) != await self._list_uploads(target)
 
     async def copy(self, target: str) -> None:
         """Copy the state to a target, unless that has the present deployments, secrets and targets. Raises
@@ -118,14 +125,14 @@ class StateUploads:
     async def _copy(self, target: str) -> DataBackupError | None:
         """Like `copy`. Return why the images were not copied: the state is copied all the same."""
         async with self._locks.setdefault(target, asyncio.Lock()):
-            occasion, content, homes = self._occasion(), self._content(), self._list_homes()
+            occasion, content, urgent = self._occasion(), self._content(), self._list_urgent()
             image_error, is_outdated = None, False
             try:
                 is_outdated = await self._copy_images(target, is_due=self._occasions.get(target) != occasion)
             except ZlayerError as exc:
                 what = f"uploaded images were not copied to {target}"
                 image_error = DataBackupError(what, why=exc.summary, fix=exc.fix)
-            is_outdated |= self._homes.get(target) != homes
+            is_outdated |= self._urgent.get(target) != urgent
             if is_outdated or (self._occasions.get(target), self._contents.get(target)) != (occasion, content):
                 self._occasions.pop(target, None)
                 try:
@@ -136,7 +143,7 @@ class StateUploads:
                 except ZlayerError as exc:
                     what = f"the cluster's state was not copied to {target}"
                     raise DataBackupError(what, why=exc.summary, fix=exc.fix) from exc
-                self._occasions[target], self._contents[target], self._homes[target] = occasion, content, homes
+                self._occasions[target], self._contents[target], self._urgent[target] = occasion, content, urgent
                 if (former := self._repositories.get(target, repository)).address != repository.address:
                     self._moved[target] = former
                 self._repositories[target] = repository
@@ -174,6 +181,10 @@ class StateUploads:
         if self._images is None or not self._targets.images_choice(target):
             return ()
         return await self._images[0].list_stored_needed()
+
+    def _list_urgent(self) -> object:
+        """Return what must reach the targets at once. A recovery must not bring back a revoked credential."""
+        return self._list_homes(), [set(self._cache.snapshot(table, partial=True)) for table in self._access]
 
     def _list_homes(self) -> object:
         """Return the nodes of the volumes that are not on this server. Previews have no backups."""

@@ -24,6 +24,37 @@ class ApiKeyRecord(msgspec.Struct, frozen=True, kw_only=True):
     expires_at: float = 0.0  # 0: the key never expires
     by: str = ""
     previews: bool = False  # it may also deploy and remove the previews of its deployments
+    made_with: tuple[str, ...] | None = None  # see `AccessTokenView`; None: created before 0.5.0
+
+
+class TokenBasis(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The source of a caller's rights. The tokens that the caller creates end with it, too."""
+
+    key: str = ""  # ID of an API key
+    trust: str = ""  # ID of a rule for CI jobs
+    grants: tuple[str, ...] = ()  # IDs of the grants of `person`
+    person: str = ""  # address of the user who has signed in
+
+
+class AccessTokenView(msgspec.Struct, frozen=True, kw_only=True):
+    """A token that a user has created, without its text."""
+
+    id: str
+    name: str
+    roles: tuple[str, ...]
+    deployments: tuple[str, ...]
+    made_at: float
+    expires_at: float
+    by: str
+    ends_with: TokenBasis
+    made_with: tuple[str, ...]  # IDs of the keys and tokens that created it, also indirectly
+
+
+class AccessTokenRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """`access/tokens/EXPIRY-ID`: a token that a user has created. It may have been revoked since."""
+
+    view: AccessTokenView
+    signed_by: str  # ID of the signing key
 
 
 class RevokedRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -133,6 +164,7 @@ class ApiKeyView(msgspec.Struct, frozen=True, kw_only=True):
     expires_at: float  # 0: the key never expires
     by: str = ""
     previews: bool = False
+    made_with: tuple[str, ...] | None = None  # see `AccessTokenView`; None: created before 0.5.0
 
 
 class NewApiKey(msgspec.Struct, frozen=True, kw_only=True):
@@ -161,7 +193,7 @@ class ApiPlace(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RevokeTokenRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A token to revoke: its ID or its complete text."""
+    """A token or API key to revoke: its ID or its complete text."""
 
     token: str
 
@@ -170,9 +202,10 @@ class RevokeTokenRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unkno
 
 
 class RevokedToken(msgspec.Struct, frozen=True, kw_only=True):
-    """The token that was revoked."""
+    """The token or API key that was revoked."""
 
     id: str
+    is_known: bool = False  # False: the ID is refused from now on, but the cluster has no record of such a token
 
 
 class RotateRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -6,7 +6,7 @@ from typing import Literal, get_args
 import msgspec
 
 from zlayer.errors import InvalidError
-from zlayer.model.security.access import Role
+from zlayer.model.security.access import Role, TokenBasis
 
 ROLES: tuple[Role, ...] = get_args(Role)  # each role includes the following ones
 EVERYBODY = "anybody"  # role of a route that needs no login
@@ -25,6 +25,7 @@ class Principal(msgspec.Struct, frozen=True):
     id: str = ""  # id of the token or API key
     is_person: bool = False  # has signed in with an identity provider
     previews: tuple[str, ...] = ()  # those that it may deploy and remove despite its role: APP for all, or APP/BRANCH
+    basis: TokenBasis = TokenBasis()
 
     def may(self, role: str) -> bool:
         """Return whether one of the roles includes `role`."""

@@ -12,6 +12,7 @@ import msgspec
 
 from zlayer.base.units import format_rounded_duration
 from zlayer.errors import ConfigError, UnauthorizedError
+from zlayer.model.security.access import TokenBasis
 
 if TYPE_CHECKING:
     from jwt import PyJWS
@@ -55,6 +56,18 @@ class Claims(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     key: str = ""  # id of the API key that the token was issued for; removing it invalidates the token
     trust: str = ""  # id of the rule for the CI job that has the token; removing it invalidates the token
     grants: tuple[str, ...] = ()  # ids of the grants of the person who signed in; removing one invalidates the token
+    person: str = ""  # has these grants, and created the token; empty: the token is that of the subject's session
+
+    @property
+    def is_session(self) -> bool:
+        """Whether a person got the token by signing in."""
+        return bool(self.grants) and not self.person
+
+    @property
+    def basis(self) -> TokenBasis:
+        """The source of the token's rights."""
+        person = self.sub if self.is_session else self.person
+        return TokenBasis(key=self.key, trust=self.trust, grants=self.grants, person=person)
 
 
 @functools.cache
@@ -115,7 +128,7 @@ def _check(claims: Claims, now: float, *, is_shared: bool) -> None:
     if AUDIENCE not in audience and not (is_shared and audience == [""]):
         raise _refused_token("it is meant for another service than zlayer")
     if not claims.exp > now:
-        fix = SIGN_IN_AGAIN if claims.grants else _FIX
+        fix = SIGN_IN_AGAIN if claims.is_session else _FIX
         raise UnauthorizedError(
             "the token has expired", why=f"{format_rounded_duration(now - claims.exp)} ago", fix=fix
         )

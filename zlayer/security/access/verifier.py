@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from zlayer.base.clock import Clock
 from zlayer.errors import StoreUnavailableError, UnauthorizedError
-from zlayer.model.security.access import AccessSigningRecord, ApiKeyRecord
+from zlayer.model.security.access import AccessSigningRecord, AccessTokenRecord, ApiKeyRecord, TokenBasis
 from zlayer.model.security.certificate_records import place_of
 from zlayer.model.security.sealed import Sealer
 from zlayer.model.security.sign_in import GrantRecord
@@ -42,8 +42,8 @@ class _Keys:
         trust_ids: frozenset[str],
         grants: Mapping[tuple[str, ...], Record[GrantRecord]],
     ) -> None:
-        self.api_keys = {record.value.sha256: record.value for record in api_keys.values()}
-        self.api_key_ids = frozenset(record.value.id for record in api_keys.values())
+        self.api_keys = {key.value.sha256: key.value for key in api_keys.values() if key.value.id not in revoked}
+        self.api_key_ids = frozenset(key.id for key in self.api_keys.values())
         self.signing = {record.value.id: record.value for record in signing.values()}
         self.revoked = revoked
         self.trust_ids = trust_ids
@@ -52,12 +52,27 @@ class _Keys:
         self.opened: dict[str, TokenKey] = {}
         self.checked: dict[bytes, _VerifiedToken] = {}
 
-    def has_current_grants(self, claims: Claims) -> bool:
+    def find_refusal(self, token_id: str, basis: TokenBasis, *, is_session: bool) -> UnauthorizedError | None:
+        """Return the error for a token that was revoked, or has lost its basis."""
+        fix = SIGN_IN_AGAIN if is_session else "zlayer access token create"
+        if token_id in self.revoked:
+            return UnauthorizedError("the token was revoked", fix=fix)
+        if basis.key and basis.key not in self.api_key_ids:
+            return UnauthorizedError("the token's API key was removed", fix="zlayer access key create NAME")
+        if basis.trust and basis.trust not in self.trust_ids:
+            return UnauthorizedError("the rule for this CI job was removed", fix="zlayer access trust add")
+        if self._has_current_grants(basis):
+            return None
+        if is_session:
+            return UnauthorizedError("your rights have changed since you signed in", fix=fix)
+        return UnauthorizedError("the rights of the token's creator have changed", fix=fix)
+
+    def _has_current_grants(self, basis: TokenBasis) -> bool:
         """Return whether a person's grants still exist, and no grant for the person's own address replaces them."""
-        if not all(grant_id in self.grants for grant_id in claims.grants):
+        if not all(grant_id in self.grants for grant_id in basis.grants):
             return False
-        own = self.grant_ids.get((self.grants[claims.grants[0]].provider, claims.sub)) if claims.grants else None
-        return own is None or own in claims.grants
+        own = self.grant_ids.get((self.grants[basis.grants[0]].provider, basis.person)) if basis.grants else None
+        return own is None or own in basis.grants
 
 
 class TokenVerifier:
@@ -124,24 +139,23 @@ class TokenVerifier:
         self._verify_token(token, keys, opened_at)
         claims = verify_token(token, lambda key_id: self._find_key(key_id, keys), opened_at)
         # The short life of a CI job's or a person's token would end builds and shells, which cannot be resumed
-        return max(claims.exp, claims.iat + RENEWED_STREAM_S) if claims.trust or claims.grants else claims.exp
+        return max(claims.exp, claims.iat + RENEWED_STREAM_S) if claims.trust or claims.is_session else claims.exp
 
     def claims(self, token: str) -> Claims:
         """Verify a token and return its claims. Raises as `principal`."""
         keys = self._current_keys()
         return verify_token(token, lambda key_id: self._find_key(key_id, keys), self._clock.now())
 
+    def is_valid(self, record: AccessTokenRecord) -> bool:
+        """Return whether the token of this record is accepted now. Raises StoreUnavailableError."""
+        keys, view = self._current_keys(), record.view
+        is_current = view.expires_at > self._clock.now() and record.signed_by in keys.signing
+        return is_current and keys.find_refusal(view.id, view.ends_with, is_session=False) is None
+
     def _verify_token(self, token: str, keys: _Keys, now: float) -> _VerifiedToken:
         claims = verify_token(token, lambda key_id: self._find_key(key_id, keys), now)
-        if revocation_id(claims, token) in keys.revoked:
-            fix = SIGN_IN_AGAIN if claims.grants else "zlayer access token create"
-            raise UnauthorizedError("the token was revoked", fix=fix)
-        if claims.key and claims.key not in keys.api_key_ids:
-            raise UnauthorizedError("the token's API key was removed", fix="zlayer access key create NAME")
-        if claims.trust and claims.trust not in keys.trust_ids:
-            raise UnauthorizedError("the rule for this CI job was removed", fix="zlayer access trust add")
-        if not keys.has_current_grants(claims):
-            raise UnauthorizedError("your rights have changed since you signed in", fix=SIGN_IN_AGAIN)
+        if refusal := keys.find_refusal(revocation_id(claims, token), claims.basis, is_session=claims.is_session):
+            raise refusal
         if not is_valid_name(claims.sub):
             raise UnauthorizedError(
                 "the token is refused", why="its subject is not a valid name", fix="create another token"
@@ -152,8 +166,9 @@ class TokenVerifier:
             claims.roles,
             normalize_deployments(claims.deployments),
             revocation_id(claims, token),
-            is_person=bool(claims.grants),
+            is_person=claims.is_session,
             previews=claims.previews,
+            basis=claims.basis,
         )
         return _VerifiedToken(principal, claims.exp)
 
@@ -206,5 +221,8 @@ def _verify_api_key(record: ApiKeyRecord | None, now: float) -> _VerifiedToken:
     if record.expires_at and record.expires_at <= now:
         raise UnauthorizedError("the API key has expired", where=record.name, fix="zlayer access key create NAME")
     previews = record.deployments if record.previews else ()
-    principal = Principal("key", record.name, record.roles, record.deployments, record.id, previews=previews)
+    basis = TokenBasis(key=record.id)
+    principal = Principal(
+        "key", record.name, record.roles, record.deployments, record.id, previews=previews, basis=basis
+    )
     return _VerifiedToken(principal, record.expires_at or float("inf"))
