@@ -72,7 +72,7 @@ from zlayer.spec.static.fields import STATIC, ServiceTable
 from zlayer.spec.tables import Field, Table, is_unused_new_field
 
 JOB_KINDS = frozenset({"job", "cron"})
-SERVICE_ONLY = ("scale", "update", "health", "backup", "standby", "restart")  # keys that a job or cron may not have
+SERVICE_ONLY = ("scale", "update", "health", "standby", "restart")  # keys that a job or cron may not have
 CRON_ONLY = ("schedule", "timezone", "concurrency", "catch_up")
 
 _ULIMITS = "as|core|cpu|data|fsize|locks|memlock|msgqueue|nice|nofile|nproc|rss|rtprio|rttime|sigpending|stack"
@@ -83,6 +83,7 @@ def _omit_from_service(record: msgspec.Struct, field: Field) -> bool:
     assert isinstance(record, Service)  # noqa: S101  # the record type of this table
     return (
         (record.rtype in JOB_KINDS and field.name in SERVICE_ONLY)
+        or (record.rtype in JOB_KINDS and field.name == "backup" and record.backup is None)
         or (record.rtype not in JOB_KINDS and field.name == "job")
         or (record.rtype != "cron" and field.name in CRON_ONLY)
         or is_unused_new_field(record, field)
@@ -629,7 +630,7 @@ SERVICE = ServiceTable(
         Field(
             "backup",
             BACKUP,
-            "Backups of the service's data.",
+            "Backups of the service's data. For a job or cron, they have the files of its volumes.",
             default_text="none; a service with a named volume then gets a warning at each deploy",
         ),
         Field("standby", STANDBY, "A second copy of the service's data on another node.", default_text="none"),

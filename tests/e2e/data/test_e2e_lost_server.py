@@ -94,3 +94,48 @@ def test_restoring_everything_warns_of_a_target_that_cannot_be_read(node: Instan
     restored = node.zlayer("restore", "--all", timeout_s=200)
     assert "warning: a target may have newer backups of shop: it cannot be read" in restored.stderr
     assert (node.data / "volumes/shop/data/orders").read_text() == "7"
+
+
+def test_each_volume_of_an_app_is_filled_once_with_its_newest_backup(node: Instance) -> None:
+    def mount(*names: str, **more: object) -> list[dict[str, object]]:
+        return [{"name": name, "target": f"/{name}", **more} for name in names]
+
+    def writer(volumes: list[dict[str, object]]) -> dict[str, object]:
+        return service(volumes=volumes, endpoints=[], backup={"schedule": "never"})
+
+    def job(name: str) -> dict[str, object]:
+        command = {"entrypoint": ["sh", "-c", f"echo made >/{name}/file"]}
+        return {"rtype": "job", "image": service()["image"], "command": command, "volumes": mount(name)}
+
+    def write(text: str, *names: str) -> None:
+        for name in names:
+            (node.data / "volumes/shop" / name / "file").write_text(text)
+
+    app = writer([*mount("media"), *mount("static", read_only=True)])
+    app["depends"] = [{"service": "collect", "condition": "completed"}]
+    report = job("reports") | {"rtype": "cron", "schedule": "0 0 29 2 *"}
+    services = {"app": app, "web": writer(mount("media")), "worker": writer(mount("media", "queue"))}
+    node.deploy(deployment("shop", **services, collect=job("static"), report=report))
+    node.zlayer("job", "run", "shop/report")
+    assert "0 of 2 good" in node.zlayer("status", check=False).stdout
+    target, key = node.base / "offsite", node.base / "key"
+    node.zlayer("backup", "target", "add", "offsite", str(target), "--all")
+    node.wait(lambda: "2 of 2 good" in node.zlayer("status", check=False).stdout, "the backups of the jobs", 200)
+    for name, text in (("worker", "old"), ("web", "new")):
+        write(text, "media", "queue")
+        node.zlayer("backup", "create", f"shop/{name}")
+    key.write_text(node.zlayer("backup", "key").stdout)
+    node.stop_server()
+    node.uninstall()
+
+    folders = [*node.folders(), "--config-dir", str(node.config), "--instance", node.tag, "--yes"]
+    node.zlayer("backup", "restore", "--from", str(target), "--key-file", str(key), *folders)
+    node.start()
+    node.zlayer("restore", "--all", timeout_s=200)
+    found = {path.parent.name: path.read_text().strip() for path in node.data.glob("volumes/shop/*/file")}
+    assert found == {"media": "new", "queue": "old", "static": "made", "reports": "made"}
+    assert node.zlayer("events", "shop").stdout.count("got other data") == len(found)
+    assert "no service waits" in node.zlayer("restore", "--all").stdout
+    write("damaged", "reports")
+    node.zlayer("restore", "shop/report", "--yes", timeout_s=200)
+    assert (node.data / "volumes/shop/reports/file").read_text() == "made\n"

@@ -26,7 +26,7 @@ def main() -> int:
             succeeded.update(done)
             failed += bool(violation)
             if violation:
-                print(f"{histories[count - 1]}, after {len(done)} steps: {violation}", flush=True)
+                print(f"{histories[count - 1]}, after {done}: {violation}", flush=True)
             if count % REPORTED == 0 or count == len(histories):
                 print(f"{count} histories, {failed} with a violation", flush=True)
     print("steps that have succeeded:", ", ".join(f"{name} {succeeded[name]}" for name in STEPS))

@@ -42,6 +42,7 @@ class Buckets:
         self.authors: dict[str, str] = {}  # by restic's cache folder: the server that this machine follows
         self.changers: set[str] = set()  # servers that have changed an object, also a lock
         self.deletions: list[tuple[str, float, Saved]] = []  # by whom, when, what
+        self.written: list[Saved] = []
         self.listings = 0
 
     def copy(self, target: str) -> dict[str, Repository]:
@@ -78,7 +79,9 @@ class Process:
 
     async def finish_saving(self) -> Stored:
         name, (file,) = secrets.token_hex(32), self._values("--stdin-filename")
-        self._open().snapshots[name] = Saved(self._started_at, self._values("--tag"), file, self._input, self._author)
+        saved = Saved(self._started_at, self._values("--tag"), file, self._input, self._author)
+        self._open().snapshots[name] = saved
+        self._buckets.written.append(saved)
         return Stored(name[:8], len(self._input), len(self._input))
 
     async def finish(self) -> str:

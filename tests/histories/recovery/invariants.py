@@ -1,11 +1,12 @@
 """Plays a history, and checks after each step:
 
-1. Each target that `status` calls good would alone recover the rows, except those of the last interval.
+1. Each target that `status` calls good would alone recover the files, and the rows except the last interval's.
 2. After the next listing, `status` calls the backups good, or reports a fork that exists.
 3. No server deletes a snapshot of another branch, or one of its ancestor within 7 days.
 4. A rehearsal changes nothing at a target.
 5. The last backup from before a volume was emptied stays.
 6. A replaced recovery key opens nothing, except during a fork and for 7 days after a restore of the state.
+7. Each service keeps the backups that its own `keep` names.
 """
 
 import asyncio
@@ -20,9 +21,19 @@ from typing import NamedTuple
 import msgspec
 
 from histories.recovery.buckets import Buckets, Repository
-from histories.recovery.machine import Machine
+from histories.recovery.machine import WRITERS, Machine
 from histories.recovery.site import Site, simulated_programs
-from histories.recovery.story import CATCH_UP_S, DAY_S, STEPS, SkippedError, Story, read_rows, require, restore_all
+from histories.recovery.story import (
+    CATCH_UP_S,
+    DAY_S,
+    STEPS,
+    SkippedError,
+    Story,
+    read_files,
+    read_rows,
+    require,
+    restore_all,
+)
 from histories.rules import ViolationError
 from histories.simulated import Crashes
 from histories.simulated_nodes import Folder
@@ -34,7 +45,7 @@ from zlayer.security.keys import SealingKey
 
 LISTING_S = 2 * 3600.0
 MEMORY = "/dev/shm"  # each backup of the state syncs its files
-_DEPENDENT = ("undo", "remove_target", "old_server_returns", "settle", "move_to_used_machine")  # drawn twice as often
+ANY = "any"  # a step that is drawn from the possible ones
 _REPLACING = ("restore", "restore_moment", "undo", "load", "upgrade", "recreate", "wipe", "move_target", "empty_target")
 
 
@@ -42,6 +53,8 @@ class History(NamedTuple):
     steps: tuple[str, ...]
     is_continuous: bool
     first_checked: int = 0  # the recoveries after earlier steps belong to a shorter history
+    has_app: bool = False  # two further services share a volume
+    seed: int = 0
 
 
 class Loss(NamedTuple):
@@ -56,17 +69,34 @@ class Loss(NamedTuple):
     is_reported: bool  # the server has reported a fork at this target
     least: set[int]
     most: set[int]
+    files: set[int]
 
 
 def list_pairs() -> list[History]:
     """Return each step alone, and all ordered pairs, with and without a continuous backup."""
     orders = (steps for length in (1, 2) for steps in itertools.product(STEPS, repeat=length))
-    return [History(steps, is_continuous, len(steps) - 1) for steps in orders for is_continuous in (False, True)]
+    return [
+        History(steps, is_continuous, len(steps) - 1, "upload" in steps)
+        for steps in orders
+        for is_continuous in (False, True)
+    ]
 
 
 def make_history(seed: int) -> History:
-    chance = random.Random(seed)
-    return History(tuple(chance.choices([*STEPS, *_DEPENDENT], k=chance.randint(3, 6))), bool(seed % 2), 2)
+    """Return a random history. Days pass at its end, because most deletions wait for a week."""
+    return History((*[ANY] * random.Random(seed).randint(3, 6), "days_pass"), bool(seed % 2), 2, seed % 4 > 1, seed)
+
+
+def _choose_steps(history: History, story: Story) -> Iterator[tuple[int, str]]:
+    """Yield the possible steps with their numbers. Half of the draws take one that the last step has made possible."""
+    chance, before = random.Random(history.seed), [name for name in STEPS if name != "upload"]
+    for number, name in enumerate(history.steps):
+        possible = story.list_possible()
+        new, before = [step for step in possible if step not in before], possible
+        if name == ANY:
+            yield number, chance.choice(chance.choice((new, possible)) or possible)
+        elif name in possible:
+            yield number, name
 
 
 def simulate(history: History) -> tuple[str, Sequence[str]]:
@@ -93,9 +123,9 @@ def run(work):
 
 
 async def _play(history: History, buckets: Buckets, folder: Path, done: list[str]) -> list[Loss]:
-    story, losses = Story(buckets, folder, is_continuous=history.is_continuous), []
+    story, losses = Story(buckets, folder, is_continuous=history.is_continuous, has_app=history.has_app), []
     await story.begin()
-    for number, name in enumerate(history.steps):
+    for number, name in _choose_steps(history, story):
         try:
             await STEPS[name](story)
         except SkippedError:
@@ -118,6 +148,7 @@ async def _play(history: History, buckets: Buckets, folder: Path, done: list[str
         _check_status(story)
         _check_targets(story)
         _check_keys(story)
+        _check_retention(story)
         if is_checked:
             losses += _list_losses(story, f"after {name}", rows)
     await story.site.stop()
@@ -125,7 +156,7 @@ async def _play(history: History, buckets: Buckets, folder: Path, done: list[str
 
 
 def _is_good(story: Story) -> bool:
-    return story.site.control.data.schedule.summary().good == 1
+    return story.site.control.data.schedule.summary().good == 1 + len(WRITERS) * story.has_app
 
 
 def _check_status(story: Story) -> None:
@@ -154,6 +185,14 @@ def _check_targets(story: Story) -> None:
         require(is_kept, "5: an emptied volume has pushed its backups out")
 
 
+def _check_retention(story: Story) -> None:
+    """The writers keep a backup of each day for longer than any history lasts, the database only for one day."""
+    for name in WRITERS:
+        made = [one for one in story.buckets.written if f"service:{name}" in one.tags and one.file == "data"]
+        last_of_days = {one.at // DAY_S: one for one in made}.values()
+        require(not any(saved in last_of_days for *_, saved in story.buckets.deletions), f"7: {name} has lost a day")
+
+
 def _check_keys(story: Story) -> None:
     if story.is_forked or (story.site.ancestors and story.clock.now() < story.site.since + 7 * DAY_S + LISTING_S):
         return
@@ -167,7 +206,16 @@ def _list_losses(story: Story, when: str, rows: set[int]) -> Iterator[Loss]:
     for stored in site.cache.snapshot(site.tables.data_targets).values():
         address, is_reported = stored.value.address, bool(stored.value.rivals)
         yield Loss(
-            when, now, address, story.buckets.copy(address), story.key, story.branch, is_reported, story.saved, rows
+            when,
+            now,
+            address,
+            story.buckets.copy(address),
+            story.key,
+            story.branch,
+            is_reported,
+            story.saved,
+            rows,
+            story.saved_files,
         )
 
 
@@ -186,4 +234,5 @@ async def _recover(loss: Loss, buckets: Buckets, folder: Path) -> None:
     await restore_all(site)
     rows = await read_rows(site)
     require(loss.least <= rows <= loss.most, f"{len(loss.least - rows)} rows missing, {len(rows - loss.most)} wrong")
+    require(read_files(site) == loss.files, "the shared volume has other files")
     await site.stop()

@@ -31,6 +31,8 @@ from zlayer.node.agent.data.restic import Restic
 from zlayer.node.agent.data.snapshots_core import backup_tags
 
 PGDATA = "/var/lib/postgresql/data"
+MEDIA = ("shop", "media")
+WRITERS = ("app", "worker")  # of `MEDIA`
 FIRST_MAJOR = 17  # that of `Folder.format` 0
 RECORD_BYTES = 32  # of a row in the log. A row is its time in microseconds
 _REAL_CALLS = {
@@ -52,12 +54,11 @@ class DumpSave:
 
     async def run(self) -> DataBackup:
         backup, content = self._request.backup, msgspec.json.encode(self._folder)
-        method = "files" if backup.method == "files" else "postgres"
+        method = "files" if backup.method == "files" or backup.service in WRITERS else "postgres"
+        name = self._request.spec.volumes[0].name
         async with self._restic.save("data", backup_tags(backup, method)) as saving:
             await saving.write(content)
-            parts = (
-                DataPart(name="data", file="data", read_bytes=1, snapshot=(await saving.finish_saving()).snapshot),
-            )
+            parts = (DataPart(name=name, file="data", read_bytes=1, snapshot=(await saving.finish_saving()).snapshot),)
         return msgspec.structs.replace(backup, method=method, parts=parts, files=() if method == "files" else parts)
 
 
@@ -127,6 +128,10 @@ class Machine(Node):
         self._runner = WorkRunner(node=name, runtime=None, wake_and_wait=None, log_path=None, data=self.data)
         self._uploads: dict[str, tuple[Replica, DatabaseUploads, asyncio.Task[None]]] = {}
 
+    def running(self, deployment: str) -> Iterator[Replica]:
+        """Yield the running databases."""
+        return (replica for replica in super().running(deployment) if replica.service.name not in WRITERS)
+
     def end_uploads(self, *, of_running: bool) -> None:
         for name, (replica, _, task) in list(self._uploads.items()):
             if task.done():
@@ -152,7 +157,8 @@ class Machine(Node):
     async def _answer(self, kind: str, work: Any, chunks: AsyncIterator[bytes] | None) -> list[object]:
         match kind:
             case "SaveData":
-                folder = self._find_replica(work).folder if work.place.allocation else self._find(("shop", "data"))
+                volume = ("shop", work.request.spec.volumes[0].name)
+                folder = self._find_replica(work).folder if work.place.allocation else self._find(volume)
                 answer = await self.data.save(folder, work.request)
             case "RestoreData":
                 await self.data.open_repository(work.request.repository)
@@ -175,6 +181,8 @@ class Machine(Node):
                     answer = uploads.reports()
             case "ReplayChanges":
                 answer = await self._replay(self._find_replica(work).folder, work.request)
+            case "PullImage" if work.image.name.endswith("app:1"):
+                answer = ImageConfig(architecture="amd64", os="linux")
             case "PullImage":
                 env = {"PG_MAJOR": str(FIRST_MAJOR + int(work.image.name.partition("-format")[2])), "PGDATA": PGDATA}
                 answer = ImageConfig(architecture="amd64", os="linux", env=env, cmd=("postgres",))

@@ -1,4 +1,4 @@
-"""The steps of an operator. Each raises SkippedError if the earlier steps leave nothing to do it with."""
+"""The steps of an operator. A step raises SkippedError if zlayer rightly refuses it."""
 
 import asyncio
 import functools
@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
 from histories.recovery.buckets import Buckets
-from histories.recovery.machine import PGDATA, Machine
+from histories.recovery.machine import MEDIA, PGDATA, WRITERS, Machine
 from histories.recovery.site import Site
 from histories.rules import ViolationError
 from histories.simulated_nodes import Folder
@@ -37,7 +37,7 @@ class SkippedError(Exception):
 
 
 @functools.cache
-def shop(service: str, image: str, more: str, *, is_continuous: bool) -> Deployment:
+def shop(service: str, image: str, more: str, *, is_continuous: bool, has_app: bool = False) -> Deployment:
     continuous = f", continuous: {{every: {EVERY_S:.0f}s, keep: 1d}}" * is_continuous
     text = f"""\
 version: v1
@@ -51,6 +51,15 @@ services:
     update: {{min_healthy_time: 0s}}
     backup: {{keep: {{daily: 1, weekly: 0, monthly: 0}}, proof: {{every: never}}{continuous}}}
     {more}
+"""
+    for name in WRITERS if has_app else ():
+        text += f"""\
+  {name}:
+    image: {{name: "app:1"}}
+    volumes: [{{name: media, target: /media}}]
+    placement: {{nodes: [{SERVER}]}}
+    update: {{min_healthy_time: 0s}}
+    backup: {{keep: {{daily: 100}}, proof: {{every: never}}}}
 """
     return parse(text, source="shop.yaml", limits=SpecLimits()).require()
 
@@ -71,12 +80,16 @@ def require(condition: object, what: str) -> None:
 def service_of(site: Site) -> str:
     deployed = site.cache.find(site.tables.deployments, "shop").value
     require(deployed, "the deployment is missing")
-    return next(iter(deployed.spec.services))
+    return next(name for name in deployed.spec.services if name not in WRITERS)
 
 
 async def read_rows(site: Site) -> set[int]:
     await until(site._find_serving, "the database")
     return await site.read_service()
+
+
+def read_files(site: Site) -> set[int]:
+    return site.machine.folders.get((MEDIA, ""), Folder()).rows
 
 
 async def restore_all(site: Site) -> DataRestored | None:
@@ -85,6 +98,8 @@ async def restore_all(site: Site) -> DataRestored | None:
     is_lost = not site._nodes[home].is_on
     for node in [node for node in site._nodes.values() if not node.is_on]:
         await control.cluster.remove(node.name, is_forced=True)
+    for name in (name for name in WRITERS if is_waiting(site.cache, site.tables, "shop", name)):
+        await control.call("restore_data", "shop", name, DataRestoreRequest(is_beside=False))
     if is_lost:
         await control.data.volumes.release("shop/data")
         await read_rows(site)
@@ -98,7 +113,9 @@ async def restore_all(site: Site) -> DataRestored | None:
 class Story:
     """The steps of one history, and the rows that a recovery must return after these steps."""
 
-    def __init__(self, buckets: Buckets, folder: Path, *, is_continuous: bool) -> None:
+    def __init__(self, buckets: Buckets, folder: Path, *, is_continuous: bool, has_app: bool = False) -> None:
+        self.has_app = has_app
+        self.saved_files: set[int] = set()  # of the volume that the app and its worker share
         self.buckets, self.is_continuous, self._folder = buckets, is_continuous, folder
         self._numbers, self.clock = itertools.count(2), VirtualClock()
         self.sites: list[Site] = []
@@ -144,13 +161,32 @@ class Story:
     def _image(self) -> str:
         return self.site.control.restores.find_service("shop", self.service).image.name
 
+    def list_possible(self) -> list[str]:
+        """Return the steps for which the earlier ones have left something to do."""
+        site = self.site
+        conditions = {
+            "upload": self.has_app,
+            "restore_moment": self.is_continuous and self.moment,
+            "undo": any(key[1] not in WRITERS for key in site.cache.snapshot(site.tables.data_restores)),
+            "add_target": len(self.targets) == 1,
+            "remove_target": len(self.targets) > 1,
+            "old_server_returns": self.replaced and self._replaced_access == (self.key, self.targets),
+            "settle": site.control.backups.targets.lineage.is_forked,
+            "move_to_used_machine": self.spare or self.replaced,
+            "older_state": self.state_file and self.state_file[2] == self._describe_setup(),
+        }
+        return [name for name in STEPS if conditions.get(name, True)]
+
     async def pass_time(self, seconds_s: float) -> None:
         """Let time pass at once, as for machines that were suspended, and let the loops catch up."""
         asyncio.get_running_loop()._now += seconds_s
         await asyncio.sleep(CATCH_UP_S)
 
     async def deploy(self, service: str, image: str, more: str = "") -> None:
-        control, spec = self.site.control, shop(service, image, more, is_continuous=self.is_continuous)
+        control, spec = (
+            self.site.control,
+            shop(service, image, more, is_continuous=self.is_continuous, has_app=self.has_app),
+        )
         await upgrade_data(control, spec, Author())
         await control.admission.admit(spec)
         await until(lambda: control.deployments.get("shop").is_settled, "the deploy")
@@ -178,6 +214,15 @@ class Story:
         file = shutil.copy((await self.site.control.data.state_backups.create()).path, self._folder)
         self.state_file = Path(file), self.key, self._describe_setup()
 
+    async def upload(self) -> None:
+        """Add a file, and back it up by the writer that has the older backup."""
+        backups, files = self.site.control.backups, read_files(self.site)
+        files.add(next(self._numbers))
+        writer = min(WRITERS, key=lambda name: max((one.made_at for one in backups.list("shop", name)), default=0))
+        for target in self.targets:
+            await backups.create("shop", writer, target)
+        self.saved_files = set(files)
+
     async def _restore(self, **request: object) -> None:
         asked = DataRestoreRequest(is_beside=False, **request)
         await self.site.control.call("restore_data", "shop", self.service, asked)
@@ -188,8 +233,6 @@ class Story:
         self.emptied.clear()
 
     async def restore_moment(self) -> None:
-        if not self.is_continuous or self.moment is None:
-            raise SkippedError
         try:
             await self._restore(at=self.moment[0])
         except ConflictError as exc:
@@ -223,7 +266,9 @@ class Story:
     async def rename(self) -> None:
         """Rename the service at any moment of the loops' turns, while they still follow another edit."""
         await asyncio.sleep(random.Random(asyncio.get_running_loop().time()).uniform(0.0, 5.0))
-        edited = shop(self.service, self._image, "stop: {drain: 9s}", is_continuous=self.is_continuous)
+        edited = shop(
+            self.service, self._image, "stop: {drain: 9s}", is_continuous=self.is_continuous, has_app=self.has_app
+        )
         await self.site.control.admission.admit(edited)
         await asyncio.sleep(0.01)  # virtual time: the gap between the two deploys
         await self.deploy("main" if self.service == "db" else "db", self._image)
@@ -280,14 +325,10 @@ class Story:
         self.moment, self.emptied = None, []
 
     async def add_target(self) -> None:
-        if len(self.targets) > 1:
-            raise SkippedError
         await self.put_target(f"nas-{next(self._numbers)}")
 
     async def remove_target(self) -> None:
-        (name, address), *others = self.targets.items()
-        if not others:
-            raise SkippedError
+        name, address = next(iter(self.targets.items()))
         await self.site.control.call("remove_target", name)
         self._lose(f"{address}/")
 
@@ -364,8 +405,6 @@ class Story:
         await other.stop()
 
     async def old_server_returns(self) -> None:
-        if self.replaced is None or self._replaced_access != (self.key, self.targets):
-            raise SkippedError
         await self.replaced.start()
         await read_rows(self.replaced)
         self.replaced.write()
@@ -374,10 +413,7 @@ class Story:
         await self._end_fork(self.replaced)
 
     async def settle(self) -> None:
-        targets = self.site.control.backups.targets
-        if not targets.lineage.is_forked:
-            raise SkippedError
-        await targets.settle(self.branch)
+        await self.site.control.backups.targets.settle(self.branch)
         self.is_forked = False
 
     async def recovery(self, machine: Machine | None = None) -> None:
@@ -396,11 +432,11 @@ class Story:
         self.site, self.is_forked, self.state_file = site, False, None
         await restore_all(site)
         require(self.saved <= await read_rows(site) <= rows, "the recovery has returned other rows")
+        require(read_files(site) == self.saved_files, "the recovery has returned other files")
         self.saved = set() if is_on_worker else await read_rows(site)
 
     async def move_to_used_machine(self) -> None:
-        if (used := self.spare or self.replaced) is None:
-            raise SkippedError
+        used = self.spare or self.replaced
         await self.backup()
         self.spare, present = None, used.machine.folders.get((DATA, ""))
         await self.recovery(used.machine)
@@ -408,8 +444,6 @@ class Story:
         require(present is None or present in used.machine.folders.values(), "another branch's folder was deleted")
 
     async def older_state(self) -> None:
-        if self.state_file is None or self.state_file[2] != self._describe_setup():
-            raise SkippedError
         former, rows, workers = self.site, await read_rows(self.site), self.site.workers
         await former.stop(survivors=(former.machine, *workers))
         self.site = await self.restore_state(former.machine, self.state_file[0])
@@ -426,6 +460,6 @@ STEPS: dict[str, Callable[[Story], Awaitable[None]]] = {
         *(Story.recreate, Story.wipe, Story.move_to_worker, Story.takeover, Story.days_pass),
         *(Story.add_target, Story.remove_target, Story.move_target, Story.empty_target, Story.lose_repository),
         *(Story.new_key, Story.drill, Story.forgotten_drill, Story.rehearsal, Story.old_server_returns, Story.settle),
-        *(Story.recovery, Story.move_to_used_machine, Story.older_state),
+        *(Story.recovery, Story.move_to_used_machine, Story.older_state, Story.upload),
     )
 }

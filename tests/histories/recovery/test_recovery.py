@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from histories.recovery.buckets import Buckets
-from histories.recovery.invariants import MEMORY, History, run, simulate
+from histories.recovery.invariants import MEMORY, History, make_history, run, simulate
 from histories.recovery.site import simulated_programs
 from histories.recovery.story import CATCH_UP_S, DAY_S, STEPS, Story, read_rows, restore_all
 from zlayer.config import BackupConfig, SpecLimits
@@ -21,7 +21,11 @@ from zlayer.model.security.access import ApiKeyRecord
 from zlayer.model.storage.data import DataRestoreRequest
 from zlayer.spec import parse
 
+SETTLED_FORK = History(("recovery", "old_server_returns", "settle", "days_pass"), False, 3)
+WHOLE_APP = History(("upload", "upload", "days_pass", "recovery"), False, has_app=True)
 SAMPLE = [
+    SETTLED_FORK,
+    WHOLE_APP,
     History(("drill", "settle"), True),
     History(("forgotten_drill", "move_to_used_machine"), False),
     History(("new_key", "rehearsal"), False, 1),
@@ -60,6 +64,16 @@ def test_the_sample_has_every_step() -> None:
 def test_a_broken_rule_is_found(monkeypatch, broken: str, result: bool, steps: tuple[str, ...], violation: str) -> None:
     monkeypatch.setattr(f"zlayer.{broken}", lambda *_, **__: result)
     assert simulate(History(steps, False))[0].startswith(violation)
+
+
+def test_the_sample_finds_a_volume_that_is_filled_twice(monkeypatch) -> None:
+    monkeypatch.setattr("zlayer.data.backups.shared_volumes.choose_offers", lambda _: {})
+    assert "the shared volume has other files" in simulate(WHOLE_APP)[0]
+
+
+def test_a_random_history_draws_only_possible_steps() -> None:
+    violation, done = simulate(history := make_history(3))
+    assert (violation, len(done)) == ("", len(history.steps))
 
 
 def play(steps: Callable[[Story], Awaitable[None]], *, is_continuous: bool = False) -> None:

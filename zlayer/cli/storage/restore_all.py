@@ -3,7 +3,7 @@
 import contextlib
 import itertools
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from graphlib import TopologicalSorter
 from urllib.parse import quote
 
@@ -25,6 +25,7 @@ from zlayer.model.storage.former_data import MAY_BE_NEWER, rank_stray
 from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.standbys import TAKING_OVER
 from zlayer.model.storage.volumes import NODE_REMOVED, UNCONFIRMED, VolumeView
+from zlayer.model.storage.written_data import find_database
 from zlayer.model.verdict_core import judge_service
 from zlayer.spec import parse
 
@@ -118,7 +119,8 @@ def _restore_deployment(client: ApiClient, deployment: str, names: list[str]) ->
     order = {name: at for at, name in enumerate(TopologicalSorter(needs).static_order())}
     readers = [name for name in names if name in services and not saved_volume_names(services[name])]
     restored_volumes: set[str] = set()
-    for name in sorted(names, key=lambda name: (name in readers, order.get(name, 0))):
+    first = [name for name, service in services.items() if _is_shared_database(service, services.values())]
+    for name in sorted(names, key=lambda name: (name not in first, name in readers, order.get(name, 0))):
         try:
             if name in readers and _read_volumes(services[name]) <= restored_volumes:
                 client.raw("POST", service_path(deployment, name, "/start"), body={})
@@ -131,6 +133,13 @@ def _restore_deployment(client: ApiClient, deployment: str, names: list[str]) ->
                 restored_volumes |= saved_volume_names(services[name]) if name in services else set()
         except (ApiError, ConflictError) as exc:
             click.echo(f"{deployment}/{name}: {exc}", err=True)
+
+
+def _is_shared_database(service: Service, services: Iterable[Service]) -> bool:
+    """Return whether other services mount a volume that must come from this service's backup."""
+    others = {volume.name or volume.host for other in services if other is not service for volume in other.volumes}
+    written = {volume.name or volume.host for volume in service.volumes if not volume.read_only} - {None}
+    return find_database(service) is not None and bool(written & others)
 
 
 def _read_volumes(service: Service) -> set[str]:

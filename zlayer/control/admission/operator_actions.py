@@ -16,9 +16,11 @@ from zlayer.model.deployment import PerNodeScale
 from zlayer.model.edge.cache import PurgeRecord, PurgeRequest
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.ids import NodeId
+from zlayer.model.jobs import has_runs
 from zlayer.model.name_lists import first_names
 from zlayer.model.node import OutageRecord
 from zlayer.model.records import Decision, DeploymentRecord, PauseRecord, RolloutRecord, ScaleRecord, decided
+from zlayer.model.storage.data import WITHOUT_DATA
 from zlayer.store import Operation, absent, check_unclaimed, service_key, unchanged, views_of
 
 START = "zlayer start"  # the reason that a started service records
@@ -82,6 +84,9 @@ def start_service(stored: StoredState, deployment: str, service: str) -> Change[
     current = stored.find(stored.tables.scale, *service_key(deployment, service)).value
     if current is not None and current.wanted > 0:
         return Change(answer=current)
+    if current is not None and current.reason == WITHOUT_DATA and has_runs(declared):
+        free = ScaleRecord(wanted=declared.initial_replicas, by="operator", reason=START, at=stored.now)
+        return Change(answer=free, writes=(stored.tables.scale.op_put(service_key(deployment, service), free),))
     wanted = (current.stopped or current.wakes_to if current is not None else 0) or declared.initial_replicas or 1
     return scale_service(stored, deployment, service, wanted, START, None)
 

@@ -31,6 +31,7 @@ from zlayer.model.storage.data import (
     ExchangedVolume,
     Proof,
     RestoreRecord,
+    is_temporary,
 )
 from zlayer.model.storage.data_summary import DataProblem
 from zlayer.model.storage.deletion_core import DataCopy, decide_deletion
@@ -413,9 +414,13 @@ def backup_policies(deployment: Deployment, default: BackupPolicy | None) -> Map
 
 
 def unprotected_services(deployment: Deployment) -> Sequence[str]:
-    """Return the services that keep data in a named volume or host folder, and whose file does not mention backups."""
-    return [
-        name
-        for name, service in deployment.services.items()
-        if service.rtype == "service" and service.backup is None and saved_volume_names(service)
-    ]
+    """Return the services that keep data in a named volume or host folder, and whose file does not mention backups.
+    A job or cron counts if no other service stands for one of its named volumes."""
+    services = deployment.services.values()
+    names = [one.name for one in services if one.rtype == "service" and one.backup is None and saved_volume_names(one)]
+    covered = {name for one in services if one.rtype == "service" or one.backup for name in saved_volume_names(one)}
+    for job in () if deployment.branch or is_temporary(deployment) else services:
+        if uncovered := {volume.name for volume in job.volumes if volume.name and not volume.read_only} - covered:
+            names.append(job.name)
+            covered |= uncovered
+    return names

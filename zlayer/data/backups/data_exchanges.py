@@ -9,7 +9,7 @@ from functools import partial
 import msgspec
 
 from zlayer.data.backups.data_core import UNCLAIMED_S, id_at, restore_record
-from zlayer.data.backups.restore_switches import HEALTHY_S, RestoreSwitch, RestoreSwitchParts
+from zlayer.data.backups.restore_switches import HEALTHY_S, RestoreSwitch, RestoreSwitchParts, start_restored
 from zlayer.data.node_calls import check_orders
 from zlayer.data.volumes.former_copies import FormerCopies, RunningTime, read_original
 from zlayer.data.volumes.running_services import Expected
@@ -171,11 +171,14 @@ class DataExchanges:
         check_restored_passwords(name, record.backup, switch.refused)
         return switch.ready_at - started_at
 
-    async def restart(self, deployment: str, service: str, backup: str, fill: Callable[[], Awaitable[None]]) -> float:
-        """Like `replace`, for a service whose data is only in host folders: `fill` stops it, and changes them."""
+    async def restart(
+        self, deployment: str, service: str, backup: str, fill: Callable[[], Awaitable[None]] | None = None
+    ) -> float:
+        """Like `replace`, without an exchange of volumes. `fill` stops the service, and changes its host folders."""
         started_at = self._clock.now()
-        await fill()
-        await self._parts.services.start(deployment, service)
+        if fill is not None:
+            await fill()
+        await start_restored(self._parts, deployment, service)
         await self._volumes.running.wait(
             Expected(deployment=deployment, service=service, is_confirmed=False), HEALTHY_S
         )

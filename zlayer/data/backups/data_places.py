@@ -8,13 +8,14 @@ from zlayer.errors import ConflictError, NotFoundError
 from zlayer.model.allocation import AllocationStatus, AllocationView
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
+from zlayer.model.jobs import has_runs
 from zlayer.model.storage.data import WITHOUT_DATA
 from zlayer.model.storage.host_folders import data_folders, data_volume_names, folder_keys
 from zlayer.model.storage.major_upgrades import UPGRADING
 from zlayer.model.storage.operations_core import RESTORING
 from zlayer.model.storage.volumes import VolumeKey, has_replica, volume_keys
 from zlayer.model.workload import fingerprint
-from zlayer.store import Tables, WatchCache, allocation_spec, replica_views, service_key, views_of
+from zlayer.store import Tables, WatchCache, allocation_spec, replica_views, run_views, service_key, views_of
 
 
 class Place(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,7 +63,7 @@ class DataPlaces:
             raise ConflictError(
                 f"{deployment}/{service} does not run",
                 why="no node is known to have its data",
-                fix=f"zlayer start {deployment}/{service}",
+                fix=f"zlayer {'job run' if has_runs(spec) else 'start'} {deployment}/{service}",
             )
         return list(places.values())[: None if any(volume.per_replica for volume in spec.volumes) else 1]
 
@@ -83,6 +84,8 @@ class DataPlaces:
         healthy with the present definition."""
         views, spec = self._views(deployment, service), self.find_service(deployment, service)
         scale = self._cache.find(self._tables.scale, *service_key(deployment, service)).value
+        if spec is not None and has_runs(spec) and self._has_first_run(deployment, service):
+            return False
         if scale is not None and scale.wanted == 0:
             return scale.reason != WITHOUT_DATA and all(map(_has_stopped, views))
         if any(view.is_completed for view in views) and all(view.is_completed or _has_stopped(view) for view in views):
@@ -133,6 +136,11 @@ class DataPlaces:
             return scale is not None and scale.wanted == 0 and not self.find(deployment, service)
         except ConflictError:
             return True
+
+    def _has_first_run(self, deployment: str, job: str) -> bool:
+        """Return whether a job is still filling its new volumes. Later runs do not delay a backup: they may overlap."""
+        views = run_views(self._cache, self._tables).get(service_key(deployment, job), ())
+        return any(view.allocation.run == "1" and not _has_stopped(view) for view in views)
 
     def _views(self, deployment: str, service: str) -> Sequence[AllocationView]:
         return replica_views(self._cache, self._tables).get(service_key(deployment, service), ())

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import itertools
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
@@ -153,17 +153,21 @@ class DataRestores:
         replica: int = 0,
         overwrites_folders: bool = False,
         is_chosen: bool = False,
+        spared: Collection[str] = (),
     ) -> DataRestored:
         """Restore a backup; empty `backup_id`: the newest one. Continues when the caller is cancelled.
 
         `replica`: replace only the volumes of this one; 0: those of all. `overwrites_folders`: also restore into
-        host folders that have files. `is_chosen`: by zlayer, not by the user. Raises NotFoundError, ConflictError when
-        data of an earlier restore is in the way, InvalidError, DataBackupError, UnreachableError.
+        host folders that have files. `is_chosen`: by zlayer, not by the user. `spared`: see `InPlaceRestore`. Raises
+        NotFoundError, ConflictError when data of an earlier restore is in the way, InvalidError, DataBackupError,
+        UnreachableError.
         """
         if is_beside:
             return await self.complete(self._restore_beside(deployment, service, backup_id))
         backup = self._find_backup(deployment, service, backup_id)
-        restore = InPlaceRestore(self.parts, deployment, self.find_service(deployment, service), backup, replica)
+        restore = InPlaceRestore(
+            self.parts, deployment, self.find_service(deployment, service), backup, replica, spared=spared
+        )
         if (is_chosen or not backup_id) and not replica and is_waiting(self._cache, self._tables, deployment, service):
             await restore.spare_intact_replicas()
         return await self.complete(restore.run(overwrites_folders=overwrites_folders))

@@ -6,7 +6,7 @@ seconds, and the former data is still there for an undo.
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from pathlib import PurePosixPath
 
 import msgspec
@@ -68,9 +68,14 @@ class InPlaceRestore:
         source: Service | None = None,
         *,
         load: Callable[[Deployment], Awaitable[DumpLoaded]] | None = None,
+        spared: Collection[str] = (),
+        starts: bool = True,
     ) -> None:
         """`replica`: replace only the data of this one; 0: that of all. `source`: the backup is of this other service.
-        `load` starts a new server and fills it, in place of the backup's parts. Raises InvalidError."""
+        `load` starts a new server and fills it, in place of the backup's parts. `spared`: the volumes and host folders
+        that stay as they are, by the second part of their keys. Unless `starts`, a stopped service stays stopped.
+        Raises InvalidError."""
+        self._starts = starts
         self._load = load
         self._source = source
         self._options = f" --from {backup.deployment}/{backup.service}" if source is not None else ""
@@ -82,8 +87,10 @@ class InPlaceRestore:
         self._backup = backup
         self._name = f"{deployment}/{spec.name}"
         self._is_dump = backup.method not in FILE_METHODS
-        self._present = present_volumes(deployment, spec, parts.cache.snapshot(parts.tables.volumes), replica)
-        self._folder_ends = present_folders(deployment, spec, backup, replica)
+        volumes = present_volumes(deployment, spec, parts.cache.snapshot(parts.tables.volumes), replica)
+        folders = present_folders(deployment, spec, backup, replica)
+        self._present = tuple(key for key in volumes if key[1] not in spared)
+        self._folder_ends = {key: end for key, end in folders.items() if key[1] not in spared}
         homes = {
             key: parts.loads.find_service_node(deployment, spec.name, int(key[2]) if has_replica(key) else None)
             for key in self._folder_ends
@@ -191,7 +198,7 @@ class InPlaceRestore:
         """Start a service that waits for its data, and whose folders have got files meanwhile, as by the restore of
         another service that shares them. Raises ConflictError for any other service."""
         parts, service = self._parts, self._spec.name
-        if not is_waiting(parts.cache, parts.tables, self._deployment, service):
+        if self._starts and not is_waiting(parts.cache, parts.tables, self._deployment, service):
             raise self._unchanged_error()
         took_s = await self._switch((), "", 0.0)
         return DataRestored(
@@ -322,9 +329,12 @@ class InPlaceRestore:
                     await parts.loads.copy_present_files(one, backup.method)
             await fill_folders()
 
+        if not (exchanges or self._starts):
+            await fill_folders()
+            return 0.0
         if not exchanges:
             return await parts.exchanges.restart(self._deployment, service, backup.id, fill_folders)
-        record = restore_record(exchanges, backup.id, at)
+        record = msgspec.structs.replace(restore_record(exchanges, backup.id, at), keeps_stopped=not self._starts)
         is_own = self._source is None and bool(backup.target)  # else of another service, or a user's dump
         origin = (backup.stamp or UNSTAMPED).origin if is_own else None
         return await parts.exchanges.replace(

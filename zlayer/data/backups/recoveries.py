@@ -2,24 +2,25 @@
 
 import contextlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 
 import msgspec
 
 from zlayer.data.backups.branches_core import describe_branch
 from zlayer.data.backups.recovery_core import (
-    Source,
     choose_recovery,
     choose_restore,
     find_earlier_data,
     find_emptied_at,
 )
+from zlayer.data.backups.shared_volumes import SharedVolumes
 from zlayer.data.backups.target_listings import TargetListings
 from zlayer.data.continuous.moment_copies import MomentCopies
 from zlayer.data.continuous.moment_restores import MomentRestores
 from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ConflictError, DataBackupError
 from zlayer.model.storage.data import DataBackup, DataRestored, DataRestoreRequest
+from zlayer.model.storage.host_folders import saved_volume_names
 from zlayer.model.storage.moments_core import Covering
 
 log = logging.getLogger(__name__)
@@ -40,7 +41,18 @@ class Recoveries:
         parts = self._copies.restores.parts
         if (lacks_data := is_waiting(parts.cache, parts.tables, deployment, service)) and not request.is_beside:
             await self._refuse_strangers(f"{deployment}/{service}")
-        source = await self._choose(deployment, service, lacks_data=lacks_data) if is_open else None
+        targets: Sequence[str] = [view.name for view in self._backups.targets.list()]
+        holdings = self._backups.holdings(deployment, service)
+        if is_open and (lacks_data or find_emptied_at(holdings)):
+            targets = await self._read_targets(deployment, service)
+            holdings = self._backups.holdings(deployment, service).at_targets(targets)
+        source = (choose_recovery if lacks_data else choose_restore)(holdings) if is_open else None
+        spared: Set[str] = set()
+        if lacks_data and not (request.is_beside or request.replica):
+            shared = SharedVolumes(self._backups, self._copies.restores, deployment, service, targets)
+            spared = await shared.fill(is_chosen=is_open)
+            if is_open and (started := await shared.start_if_complete(spared)):
+                return self._with_earlier_data(started, service) if started.backup.service == service else started
         if at := (source if isinstance(source, Covering) else request.at):
             restored = await self._moments.restore(deployment, service, at, request)
         else:
@@ -52,8 +64,12 @@ class Recoveries:
                 replica=request.replica,
                 overwrites_folders=request.overwrites_folders,
                 is_chosen=is_open,
+                spared=spared,
             )
-        earlier = find_earlier_data(self._backups.holdings(deployment, service), restored.backup)
+        return self._with_earlier_data(restored, service)
+
+    def _with_earlier_data(self, restored: DataRestored, service: str) -> DataRestored:
+        earlier = find_earlier_data(self._backups.holdings(restored.backup.deployment, service), restored.backup)
         return msgspec.structs.replace(restored, earlier_data=earlier)
 
     async def _refuse_strangers(self, name: str) -> None:
@@ -70,13 +86,6 @@ class Recoveries:
                         f"zlayer node confirm --branch {targets.lineage.writer}",
                     )
 
-    async def _choose(self, deployment: str, service: str, *, lacks_data: bool) -> Source | None:
-        holdings = self._backups.holdings(deployment, service)
-        if lacks_data or find_emptied_at(holdings):
-            readable = await self._read_targets(deployment, service)
-            holdings = self._backups.holdings(deployment, service).at_targets(readable)
-        return choose_recovery(holdings) if lacks_data else choose_restore(holdings)
-
     async def _read_targets(self, deployment: str, service: str) -> Sequence[str]:
         """Bring the records up to date, and return the targets that could be read: one of them is enough."""
         readable, errors = [], []
@@ -89,6 +98,8 @@ class Recoveries:
             except DataBackupError as exc:
                 log.warning("backups not listed", extra={"target": view.name, "why": str(exc)})
                 errors.append(exc)
-        if errors and not self._backups.holdings(deployment, service).at_targets(readable).sources:
+        holdings = self._backups.holdings(deployment, service)
+        is_reader = holdings.spec is not None and not saved_volume_names(holdings.spec)
+        if errors and not (is_reader or holdings.at_targets(readable).sources):
             raise errors[0]
         return readable

@@ -3,6 +3,7 @@
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
+from functools import partial
 
 import msgspec
 
@@ -63,15 +64,17 @@ def list_moments(record: ContinuousRecord) -> Sequence[Covering]:
 
 def choose_recovery(holdings: Holdings) -> Source | None:
     """Return what a recovery takes: the data that the latest writer of the lineage stored last."""
-
-    def rank(source: Source) -> tuple[int, bool, float]:
-        stored = _stored(source)
-        return holdings.lineage.depth_of(stored), stored.at <= holdings.now + FUTURE_S, stored.at
-
+    rank = partial(rank_source, holdings)
     # A history that another one has followed has ended, even if its cut-off node still uploads
     moments = {(one.target, one.span.service, rank(one)[0]): one for one in holdings.moments}
     sources: list[Source] = [*moments.values(), *holdings.backups]
     return max((one for one in sources if rank(one)[0] >= 0), key=rank, default=None)
+
+
+def rank_source(holdings: Holdings, source: Source) -> tuple[int, bool, float]:
+    """Return the key by which a recovery prefers the greatest source. Its first part is negative for other branches."""
+    stored = _stored(source)
+    return holdings.lineage.depth_of(stored), stored.at <= holdings.now + FUTURE_S, stored.at
 
 
 def has_present_data(holdings: Holdings) -> bool:

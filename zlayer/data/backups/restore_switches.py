@@ -11,10 +11,12 @@ import msgspec
 
 from zlayer.control import Admission
 from zlayer.data.backups.restored_copies import RestoredCopies
+from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.data.volumes.switch import Switch, SwitchParts
 from zlayer.data.volumes.switch_core import SwitchStep
 from zlayer.errors import ConflictError, InvalidError, NotFoundError, ZlayerError
 from zlayer.model.edge.cache import PurgeRequest
+from zlayer.model.jobs import has_runs
 from zlayer.model.records import Decision, Level
 from zlayer.model.storage.data import RestoreRecord, restored_name
 from zlayer.model.storage.generations import GenerationReason
@@ -31,6 +33,14 @@ class RestoreSwitchParts(SwitchParts, frozen=True, kw_only=True):
     services: Admission
     copies: RestoredCopies
     restore_passwords: Callable[[str, str], Awaitable[Sequence[str]]]  # returns the secrets that are still refused
+
+
+async def start_restored(parts: RestoreSwitchParts, deployment: str, service: str) -> None:
+    """Start a service that has got its data. A job only stops waiting for its data."""
+    deployed = parts.cache.find(parts.tables.deployments, deployment.lower()).value
+    spec = deployed.spec.services.get(service) if deployed is not None else None
+    if spec is None or not has_runs(spec) or is_waiting(parts.cache, parts.tables, deployment, service):
+        await parts.services.start(deployment, service)
 
 
 class RestoreSwitch(Switch[RestoreRecord]):
@@ -127,7 +137,8 @@ class RestoreSwitch(Switch[RestoreRecord]):
 
     async def _let_start(self) -> None:
         if self._is_deployed() and self.present():
-            await self._parts.services.start(self._deployment, self._service)
+            if not self.record.keeps_stopped:
+                await start_restored(self._parts, self._deployment, self._service)
             await self._purge_caches()
         await self.advance("starting")
 

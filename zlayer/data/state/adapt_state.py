@@ -13,12 +13,13 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.base.mounts import find_mount, read_mounts
 from zlayer.config import Config
+from zlayer.data.backups.data_core import unprotected_services
 from zlayer.data.databases.major_upgrades_core import READER
 from zlayer.data.state.rehearsal import leave_production
 from zlayer.data.state.succession import Succession
 from zlayer.data.volumes.lost_data import waiting_scale
 from zlayer.model.allocation import Allocation, AllocationStatus, ExitRecord
-from zlayer.model.deployment import Service
+from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeRecord
 from zlayer.model.storage.backups import BackupRecord
@@ -187,8 +188,13 @@ async def _read_services(tables: Tables) -> Services:
         for record in await tables.deployments.all()
         if not (is_temporary(record.value.spec) or record.key[0] in copies or record.value.deleting)
         for name, service in record.value.spec.services.items()
-        if service.rtype == "service"
+        if service.rtype == "service" or _has_backups(record.value.spec, service)
     }
+
+
+def _has_backups(deployment: Deployment, job: Service) -> bool:
+    """Return whether a job's volumes are in its own backups, or should have been."""
+    return not deployment.branch and (job.backup is not None or job.name in unprotected_services(deployment))
 
 
 async def _name_apart(

@@ -409,6 +409,7 @@ class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True):
     has_served: bool = False  # the service has run on the data of the backup, which may thus have later changes
     is_starting: bool = False  # the service has the data, but does not run with its present passwords yet
     is_claimed: bool = False  # False: by an earlier release, which may work on it without a claim
+    keeps_stopped: bool = False  # the volumes are filled for another service; this one may still lack others
 
     @property
     def id(self) -> str:
