@@ -177,3 +177,12 @@ def test_services_that_share_a_new_volume_see_its_complete_content(lab: VolumeSe
     with ThreadPoolExecutor(4) as threads:
         seen = list(threads.map(lambda _: (lab.make(), len(lab.names()))[1], range(4)))
     assert seen == [300] * 4
+
+
+@pytest.mark.parametrize("writer", [0, 999])
+@pytest.mark.parametrize("order", [(True, False), (False, True)], ids=["reader first", "writer first"])
+def test_a_reader_whose_image_has_the_folder_leaves_the_volume_to_its_writer(lab: VolumeSetup, order, writer) -> None:
+    for read_only in order:
+        lab.image.chmod(0o555 if read_only else 0o775)
+        lab.make(user="101:101" if read_only else f"{writer}:{writer}", read_only=read_only)
+    assert owner(lab.volume) == (writer, writer, 0o775)

@@ -26,12 +26,12 @@ CHUNK = 1 << 26  # bytes per sendfile(2) call
 Owner = tuple[int, int]
 
 
-def fill_volume(volume: Path, source: ImageEntry | None, user: Callable[[], Owner], first_id: int = 0) -> None:
+def fill_volume(volume: Path, source: ImageEntry | None, user: Callable[[], Owner] | None, first_id: int = 0) -> None:
     """Copy the image's folder `source` into `volume` if that is empty; complete or undo an interrupted copy.
 
     A volume with data is left unchanged. A folder that belongs to root in the image is given to `user`, so that the
-    service can write there. `first_id`: the root of the container's user namespace, whose files have shifted owners.
-    Raises VolumeRefusedError when the copy does not fit, OSError.
+    service can write there; None: the volume keeps its owner and mode. `first_id`: the root of the container's user
+    namespace, whose files have shifted owners. Raises VolumeRefusedError when the copy does not fit, OSError.
     """
     marker, progress = _marker_path(volume), _read_marker(volume)
     with open_folder(volume) as root:
@@ -91,7 +91,7 @@ def _copy(root: int, source: ImageEntry, volume: Path, first_id: int) -> None:
         ) from exc
 
 
-def _move_up(root: int, user: Callable[[], Owner]) -> None:
+def _move_up(root: int, user: Callable[[], Owner] | None) -> None:
     """Move the temporary folder's entries, owner and mode to the volume's root. Can be repeated."""
     with contextlib.ExitStack() as stack:
         try:
@@ -102,10 +102,11 @@ def _move_up(root: int, user: Callable[[], Owner]) -> None:
             # If a container that shares the volume has written the file, keep its version
             if not _exists_in(name, root):
                 os.rename(name, name, src_dir_fd=temporary, dst_dir_fd=root)
-        status = os.fstat(temporary)
-        owner = (status.st_uid, status.st_gid)
-        os.fchown(root, *(user() if owner == (0, 0) else owner))
-        copy_attributes(temporary, root, status)
+        if user is not None:
+            status = os.fstat(temporary)
+            owner = (status.st_uid, status.st_gid)
+            os.fchown(root, *(user() if owner == (0, 0) else owner))
+            copy_attributes(temporary, root, status)
         remove_entry(TEMPORARY, root)
 
 

@@ -110,7 +110,8 @@ def make_volumes(
                         note_empty_start(mount.source, paths.disks)
                     is_wanted = mount.is_filled or (find_former is not None and mount.source in left_for)
                     if is_wanted and (is_fill_unfinished(mount.source) or not list_volume(mount.source)):
-                        _fill_from_image(mount, spec, find_former)
+                        keeps_owner = mount.read_only and _has_owner(mount.source, paths)
+                        _fill_from_image(mount, spec, find_former, keeps_owner=keeps_owner)
             elif not mount.source.is_relative_to(paths.agent):
                 _check_folder(mount.source)
             elif is_fill_unfinished(mount.source) or not mount.source.exists():
@@ -157,7 +158,14 @@ def _note_volume(folder: Path, paths: Paths) -> None:
             note_volume(folder, paths.disks, has_image=has_image)
 
 
-def _fill_from_image(mount: Mount, spec: ContainerSpec, find_former: FindFormer | None = None) -> None:
+def _has_owner(folder: Path, paths: Paths) -> bool:
+    """Return whether an empty volume has got its owner. Until then, it gets that of the first image, as with Docker."""
+    return folder.stat().st_uid != 0 or bool(read_empty_start(folder, paths.disks))
+
+
+def _fill_from_image(
+    mount: Mount, spec: ContainerSpec, find_former: FindFormer | None = None, *, keeps_owner: bool = False
+) -> None:
     """Fill the volume with what the image, or the replaced replica, has at the mount point."""
 
     def user() -> tuple[int, int]:
@@ -169,7 +177,8 @@ def _fill_from_image(mount: Mount, spec: ContainerSpec, find_former: FindFormer 
 
     assert mount.source is not None  # noqa: S101 - narrowing
     entry = look_up(spec.layers, mount.target)[1] if find_former is None else find_former(mount.target)
-    fill_volume(mount.source, entry if entry is not None and entry.is_folder else None, user, spec.first_user_id or 0)
+    source = entry if entry is not None and entry.is_folder else None
+    fill_volume(mount.source, source, None if keeps_owner else user, spec.first_user_id or 0)
 
 
 def _find_disks(mounts: Iterable[Mount], paths: Paths) -> list[DiskRecord]:

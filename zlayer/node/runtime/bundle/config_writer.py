@@ -36,7 +36,7 @@ class ConfigWriter:
             owner = (users.host_id(account.uid), users.host_id(account.gid))
         files = bundle.write_files(spec.inline_files, owner)
         for mount in spec.mounts:
-            if mount.is_own and mount.source is not None and not any(mount.source.iterdir()):
+            if mount.is_own and not mount.read_only and mount.source is not None and not any(mount.source.iterdir()):
                 os.chown(mount.source, *owner)
         for file in spec.files:
             if users is not None and not file.read_only:
