@@ -159,6 +159,7 @@ def test_a_rehearsal_reaches_nothing_until_a_real_restore_ends_it(tmp_path: Path
 
     with Instance() as node:
         settings = {
+            "api_listen": "127.0.0.1",
             "backup_dir": str(copies),
             "backup_command": f"touch {copies}/$$",
             "allow_host_path": [str(uploads)],
@@ -187,7 +188,7 @@ def test_a_rehearsal_reaches_nothing_until_a_real_restore_ends_it(tmp_path: Path
         spare.stop_server()
         spare.start()
         print(status := spare.zlayer("status", check=False).stdout)
-        assert "rehearsal:" in status
+        assert ("rehearsal:" in status, "being opened" in status) == (True, False)
         assert (spare.try_get("/"), count_refused() > 0, spare.json("notify", "ls")) == (200, True, [])
         spare.zlayer("backup", "create")
         assert "a rehearsal changes nothing" in spare.zlayer("backup", "create", "shop/web", check=False).stderr

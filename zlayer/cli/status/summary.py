@@ -36,7 +36,7 @@ def render_summary(
     findings = list_findings(now, {})
     parts = [headline(findings, now)]
     if now.node is not None and now.node.is_rehearsal:
-        parts.append(f"{REHEARSAL}\n")
+        parts.append(f"{REHEARSAL}; the API's port is closed\n")
         crons = ()  # none has a next run
     if findings:
         parts.append(render_findings(findings, read_last_line))

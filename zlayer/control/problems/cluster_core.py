@@ -37,6 +37,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     standbys: Sequence[StandbyView] = ()
     has_receiver: bool = True  # there is an address for messages
     unsent: str = ""  # which of these addresses cannot be reached
+    is_rehearsal: bool = False  # crons follow no schedule
 
     def services(self) -> Iterator[tuple[str, ServiceDetails]]:
         """Yield all services with their names."""

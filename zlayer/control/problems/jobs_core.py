@@ -23,7 +23,8 @@ def find_failed_jobs(status: ClusterStatus, now: float) -> Iterator[Finding]:
     """Yield the problems of all jobs and crons."""
     for observed in status.records.values():
         for service in observed.record.spec.services.values():
-            if has_runs(service) and not observed.record.deleting:
+            is_off = status.is_rehearsal and service.rtype == "cron"
+            if has_runs(service) and not (observed.record.deleting or is_off):
                 runs = [run for run in observed.runs.get(service.name, ()) if run.command is None]
                 yield from _judge_job(observed.record, service, observed.jobs.get(service.name), runs, now)
                 yield from _find_abandoned(observed.record, runs)

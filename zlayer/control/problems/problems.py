@@ -124,6 +124,7 @@ class Problems:
             standbys=sources.standbys(),
             has_receiver=any(record.value.channel != "heartbeat" for record in receivers),
             unsent=sources.unsent(),
+            is_rehearsal=any(record.value.is_rehearsal for record in cache.snapshot(tables.lineage).values()),
         )
 
     def _services_at(self, target: str) -> frozenset[str]:

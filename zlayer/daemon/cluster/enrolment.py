@@ -130,8 +130,8 @@ class EnrolmentService:
         return await asyncio.to_thread(partial(authority.issue, names, now=WallClock().now(), life_s=life_s))
 
     def api_wanted(self) -> BindAddress | None:
-        """Return the API's address according to the settings; None if the API is not configured."""
-        return place_of(self._config.api_listen) if self._config.api_listen else None
+        """Return the API's address according to the settings; None if the API is not configured, and in a rehearsal."""
+        return place_of(self._config.api_listen) if self._config.api_listen and not self._config.is_rehearsal else None
 
     async def api_addresses(self) -> tuple[str, ...]:
         """Return where others can reach the API, best first; empty if it is not served. Raises ConfigError."""

@@ -16,7 +16,7 @@ HOUR_S = 3600.0
 NOW = 500_000.5 * HOUR_S
 
 
-def judge(*kept: tuple[Any, ...], timezone: str = "UTC", **job: Any) -> Problem | None:
+def judge(*kept: tuple[Any, ...], timezone: str = "UTC", is_rehearsal: bool = False, **job: Any) -> Problem | None:
     """`kept`: for each run, how many scheduled times ago it started, its state, and optionally its hours."""
     service = Service(name="bills", image=ImageSpec(name="b"), rtype="cron", schedule="0 * * * *", timezone=timezone)
     record = DeploymentRecord(
@@ -30,7 +30,9 @@ def judge(*kept: tuple[Any, ...], timezone: str = "UTC", **job: Any) -> Problem 
         records.append(RunRecord(**names, state=state, created_at=at + 0.1, scheduled_at=at, ended_at=ended_at))
     job = {"runs": len(kept), "schedule_since": NOW - 100 * HOUR_S} | job
     observed = ObservedDeployment(record=record, jobs={"bills": JobRecord(**job)}, runs={"bills": records})
-    return find_problems(ClusterStatus(records={"shop": observed}), NOW).problems.get("job/shop/bills")
+    return find_problems(ClusterStatus(records={"shop": observed}, is_rehearsal=is_rehearsal), NOW).problems.get(
+        "job/shop/bills"
+    )
 
 
 @pytest.mark.parametrize(
@@ -75,3 +77,10 @@ def test_a_schedule_in_an_unknown_time_zone_is_an_error() -> None:
     problem = judge(timezone="Mars/Olympus")
     assert problem is not None
     assert (problem.severity, "unknown time zone" in problem.cause) == ("error", True)
+
+
+def test_a_cron_that_a_rehearsal_has_turned_off_is_no_problem() -> None:
+    assert [judge((9, "succeeded"), is_rehearsal=is_rehearsal) is None for is_rehearsal in (False, True)] == [
+        False,
+        True,
+    ]
