@@ -187,6 +187,9 @@ def test_mysql_with_a_generated_root_password(start: Callable[..., Database]) ->
         volumes=[{"name": "data", "target": "/var/lib/mysql"}],
         endpoints=[{"name": "sql", "protocol": "tcp", "port": 3306}],
     )
+    of_mysql_8 = b"create table old (name text) character set utf8mb4 collate utf8mb4_0900_ai_ci;\n"
+    assert "sed s/utf8mb4_0900_ai_ci/utf8mb4_unicode_520_ci/g" in db.refuse(of_mysql_8)
+    db.load(of_mysql_8.replace(b"0900_ai", b"unicode_520"))
     db.load(b"\xef\xbb\xbfcreate table posts (n int);\r\ninsert into posts values (1), (2);\r\n")
     assert "1 table, 2 rows" in db.load(db.dump())
 

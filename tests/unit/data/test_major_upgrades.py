@@ -193,3 +193,8 @@ def test_former_data_returns_with_its_image_and_the_login_that_the_clients_have_
     assert define_return("shop/db", kept, present) == service(17, env={"POSTGRES_PASSWORD": "$S:b"})
     with pytest.raises(ConflictError, match="could not log in"):
         define_return("shop/db", kept, service(18, TOP, env={"POSTGRES_USER": "other"}))
+
+
+def test_the_version_of_timescaledb_ha_is_read_from_its_path() -> None:
+    env = {"PG_MAJOR": "", "PGROOT": "/home/postgres", "PATH": "/usr/lib/postgresql/17/bin:/usr/bin"}
+    assert find_server(service(17), image(17, **env)).major == "17"

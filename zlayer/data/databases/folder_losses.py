@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from zlayer.data.databases.discovery import SEARCH_S
-from zlayer.data.databases.major_upgrades_core import may_change_version
+from zlayer.data.databases.major_upgrades_core import may_change_version, read_major
 from zlayer.data.databases.running import find_running
 from zlayer.data.node_calls import NodeImages
 from zlayer.model.databases.recognition import find_image, find_mount, with_places_of
@@ -98,7 +98,7 @@ class FolderLosses:
                 image = await self._images.find_config(service.image)
         env = image.env if image is not None else {"PGDATA": find_image(service.image.name)[1]}
         folder = service.env.get("PGDATA") or env.get("PGDATA", "")
-        return posixpath.normpath(folder) if folder.startswith("/") else "", env.get("PG_MAJOR", "")
+        return posixpath.normpath(folder) if folder.startswith("/") else "", read_major(env)
 
 
 def _find_renamed(gone: Sequence[Service], new: Service) -> Service | None:

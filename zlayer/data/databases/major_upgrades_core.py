@@ -5,7 +5,7 @@ that is /var/lib/postgresql/data; from 18 on it is /var/lib/postgresql/MAJOR/doc
 """
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import PurePosixPath
 
 import msgspec
@@ -108,10 +108,17 @@ def may_change_version(after: Service, before: Service | None) -> bool:
     return has_new_image or after.volumes != before.volumes or after.env.get("PGDATA") != before.env.get("PGDATA")
 
 
+def read_major(env: Mapping[str, str]) -> str:
+    """Return PostgreSQL's major version by an image's variables; empty: not known. timescale/timescaledb-ha, which sets
+    PGROOT, has the version only at the start of its PATH."""
+    in_path = re.match(r"/usr/lib/postgresql/(\d+)/bin:", env.get("PATH", "")) if "PGROOT" in env else None
+    return env.get("PG_MAJOR") or (in_path[1] if in_path else "")
+
+
 def find_server(spec: Service, image: ImageConfig) -> Server | None:
     """Return the server that the service runs; None: it only uses the image's tools, or the image is not one of
     PostgreSQL, or upgrades the data itself (pgautoupgrade, which sets PGTARGET)."""
-    major, folder = image.env.get("PG_MAJOR", ""), spec.env.get("PGDATA") or image.env.get("PGDATA", "")
+    major, folder = read_major(image.env), spec.env.get("PGDATA") or image.env.get("PGDATA", "")
     if not _MAJOR.fullmatch(major) or not folder.startswith("/") or "PGTARGET" in image.env:
         return None
     command, args = spec.command, None

@@ -91,6 +91,12 @@ def find_format(engine: Engine, head: bytes) -> DumpFormat:
         raise InvalidError(f"this is a dump of {PRODUCTS[maker]}, which {PRODUCTS[engine]} cannot load")
     if signed is None and (engine not in ("postgres", "mysql") or b"\0" in head[:512]):
         raise InvalidError(f"this is no dump of {PRODUCTS[engine]}", fix=make)
+    # The statements in an archive's table of contents end with a plain line feed, also on Windows
+    if signed == ("postgres", "pg_restore") and head.count(b"\n") == head.count(b"\r\n") > 0:
+        why = "a terminal has converted its line ends, as that of `docker exec -t` does"
+        raise InvalidError(
+            "the archive is damaged", why=why, fix="export it without -t, or by `docker compose exec -T`"
+        )
     return signed[1] if signed else "sql"
 
 

@@ -84,6 +84,7 @@ def test_gzip_comes_in_bounded_pieces_and_must_be_complete():
         ("postgres", b"SQLite format 3\0", "no dump of PostgreSQL"),
         ("postgres", b"/*M!999999\\- enable the sandbox mode */ \n-- MariaDB dump 10.19", "a dump of MySQL"),
         ("mysql", gzip.compress(b"\xef\xbb\xbf" + POSTGRES), "a dump of PostgreSQL"),
+        ("postgres", b"PGDMP\1\x0e\0SET client_encoding = 'UTF8';\r\n\0", "docker exec -t"),
         ("redis", b"set a 1", "redis-cli --rdb"),
     ],
 )

@@ -128,8 +128,12 @@ class ForeignLoad:
                 may_find_more = errors.missing_extensions and sent_bytes < EXTENSIONS_BYTES
                 if client.has_failed or (errors.problem and not may_find_more):
                     break
-            with contextlib.suppress(*([CommandFailedError] if errors.problem else [])):
+            try:
                 await client.finish(NOT_LOADED)
+            except CommandFailedError as exc:
+                exc.fix = commands.advise_collation(client.messages) or exc.fix
+                if not errors.problem:
+                    raise
         if errors.problem and isinstance(dump, PostgresDump):
             raise DataBackupError(NOT_LOADED, why=errors.problem, fix=errors.advise(dump.extensions))
 

@@ -127,6 +127,16 @@ def read_dump(engine: Engine, kind: DumpFormat, command: Sequence[str]) -> tuple
     return with_postgres("LC_ALL=C PGCLIENTENCODING=UTF8 exec psql -Xqw --echo-errors -v VERBOSITY=verbose -f -")
 
 
+def advise_collation(messages: str) -> str:
+    """Return what to do if MySQL or MariaDB has refused a collation of the other product; empty: it has not."""
+    found = re.search(r"Unknown collation: '((utf8mb[34])\w*_(0900|uca1400)_\w+)'", messages)
+    if found is None:
+        return ""
+    product = "MySQL 8 (`mysql: 8.4`)" if found[3] == "0900" else "MariaDB 11 (`mariadb: 11.4`)"
+    similar = f"{found[2]}_{'unicode_520_ci' if found[1].endswith('_ci') else 'bin'}"
+    return f"deploy {product}; or accept another sort order: sed s/{found[1]}/{similar}/g FILE | zlayer db load …"
+
+
 def copy_settings() -> tuple[Dump, Load]:
     """Return the commands that print the settings of PostgreSQL's application database, and that give them to another
     server's, unless its dump had some."""
