@@ -3,10 +3,14 @@ on a slow CPU.
 """
 
 import gc
-import posix  # the part of `os` that needs no import of 3 ms; the release starts Python without `os`
 import sys
 
 from zlayer.cli.first_page import TEXT, WIDTH
+
+try:
+    import posix  # the part of `os` that needs no import of 3 ms; the release starts Python without `os`
+except ImportError:
+    sys.exit("zlayer needs Linux or macOS. On Windows, type `wsl --install`, and install zlayer in WSL.")
 
 
 def main() -> None:

@@ -281,7 +281,13 @@ class ApiClient:
         except OSError as exc:  # the server may refuse an upload before its end: the response says why
             if not _is_closed_by_peer(exc):
                 raise
-        response = connection.getresponse()
+        try:
+            response = connection.getresponse()
+        except OSError as exc:
+            if not (self.is_remote and _is_closed_by_peer(exc)):
+                raise
+            what, fix = "the connection was lost during an upload", "check your network, and repeat the command"
+            raise UnreachableError(what, where=self._transport.where, why=_reason(exc), fix=fix) from exc
         if response.status >= http.HTTPStatus.BAD_REQUEST:
             raise _api_error(response)
         return response

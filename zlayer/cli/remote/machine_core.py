@@ -41,7 +41,7 @@ report kernel "$(uname -s)"
 report machine "$(uname -m)"
 if [ -r /etc/os-release ]; then (. /etc/os-release; report system "$NAME ${VERSION_ID-}"); fi
 if [ -d /run/systemd/system ]; then report systemd yes; fi
-report free_mb "$(df -Pm /opt / 2>/dev/null | awk 'NR == 2 {print $4}')"
+report free_mb "$(df -Pk /opt / 2>/dev/null | awk 'NR == 2 {print int($4 / 1024)}')"
 report listeners "$($as ss -Hltnp 2>/dev/null | tr '\n' ';')"
 program=$(readlink -f /usr/local/bin/zlayer 2>/dev/null)
 if [ -x "$program" ]; then
