@@ -9,7 +9,7 @@ BUILD_SITE := PYTHONPATH=build/site-packages $(PYTHON) -m mkdocs build --strict
 XDIST := -n 4 --dist worksteal
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-test run test test-more test-long test-unit test-sanitized test-all lint fmt bench bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-dns bench-api bench-scheduler fuzz soak faults clean dist dist-client docs need-root need-privileges
+.PHONY: help setup setup-test run test test-more test-long test-unit test-sanitized lint fmt bench bench-proxy bench-images bench-runtime bench-lifecycle bench-netlink bench-dns bench-api bench-scheduler fuzz soak faults clean dist dist-client docs need-root need-privileges
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -88,31 +88,26 @@ TLS_TESTS = $(patsubst %,build/release/loop/%_test,conn_tls tls tls_session)
 
 ALL_THROUGH_THE_PLANE = $(patsubst %,tests/e2e/control/test_e2e_%.py,availability certificates deploy drain on_demand rollout) \
     $(patsubst %,tests/e2e/node/test_e2e_%.py,health layer4 outside routing tls tls_options)
+SANITIZERS = address,undefined thread
 test-sanitized: need-privileges setup-test ## the data plane's tests with its ASan, UBSan and TSan builds
-	$(MAKE) -s -C csrc -j2 SAN=address,undefined all
-	$(MAKE) -s -C csrc -j2 SAN=thread all
-	for variant in address-undefined thread; do \
-	    UBSAN_OPTIONS=print_stacktrace=1 ZLAYER_DATAPLANE=$(CURDIR)/csrc/build/$$variant/zlayer-dataplane \
+	for sanitizer in $(SANITIZERS); do \
+	    $(MAKE) -s -C csrc -j2 SAN=$$sanitizer all && \
+	    UBSAN_OPTIONS=print_stacktrace=1 ZLAYER_DATAPLANE=$(CURDIR)/csrc/build/$${sanitizer/,/-}/zlayer-dataplane \
 	    setarch -R $(PYTEST) -q $(XDIST) -m 'not long' tests/integration/node/dataplane $(ALL_THROUGH_THE_PLANE) || exit 1; done
 
-# The tests of these files belong to `soak`, `faults` and `test-cluster`.
+# The tests of these files belong to `soak` and `faults`.
 SOAK_TESTS = tests/integration/node/dataplane/test_dataplane_soak.py tests/integration/node/dataplane/hostile/test_dataplane_attacks.py
 FAULT_TESTS = tests/integration/node/dataplane/test_dataplane_faults.py tests/cluster/test_cluster_faults.py \
-    tests/cluster/test_cluster_server_faults.py
-CLUSTER_TESTS = tests/linearizability tests/cluster/test_cluster_chaos.py tests/cluster/test_cluster_lost_servers.py
-OTHER_LONG_TESTS = $(addprefix --ignore=,$(SOAK_TESTS) $(FAULT_TESTS) $(CLUSTER_TESTS)) $(or $(addprefix tests/,$(PARTS)),tests)
+    tests/cluster/test_cluster_server_faults.py tests/linearizability tests/cluster/test_cluster_chaos.py tests/cluster/test_cluster_lost_servers.py
+OTHER_LONG_TESTS = $(addprefix --ignore=,$(SOAK_TESTS) $(FAULT_TESTS)) $(or $(addprefix tests/,$(PARTS)),tests)
 # The exit code of pytest for a folder without `quiet` tests.
 NO_TEST_SELECTED = 5
 # `test` and `test-more` use fixed seeds; the long suites draw new ones, and print them.
-test-all test-long test-sanitized soak faults: export ZLAYER_TEST_SEED ?= new
-test-all: export ZL_SEED ?= $(shell echo $$RANDOM)
+test-long test-sanitized soak faults: export ZLAYER_TEST_SEED ?= new
 
-test-long: need-privileges setup-long setup-debian13 ## the long tests that have no other target; those that measure run last, one at a time; PARTS="cluster e2e/data": only these folders of tests/
-	$(PYTEST) $(XDIST) -m 'long and not quiet' $(OTHER_LONG_TESTS); status=$$?; \
-	    { $(PYTEST) -s -m quiet $(OTHER_LONG_TESTS) || [ $$? = $(NO_TEST_SELECTED) ]; } && exit $$status
-
-test-all: need-privileges setup-long setup-debian13 lint test-c test-c-variants test-sanitized ## both tiers, `test-sanitized` and all long tests, with new seeds; repeats no failed test
-	$(PYTEST) $(XDIST) -m 'not quiet' tests; status=$$?; $(PYTEST) -s -m quiet tests && exit $$status
+test-long: need-privileges setup-long setup-debian13 ## the long tests that have no other target; those that measure run last, one at a time; PARTS="cluster e2e/data": only these folders of tests/; MARK=release: only those of a release
+	$(PYTEST) $(XDIST) -m '$(or $(MARK),long) and not quiet' $(OTHER_LONG_TESTS); status=$$?; \
+	    { $(PYTEST) -s -m 'quiet$(if $(MARK), and $(MARK))' $(OTHER_LONG_TESTS) || [ $$? = $(NO_TEST_SELECTED) ]; } && exit $$status
 
 .PHONY: test-server
 test-server: need-root ## tests on Debian servers in QEMU, from install to uninstall; PARTS="ufw join": only these; RELEASE=trixie or bullseye: Debian 13 or 11; DIST=dist: an archive of `make release`; DIST=source: none
@@ -129,14 +124,12 @@ test-apps: need-privileges ## real applications from their compose files, judged
 	@packaging/bootstrap.sh node build example test long apps && packaging/docker.sh
 	@PYTHONPATH=tests $(PYTHON) -m apps $(APPS)
 
-.PHONY: test-cluster
-test-cluster: need-privileges setup-test ## three servers with random faults; SECONDS=60 SEED=7 FAILOVERS=5 change the run
-	CLUSTER_SECONDS=$(SECONDS) ZLAYER_TEST_SEED=$(SEED) CLUSTER_FAILOVERS=$(FAILOVERS) \
-	    $(PYTEST) -q -s $(CLUSTER_TESTS)
-
+ifeq ($(FIRST),new)
+override FIRST := $(shell date +%s)
+endif
 .PHONY: test-histories
-test-histories: need-privileges setup-test ## random operations and faults on a database, and ships of a team; SIMULATED=5000 RECOVERIES=2000 SENDERS=500 REAL=50 FIRST=0 change the run
-	PYTHONPATH=tests $(PYTHON) -m histories.recovery --jobs 2
+test-histories: need-privileges setup-test ## random operations and faults on a database, and ships of a team; SIMULATED=5000 RECOVERIES=2000 SENDERS=500 REAL=50 FIRST=0 (or new) PAIRS=no change the run
+	$(if $(filter no,$(PAIRS)),,PYTHONPATH=tests $(PYTHON) -m histories.recovery --jobs 2)
 	PYTHONPATH=tests $(PYTHON) -m histories.recovery --seeds $(or $(FIRST),0) $(or $(RECOVERIES),2000) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(SIMULATED),5000) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories.senders $(or $(FIRST),0) $(or $(SENDERS),500)
@@ -209,9 +202,8 @@ fuzz: setup-test ## fuzz all parsers with libFuzzer, ASan and UBSan, two at a ti
 soak: need-privileges setup-long setup-debian13 ## the data plane for half an hour under load, and under attacks
 	$(PYTEST) -s $(SOAK_TESTS)
 
-faults: need-privileges setup-long setup-debian13 ## inject faults under load and write tests/FAULTS.md
-	$(PYTEST) -q -s -m long $(FAULT_TESTS) tests/cluster/test_cluster_chaos.py::test_a_new_leader_decides_and_no_request_fails \
-	    --faults-page tests/FAULTS.md
+faults: need-privileges setup-long setup-debian13 ## inject faults under load, also at random into three servers, and write tests/FAULTS.md; SECONDS=60 FAILOVERS=5 shorten the run
+	CLUSTER_SECONDS=$(SECONDS) CLUSTER_FAILOVERS=$(FAILOVERS) $(PYTEST) -q -s -m long $(FAULT_TESTS) --faults-page tests/FAULTS.md
 
 DIST ?= dist
 dist: setup-unit ## a wheel for Python 3.11 and every later one, and the source archive, into dist/
@@ -231,16 +223,16 @@ ARCH ?= amd64 arm64
 RELEASE_URL ?=
 export RELEASE_URL
 .PHONY: release
-release: ## all suites whose inputs have changed since they passed, and the archives, into dist/; FAILED=1: only the suites that failed; DRY_RUN=1: only list the suites; SINCE=COMMIT: list those that later changes concern; UNTESTED=1: only the archives; ARCH=amd64: only one
+release: ## the suites of a release whose inputs have changed since they passed, and the archives, into dist/; ALL=1: every suite at its full size; FAILED=1: only the suites that failed; DRY_RUN=1: only list the suites; SINCE=COMMIT: list those that later changes concern; UNTESTED=1: only the archives; ARCH=amd64: only one
 ifneq ($(DRY_RUN)$(SINCE),)
-	@$(PYTHON3) tools/release_checks.py --dry-run --since '$(SINCE)'
+	@$(PYTHON3) tools/release_checks.py $(if $(ALL),--all) --dry-run --since '$(SINCE)'
 else ifdef UNTESTED
 	@$(CHECK_ROOT)
 	@packaging/bootstrap.sh build release
 	@packaging/release/build.sh $(ARCH)
 else
 	@$(CHECK_PRIVILEGES)
-	@$(PYTHON3) tools/release_checks.py $(if $(FAILED),--failed)
+	@$(PYTHON3) tools/release_checks.py $(if $(ALL),--all) $(if $(FAILED),--failed)
 endif
 
 dist-client: ## a wheel with only the command line, for laptops (macOS, Linux), into dist/; PYTHON3=python3.12: another Python

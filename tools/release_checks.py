@@ -1,4 +1,4 @@
-"""Runs all suites of a release and builds its archives: `make release`.
+"""Runs the suites of a release and builds its archives: `make release`; with `ALL=1`, every suite at its full size.
 
 build/release-checks.json has, for each suite, the git tree with which it last passed. A suite runs again only if its
 inputs differ from that tree, so the same command continues after a fix or an interruption. A failed suite does
@@ -13,16 +13,21 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 RECORD = Path("build/release-checks.json")
 FAILURES = Path("build/release-failures.json")
+MINUTES = Path("build/release-minutes.json")
+LAST_RELEASE = "811053a3"
 GIT_TIMEOUT_S = 120
 # These variables shorten a suite or select a part of it; such a run must not count as a pass.
 NARROWING = (
     *("MAKEFLAGS", "PYTEST_ADDOPTS", "AREA", "APPS", "PARTS", "RELEASE", "LIBRARY", "FUZZ_SECONDS", "ZLAYER_SOAK_S"),
     *("SECONDS", "FAILOVERS", "SIMULATED", "RECOVERIES", "SENDERS", "REAL", "DATA_MB", "FAILED"),
+    *("ALL", "MARK", "SANITIZERS", "FIRST", "PAIRS"),
 )
 
 # Inputs are pathspecs (gitglossary(7)).
@@ -31,6 +36,9 @@ C_PRODUCT = ("csrc", ":!*_test.c", ":!*_bench.c")
 DATA_PLANE = (*C_PRODUCT, "zlayer/node/dataplane", "tests/integration/node/dataplane")
 PRODUCT = (*C_PRODUCT, "zlayer", "client", "packaging", "examples", "setup.py", "pyproject.toml", "requirements.lock")
 ON_NODES = (*PRODUCT, "tests/rig", "tests/conftest.py")
+HISTORIES = (*ON_NODES, "tests/histories")
+SERVERS = (*ON_NODES, "tests/machines", "README.md", "docs/install.md")
+CHANGED_C = (*C_PRODUCT, ":!csrc/proxy/formats/version.h")
 # The long tests take hours, so each group of paths below tests/ is a suite. No test file may import a test file of
 # another group.
 LONG_GROUPS = (
@@ -52,11 +60,13 @@ class Suite(NamedTuple):
     inputs: tuple[str, ...]
     needs_archives: bool = False
     parts: str = ""
+    variables: str = ""  # further ones for make
+    passed_at: str | None = None  # a commit with which it counts as passed, also in a new clone
 
     @property
     def name(self) -> str:
         """The words after `make` that run the suite."""
-        return f"{self.target} PARTS='{self.parts}'" if self.parts else self.target
+        return " ".join(filter(None, (self.target, self.parts and f"PARTS='{self.parts}'", self.variables)))
 
 
 def define_long_suite(group: tuple[str, ...]) -> Suite:
@@ -73,17 +83,26 @@ def define_long_suite(group: tuple[str, ...]) -> Suite:
 # Quick suites come first: a fix for one of their failures would repeat the slow ones.
 SUITES = (
     Suite("test", (".",)),
+    Suite("test-more", (".",)),
+    Suite("test-sanitized", CHANGED_C, variables="SANITIZERS=address,undefined", passed_at=LAST_RELEASE),
+    Suite("fuzz", CHANGED_C, variables="FUZZ_SECONDS=30", passed_at=LAST_RELEASE),
+    Suite("test-histories", HISTORIES, variables="FIRST=new PAIRS=no SIMULATED=500 RECOVERIES=200 SENDERS=50 REAL=5"),
+    Suite("test-apps", (*ON_NODES, "tests/apps"), variables="APPS='django wordpress shop'"),
+    Suite("test-long", (*ON_NODES, "tests/e2e", "tests/cluster", "tests/integration"), variables="MARK=release"),
+    Suite("test-server", SERVERS, needs_archives=True, parts="upgrade readme"),
+)
+ALL_SUITES = (
+    Suite("test", (".",)),
     Suite("test-newest", (*ON_NODES, "tests/unit")),
     Suite("test-more", (".",)),
     Suite("test-sanitized", DATA_PLANE),
     *map(define_long_suite, LONG_GROUPS),
-    Suite("test-cluster", (*ON_NODES, "tests/cluster", "tests/linearizability")),
-    Suite("faults", (*ON_NODES, *DATA_PLANE, "tests/cluster")),
+    Suite("faults", (*ON_NODES, *DATA_PLANE, "tests/cluster", "tests/linearizability")),
     Suite("test-apps", (*ON_NODES, "tests/apps")),
-    Suite("test-histories", (*ON_NODES, "tests/histories")),
+    Suite("test-histories", HISTORIES),
     Suite("soak", DATA_PLANE),
     Suite("fuzz", C_PRODUCT),
-    Suite("test-server", (*ON_NODES, "tests/machines", "README.md", "docs/install.md"), needs_archives=True),
+    Suite("test-server", SERVERS, needs_archives=True),
     Suite("test-arm64", ("csrc", "zlayer", "packaging", "setup.py", "tests/machines"), needs_archives=True),
 )
 
@@ -94,34 +113,37 @@ def main() -> int:
     parser.add_argument("--dry-run", action="store_true", help="only list the suites that would run, with the reason")
     parser.add_argument("--since", metavar="COMMIT", help="a dry run as if all suites had passed at this commit")
     parser.add_argument("--failed", action="store_true", help="run only the suites that failed in their last run")
+    parser.add_argument("--all", action="store_true", help="every suite at its full size; --since implies this")
     options = parser.parse_args()
+    suites = ALL_SUITES if options.all or options.since else SUITES
     if options.since and run_git("rev-parse", "--verify", f"{options.since}^{{tree}}", check=False) is None:
         parser.error(f"this clone has no commit {options.since}")
-    passed = dict.fromkeys((suite.name for suite in SUITES), options.since) if options.since else read_record(RECORD)
+    passed = dict.fromkeys((suite.name for suite in suites), options.since) if options.since else read_record(RECORD)
+    passed = {suite.name: suite.passed_at for suite in suites if suite.passed_at} | passed
     if options.dry_run or options.since:
-        print("\n".join(list_due(passed)) or "all suites have passed with these files")
+        print("\n".join(list_due(suites, passed)) or "all suites have passed with these files")
         return 0
-    if failures := run_due(passed, only_failed=options.failed):
-        advice = "After the fix, `make release FAILED=1` repeats only these."
+    if failures := run_due(suites, passed, only_failed=options.failed):
+        advice = "After the fix, the same command with FAILED=1 repeats only these."
         print("These checks have failed:", *(f"  make {name}" for name in failures), advice, sep="\n", file=sys.stderr)
         return 1
-    due = list_due(passed)
-    if due and options.failed and all(suite.name in passed for suite in SUITES):
+    due = list_due(suites, passed)
+    if due and options.failed and all(suite.name in passed for suite in suites):
         print("All suites have passed, and the archives are built. These passed with earlier files:", *due, sep="\n")
         return 0
     if due:
         print(
-            "These suites have not passed with the present files; type `make release`:", *due, sep="\n", file=sys.stderr
+            "These suites have not passed with the present files; repeat the command:", *due, sep="\n", file=sys.stderr
         )
         return 1
     print("All suites have passed, and the archives are built.")
     return 0
 
 
-def run_due(passed: dict[str, str], *, only_failed: bool) -> list[str]:
+def run_due(suites: Sequence[Suite], passed: dict[str, str], *, only_failed: bool) -> list[str]:
     """Run the suites that are due, build the archives, and update both records. Return what has failed."""
     failed, has_archives = read_record(FAILURES), None
-    for suite in SUITES:
+    for suite in suites:
         if suite.needs_archives and has_archives is None:
             has_archives = run_make("release", "UNTESTED=1")
         if only_failed and suite.name not in failed:
@@ -135,13 +157,13 @@ def run_due(passed: dict[str, str], *, only_failed: bool) -> list[str]:
             (passed if has_passed else failed)[suite.name] = tree
         write_record(RECORD, passed)
         write_record(FAILURES, failed)
-    return ["release UNTESTED=1"] * (not has_archives) + [suite.name for suite in SUITES if suite.name in failed]
+    return ["release UNTESTED=1"] * (not has_archives) + [suite.name for suite in suites if suite.name in failed]
 
 
-def list_due(passed: dict[str, str]) -> list[str]:
+def list_due(suites: Sequence[Suite], passed: dict[str, str]) -> list[str]:
     """Return a line for each suite that has not passed with the present files."""
     tree = write_working_tree()
-    reasons = ((suite, explain_due(suite, passed.get(suite.name), tree)) for suite in SUITES)
+    reasons = ((suite, explain_due(suite, passed.get(suite.name), tree)) for suite in suites)
     return [f"{suite.name}: {reason}" for suite, reason in reasons if reason]
 
 
@@ -165,7 +187,7 @@ def write_working_tree() -> str:
 
 
 def read_record(path: Path) -> dict[str, str]:
-    """Return the tree with which each suite last passed, or last failed."""
+    """Return, by suite, the tree with which it last passed or failed, or the minutes of its last run."""
     return json.loads(path.read_text()) if path.exists() else {}
 
 
@@ -184,9 +206,14 @@ def run_suite(suite: Suite) -> bool:
 
 
 def run_make(target: str, *variables: str) -> bool:
-    """Run a target, and return whether it succeeded. Each suite has its own deadlines."""
-    environment = {name: value for name, value in os.environ.items() if name not in NARROWING}
-    return subprocess.run(["make", target, *variables], env=environment, check=False).returncode == 0
+    """Run a target, record its minutes, and return whether it succeeded. Each suite has its own deadlines."""
+    name, started_at = shlex.join((target, *variables)), time.monotonic()
+    environment = {key: value for key, value in os.environ.items() if key not in NARROWING}
+    code = subprocess.run(["make", target, *variables], env=environment, check=False).returncode
+    minutes = f"{(time.monotonic() - started_at) / 60:.0f}"
+    print(f"==> {name}: {'failed' if code else 'passed'} after {minutes} minutes", flush=True)
+    write_record(MINUTES, read_record(MINUTES) | {name: minutes})
+    return code == 0
 
 
 def run_git(*words: str, check: bool = True, index: str = "") -> str | None:

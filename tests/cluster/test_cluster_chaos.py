@@ -1,4 +1,4 @@
-"""Three complete servers under faults in random order: `make test-cluster`.
+"""Three complete servers under faults in random order: `make faults`.
 
 Clients use the store all the while; their observations are checked. CLUSTER_SECONDS and ZLAYER_TEST_SEED select a run.
 """

@@ -133,6 +133,7 @@ def _serves(machine: Machine, port: int) -> bool:
         return False
 
 
+@pytest.mark.release
 def test_one_of_three_servers_may_fail(cluster: Cluster) -> None:
     first, second, third, worker = cluster.machines
     token = cluster.token(by=third)

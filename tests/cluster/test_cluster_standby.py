@@ -119,6 +119,7 @@ done"""
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
+@pytest.mark.release
 def test_a_drain_under_writes_loses_no_acknowledged_row(tmp_path: Path) -> None:
     with database_with_standby(tmp_path, 2) as cluster:
         server, db = cluster.server, database(json.loads(cluster.server.api("GET", SERVICE).body)["image"])

@@ -88,8 +88,9 @@ def _check_late_downgrade(first: Machine, second: Machine, worker: Machine) -> N
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.release
 def test_an_upgrade_from_the_last_release_loses_no_request(tmp_path: Path, nodes: int) -> None:
-    earlier = earlier_release(tmp_path, "53ff6525")
+    earlier = earlier_release(tmp_path, "811053a3")
     with cluster_of(nodes) as cluster:
         first = cluster.server
         for machine in cluster.machines:

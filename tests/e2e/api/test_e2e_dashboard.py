@@ -73,6 +73,7 @@ async def open_page(browser: Browser, link: str, place: str) -> None:
     await browser.until(IS_READ)
 
 
+@pytest.mark.release
 async def test_every_page_fits_every_size_and_only_contacts_the_node(shared: Instance, tmp_path: Path) -> None:
     shared.deploy(web())
     shared.get("/?<b>slow")

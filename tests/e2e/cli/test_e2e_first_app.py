@@ -18,6 +18,7 @@ pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(2400)]
 HUB = "127.0.0.1:5000"  # answers for Docker Hub
 
 
+@pytest.mark.release
 def test_django_gets_its_secrets_and_reaches_postgresql(instance: Instance, tmp_path: Path) -> None:
     _, ship_and_use = pasted("first-app.md", "console")
     (tmp_path / "zlayer.yaml").write_text(shown("first-app.md", "yaml"))

@@ -63,6 +63,7 @@ def run_script(name: str, program: Path, postgres: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", sorted(path.stem for path in SCRIPTS.glob("*.sh")))
+@pytest.mark.release
 def test_a_script_has_the_same_effects_as_with_the_last_releases(
     name: str, releases: list[Path], postgres: str
 ) -> None:

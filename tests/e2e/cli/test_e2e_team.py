@@ -80,6 +80,7 @@ def test_ci_ships_the_next_commit_without_the_laptops_passwords(instance: Instan
 
 
 @pytest.mark.long
+@pytest.mark.release
 def test_client_and_node_of_the_last_release_work_with_this_one(instance: Instance, tmp_path: Path) -> None:
     instance.program = release = earlier_release(tmp_path / "release", "53ff6525")
     instance.start()

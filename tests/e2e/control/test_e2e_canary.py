@@ -95,6 +95,7 @@ def test_a_canary_that_returns_errors_is_rolled_back(lab: Instance, every: int) 
 
 
 @pytest.mark.long
+@pytest.mark.release
 def test_a_slow_canary_is_rolled_back_without_lost_requests(shared: Instance) -> None:
     canary = {"weight": "30%", "hold": "8s", "max_p99_ratio": 3}
     slow = {"resources": {"cpu": 0.02}, "env": {"N": "2"}}

@@ -64,6 +64,7 @@ def is_issued(node: Instance, name: str = HOST) -> bool:
 
 
 @pytest.mark.long
+@pytest.mark.release
 def test_an_https_endpoint_gets_a_real_certificate(node: Instance, pebble: Pebble) -> None:
     node.deploy(deployment("shop", web=web(HOST)))
     node.wait(lambda: is_issued(node), "the certificate", 40)

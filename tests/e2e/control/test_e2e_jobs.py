@@ -198,6 +198,7 @@ def test_a_failing_cron_does_not_fail_the_deploys_after_it(shared: Instance) -> 
 
 
 @pytest.mark.parametrize("kills", [2, pytest.param(20, marks=pytest.mark.long)])
+@pytest.mark.release
 def test_each_moment_of_a_schedule_starts_one_run_whenever_serve_is_killed(node: Instance, kills: int) -> None:
     moment = random.Random(kills)
     script = job("echo run >> /data/moments", rtype="cron", schedule="* * * * * *", job={"keep": 1000})

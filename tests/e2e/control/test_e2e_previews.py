@@ -11,6 +11,7 @@ NAME = "shop-preview-cart"
 BUILT = f"zlayer.local/{NAME}/web:a"
 
 
+@pytest.mark.release
 def test_a_preview_is_apart_from_production_and_leaves_nothing(shared: Instance, tmp_path) -> None:
     inside = {"port": 8080, "expose": "cluster"}
     public = {"name": "http", "protocol": "http", "port": 8080, "expose": "public", "host": "shop.example.com"}

@@ -118,6 +118,7 @@ def test_containerd_stores_no_secret(instance: Instance, daemon: Containerd) -> 
 
 
 @pytest.mark.long
+@pytest.mark.release
 def test_a_bad_value_is_rolled_back(shared: Instance) -> None:
     shared.zlayer("secret", "set", "db-password", "--grant", "shop", piped="good")
     command = '{entrypoint: [sh, -c, "test $DB_PASSWORD = good && exec httpd -f -p 8080 -h /www"]}'

@@ -135,6 +135,7 @@ def test_requests_do_not_start_a_service_that_an_operator_stopped(shared: Instan
 
 
 @pytest.mark.long
+@pytest.mark.release
 def test_a_request_during_a_restart_of_the_node_is_answered_afterwards(instance: Instance) -> None:
     instance.start()
     instance.deploy(sleeper())

@@ -65,7 +65,13 @@ def test_the_release_without_backups_needs_no_restore(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("commit", "version"),
-    [("6c3f2ec7", "0.1.0"), ("d4f9d75b", "0.1.0"), ("4e13353f", "0.2.0"), ("53ff6525", "0.3.0"), ("811053a3", "0.4.0")],
+    [
+        ("6c3f2ec7", "0.1.0"),
+        ("d4f9d75b", "0.1.0"),
+        ("4e13353f", "0.2.0"),
+        ("53ff6525", "0.3.0"),
+        pytest.param("811053a3", "0.4.0", marks=pytest.mark.release),
+    ],
 )
 def test_work_since_the_last_daily_backup_survives(tmp_path: Path, commit: str, version: str) -> None:
     old = earlier_release(tmp_path, commit)
@@ -123,6 +129,7 @@ def test_a_long_connection_blocks_no_port_after_the_way_back(tmp_path: Path) -> 
             assert "listener not bound" not in node.log_end(100_000)
 
 
+@pytest.mark.release
 def test_an_upgrade_under_load_loses_no_request(tmp_path: Path) -> None:
     with Instance() as node:
         node.program = earlier_release(tmp_path, "4e13353f")

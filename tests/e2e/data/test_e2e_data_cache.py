@@ -7,6 +7,7 @@ from rig.specs import cached_service, deployment, service
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(300)]
 
 
+@pytest.mark.release
 def test_a_restore_purges_the_pages_of_another_service(instance: Instance) -> None:
     data = service(endpoints=[], volumes=[{"name": "files", "target": "/data"}], backup={"method": "files"})
     instance.start()

@@ -30,6 +30,7 @@ def wait_for_proof(node: Instance, name: str, after: float = 0.0) -> dict:
     return node.wait(find, f"the proof of {name}", 120)
 
 
+@pytest.mark.release
 def test_the_first_backup_and_each_new_secret_are_proven_at_once(server: Instance) -> None:
     server.zlayer("secret", "set", "word", "--grant", "*", piped="leaf-1")
     server.deploy(deployment("own", app=checked('test "${WORD%-*}" = leaf', env={"WORD": "$S:word"})))

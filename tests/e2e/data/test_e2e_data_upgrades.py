@@ -100,6 +100,7 @@ def shop(images: Path) -> Iterator[Shop]:
         yield Shop(node, images)
 
 
+@pytest.mark.release
 def test_everything_survives_an_upgrade_and_its_undo(shop: Shop) -> None:
     shop.run("deploy", shop.file(16))
     odd = 'it\'s "a" db=x'

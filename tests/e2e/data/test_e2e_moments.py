@@ -281,6 +281,7 @@ def test_a_gap_and_damaged_changes_are_refused_with_the_nearest_moments(shop: Sh
     assert shop.sql(COUNT) == "10"
 
 
+@pytest.mark.release
 def test_a_destroyed_server_comes_back_with_its_shipped_app_and_lacks_only_seconds(
     shop: Shop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

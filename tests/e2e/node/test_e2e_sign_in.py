@@ -16,6 +16,7 @@ URL = "https://wiki.test:8443/pages?id=7"
 
 
 @pytest.mark.long
+@pytest.mark.release
 def test_a_visitor_signs_in_also_while_the_control_process_is_down(instance: Instance, tmp_path: Path) -> None:
     def visit(*more: str) -> subprocess.CompletedProcess[str]:
         """Open the page in a browser that follows redirects and keeps its cookies."""

@@ -81,6 +81,7 @@ def test_the_docs_describe_exactly_the_exposed_metrics(used: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.release
 def test_prometheus_alerts_when_a_service_is_down(instance: Instance) -> None:
     rules = yaml.safe_load(instance.zlayer("generate", "alerts").stdout)
     for rule in rules["groups"][0]["rules"]:

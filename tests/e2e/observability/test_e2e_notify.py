@@ -62,6 +62,7 @@ def test_a_sick_service_is_two_messages_even_if_the_leader_is_killed(instance: I
 
 
 @pytest.mark.long
+@pytest.mark.release
 def test_a_failed_deploy_is_reported_with_its_cause(instance: Instance, hook: WebReceiver) -> None:
     instance.zlayer("notify", "add", "--heartbeat", f"http://127.0.0.1:{PORT}/beat")
     instance.deploy(deployment("lab", web=service("web:v1")))

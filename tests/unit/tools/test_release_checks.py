@@ -1,5 +1,6 @@
 """`make release` runs each suite once for the same inputs, and continues where it has stopped."""
 
+import json
 import re
 import runpy
 import subprocess
@@ -10,9 +11,8 @@ import pytest
 
 ROOT = Path(__file__).parents[3]
 TOOL = ROOT / "tools" / "release_checks.py"
-SUITES = runpy.run_path(str(TOOL))["SUITES"]
+SUITES, SHORT = map(runpy.run_path(str(TOOL)).get, ("ALL_SUITES", "SUITES"))
 TARGETS = [suite.target for suite in SUITES]
-NAMES = [suite.name for suite in SUITES]
 ONLY_FOR_C = {"fuzz", "soak", "test-sanitized"}
 FILES = ("csrc/a.c", "csrc/a_test.c", "csrc/a_fuzz.corpus", "zlayer/data/b.py", "docs/c.txt", "tests/FAULTS.md")
 # Each target logs its name, and runs the script build/NAME.sh if there is one.
@@ -39,15 +39,28 @@ def clone(tmp_path):
     return tmp_path
 
 
-def release(clone, *options):
+def release(clone, *options, is_short=False):
     """Return the exit code, the targets that ran, and the output."""
     (clone / "build/log").write_text("")
-    done = subprocess.run([sys.executable, TOOL, *options], cwd=clone, capture_output=True, text=True)
+    done = subprocess.run(
+        [sys.executable, TOOL, *options, *["--all"] * (not is_short)], cwd=clone, capture_output=True, text=True
+    )
     return done.returncode, (clone / "build/log").read_text().split(), done.stdout + done.stderr
 
 
 def test_archives_are_built_after_the_suites_that_do_not_need_them(clone):
     assert release(clone)[:2] == (0, [*TARGETS[:-2], "release", "test-server", "test-arm64"])
+
+
+def test_the_short_release_checks_the_c_code_only_if_it_has_changed_and_records_its_minutes(clone):
+    git(clone, "tag", next(suite.passed_at for suite in SHORT if suite.passed_at))
+    apps = ["test-appsdjango", "wordpress", "shop"]
+    expected = ["test", "test-more", "test-histories", *apps, "test-long", "release", "test-server"]
+    assert release(clone, is_short=True)[:2] == (0, expected)
+    assert "test-long MARK=release" in json.loads((clone / "build/release-minutes.json").read_text())
+    (clone / "csrc/a.c").write_text("2")
+    assert release(clone, is_short=True)[1] == [*expected[:2], "test-sanitized", "fuzz", *expected[2:]]
+    assert {"fuzz", "test-histories", "test-server"} <= set(release(clone)[1]), "a short run is no pass of a full one"
 
 
 def test_a_second_run_repeats_no_suite(clone):
@@ -131,7 +144,7 @@ def test_each_test_file_is_in_one_group_and_imports_no_test_file_of_another():
         for path in (found for part in suite.parts.split() for found in tests.glob(part)):
             for file in path.rglob("test_*.py") if path.is_dir() else [path]:
                 assert groups.setdefault(file, suite.name) == suite.name
-    assert set(groups) == set(tests.rglob("test_*.py")) - set(tests.glob("linearizability/*"))  # of `test-cluster`
+    assert set(groups) == set(tests.rglob("test_*.py")) - set(tests.glob("linearizability/*"))  # of `faults`
     for file, group in groups.items():
         for module in re.findall(r"^ *(?:from|import) ([\w.]+\.test_\w+)", file.read_text(), re.MULTILINE):
             assert groups[tests / f"{module.replace('.', '/')}.py"] == group, (file, module)
@@ -161,7 +174,7 @@ def test_an_unknown_commit_is_refused(clone):
     assert (code, "no commit 1234567" in output) == (2, True)
 
 
-@pytest.mark.parametrize("suite", SUITES, ids=NAMES)
+@pytest.mark.parametrize("suite", [*SUITES, *SHORT], ids=lambda suite: suite.name)
 def test_each_suite_names_a_target_and_existing_files(suite):
     assert f"\n{suite.target}:" in (ROOT / "Makefile").read_text()
     assert [path for path in suite.inputs if path[0] not in ":." and not any(ROOT.glob(path))] == []

@@ -17,6 +17,7 @@ FILES = {
 PROMISES = (  # a real test of each main promise of the README
     "e2e/api/test_e2e_dashboard_tour.py::test_an_operator_sees_services",
     "e2e/cli/test_e2e_machine_add.py::test_two_empty_servers_become_a_cluster",
+    "e2e/data/test_e2e_lost_minute.py::test_a_restore_to_a_chosen_time",
     "e2e/data/test_e2e_lost_minute.py::test_a_new_machine_recovers",
     "cluster/test_cluster_chaos.py::test_a_new_leader_decides",
     "cluster/test_cluster_lost_node.py::test_replicas_of_a_lost_node_are_replaced",

@@ -121,6 +121,7 @@ def check_rush(results: Sequence[Result], from_s: float, until_s: float) -> None
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.release
 async def test_at_twice_its_capacity_an_app_keeps_serving(nodes: int) -> None:
     async with app() as port, contextlib.AsyncExitStack() as stack:
         planes = [stack.enter_context(running_plane(threads=2)) for _ in range(nodes)]

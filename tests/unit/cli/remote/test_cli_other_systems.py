@@ -7,7 +7,7 @@ from pathlib import Path
 
 from zlayer.cli.remote.machine_core import INSPECT
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 
 
 def test_git_for_windows_checks_scripts_out_with_line_feeds():
