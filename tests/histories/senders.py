@@ -8,8 +8,11 @@ After each ship, these rules are checked:
 4. No byte that the app wrote is lost.
 5. Nothing from outside the repository is sent without a yes.
 6. No ship undoes one that began later.
+7. No stored revision and no output has the value of a secret.
+8. A project's only sender runs what Docker would run, once it agrees. A missing `.env` and a database's password stay.
 """
 
+import contextlib
 import itertools
 import logging
 import random
@@ -23,13 +26,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
 from rig.cli.git import commit_all, git
 from rig.cli.team import IMAGE, SUBMIT, KilledError, Result, Sender, Server
 
 from zlayer.model.security.secrets import SecretRequest
 from zlayer.model.workload import fingerprint
 
-ROUNDS = 5  # of three edits and a ship
 PER_SERVER = 20  # histories
 COMPOSE = """\
 services:
@@ -47,7 +50,9 @@ services:
 AWS = ', "~/.aws:/root/.aws:ro"'
 # By source: its plain variable, then its secrets
 SOURCES = {".env": ("LEVEL", "API_TOKEN", "DB_PASSWORD", "HOOK_KEY"), "web.env": ("MAIL_HOST", "MAIL_PASSWORD")}
+DEFAULTS = {"API_TOKEN": "for-development"}
 USES = {"DB_PASSWORD": ("DATABASE_URL", "postgres://shop:%s@db/shop"), "HOOK_KEY": ("AUTH_HEADER", "Bearer %s")}
+SECRET = re.compile(r"(?:api_token|db_password|hook_key|mail_password|rotated)-\d+")
 
 
 class State(NamedTuple):
@@ -70,21 +75,23 @@ class History:
         self._agreed: set[Sender] = set()
         self._mounts, self._log = "", list[str]()
         self._is_head_deployed = False
+        self._kills_app = seed % 2 == 1
+        self._given: set[tuple[Sender, str]] = set()  # the secrets and ignored files that each has sent
         self.counts: Counter[str] = Counter()
 
     def run(self) -> None:
         """Raises AssertionError with the number of the rule and the commands' output."""
         edits = (self._commit, self._edit_values, self._edit_values, self._build, self._run_locally, self._write_as_app)
-        ships = (self._ship_any, self._ship_any, self._ship_clone, self._ship_killed, self._ship_overlapping)
+        ships = [self._ship_any, self._ship_any, self._ship_clone, self._ship_killed, self._ship_overlapping]
+        ships += [self._ship_in_turn, self._ship_and_go_back, self._ship_after_down]
         try:
             self._start()
-            for _ in range(ROUNDS):
-                for edit in self._random.choices((*edits, self._set_secret), k=3):
-                    self._log.append(edit.__name__)
-                    edit()
-                self._random.choice(ships)()
-            self._ship_clone()
-            self._ship_after_down()
+            self._ship_changed_database()
+            self._ship_alone()
+            for ship in self._random.sample(ships, len(ships)):
+                for step in (*self._random.choices((*edits, self._set_secret, self._delete_setting), k=2), ship):
+                    self._log.append(step.__name__)
+                    step()
             self._ship_copy_and_undo()
         except AssertionError as exc:
             raise AssertionError("\n".join((str(exc), *self._log))) from exc
@@ -99,10 +106,13 @@ class History:
         laptop = self._laptop
         laptop.write({file: "".join(f"{one}={self._new(one)}\n" for one in SOURCES[file]) for file in SOURCES})
         laptop.write({".gitignore": "*.env\n*.ini\nbuild/\n*.db*\n", "compose.yaml": COMPOSE % (IMAGE, "first", "")})
-        laptop.write({"www/index.html": "first", "www/build/app.js": "first", "data/seed.txt": "first"})
+        laptop.write(
+            {"www/index.html": "first", "www/build/app.js": "first", "data/seed.txt": "first", "www/a.ini": "first"}
+        )
         _open_database(laptop.path / "data").close()
         commit_all(laptop.path)
         laptop.ship()
+        self._note_given(laptop)
         commit_all(laptop.path)
         self._colleague, self._is_head_deployed = laptop.clone("colleague"), True
         self._colleague.write({"web.env": self._random.choice([None, "", "MAIL_HOST=own\nMAIL_PASSWORD=\n"])})
@@ -137,6 +147,9 @@ class History:
         )
         self._person().write({f"www/build/{name}": self._new("script") for name in names})
 
+    def _delete_setting(self) -> None:
+        self._person().write({self._random.choice(("www/a.ini", "www/b.ini")): None})
+
     def _run_locally(self) -> None:
         """Start or stop the app on a developer's machine. While it runs, its changes are in the journal."""
         if (sender := self._person()) in self._open:
@@ -145,10 +158,13 @@ class History:
             self._open[sender] = _open_database(sender.path / "data")
             self._open[sender].execute("insert into note values ('a test')")
 
-    def _write_as_app(self) -> None:
+    def _write_rows(self) -> None:
         rows = [self._new("row") * 30 for _ in range(40)]
         self._open[None].executemany("insert into note values (?)", [(row,) for row in rows])
         self._rows += rows
+
+    def _write_as_app(self) -> None:
+        self._write_rows()
         name = self._random.choice(("seed.txt", *(self._new("upload") for _ in range(4))))
         self._uploads[name] = self._new("content")
         (self._server.volume(self._name, "data") / name).write_text(self._uploads[name])
@@ -167,6 +183,71 @@ class History:
             shutil.rmtree(clone.path / ".git")
         return clone
 
+    def _ship_changed_database(self) -> None:
+        """The app has written only to the journal so far, and the laptop's closed database has none."""
+        self._write_rows()
+        file = self._laptop.path / "data/app.db"
+        seed = file.read_bytes()
+        with contextlib.closing(_open_database(file.parent)) as database:
+            database.execute("insert into note values ('a test')")
+        self._ship(self._laptop, agrees=True)
+        file.write_bytes(seed)
+
+    def _ship_alone(self) -> None:
+        """The laptop takes back a secret or a file, and then gives it again."""
+        laptop, file = self._laptop, self._random.choice([*SOURCES])
+        name, text = self._random.choice(SOURCES[file][1:]), (laptop.path / file).read_text()
+        (key, form), before = USES.get(name, (name, "%s")), self._observe()
+        laptop.write({file: re.sub(f"(?<={name}=).*", "", text), "www/a.ini": None})
+        self._ship(laptop, agrees=True)
+        wanted = before.env[key] if name == "DB_PASSWORD" else form % DEFAULTS.get(name, "")
+        after = self._observe()
+        assert (after.env[key], after.www) == (wanted, _read_files(laptop.path / "www")), "rule 8"
+        laptop.write({file: text})
+        self._ship(laptop)
+
+    def _ship_and_go_back(self) -> None:
+        """An operator undoes a ship, or its rollout fails. Then CI ships."""
+        server, before, sender = self._server, self._observe(), self._person()
+        self._change_level(sender)
+        self._ship(sender, agrees=True)
+        if self._random.random() < 0.5:
+            server.call(server.plane.admission.undo(self._name, to=before.revision))
+        else:
+            server.roll_back(self._name, before.revision)
+        after = self._observe()
+        assert (after.env, after.www) == (before.env, before.www), "rule 1: the way back"
+        self._ship(self._clone())
+
+    def _ship_in_turn(self) -> None:
+        """Two ships overlap, and the first also ends first. The second must not bring back what it has read before."""
+        first, server, states = self._person(), self._server, list[State]()
+
+        def hold(request: str) -> None:
+            if request == SUBMIT:
+                raise KilledError
+
+        def finish_first(request: str) -> None:
+            if request == SUBMIT and not states:
+                body = msgspec.to_builtins(first.pending) | {"accepts_losses": True}
+                assert server.call(server.remote.request(*SUBMIT.split(), body, token=first.token)).status == 201
+                states.append(self._observe())
+
+        self._change_level(first)
+        self._ship(first, before=hold, agrees=True)
+        self._log.append(self._clone().type("ship", "--detach", "--yes", before=finish_first).said)
+        self._note_given(first)
+        self._is_head_deployed = False
+        assert [self._observe().env] == [state.env for state in states], "rule 1: outdated values"
+
+    def _change_level(self, sender: Sender) -> None:
+        values = _read_values(sender.path / ".env") | {"LEVEL": self._new("level")}
+        sender.write({".env": "".join(f"{key}={value}\n" for key, value in values.items())})
+
+    def _note_given(self, sender: Sender) -> None:
+        names = [name for file in SOURCES for name, value in _read_values(sender.path / file).items() if value]
+        self._given |= {(sender, name) for name in (*names, *_read_files(sender.path / "www"))}
+
     def _ship_any(self) -> None:
         self._ship(self._person())
 
@@ -176,6 +257,8 @@ class History:
         assert not is_same or (result.code, self._observe()) == (0, before), "rule 1: the same commit"
 
     def _ship_after_down(self) -> None:
+        if not self._is_head_deployed:
+            self._ship(self._clone())
         if not self._is_head_deployed:
             return
         before = self._observe()
@@ -220,13 +303,16 @@ class History:
         shell: dict[str, str] | None = None,
         before: Callable[[str], None] = lambda _: None,
         later: list[tuple[Result, State]] | None = None,
+        *,
+        agrees: bool = False,
     ) -> Result:
         """Ship, and check the rules. `later`: gets the end of a ship that runs during this one."""
-        old, yes = self._observe(), ["--yes"] * (self._random.random() < 0.5)
+        old, yes = self._observe(), ["--yes"] * (agrees or self._random.random() < 0.5)
         self._agreed |= {sender} if yes else set()
         result = sender.type("ship", "--detach", *yes, exported=shell, before=before)
         self._log.append(f"--- {sender.home.name} {yes} {shell}: {result.code}\n{result.said}")
         new = self._observe()
+        assert not SECRET.search(f"{result.said} {self._server.list_revisions(self._name)}"), "rule 7"
         assert sender in self._agreed or f"private-of-{sender.home.name}".encode() not in b"".join(sender.bodies), (
             "rule 5"
         )
@@ -241,14 +327,18 @@ class History:
             ), "rule 1"
         else:
             self.counts["changed" if new != old else "unchanged"] += 1
-            self._check_values(sender, old, new)
+            removed = "".join(re.findall(r"^removes .*\n", result.said, re.MULTILINE))
+            self._check_values(sender, old, new, removed * bool(yes))
+            self._check_files(sender, old, new, removed)
+            self._note_given(sender)
             self._check_plan(result.said, old, new)
             assert new.revision - old.revision <= 1, "rule 2: several revisions"
             self._is_head_deployed = "no change of ./data" not in result.said
         self._tokens |= {old.env["API_TOKEN"], new.env["API_TOKEN"]}
         return result
 
-    def _check_values(self, sender: Sender, old: State, new: State) -> None:
+    def _check_values(self, sender: Sender, old: State, new: State, removed: str) -> None:
+        """`removed`: the lines that name removals to which the sender has agreed."""
         wanted = old.env | {"RELEASE": re.findall('RELEASE: "(.*)"', (sender.path / "compose.yaml").read_text())[0]}
         for file, (plain, *secrets) in SOURCES.items():
             if values := _read_values(sender.path / file):
@@ -258,13 +348,24 @@ class History:
                     # After a rotation, a value from before the replaced one may count as replaced, too
                     is_older = self._replaced and values[name] in self._tokens and new.env[key] == old.env[key]
                     wanted[key] = old.env[key] if is_older else form % values[name]
+                for name in (name for name in secrets if not values.get(name) and name != "DB_PASSWORD"):
+                    if name in removed and (sender, name) in self._given:
+                        key, form = USES.get(name, (name, "%s"))
+                        wanted[key] = form % DEFAULTS.get(name, "")
         wanted = {key: value for key, value in wanted.items() if value is not None}
         assert new.env == wanted, f"rule 1: {new.env}, not {wanted}"
+
+    def _check_files(self, sender: Sender, old: State, new: State, removed: str) -> None:
         top = sender.path / "www"
-        files = {str(path.relative_to(top)): path.read_text() for path in top.rglob("*") if path.is_file()}
+        files, taken_back = (
+            _read_files(top),
+            {one for one in old.www if one in removed and (sender, one) in self._given},
+        )
         if not (top / "build/app.js").exists():
             files = {name: text for name, text in old.www.items() if name.startswith("build/")} | files
-        files = {name: text for name, text in old.www.items() if name.endswith(".ini")} | files
+        files = {
+            name: text for name, text in old.www.items() if name.endswith(".ini") and name not in taken_back
+        } | files
         assert new.www == files, f"rule 1: {new.www}, not {files}"
 
     def _check_plan(self, said: str, old: State, new: State) -> None:
@@ -272,7 +373,15 @@ class History:
         shown = {kind: {part.split()[0] for part in text.split(", ")} for kind, text in lines.items()}
         plain = {key for key in ("RELEASE", "LEVEL", "MAIL_HOST") if old.env.get(key, "") != new.env.get(key, "")}
         secrets = {name for name in new.secrets if new.secrets[name] != old.secrets.get(name)}
-        assert (shown.get("variables", set()), shown.get("secrets", set())) == (plain, secrets), "rule 3"
+        # A variable that gets or loses its secret changes, too
+        emptied = {
+            key for key in new.env if bool(SECRET.search(old.env.get(key, ""))) != bool(SECRET.search(new.env[key]))
+        }
+        if emptied:
+            assert plain <= shown.get("variables", set()) <= plain | emptied, "rule 3"
+            assert secrets <= shown.get("secrets", set()), "rule 3"
+        else:
+            assert (shown.get("variables", set()), shown.get("secrets", set())) == (plain, secrets), "rule 3"
         assert old.www == new.www or "./www" in shown.get("files", ()), "rule 3: files"
 
     def _observe(self) -> State:
@@ -283,9 +392,9 @@ class History:
             if fingerprint(service) != self._workload:
                 self._workload = fingerprint(service)
                 if None in self._open:
-                    self._open.pop(None).close()
+                    self._stop_app(data)
                 server.provide(name, next(one for one in service.volumes if one.target == "/data"))
-                server.call(server.plane.until(self._has_home))
+                server.wait_for_volume(name, "data")
                 self._open[None] = _open_database(data)
             rows = [text for (text,) in self._open[None].execute("select * from note where text != 'a test'")]
         except sqlite3.DatabaseError as exc:
@@ -294,15 +403,22 @@ class History:
         assert {file: (data / file).read_text() for file in self._uploads} == self._uploads, "rule 4: files"
         return State(server.revision(name), server.env(name), server.secrets(name), server.files(name, "/www"))
 
-    def _has_home(self) -> bool:
-        volume = self._server.plane.cache.find(self._server.plane.tables.volumes, self._name, "data").value
-        return volume is not None and volume.node is not None
+    def _stop_app(self, data: Path) -> None:
+        """A killed app leaves its newest rows in the journal."""
+        left = {path: path.read_bytes() for path in (data / "app.db", data / "app.db-wal") if self._kills_app}
+        self._open.pop(None).close()
+        for path, content in left.items():
+            path.write_bytes(content)
 
 
 def _open_database(folder: Path) -> sqlite3.Connection:
     database = sqlite3.connect(folder / "app.db", isolation_level=None)
     database.executescript("pragma synchronous=off; pragma journal_mode=wal; create table if not exists note(text)")
     return database
+
+
+def _read_files(top: Path) -> dict[str, str]:
+    return {str(path.relative_to(top)): path.read_text() for path in top.rglob("*") if path.is_file()}
 
 
 def _read_values(path: Path) -> dict[str, str | None]:

@@ -10,13 +10,20 @@ from rig.seeds import choose_seed
 
 from histories.senders import History
 from zlayer.api.routes import deploy_checks
+from zlayer.cli.ship import compose_source
+from zlayer.cli.ship.delivery import Delivery
 from zlayer.cli.ship.mounts.kept_files import KeptFiles
 from zlayer.control import Admission
+from zlayer.control.admission import revisions
+from zlayer.convert import value_origins
 from zlayer.model.origins import Origins
 from zlayer.model.security.secrets import SecretRequest
 from zlayer.node.agent.volumes import sent_files
+from zlayer.node.agent.volumes.sent_files_core import EMPTY
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+FIRST_SEED, SAMPLE = 9, 3
 
 
 @pytest.fixture
@@ -31,7 +38,7 @@ def run(server: Server, folder: Path, first: int, count: int) -> None:
 
 
 def test_a_team_keeps_the_rules(server: Server, tmp_path: Path) -> None:
-    run(server, tmp_path, choose_seed(9), 3)
+    run(server, tmp_path, choose_seed(FIRST_SEED), SAMPLE)
 
 
 def compare_databases_file_by_file(patch: pytest.MonkeyPatch) -> None:
@@ -93,3 +100,52 @@ def test_the_rules_find_a_fault(server: Server, tmp_path: Path, monkeypatch: pyt
                 print(f"seed {seed}: {broken[-1]}")
                 return
     pytest.fail(f"no history breaks rule {rule}: {broken}")
+
+
+def store_no_origins_in_an_undo(patch: pytest.MonkeyPatch) -> None:
+    change = revisions._revision_change
+
+    def without_origins(*words, **options):
+        is_undo = options["why"].startswith("back to")
+        return change(*words, **options | ({"sent": (None, options["sent"][1])} if is_undo else {}))
+
+    patch.setattr(revisions, "_revision_change", without_origins)
+
+
+def send_no_kept_from(patch: pytest.MonkeyPatch) -> None:
+    send = Delivery.send
+    patch.setattr(Delivery, "send", lambda *words: msgspec.structs.replace(send(*words), kept_from=""))
+
+
+def record_plain_passwords(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(value_origins._Templates, "_is_visible", lambda *_: True)
+
+
+def ignore_a_full_journal(patch: pytest.MonkeyPatch) -> None:
+    guard = sent_files.guard_database
+
+    def with_empty_journal(changes, parts, before, now, read, copied):
+        guard(changes, parts, before, now, lambda one: read(one) and (EMPTY if "-wal" in one else read(one)), copied)
+
+    patch.setattr(sent_files, "guard_database", with_empty_journal)
+
+
+def never_take_back_a_secret(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(compose_source, "choose_removed", lambda *_: [])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("fault", "rule"),
+    [
+        (store_no_origins_in_an_undo, "1"),
+        (send_no_kept_from, "1: outdated"),
+        (record_plain_passwords, "7"),
+        (ignore_a_full_journal, "4"),
+        (never_take_back_a_secret, "8"),
+    ],
+)
+def test_the_sample_finds_a_fault(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault, rule) -> None:
+    fault(monkeypatch)
+    with pytest.raises(AssertionError, match=f"^rule {rule}"):
+        run(server, tmp_path, FIRST_SEED, SAMPLE)

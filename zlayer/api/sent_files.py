@@ -35,9 +35,9 @@ def require_sent(unsent: Sequence[str]) -> None:
         raise NotFoundError("no server has the files of a `source`", where=unsent[0], fix=fix)
 
 
-async def keep_conflicting_files(after: Deployment, deps: ServerDeps) -> tuple[Deployment, tuple[Loss, ...]]:
+async def keep_conflicting_files(after: Deployment, deps: ServerDeps) -> tuple[Deployment, dict[str, Loss]]:
     """Return the deployment with the running image for each path of which containers have changed the same files, and
-    a loss for each. With the new image, the node would compare again after the containers have stopped."""
+    a loss by each declined image. With that image, the node would compare again after the containers have stopped."""
     record = deps.admission.find_record(after.key)
     services = record.spec.services.values() if record is not None else ()
     running = [volume for service in services for volume in service.volumes if volume.source]
@@ -65,7 +65,7 @@ async def keep_conflicting_files(after: Deployment, deps: ServerDeps) -> tuple[D
         former = known[volume.source] if volume.source in losses else volume
         return msgspec.structs.replace(volume, image=former.image, digest=former.digest)
 
-    return _map_volumes(after, keep) if losses else after, tuple(losses.values())
+    return _map_volumes(after, keep) if losses else after, {changed[one].image or "": losses[one] for one in losses}
 
 
 def _map_volumes(spec: Deployment, change: Callable[[Volume], Volume]) -> Deployment:

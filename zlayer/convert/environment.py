@@ -27,7 +27,12 @@ def add_environment(draft: ServiceDraft, disk: Disk) -> None:
         replaced: list[Substitution] = []
         defaults = [key for key, entry in draft.entries.items() if entry.file in sources.tracked and key not in given]
         values = sources.read_file(
-            path, None if raw is None else decode_text(raw, errors="replace"), scope, replaced.append, defaults
+            path,
+            None if raw is None else decode_text(raw, errors="replace"),
+            scope,
+            replaced.append,
+            defaults,
+            {*env, *given},
         )
         draft.lacking_files += [file] * (file in sources.lacking)
         if values is None:

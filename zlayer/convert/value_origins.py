@@ -13,7 +13,17 @@ from zlayer.convert.project import Project
 from zlayer.convert.script_passwords import find_known, is_distinctive
 from zlayer.convert.service_draft import ServiceDraft
 from zlayer.convert.tokens import has_token
-from zlayer.convert.value_sources import PLACEHOLDER, SERVER, SHELL, Values, name_in, with_placeholders
+from zlayer.convert.value_sources import (
+    PLACEHOLDER,
+    SERVER,
+    SHELL,
+    Absent,
+    Values,
+    ValueSources,
+    is_secret_template,
+    name_in,
+    with_placeholders,
+)
 from zlayer.convert.variables import Variables, is_secret_value, list_variables
 from zlayer.model.origins import UNKNOWN, Origins, short_hash
 from zlayer.model.text_references import escape_references, find_references, remove_references
@@ -34,6 +44,8 @@ class ValueOrigins(msgspec.Struct, frozen=True, kw_only=True):
     sources: dict[str, str] = {}  # for users: by a secret's name, or by a field such as `services.web.env.LEVEL`
     kept_files: tuple[str, ...] = ()
     kept_secrets: tuple[str, ...] = ()  # variables
+    absent: tuple[Absent, ...] = ()  # those of `kept_secrets` that the sender may have removed on purpose
+    given: tuple[tuple[str, str], ...] = ()  # source and variable of the secrets that the sender has
     incomplete: tuple[str, ...] = ()  # files that lack a kept secret, and so must not replace a mounted copy
     shared: dict[str, str] = {}  # secrets for which the sender has a value, each with a kept variable that uses it, too
     gaps: tuple[Gap, ...] = ()
@@ -80,6 +92,8 @@ def trace_values(project: Project, drafts: Sequence[ServiceDraft], secrets: Mapp
         sources=_name_sources(project, drafts),
         kept_files=tuple(sorted(name for name in sources.lacking if files.get(name))),
         kept_secrets=tuple(sorted(kept.keys() | sources.emptied)),
+        absent=tuple(sorted(one for one in sources.absent if one.variable in kept or one.variable in sources.emptied)),
+        given=tuple(_list_given(sources, origins)),
         incomplete=tuple(sorted(sources.incomplete.union([sources.dotenv] if omitted else []))),
         shared={
             name_in(match): variable
@@ -92,6 +106,15 @@ def trace_values(project: Project, drafts: Sequence[ServiceDraft], secrets: Mapp
         lacks_dotenv=sources.dotenv in sources.lacking,
         variables=known,
     )
+
+
+def _list_given(sources: ValueSources, origins: Origins) -> Iterator[tuple[str, str]]:
+    yield from ((SHELL, name) for name in origins.secrets if sources.source_of[name] == SHELL)
+    for file in sorted(origins.files.keys() - sources.tracked - sources.lacking):
+        for name, template in origins.files[file].items():
+            is_absent = not sources.absent.isdisjoint((Absent(file, name), Absent(file, name, is_deleted=True)))
+            if is_secret_template(name, template or "") and not is_absent:
+                yield file, name
 
 
 class _Templates:

@@ -30,6 +30,14 @@ class Git(NamedTuple):
     is_ignored: Callable[[str], bool] = lambda _: False
 
 
+class Absent(NamedTuple):
+    """A secret variable that has got the server's value, although the sender has its source."""
+
+    source: str  # a file, or SHELL
+    variable: str
+    is_deleted: bool = False  # from an `env_file`, so that the service would not get the variable at all
+
+
 class ValueSources:
     """The sources of one conversion. Files are named by their paths from `folder`."""
 
@@ -41,6 +49,7 @@ class ValueSources:
         self.lacking: set[str] = set()  # files that are absent or empty, and not because of a commit
         self.emptied: set[str] = set()  # secret variables of files that have got the server's value
         self.incomplete: set[str] = set()  # the files of these variables
+        self.absent: set[Absent] = set()
         self.values: dict[str, str] = {}  # the variables of the compose files
         self.source_of: dict[str, str] = {}  # of each of `values`: a file, SHELL or SERVER
         self.dotenv = ""
@@ -64,6 +73,8 @@ class ValueSources:
             is_from_record = name not in shell and (self.dotenv in self.lacking or name in self.emptied)
             if not self.values.get(name) or (is_from_record and self.values[name] != value):
                 self.values[name], self.source_of[name] = value, SERVER
+                if name in shell or self.dotenv not in self.lacking:
+                    self.absent.add(Absent(SHELL if name in shell else self.dotenv, name))
         return Variables(self.values, scope.used | defined, scope.asked)
 
     def read_file(
@@ -73,11 +84,13 @@ class ValueSources:
         scope: Variables | None,
         on_substitution: Callable[[Substitution], None] = lambda _: None,
         defaults: Collection[str] = (),
+        others: Collection[str] | None = None,
     ) -> Values | None:
         """Return the variables of a file; None: neither the sender nor the server has it.
 
         `text`: None if the file is absent. `scope`: None for `format: raw`. `defaults`: variables that an earlier file
-        of git defines, whose values must not take the place of this file's secrets. Raises SpecError.
+        of git defines, whose values must not take the place of this file's secrets. `others`: for an `env_file`, the
+        variables that its service gets elsewhere. Raises SpecError.
         """
         name = self.name_of(path)
         if text is None:
@@ -86,10 +99,11 @@ class ValueSources:
             self.tracked.add(name)
         recorded = {} if is_source else self.origins.files.get(name, {})
 
-        def keep_secret(variable: str) -> str:
+        def keep_secret(variable: str, *, is_deleted: bool = False) -> str:
             template = recorded.get(variable) or ""
-            if not (find_references(template) or (is_secret_name(variable) and is_secret_value(template))):
+            if not is_secret_template(variable, template):
                 return ""
+            self.absent.add(Absent(name, variable, is_deleted))
             self.emptied.add(variable)
             self.incomplete.add(name)
             return with_placeholders(variable, template)
@@ -104,8 +118,15 @@ class ValueSources:
         if text is None and (is_source or name not in self.origins.files):
             return None
         values |= {key: kept for key in defaults if key not in values and (kept := keep_secret(key))}
+        deleted = () if others is None else [key for key in recorded if key not in values and key not in others]
+        values |= {key: kept for key in deleted if (kept := keep_secret(key, is_deleted=True))}
         self.files[name] = self.files.get(name, {}) | values
         return values
+
+
+def is_secret_template(variable: str, template: str) -> bool:
+    """Return whether a recorded variable has a secret."""
+    return bool(find_references(template)) or (is_secret_name(variable) and is_secret_value(template))
 
 
 def with_placeholders(variable: str, template: str) -> str:

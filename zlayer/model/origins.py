@@ -10,7 +10,7 @@ UNKNOWN = "${E:_}"  # the template of a confidential value without its own secre
 
 
 class SentPath(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A mounted path. All fields but `image` are hashes; that of no entries is empty."""
+    """A mounted path. All fields but `image` and `given` are hashes; that of no entries is empty."""
 
     image: str
     source: str = ""  # the files that git does not ignore, as far as a clone reproduces them
@@ -18,7 +18,9 @@ class SentPath(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     empty_folders: str = ""
     checkout: str = ""  # the sender's folder
     added: tuple[str, ...] | None = None  # names of ignored files that joined kept ones; None: nothing was kept
-    databases: dict[str, tuple[str, str]] = {}  # ignored SQLite files of a writable path: content, and its `checkout`
+    # Ignored SQLite files of a writable path: content, and its `checkout`; under a second key, the `caller` of a script
+    databases: dict[str, tuple[str, str]] = {}
+    given: dict[str, tuple[str, ...]] = {}  # by checkout: its ignored files, or the folders that have only those
 
 
 class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -37,6 +39,10 @@ class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     compose_file: str = ""
     project: tuple[str, ...] = ()  # hashes of the sender's folder and of the names of its git remotes
     remarks: tuple[str, ...] = ()  # hashes of those that were printed
+    givers: dict[str, tuple[str, ...]] = {}  # by `SOURCE:VARIABLE` of a secret: each `CHECKOUT:CALLER` that has sent it
+    fetched: tuple[str, ...] = ()  # submodules, and files of Git LFS, that were used with their content
+    public: dict[str, tuple[str, ...]] = {}  # by an env file that a build has copied: its variables for the browser
+    consents: tuple[str, ...] = ()  # only in a request: hashes of the outside paths that the sender has agreed to send
 
     @property
     def fingerprint(self) -> str:
@@ -65,6 +71,8 @@ class OriginsView(msgspec.Struct, frozen=True, kw_only=True):
     secrets: tuple[str, ...] = ()  # the names of those that the deployment may use
     may_store_secrets: bool = False
     is_deleted: bool = False  # `spec` and `origins` are those from before `zlayer down`
+    caller: str = ""  # a hash of the caller's key or CI rule; empty on the unix socket, whose user many people share
+    consents: tuple[str, ...] = ()  # see `RevisionRecord`
 
 
 class SentLayer(msgspec.Struct, frozen=True, kw_only=True):

@@ -90,6 +90,8 @@ class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):
     trace: TraceContext | None = None  # trace of the deploy request; None: the request was not traced
     origins: Origins | None = None  # a restart keeps them, and a roll-back restores them
     sender: Sender | None = None
+    # Hashes of a caller and what it has agreed to, the newest last. Each revision takes those of the one before
+    consents: tuple[str, ...] = ()
 
     @property
     def is_way_back(self) -> bool:

@@ -322,7 +322,7 @@ VOLUME = Table(
             "source",
             PROJECT_PATH,
             "A file or folder beside this file, which `zlayer ship` and `zlayer deploy` send with its modes "
-            "([from-compose.md](from-compose.md#mounted-files-and-folders)). A missing one is an empty folder.\n\n"
+            "([compose.md](compose.md#mounted-files-and-folders)). A missing one is an empty folder.\n\n"
             "- Nothing is sent from outside of this file's folder. At a terminal, more than 100 MiB need a "
             "confirmation. A machine sends only changed files, but all of them the first time and every 32nd time.\n"
             "- An environment gets its own version of a file where there is one, such as `app.ini.staging`. A "

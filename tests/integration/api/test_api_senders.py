@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 from rig.cli.git import commit_all, git
-from rig.cli.team import IMAGE, SUBMIT, Sender, Server
+from rig.cli.team import DOTENV, IMAGE, PASSWORDS, SUBMIT, Sender, Server, compose, start, state
 
 from zlayer.cli.ship import compose_source, deployment_file, image_builds, orders
 from zlayer.client import ApiError, Client
@@ -19,8 +19,6 @@ from zlayer.model.security.secrets import SecretRequest
 
 pytestmark = pytest.mark.root
 
-PASSWORDS = "environment: {API_TOKEN: $TOKEN, URL: 'postgres://a:${PASSWORD}@db/a', LEVEL: '${LEVEL:-low}'}"
-DOTENV = "TOKEN=birch-5521\nPASSWORD=moss-7120\nLEVEL=high\n"
 _numbers = itertools.count()
 
 
@@ -35,18 +33,6 @@ def laptop(server: Server, tmp_path: Path) -> Sender:
     sender = Sender(server, tmp_path / "laptop", f"shop{next(_numbers)}")
     sender.write({".gitignore": "*.env*\n*.local\ndist/\n"})
     return sender
-
-
-def compose(keys: str, rest: str = "") -> dict[str, str]:
-    return {"compose.yaml": f"services:\n  web: {{image: '{IMAGE}', {keys}}}\n{rest}"}
-
-
-def start(laptop: Sender, keys: str = PASSWORDS, files: dict[str, str] | None = None, rest: str = "", **options) -> str:
-    laptop.write({**compose(keys, rest), ".env": DOTENV, **(files or {})})
-    commit_all(laptop.path)
-    said = laptop.ship(**options)
-    commit_all(laptop.path)
-    return said
 
 
 def read_origins(sender: Sender) -> str:
@@ -67,10 +53,6 @@ def add_environments(laptop: Sender) -> None:
     laptop.write({"zlayer.yaml": text + "environments: {staging: {}, preview: {}}"})
     commit_all(laptop.path)
     laptop.ship()
-
-
-def state(sender: Sender) -> tuple[object, ...]:
-    return sender.server.revision(sender.name), sender.server.secrets(sender.name), sender.server.env(sender.name)
 
 
 @pytest.mark.parametrize(

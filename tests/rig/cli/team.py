@@ -18,7 +18,7 @@ import click
 import msgspec
 
 from rig.api.remote import reached
-from rig.cli.git import git
+from rig.cli.git import commit_all, git
 from rig.control.control_plane import CONFIG, serving
 from rig.waiting import DEADLINE_S
 from zlayer.cli.main import cli
@@ -27,12 +27,15 @@ from zlayer.client.transport import TlsTransport
 from zlayer.errors import ZlayerError
 from zlayer.link.work import FindConflicts
 from zlayer.model.deployment import Service, Volume, env_source
+from zlayer.model.records import RevisionRecord
 from zlayer.model.text_references import fill_in
 from zlayer.node.agent.volumes import sent_files
 
 T = TypeVar("T")
 IMAGE = "registry.test/web:1"
 SUBMIT = "POST /api/v1/deployments"
+PASSWORDS = "environment: {API_TOKEN: $TOKEN, URL: 'postgres://a:${PASSWORD}@db/a', LEVEL: '${LEVEL:-low}'}"
+DOTENV = "TOKEN=birch-5521\nPASSWORD=moss-7120\nLEVEL=high\n"
 
 
 class KilledError(BaseException):
@@ -135,6 +138,24 @@ class Server:
         (folder := self.folder / "volumes" / name / volume).mkdir(parents=True, exist_ok=True)
         return folder
 
+    def wait_for_volume(self, name: str, volume: str) -> None:
+        """Wait until the volume has a node, which then compares its files at each deploy."""
+
+        def has_node() -> bool:
+            record = self.plane.cache.find(self.plane.tables.volumes, name, volume).value
+            return record is not None and record.node is not None
+
+        self.call(self.plane.until(has_node))
+
+    def list_revisions(self, name: str) -> dict[int, RevisionRecord]:
+        records = self.read(lambda: [*self.plane.cache.snapshot(self.plane.tables.revisions).values()])
+        return {one.value.revision: one.value for one in records if one.key[0] == name}
+
+    def roll_back(self, name: str, to: int) -> None:
+        """Go back, as the rollout controller does after a failure."""
+        record = self.read(lambda: self.plane.cache.snapshot(self.plane.tables.deployments)[name,])
+        assert self.call(self.plane.admission.roll_back(record, self.list_revisions(name)[to], "it has crashed"))
+
     def provide(self, name: str, mount: Volume) -> None:
         """Update a volume, as the start of a container does."""
         image = self.call(self.plane.images.ensure(mount.image, digest=mount.digest))
@@ -164,6 +185,7 @@ class Sender:
         self.server, self.home, self.name, self.path = server, home, name, home / name
         self.path.mkdir(parents=True)
         self.bodies: list[bytes] = []
+        self.pending: object = None  # the body of the request that is about to be sent
         self.token = server.call(server.remote.token(*(("deployer", name) if is_deployer else ()), name=home.name))
 
     def write(self, files: Mapping[str, str | None]) -> None:
@@ -177,6 +199,12 @@ class Sender:
     def clone(self, user: str, *, is_deployer: bool = False) -> "Sender":
         other = Sender(self.server, self.home.with_name(user), self.name, is_deployer=is_deployer)
         git(self.path, "clone", "--template=", ".", str(other.path))
+        return other
+
+    def next_job(self, user: str) -> "Sender":
+        """Return a fresh clone on another machine, with the same key."""
+        other = self.clone(user)
+        other.token = self.token
         return other
 
     def transport(self) -> TlsTransport:
@@ -198,6 +226,7 @@ class Sender:
         """Run a command. `answers`: typed at a terminal. `before`: gets each request before it is sent."""
 
         def note(request: str, body: object) -> None:
+            self.pending = body
             before(request)
             self.bodies.append(msgspec.json.encode(body))
 
@@ -224,3 +253,19 @@ class Sender:
         variables = {"PATH": os.environ["PATH"], "HOME": str(self.home), "DOCKER_HOST": f"unix://{self.home}/none"}
         with mock.patch.dict(os.environ, {**variables, **exported}, clear=True), contextlib.chdir(self.path):
             yield
+
+
+def compose(keys: str, rest: str = "") -> dict[str, str]:
+    return {"compose.yaml": f"services:\n  web: {{image: '{IMAGE}', {keys}}}\n{rest}"}
+
+
+def start(laptop: Sender, keys: str = PASSWORDS, files: dict[str, str] | None = None, rest: str = "", **options) -> str:
+    laptop.write({**compose(keys, rest), ".env": DOTENV, **(files or {})})
+    commit_all(laptop.path)
+    said = laptop.ship(**options)
+    commit_all(laptop.path)
+    return said
+
+
+def state(sender: Sender) -> tuple[object, ...]:
+    return sender.server.revision(sender.name), sender.server.secrets(sender.name), sender.server.env(sender.name)

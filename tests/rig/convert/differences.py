@@ -1,13 +1,13 @@
 """The facts in which a compose project differs between Docker and zlayer. The differential test accepts no others.
 
-`python -m rig.convert.differences` writes the intended ones into docs/from-compose.md.
+`python -m rig.convert.differences` writes the intended ones into docs/compose.md.
 """
 
 import re
 from pathlib import Path
 from typing import NamedTuple
 
-PAGE = Path(__file__).parents[3] / "docs" / "from-compose.md"
+PAGE = Path(__file__).parents[3] / "docs" / "compose.md"
 _TABLE = re.compile(r"(?<=<!-- generated from tests/rig/convert/differences\.py -->\n\n)(?:\|.*\n)*")
 
 

@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 from litestar import Request
 
+from zlayer.model.origins import short_hash
 from zlayer.security.access import PRINCIPAL, Principal
 
 PEER = "zlayer.peer"  # keys in the ASGI scope
@@ -39,6 +40,14 @@ def caller_key(request: Request[Any, Any, Any]) -> str:
     """Return a string that identifies the caller: the user on the unix socket, else the token or API key."""
     principal = request.scope.get(PRINCIPAL)
     return f"{principal.kind}/{principal.id or principal.name}" if isinstance(principal, Principal) else ""
+
+
+def caller_hash(request: Request[Any, Any, Any]) -> str:
+    """Return `OriginsView.caller`, which is the same for all logins of a key, a CI rule or a person."""
+    principal = request.scope.get(PRINCIPAL)
+    if not isinstance(principal, Principal) or principal.kind == "socket":
+        return ""
+    return short_hash(principal.id, principal.name)
 
 
 def caller_name(request: Request[Any, Any, Any]) -> str:

@@ -16,6 +16,7 @@ from zlayer.api.auth.authorization import (
     limits_of,
     may_store_secrets,
 )
+from zlayer.api.auth.callers import caller_hash
 from zlayer.api.deps import ServerDeps
 from zlayer.api.routes.image_digests import ask_without_node_logins, resolve_images
 from zlayer.api.routes.losses import (
@@ -30,6 +31,7 @@ from zlayer.control.admission.senders import Submission
 from zlayer.errors import ForbiddenError
 from zlayer.model.api import DeployRequest
 from zlayer.model.deployment import Deployment
+from zlayer.model.origins import Origins, short_hash
 from zlayer.model.plan import Loss, SecretChange
 from zlayer.spec import parse, require_served, use_built_images, use_sent_files
 
@@ -85,15 +87,27 @@ async def check_deploy(
     if not is_plan:
         require_sent(unsent)
     spec, conflicts = await keep_conflicting_files(spec, deps)
+    # The server adds the caller, so that no sender can agree for another one
+    consents = {
+        one: short_hash(caller_hash(request), one) for one in (*(data.origins or Origins()).consents, *conflicts)
+    }
+    known = deps.admission.describe_origins(spec)[0].consents if conflicts else ()
+    warnings += tuple(conflicts.pop(image).line for image in [*conflicts] if consents[image] in known)
     await deps.secrets.check_logins(spec)
     await deps.certificates.zones.check_auto_hosts(spec)
     secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check)
     if data.secret_hashes:
         secrets |= await deps.secrets.compare(spec, data.secret_hashes)
-    losses = await find_losses(deps, spec, unbuilt=unbuilt) + conflicts
+    losses = await find_losses(deps, spec, unbuilt=unbuilt) + tuple(conflicts.values())
     return CheckedDeploy(
         spec=spec,
-        submission=Submission(secrets=staged, origins=data.origins, began_at=data.began_at, kept_from=data.kept_from),
+        submission=Submission(
+            secrets=staged,
+            origins=data.origins,
+            began_at=data.began_at,
+            kept_from=data.kept_from,
+            consents=tuple(consents.values()),
+        ),
         caller=caller,
         promotion=promotion,
         secrets=secrets,

@@ -10,6 +10,7 @@ from litestar import Request, get
 from litestar.params import FromPath, FromQuery
 
 from zlayer.api.auth.authorization import check_may_deploy, may_store_secrets
+from zlayer.api.auth.callers import caller_hash
 from zlayer.api.deps import Deps
 from zlayer.api.problems import problems
 from zlayer.errors import NotFoundError
@@ -41,7 +42,9 @@ async def get_origins(
     if spec is not None:
         check_may_deploy(request, spec)  # an unrelated deployment may have the name of a preview
     text = "" if spec is None else await asyncio.to_thread(dump_short, spec)
-    return msgspec.structs.replace(view, spec=text, may_store_secrets=may_store_secrets(request))
+    return msgspec.structs.replace(
+        view, spec=text, may_store_secrets=may_store_secrets(request), caller=caller_hash(request)
+    )
 
 
 @get("/api/v1/deployments/{name:str}/sent-files", tags=["Deployments"], responses=problems(400, 404), opt=_SENDERS)

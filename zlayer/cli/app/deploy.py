@@ -84,7 +84,7 @@ def deploy(
     rest. A public port that another program uses causes no roll-back, because the node serves it when it is free: the
     command exits 1 after 3 s, or with --timeout 124 after at most 15 s.
     """
-    client, dialog = connect(), Dialog(yes)
+    client, dialog = connect(), Dialog(yes, is_plan=dry_run)
     delivery = Delivery(
         client, read_file(file, client, environment, dialog), dialog, allows_machine=allow_machine and not dry_run
     )

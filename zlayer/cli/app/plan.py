@@ -13,6 +13,7 @@ from zlayer.cli.exit import CHANGES
 from zlayer.cli.output import printable, slashed_name
 from zlayer.cli.parameters import environment_option
 from zlayer.cli.ship.delivery import Delivery
+from zlayer.cli.ship.dialog import Dialog
 from zlayer.cli.ship.reading import read_file
 from zlayer.model.plan import ChangeKind, FieldChange, PlanView
 
@@ -51,8 +52,8 @@ def plan(file: Path, environment: str, output: str) -> int:
 
     Exits 0 when there is nothing to do, 3 when there is, 1 when the file would be refused.
     """
-    client = connect()
-    return show_plan(Delivery(client, read_file(file, client, environment)).plan(), output)
+    client, dialog = connect(), Dialog(is_plan=True)
+    return show_plan(Delivery(client, read_file(file, client, environment, dialog), dialog).plan(), output)
 
 
 def show_plan(plan: PlanView, output: str) -> int:

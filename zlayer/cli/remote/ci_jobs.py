@@ -23,6 +23,7 @@ jobs:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v4
+        with: {{submodules: recursive, lfs: true}}
 {ship}"""
 _GITLAB = """\
 deploy {deployment}:
@@ -34,6 +35,7 @@ deploy {deployment}:
   variables:
     ZLAYER_SERVER: {server}
     ZLAYER_DEPLOYMENT: {deployment}
+    GIT_SUBMODULE_STRATEGY: recursive
   script:
     - apk add pipx
     - pipx run --spec {client} zlayer ship{remark}
@@ -59,6 +61,7 @@ jobs:
       url: ${{{{ steps.ship.outputs.url }}}}
     steps:
       - uses: actions/checkout@v4
+        with: {{submodules: recursive, lfs: true}}
 {ship}  remove:
     if: github.event_name == 'delete' && github.event.ref_type == 'branch'
     runs-on: ubuntu-latest
@@ -83,6 +86,7 @@ _GITLAB_PREVIEWS = """\
 deploy {deployment}:
   extends: .zlayer {deployment}
   services: [docker:dind]
+  variables: {{GIT_SUBMODULE_STRATEGY: recursive}}
   script:
     - zlayer ship > /tmp/urls
     - echo "APP_URL=$(grep -Em1 '^https?://' /tmp/urls)" | tee url.env

@@ -15,7 +15,11 @@ from zlayer.cli.images.images import TRANSFER_TIMEOUT_S
 from zlayer.cli.ship.deployed import Deployed, has_image, read_deployed
 from zlayer.cli.ship.deployment_file import FILE, Source, check_is_new, read_text
 from zlayer.cli.ship.dialog import ASKING, Dialog
-from zlayer.cli.ship.environment_files import (
+from zlayer.cli.ship.git_note import name_project
+from zlayer.cli.ship.older_servers import lacks_compose_fields
+from zlayer.cli.ship.outside_files import OutsideFiles
+from zlayer.cli.ship.repository import find_root, is_ignored, is_tracked
+from zlayer.cli.ship.values.environment_files import (
     describe_copied_passwords,
     find_own_file,
     read_values_text,
@@ -23,12 +27,10 @@ from zlayer.cli.ship.environment_files import (
     require_own_files,
     without_exported,
 )
-from zlayer.cli.ship.git_note import name_project
-from zlayer.cli.ship.missing_values import find_doubtful, refuse_new_variables, refuse_placeholders
-from zlayer.cli.ship.older_servers import lacks_compose_fields
-from zlayer.cli.ship.outside_files import OutsideFiles
-from zlayer.cli.ship.repository import find_root, is_ignored, is_tracked
-from zlayer.cli.ship.visible_secrets import describe_visible_secrets
+from zlayer.cli.ship.values.kept_values import choose_removed, find_example
+from zlayer.cli.ship.values.missing_values import find_doubtful, refuse_new_variables, refuse_placeholders
+from zlayer.cli.ship.values.values_core import without_values
+from zlayer.cli.ship.values.visible_secrets import describe_visible_secrets
 from zlayer.cli.spec.files import list_names, read_if_exists
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.config import SpecLimits
@@ -109,6 +111,8 @@ class _ProjectReader:
 
     def __init__(self, project: _Project, client: ApiClient | None, target: tuple[str, str], dialog: Dialog) -> None:
         self._client, (self._environment, self._branch) = client, target
+        self._dialog = dialog
+        self._examples: set[str] = set()  # files with variables that count as empty
         dotenv = Path(project.files[0]).with_name(".env")
         self._variables = without_exported(os.environ, dotenv) if self._environment else os.environ
         self._kept: Collection[str] = ()  # files with variables of which the server has a record
@@ -125,6 +129,7 @@ class _ProjectReader:
         folder, compose, origins = project.folder, project.compose, self.deployed.origins or Origins()
         kept = [name for name in origins.files if name not in origins.tracked]
         self._kept = {os.path.normpath(folder / name) for name in kept}
+        self._find_examples(folder, origins)
         missing = self._find_missing(project, origins)
         hosts = {entry.rpartition("=")[2]: entry for entry in compose.hosts}
         for entry in more_hosts:
@@ -146,7 +151,11 @@ class _ProjectReader:
         if not _services_in(project.text):  # they could hide a mistake for which the conversion removes a field
             direct = msgspec.structs.replace(direct, is_valid=lambda text: not parse(text).errors)
         run = partial(convert_files, Disk(self._read, list_names), self._variables, direct=direct)
-        converted = _with_secret_files(run(moves_passwords=True), partial(read_values, read=self._read, direct=direct))
+        converted = run(moves_passwords=True)
+        if removed := choose_removed(converted.values, self.deployed, folder, self._dialog, short.name_own_file):
+            run = partial(run, direct=msgspec.structs.replace(direct, origins=without_values(origins, removed)))
+            converted = run(moves_passwords=True)
+        converted = _with_secret_files(converted, partial(read_values, read=self._read, direct=direct))
         for name in map(os.path.normpath, compose.requires):  # also one that the compose files no longer read
             converted.values.origins.files.setdefault(name, {})
         own, remarks = project.text, list[str]()
@@ -160,7 +169,7 @@ class _ProjectReader:
         short = msgspec.structs.replace(short, own_text=own, files={project.path: own} if own != project.text else {})
 
         def complete(result: Converted) -> Source:
-            return _complete(short, result, parse(result.text), self.deployed, self._outside.production.own)
+            return _complete(short, result, parse(result.text), self.deployed, self._outside)
 
         source, dotenv = complete(converted), Path(project.files[0]).with_name(".env")
         withheld = self._outside.find_withheld(source)
@@ -204,8 +213,21 @@ class _ProjectReader:
 
     def _read(self, path: str) -> bytes | None:
         """Return the environment's own file. If it lacks one that the server keeps, production's does not count."""
+        if path in self._examples:
+            return b""
         own = find_own_file(path, self._environment)
         return None if self._environment and own == path and path in self._kept else read_if_exists(own)
+
+    def _find_examples(self, folder: Path, origins: Origins) -> None:
+        """Note the copied examples in the place of files with real secrets."""
+        given = {os.path.normpath(folder / key.rpartition(":")[0]) for key in origins.givers}
+        for path in sorted(given.intersection(self._kept) - self._examples):
+            own = Path(find_own_file(path, self._environment))
+            if self._read(path) and (example := find_example(own)) and not is_tracked(folder, str(own)):
+                self._examples.add(path)
+                self._dialog.say(
+                    f"warning: {own.name} equals {example}, so it counts as empty. To use it, add a comment"
+                )
 
     def _find_missing(self, project: _Project, origins: Origins) -> list[str]:
         """Return the required files that only the server has. Raises NotFoundError for any other missing file."""
@@ -281,7 +303,7 @@ def _choose_override(project: _Project, dialog: Dialog) -> _Project:
     files, folder = project.compose.files, project.folder
     if len(files) != 2 or named_files(str(folder), read_if_exists, os.environ) or not is_ignored(folder, files[1]):
         return project
-    if not dialog._replace(yes=False).can_ask:  # --yes does not choose
+    if not dialog.has_terminal:  # --yes does not choose
         raise InvalidError(
             f"{files[1]} may have the settings of production, or of a developer",
             where=str(folder),
@@ -336,7 +358,7 @@ def _value_at(located: Located, key: str) -> object:
 
 
 def _complete(
-    source: Source, converted: Converted, parsed: Parsed, deployed: Deployed, own_files: Collection[str]
+    source: Source, converted: Converted, parsed: Parsed, deployed: Deployed, outside: OutsideFiles
 ) -> Source:
     """Return the source with the merged text. Raises InvalidError, such as SpecInvalidError with the user's lines."""
     if source.made_from is not None and source.environment:
@@ -354,7 +376,8 @@ def _complete(
     origins = msgspec.structs.replace(
         converted.values.origins,
         compose_file=first,
-        own_files=tuple(own_files),
+        own_files=tuple(outside.production.own),
+        consents=outside.consents,
         remarks=tuple(dict.fromkeys((*remarks, *(one for one in old if one == _OVERRIDE_KEY)))),
     )
     unread = (path for name, path in converted.needs.secret_files.items() if name in used - secrets.keys())

@@ -4,13 +4,14 @@ import contextlib
 import os
 import posixpath
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 from zlayer.base.files import decode_text
 from zlayer.base.redact import is_secret_name
 from zlayer.cli.ship.build_core import BuildOrder
 from zlayer.cli.ship.ignore_core import IgnoreRules
+from zlayer.cli.ship.values.kept_values import EXAMPLE
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.convert import usual_files
 from zlayer.convert.compose_tree import Item
@@ -22,7 +23,6 @@ from zlayer.model.builds import ignore_files
 from zlayer.model.deployment import Deployment, env_source
 
 _ENV_FILE = re.compile(r"\.env(?:\..+)?|.+\.(?:env|secrets)")
-_TEMPLATE = re.compile(r"(?:^|[._-])(?:example|sample|template|dist|defaults?)(?:\.|$)")
 _NOT_SEARCHED = frozenset({".git", ".venv", "venv", "node_modules", "vendor", "__pycache__"})
 _MAX_FOLDERS = 300  # a longer search would delay each build
 
@@ -45,24 +45,42 @@ def list_secret_files(file: Path, deployment: Deployment, compose_files: tuple[s
     return files
 
 
+class CopiedFiles:
+    """The files of a build's context that its Dockerfile copies."""
+
+    def __init__(self, context: Path, dockerfile: Path, args: Mapping[str, str]) -> None:
+        self.context, self.text = context, _read_text(dockerfile)
+        names = ignore_files(os.path.relpath(dockerfile, context))
+        self.ignore_file = context / next((name for name in names if (context / name).is_file()), ".dockerignore")
+        self._ignored = IgnoreRules(_read_text(self.ignore_file))
+        # Sources of COPY have the patterns of an ignore file, and include what is below them
+        self._sources = [posixpath.normpath(source).strip("/") for source in copied_sources(self.text, args)]
+        self._copied = IgnoreRules("\n".join("**" if source in ("", ".") else source for source in self._sources))
+
+    def has(self, path: Path) -> bool:
+        """Return whether the path, which need not exist, or a part of it would be copied."""
+        if not path.is_relative_to(self.context) or path == self.context:
+            return self.context.is_relative_to(path)
+        name = path.relative_to(self.context).as_posix()
+        is_copied = self._copied.excludes(name) or any(source.startswith(f"{name}/") for source in self._sources)
+        return is_copied and not self._ignored.excludes(name)
+
+    def list_env_files(self, known: Iterable[Path] = ()) -> list[Path]:
+        """Return the copied files with a usual name for variables, and those of `known`."""
+        found = {*_find_env_files(self.context, self._ignored), *(path.parent.resolve() / path.name for path in known)}
+        return sorted(path for path in found if _has_content(path) and self.has(path))
+
+
 def secrets_warning(order: BuildOrder, known: Iterable[Path] = ()) -> str:
     """Return a warning that names the env files, and those of `known`, that the Dockerfile copies; else nothing."""
-    names = ignore_files(os.path.relpath(order.file, order.context))
-    ignore_file = next((name for name in names if (order.context / name).is_file()), ".dockerignore")
-    ignored = IgnoreRules(_read_text(order.context / ignore_file))
-    # Sources of COPY have the patterns of an ignore file, and include what is below them
-    sources = (posixpath.normpath(source).strip("/") for source in copied_sources(_read_text(order.file), order.args))
-    copied = IgnoreRules("\n".join("**" if source in ("", ".") else source for source in sources))
-    candidates = {*_find_env_files(order.context, ignored), *(path.parent.resolve() / path.name for path in known)}
-    inside = (path for path in candidates if path.is_relative_to(order.context) and _has_content(path))
-    paths = sorted(path.relative_to(order.context).as_posix() for path in inside)
-    exposed = [path for path in paths if copied.excludes(path) and not ignored.excludes(path)]
+    copied = CopiedFiles(order.context, order.file, order.args)
+    exposed = sorted(path.relative_to(order.context).as_posix() for path in copied.list_env_files(known))
     if not exposed:
         return ""
     lines = "".join(f"\n  {path}" for path in exposed)
     return (
         f"{order.file.name} copies files that may have passwords into the image. Unless the build needs them, add "
-        f"these lines to {order.context / ignore_file}:{lines}"
+        f"these lines to {copied.ignore_file}:{lines}"
     )
 
 
@@ -82,7 +100,7 @@ def _find_env_files(context: Path, ignored: IgnoreRules) -> Iterator[Path]:
         with contextlib.suppress(OSError), os.scandir(folder) as entries:  # the builder reports unreadable folders
             for entry in entries:
                 if not entry.is_dir(follow_symlinks=False):
-                    if _ENV_FILE.fullmatch(entry.name) and not _TEMPLATE.search(entry.name):
+                    if _ENV_FILE.fullmatch(entry.name) and not EXAMPLE.search(entry.name):
                         yield Path(entry)
                 elif len(folders) < _MAX_FOLDERS and entry.name not in _NOT_SEARCHED:
                     is_ignored = ignored.excludes(os.path.relpath(entry, context)) and not ignored.has_exceptions

@@ -82,7 +82,9 @@ class Delivery:
             images_from=images_from,
             allows_machine=allows_machine,
         )
+        self._origins = self.source.values.origins if self.source.values is not None else Origins()
         if spec is not None:
+            self._check_checkout()
             self._add_images(spec)
         if self._deployed.keeps_origins:
             self._add_origins()
@@ -158,6 +160,7 @@ class Delivery:
             self._dialog.say("")
             self._dialog.say("stopped; nothing was deployed")
             raise
+        self._add_givers(plan)
         return replace(self._request, built={**self._request.built, **built})
 
     def _choose_secrets(self, source: Source) -> tuple[Source, Mapping[str, str]]:
@@ -203,6 +206,13 @@ class Delivery:
             self._dialog.say(f"stored    secrets {', '.join(stored)}")
         return bool(stored)
 
+    def _check_checkout(self) -> None:
+        from zlayer.cli.ship.incomplete_checkout import Checkout  # slow to import
+
+        last, has_sites = self._deployed.view.origins or Origins(), not self._request.images_from
+        checkout = Checkout(self.source, last, self._dialog, builds=self._build is not None, has_sites=has_sites)
+        self._origins = replace(self._origins, fetched=checkout.check_fetched(), public=checkout.check_public())
+
     def _add_images(self, spec: Deployment) -> None:
         """Name the images of builds, static sites and mounted paths. Those of builds have no tag yet."""
         from zlayer.cli.ship.sites import Sites  # slow to import, and few deployment files need them
@@ -213,10 +223,11 @@ class Delivery:
         if not self._request.images_from:
             self.sites = Sites(spec, self.source.folder, self.source.path, self._dialog)
             built |= self.sites.names
-        incomplete = self.source.values.incomplete if self.source.values is not None else ()
-        self._files = SourceFiles(
-            spec, self.source.folder, self._dialog, KeptFiles(self._client, spec, self._deployed, incomplete)
+        values = self.source.values
+        running = KeptFiles(
+            self._client, spec, self._deployed, *((values.incomplete, values.kept_files) if values else ())
         )
+        self._files = SourceFiles(spec, self.source.folder, self._dialog, running)
         self._request = replace(self._request, built=built, sent=self._files.names)
 
     def _add_origins(self) -> None:
@@ -225,7 +236,7 @@ class Delivery:
         root = find_root(self.source.folder)
         contexts = {short_hash(os.path.relpath(path, root)) for path in self._contexts.values()}
         origins = replace(
-            values.origins if values is not None else Origins(),
+            self._origins,
             own_files=tuple(sorted(own_files)),
             contexts=tuple(sorted(contexts.union((view.origins or Origins()).contexts))),
             paths=files.records if files is not None else {},
@@ -242,6 +253,15 @@ class Delivery:
             kept_from=(view.origins or Origins()).fingerprint if has_kept else "",
         )
 
+    def _add_givers(self, plan: PlanView | None) -> None:
+        if self.source.values is None or (origins := self._request.origins) is None:
+            return
+        from zlayer.cli.ship.values.kept_values import record_givers  # slow to import
+
+        changed = [name for name in plan.secrets if plan.secrets[name] == "changed"] if plan is not None else ()
+        givers = record_givers(self.source, self._deployed, changed)
+        self._request = replace(self._request, origins=replace(origins, givers=givers))
+
     def _print_summary(self, plan: PlanView) -> None:
         server = self._client.transport.where if self._client.is_remote else "this machine"
         self._dialog.say(f"target    {plan.deployment} on {server}" + f", commit {self._commit}" * bool(self._commit))
@@ -249,7 +269,7 @@ class Delivery:
         if self._commit and not self.source.branch and is_behind(self.source.folder, running):
             self._dialog.say(f"warning: the server runs commit {running}, which yours does not contain. Try: git pull")
         for line in describe_changes(
-            plan, self.source, self._request.sent, self._files.kept if self._files is not None else ()
+            plan, self.source, self._request.sent, self._files.kept if self._files is not None else {}
         ):
             self._dialog.say(line)
         if self._separate is not None:

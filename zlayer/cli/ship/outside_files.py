@@ -1,8 +1,8 @@
 """Decides whether a file from outside the repository is sent.
 
 Under Docker, `~/.aws` in a compose file means the server's folder. Here it would be the sender's. So another machine
-gets such a path only after a yes, which the user's cache remembers, and a preview never does. A script needs no yes
-for what the server already has.
+gets such a path only after a yes, and a preview never does. The server remembers the yes of a key or CI rule, and the
+user's cache that of this machine. A script needs no yes for what the server already has.
 """
 
 import contextlib
@@ -15,12 +15,12 @@ from zlayer.cli.output import printable
 from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.deployment_file import Source
 from zlayer.cli.ship.dialog import Dialog
-from zlayer.cli.ship.environment_files import find_own_file, read_values_text
 from zlayer.cli.ship.known_layers import cache_file
-from zlayer.cli.ship.known_values import find_uncompared
 from zlayer.cli.ship.mounts.build_output import find_built
 from zlayer.cli.ship.mounts.production_files import ProductionFiles
 from zlayer.cli.ship.repository import find_root, is_ignored, is_untracked
+from zlayer.cli.ship.values.environment_files import find_own_file, read_values_text
+from zlayer.cli.ship.values.known_values import find_uncompared
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
 from zlayer.model.origins import short_hash
@@ -43,6 +43,11 @@ class OutsideFiles:
         self._environment = environment
         self._dialog = dialog
         self._answers: dict[Path, bool] = {}
+
+    @property
+    def consents(self) -> tuple[str, ...]:
+        """See `Origins.consents`."""
+        return tuple(self._name(path) for path, is_allowed in self._answers.items() if is_allowed)
 
     def may_copy(self, path: str, is_deployed: bool) -> bool:
         """Return whether a mounted path is copied into the deployment file. Raises InvalidError if a script has not
@@ -92,7 +97,7 @@ class OutsideFiles:
         is_project = file.is_relative_to(context) and not file.is_relative_to(self._root)
         origins = self._deployed.view.origins
         if origins is not None:
-            is_known = short_hash(os.path.relpath(context, self._root)) in origins.contexts
+            is_known = self._name(context) in origins.contexts
         else:
             is_known = BUILT_REGISTRY in str(self._deployed.services.get(service, {}).get("image"))
         if self._dialog.can_ask or not (is_project or is_known):
@@ -121,7 +126,13 @@ class OutsideFiles:
             self._answers[path] = self._ask(path, risk)
         return self._answers[path]
 
+    def _name(self, path: Path) -> str:
+        return short_hash(os.path.relpath(path, self._root))
+
     def _ask(self, path: Path, risk: str) -> bool:
+        view = self._deployed.view
+        if view.caller and short_hash(view.caller, self._name(path)) in view.consents:
+            return True
         key = ascii((self._server, self._environment, str(self._root), str(path)))
         with contextlib.suppress(OSError, RuntimeError):
             if cache_file(key).exists():

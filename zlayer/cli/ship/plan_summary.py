@@ -1,27 +1,29 @@
 """The lines that tell a sender what a deploy keeps and changes. They have names, and no values."""
 
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 from zlayer.cli.ship.deployment_file import Source
 from zlayer.model.plan import FieldChange, PlanView, SecretChange
 
 _SENT_IMAGE = re.compile(r"volumes\[(.*)\]\.image")
 _FILE = re.compile(r"files\[(.*)\]\.\w+")
+_DROP = "To drop one, write it into .zlayerignore"
 _KINDS = ("services", "images", "files", "variables", "secrets", "settings")
 
 
 def describe_changes(
-    plan: PlanView, source: Source, sent: Mapping[str, str], kept_paths: Collection[str]
+    plan: PlanView, source: Source, sent: Mapping[str, str], kept_paths: Mapping[str, str]
 ) -> Iterator[str]:
-    """Yield a line for each kind. `sent`: images by path. `kept_paths`: those whose ignored files the sender lacks."""
+    """Yield a line for each kind. `sent`: images by path. `kept_paths`: see `SourceFiles.kept`."""
     files = (*source.values.kept_files, *source.needs.kept) if source.values and source.needs else ()
     if files:
         yield f"kept      the server's values of {', '.join(map(source.name_own_file, files))}: missing or empty here"
     if source.values is not None and (names := ", ".join(source.values.kept_secrets)):
         yield f"kept      the server's {names}: no value here. To remove one, delete it in the compose file or env_file"
     if paths := ", ".join(kept_paths):
-        yield f"kept      the server's files in {paths} that git ignores. To drop one, write it into .zlayerignore"
+        names = ", ".join(kept_paths.values())
+        yield f"kept      the server's files in {paths} that git ignores: {names}. {_DROP}"
     if names := ", ".join(name_secrets(plan, source, "superseded")):
         yield f"kept      the server's {names}: `zlayer secret set` or `rotate` has replaced your value"
     changes: dict[str, dict[str, None]] = {kind: {} for kind in _KINDS}

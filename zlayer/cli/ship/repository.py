@@ -1,12 +1,14 @@
 """Asks git about the files of a project."""
 
 import os
+import socket
 import subprocess
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
 from zlayer.cli.ship.gitignore import select_ignored
 from zlayer.cli.ship.programs import ANSWER_TIMEOUT_S
+from zlayer.model.origins import short_hash
 
 
 def find_root(folder: Path) -> Path:
@@ -62,3 +64,8 @@ def ask_git(folder: Path, *words: str, paths: Iterable[str] = ()) -> list[str] |
         return None
     has_failed = done.returncode not in (0, 1)  # 1: `check-ignore` has found nothing
     return None if has_failed else [os.fsdecode(entry) for entry in done.stdout.split(b"\0") if entry]
+
+
+def name_checkout(folder: Path) -> str:
+    """Return a hash that distinguishes this copy of a project from all others."""
+    return short_hash(ascii((socket.gethostname(), folder.resolve(), folder.stat().st_ino)))

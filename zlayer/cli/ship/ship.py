@@ -127,7 +127,9 @@ def ship(
     Without Docker, Podman, Buildah or nerdctl on this machine, a node with the label `builder` builds the images.
 
     The server keeps what you lack: the values of a missing .env, secrets, and mounted files that git ignores. The
-    command lists what it keeps and changes, and stops if a deploy that began later has finished first.
+    command lists what it keeps and changes, and stops if a deploy that began later has finished first. To
+    take back a secret that you gave, empty it and agree. --yes agrees; it also sends files from outside of the
+    repository, shares production's ignored files with environments, and ships an incomplete checkout.
 
     Exits as `zlayer deploy` does. When a build fails, nothing is deployed.
 
@@ -142,7 +144,7 @@ def ship(
     if preview is not None and (environment or images_from or not preview):
         raise click.UsageError("--preview takes a name that is not empty, or none, and neither --env nor --from")
     environment = environment if preview is None else PREVIEW
-    client, dialog = connect(), Dialog(yes)
+    client, dialog = connect(), Dialog(yes, is_plan=dry_run)
     builds = ImageBuilds(client, builder)
     path = find_file(file)
     branch = git_branch(path.parent) if preview == CURRENT_BRANCH else preview or ""

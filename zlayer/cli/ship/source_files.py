@@ -8,16 +8,15 @@ only those and the files of git.
 A node removes only files of git from a volume. So a last layer lists them, and the tag of a writable folder also
 depends on which of its files git tracks.
 
-A sender who lacks files of the running image that git ignores, as a fresh clone does, keeps them.
+`mounts/files_core.py` decides about the files that git ignores. Kept ones stay in the layers of the running image.
 """
 
 import contextlib
 import hashlib
 import re
 import shlex
-import socket
 import stat
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO
@@ -35,17 +34,10 @@ from zlayer.cli.ship.deployed import Deployed
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.known_layers import cache_file
 from zlayer.cli.ship.mounts.build_output import find_built
-from zlayer.cli.ship.mounts.kept_files import (
-    KeptFiles,
-    KeptLayers,
-    is_only_sender,
-    is_own_update,
-    select_lacking,
-    select_read_only,
-)
+from zlayer.cli.ship.mounts.files_core import LITTER, PathFacts, decide_files, pack_given
+from zlayer.cli.ship.mounts.kept_files import KeptFiles, KeptLayers
 from zlayer.cli.ship.mounts.layers import find_changed, write_layer, write_tracked
 from zlayer.cli.ship.mounts.local_files import (
-    IGNORE_FILE,
     LEAVE_OUT,
     LocalFile,
     find_path,
@@ -55,9 +47,11 @@ from zlayer.cli.ship.mounts.local_files import (
     read_ignored,
     suffix_of,
 )
+from zlayer.cli.ship.mounts.local_path import LocalPath, list_leaves, list_paths
 from zlayer.cli.ship.mounts.production_files import ProductionFiles
 from zlayer.cli.ship.mounts.tracked_files import TrackedFiles, list_parents
-from zlayer.cli.spec.files import read_if_exists
+from zlayer.cli.ship.repository import name_checkout
+from zlayer.cli.ship.senders_core import Action
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import Deployment
@@ -67,9 +61,7 @@ from zlayer.model.storage.volumes import list_some
 from zlayer.spec.reference import BUILT_REGISTRY
 
 LARGE_BYTES = 100 << 20
-_SHOWN_FILES = 4
 _MAX_LAYERS = 32  # then all files are sent again: a node searches each layer for each file
-_LITTER = re.compile(r"(?:^|/)(?:\.DS_Store|Thumbs\.db|__pycache__/.*)$")  # ignored files that any checkout may get
 
 
 class _Sent(msgspec.Struct, frozen=True):
@@ -82,8 +74,8 @@ class _Sent(msgspec.Struct, frozen=True):
 class SourceFiles:
     """The mounted paths of a deployment. `names`: those of their images by `source`; empty: it has no files here.
 
-    `kept`: the paths of which the server keeps files. `records`: for `Origins.paths`. `foreign_databases`: local
-    ones that would replace those of another sender. `foreign_files`: the same for settings and other data.
+    `kept`: by path, the names of the files that the server keeps. `records`: for `Origins.paths`.
+    `foreign_databases`: local ones that would replace those of another sender. `foreign_files`: the same for others.
     """
 
     def __init__(
@@ -96,8 +88,8 @@ class SourceFiles:
         self._ignored = read_ignored(folder)
         self.names: dict[str, str] = {}
         self.production = ProductionFiles(deployment.environment, running.deployed if running else Deployed(), dialog)
-        self._withheld: dict[str, set[str]] = {}
-        self.kept: list[str] = []
+        self.kept: dict[str, str] = {}
+        self._checkout = name_checkout(folder)
         self.foreign_databases: list[str] = []
         self.foreign_files: list[str] = []
         self.records: dict[str, SentPath] = {}
@@ -117,7 +109,7 @@ class SourceFiles:
             if image or not self._names_image(source):
                 self.names[source] = image
         if self.foreign_files:
-            dialog.say(f"replaces  the server's {_list_paths(self.foreign_files)} with yours, which git ignores")
+            dialog.say(f"replaces  the server's {list_paths(self.foreign_files)} with yours, which git ignores")
         if running is not None and (paths := ", ".join(running.list_dropped())):
             dialog.say(f"removes   the server's files in {paths} that git ignores; `zlayer rollout undo` restores them")
 
@@ -129,36 +121,26 @@ class SourceFiles:
         """Return the name of a path's image; empty: it needs none."""
         files = list_files(path, source, self._ignored, suffix_of(self._deployment))
         tracked = self._tracked[source] = TrackedFiles(self._folder, path)
+        withheld: set[str] = set()
         if self._deployment.branch and files:
             files = _select_for_preview(files, source, tracked, self._written, self._dialog)
         elif self._deployment.environment:
-            self._withheld[source] = self._find_productions(source, files)
-            files = {name: file for name, file in files.items() if name not in self._withheld[source]}
+            withheld = self._find_productions(source, files)
+            files = {name: file for name, file in files.items() if name not in withheld}
         _add_hashes(files, path, self._read_cache(path).files, source, self._dialog)
-        foreign: set[str] = set()
-        if self._running is not None and self._running.find_image(source):
-            foreign = self._find_foreign(source, files, self._running)
-            # An empty file is a placeholder
-            files = {name: file for name, file in files.items() if file.size_bytes or name not in foreign}
-            _drop_empty_dotenv(files, source, tracked)
-            for name in sorted(self._find_incomplete(source, self._running) & files.keys()):
-                own = f"{PurePosixPath(source, name)}{files.pop(name).suffix}"
-                self._dialog.say(f"kept      the server's mounted copy of {own}: yours lacks a secret")
         inner = [one for one in sources if one.startswith(f"{source}/")]
-        record, is_plain = _describe_path(files, tracked, self._folder, inner)
-        checkout = record.checkout
-        _add_mount_points(files, source, inner, is_read=all(v.read_only for v in self._mounts if v.source == source))
+        local = LocalPath(source, path, files, tracked.find_ignored(list_leaves(files)), withheld, inner)
         if self._running is not None and self._running.find_image(source) and not self._names_image(source):
-            if (last := self._running.find_record(source)) is not None and last.ignored != record.ignored:
-                names = (name for name in sorted(foreign & files.keys()) if not _is_sqlite(path, name, files[name]))
-                self.foreign_files += [str(PurePosixPath(source, name)) for name in names]
-            record = self._keep(source, files, record, self._running, is_plain=is_plain)
-            self._report_removed(source, files, record, self._running)
+            record = self._merge(local, self._running)
+        else:
+            given = pack_given({self._checkout: local.own}, list_leaves(files))
+            record = msgspec.structs.replace(local.describe(self._folder), given=given)
+        _add_mount_points(files, source, inner, is_read=all(v.read_only for v in self._mounts if v.source == source))
         if not record.image and (source in self._bases or not _is_empty(files)):
             files = files or {"": _new_folder()}
             record = msgspec.structs.replace(record, image=self._name_image(source, files))
         if self._running is not None and source in self._written:
-            databases = self._compare_databases(source, path, files, checkout, self._running)
+            databases = self._compare_databases(local, self._running)
             record = msgspec.structs.replace(record, databases=databases)
         if record.image:
             self.records[source], self._paths[source] = record, (path, files)
@@ -172,7 +154,7 @@ class SourceFiles:
         own, suffix = {name for name, file in files.items() if file.suffix}, suffix_of(self._deployment)
         for name in own:
             self.production.note_own(str(PurePosixPath(source, name)))
-        names = (name for name in files.keys() - own if files[name].size_bytes and not _LITTER.search(name))
+        names = (name for name in files.keys() - own if files[name].size_bytes and not LITTER.search(name))
         ignored = self._tracked[source].find_ignored(one for one in names if not (one or source).endswith(suffix))
         of_others = {name for name in ignored if name.rpartition(".")[0] in own}  # such as app.ini.preview
         private = ignored - of_others - find_built(source, ignored).keys()
@@ -183,94 +165,116 @@ class SourceFiles:
         withheld = self.production.withhold(paths, [one for one in paths if paths[one] in deployed], is_data=is_data)
         return of_others | {paths[path] for path in withheld}
 
-    def _report_removed(self, source: str, files: Collection[str], own: SentPath, running: KeptFiles) -> None:
-        """Name the server's ignored files that the new image lacks. Raises InvalidError if it has lost them all."""
-        last, tracked, base = running.find_record(source), self._tracked[source], self._bases.get(source)
-        is_same = last is not None and base is None and last.ignored in ("", own.ignored)
-        if own.image or is_same or self._is_written(source) or not running.can_list:
-            return
-        if last is not None and not own.ignored and not running.list_files(source):
+    def _merge(self, local: LocalPath, running: KeptFiles) -> SentPath:
+        """Decide about the ignored files of a path that the server has, and return its record."""
+        source, tracked, last = local.source, self._tracked[local.source], running.find_record(local.source)
+        if not running.can_list:
+            return self._keep_all_or_nothing(local, running)
+        is_same = last is not None and last.ignored == local.describe(self._folder).ignored
+        is_known = is_same or (last is not None and not last.ignored)
+        names = (local.own if is_same else set()) if is_known else running.list_files(source)
+        if last is not None and not (is_known or names or local.own or self._is_written(source)):
             raise _refuse_lost(source)
-        gone = running.list_files(source).difference(files, base.names if base is not None else ())
-        gone = tracked.find_ignored(gone) if tracked.knows_ignored else gone
-        built = find_built(source, gone)
-        names = sorted((name for name in gone if not _LITTER.search(name)), key=lambda name: (name in built, name))
-        if paths := [str(PurePosixPath(source, name)) for name in names]:
-            self._dialog.say(f"removes   the server's {_list_paths(paths)}")
+        if not (tracked.knows_ignored or local.files):  # nothing tells which of the server's files are source
+            return self._keep_all_or_nothing(local, running)
+        givers = running.find_givers(source, tracked, self._checkout, names)
+        actions = {} if is_same else decide_files(self._collect_facts(local, running, givers))
+        if not tracked.knows_ignored and "" in running.list_incomplete(source):
+            actions, names = {"": "keep"}, {""}
+        kept = self._apply(local, actions, names)
+        if is_same:  # the first checkout with these files can take them back, too
+            givers = dict([(checkout, given) for checkout, given in givers.items() if given][:1])
+        else:
+            givers = {checkout: given & kept for checkout, given in givers.items()}
+        givers.setdefault(self._checkout, set()).update(local.own)
+        record = self._describe_merged(local, running, kept, has_removed=bool((actions.keys() & names) - kept))
+        return msgspec.structs.replace(record, given=pack_given(givers, list_leaves(local.files) | kept))
 
-    def _find_foreign(self, source: str, files: Mapping[str, LocalFile], running: KeptFiles) -> set[str]:
-        """Return the local settings and data of which the server may have another sender's version."""
-        last = running.find_record(source)
-        if last is None or not last.ignored or is_only_sender(last, _name_checkout(self._folder)):
-            return set()
-        private = _find_private(source, files, self._tracked[source])
-        return private and private & running.list_files(source)
+    def _collect_facts(self, local: LocalPath, running: KeptFiles, givers: Mapping[str, set[str]]) -> PathFacts:
+        source, own, leaves = local.source, local.own, list_leaves(local.files)
+        names, last = set[str]().union(*givers.values()) - (leaves - own), running.find_record(source)
 
-    def _find_incomplete(self, source: str, running: KeptFiles) -> set[str]:
-        """Return the files of a path that lack a secret here, as far as the server can keep its own."""
-        paths = (path for path in map(PurePosixPath, running.incomplete) if path.is_relative_to(source))
-        names, tracked = {"/".join(path.relative_to(source).parts) for path in paths}, self._tracked[source]
-        return tracked.find_ignored(names) if tracked.knows_ignored else names & {""}
+        def has_no_place(name: str) -> bool:
+            is_below_file = bool(name) and not leaves.isdisjoint({"", *list_parents([name])})
+            return is_below_file or (name in local.files and name not in leaves)
 
-    def _compare_databases(
-        self, source: str, top: Path, files: Mapping[str, LocalFile], checkout: str, running: KeptFiles
-    ) -> dict[str, tuple[str, str]]:
-        """Return `SentPath.databases`, and note the foreign ones."""
-        known = dict(running.find_databases(source))
-        for name in sorted(
-            self._tracked[source].find_ignored(one for one in files if _is_sqlite(top, one, files[one]))
-        ):
-            key, own = short_hash(name), (short_hash(files[name].content), checkout)
-            content, sender = known.setdefault(key, own)
-            if content != own[0]:
-                known[key] = own
-                self.foreign_databases += [str(PurePosixPath(source, name))] * (sender != checkout)
-        return known
+        return PathFacts(
+            source=source,
+            local=own,
+            running=names,
+            given=givers.get(self._checkout, set()),
+            empty={name for name in own if stat.S_ISREG(local.files[name].mode) and not local.files[name].size_bytes},
+            unfit=running.list_incomplete(source) | local.withheld,
+            excluded={name for name in names if is_excluded(self._ignored, source, name) or has_no_place(name)},
+            added=set(last.added or ()) if last is not None else (),
+            is_written=self._is_written(source),
+            is_cleaned=running.lacks_values or not local.files,
+        )
 
-    def _keep(
-        self, source: str, files: Mapping[str, LocalFile], own: SentPath, running: KeptFiles, *, is_plain: bool
-    ) -> SentPath:
-        """Return the record of the path, with the running image if that has all that the sender has. Otherwise note
-        the layers with the files that the sender lacks."""
-        last, tracked = running.find_record(source), self._tracked[source]
-        lacks = not own.ignored and (last is None or bool(last.ignored))
-        if last is not None and is_plain and (lacks or last.checkout != own.checkout):
+    def _apply(self, local: LocalPath, actions: Mapping[str, Action], running: set[str]) -> set[str]:
+        """Ask and print what the actions need, leave out the local placeholders, and return the kept files."""
+        replaced, kept, removed, asked = (
+            {name for name in actions if actions[name] == action} for action in ("replace", "keep", "remove", "ask")
+        )
+        if asked and self._dialog.agrees(f"You have deleted {local.name_files(asked)}. Remove the server's copy?"):
+            removed |= asked
+        elif asked:
+            self._dialog.say(f"warning: you have deleted {local.name_files(asked)}; --yes removes the server's copy")
+            kept |= asked
+        if removed and not self._is_written(local.source):
+            self._dialog.say(f"removes   the server's {local.name_files(removed)}")
+        for name in sorted(kept & local.files.keys()):
+            if (file := local.files.pop(name)).size_bytes:
+                own = f"{PurePosixPath(local.source, name)}{file.suffix}"
+                self._dialog.say(f"kept      the server's mounted copy of {own}: yours lacks a secret")
+        settings = (name for name in sorted(replaced) if not _is_sqlite(local.top, name, local.files[name]))
+        self.foreign_files += [str(PurePosixPath(local.source, name)) for name in settings]
+        if kept := kept & running:
+            self.kept[local.source] = local.name_files(kept)
+        return kept
+
+    def _describe_merged(self, local: LocalPath, running: KeptFiles, kept: set[str], *, has_removed: bool) -> SentPath:
+        """Return the record of the path, with the running image if that is the result. Otherwise note the layers with
+        the kept files."""
+        source, own, last = local.source, local.describe(self._folder), running.find_record(local.source)
+        if last is not None and local.is_plain and (kept or last.checkout != own.checkout) and not has_removed:
             has_nothing_new = own.ignored in ("", last.ignored) and own.empty_folders in ("", last.empty_folders)
             if has_nothing_new and own.source == last.source:
-                self.kept += [source] * lacks
                 return last
-        leaves = {name for name, file in files.items() if not stat.S_ISDIR(file.mode)}
-        if "" in leaves or is_excluded(self._ignored, source, ""):
+        if not kept:
             return own
-        local = tracked.find_ignored(one for one in leaves if not _LITTER.search(one)) if own.ignored else set()
-        added = set(last.added or ()) if last is not None else set()
-        may_lack = (last is None or last.ignored not in ("", own.ignored)) and not is_own_update(last, own, local)
-        incomplete = self._find_incomplete(source, running) | self._withheld.get(source, set())
-        choose = select_lacking if self._is_written(source) else partial(select_read_only, source)
-
-        def select(names: Iterable[str]) -> set[str]:
-            possible = (one for one in names if leaves.isdisjoint(list_parents([one])))
-            wanted = (one for one in possible if not (is_excluded(self._ignored, source, one) or _LITTER.search(one)))
-            found = tracked.find_ignored(wanted)
-            lacking = choose(found, local, added) if may_lack else set()
-            return (lacking | (found & incomplete)) - files.keys()
-
-        if not tracked.knows_ignored:
-            is_whole = not files
-        elif not running.can_list:  # an older server keeps all or nothing
-            is_whole = lacks and all(name.startswith(".git") for name in leaves) and bool(select(["", "any"]))
-        elif (may_lack or incomplete) and (base := running.find_layers(source, select)) is not None:
-            is_whole, self._bases[source] = base.is_whole and not leaves, base
-        else:
-            return own
-        if not is_whole and source not in self._bases:
-            return own
-        self.kept.append(source)
-        image, ignored = running.find_image(source) * is_whole, last.ignored if last is not None else "unknown"
-        if local and (base := self._bases.get(source)) is not None:
+        base = self._bases[source] = running.find_layers(source, kept)
+        image = running.find_image(source) * (base.is_whole and not list_leaves(local.files))
+        ignored, added = (last.ignored, set(last.added or ())) if last is not None else ("unknown", set())
+        if local.own or has_removed:
             ignored = short_hash(own.ignored, [layer.digest for layer in base.layers])
-            added = added.intersection(map(short_hash, base.names)).union(map(short_hash, local))
+            added = added.intersection(map(short_hash, kept)).union(map(short_hash, local.own))
         return msgspec.structs.replace(own, image=image, ignored=ignored, added=tuple(sorted(added)))
+
+    def _keep_all_or_nothing(self, local: LocalPath, running: KeptFiles) -> SentPath:
+        """Keep the running image if the sender has no file of a path that git may ignore as a whole."""
+        source, tracked, last = local.source, self._tracked[local.source], running.find_record(local.source)
+        lacks_all = all(name.startswith(".git") for name in list_leaves(local.files) - running.list_incomplete(source))
+        is_ignored = bool(tracked.find_ignored(["", "any"])) if tracked.knows_ignored else not local.files
+        own = local.describe(self._folder)
+        if not (lacks_all and is_ignored) or is_excluded(self._ignored, source, ""):
+            return own
+        self.kept[source] = "all"
+        return last or msgspec.structs.replace(own, image=running.find_image(source), ignored="unknown", added=())
+
+    def _compare_databases(self, local: LocalPath, running: KeptFiles) -> dict[str, tuple[str, str]]:
+        """Return `SentPath.databases`, and note the foreign ones. The scripts of one key count as one sender."""
+        known = dict(running.find_databases(local.source))
+        job = "" if self._dialog.has_terminal else running.deployed.view.caller
+        for name in sorted(one for one in local.own if _is_sqlite(local.top, one, local.files[one])):
+            key, job_key, own = short_hash(name), short_hash(name, "job"), short_hash(local.files[name].content)
+            content, checkout = known.setdefault(key, (own, self._checkout))
+            last_job = known.setdefault(job_key, (content, job if content == own else ""))
+            if content != own:
+                known |= {key: (own, self._checkout), job_key: (own, job)}
+                if checkout != self._checkout and not (job and last_job == (content, job)):
+                    self.foreign_databases.append(str(PurePosixPath(local.source, name)))
+        return known
 
     def _name_image(self, source: str, files: Mapping[str, LocalFile]) -> str:
         tag = hashlib.sha256()
@@ -327,52 +331,10 @@ class SourceFiles:
             write_atomically(file, msgspec.json.encode(sent), is_durable=False)
 
 
-def _describe_path(
-    files: Mapping[str, LocalFile], tracked: TrackedFiles, folder: Path, inner: Sequence[str]
-) -> tuple[SentPath, bool]:
-    """Return the record of a path without its image, and whether modes and owners are those of a new checkout.
-
-    `inner`: the mounted paths inside it.
-    """
-    own = {name: file for name, file in files.items() if ".git" not in name.split("/")}
-    leaves = {name for name, file in own.items() if not stat.S_ISDIR(file.mode)}
-    ignored = tracked.find_ignored(leaves)
-    source = {name: (own[name].content, own[name].mode & stat.S_IXUSR) for name in leaves - ignored}
-    local = {name: own[name].identity for name in ignored if not _LITTER.search(name)}
-    empty = sorted(own.keys() - leaves - list_parents(own) - {""})
-    record = SentPath(
-        image="",
-        source=short_hash(source, inner, read_if_exists(str(folder / IGNORE_FILE))),
-        ignored=short_hash(local) if local else "",
-        empty_folders=short_hash(empty) if empty else "",
-        checkout=_name_checkout(folder),
-    )
-    others = (file for name, file in own.items() if name not in ignored and not stat.S_ISLNK(file.mode))
-    return record, all(stat.S_IMODE(one.mode) | stat.S_IWGRP in (0o664, 0o775) and one.is_own for one in others)
-
-
-def _name_checkout(folder: Path) -> str:
-    return short_hash(ascii((socket.gethostname(), folder.resolve(), folder.stat().st_ino)))
-
-
-def _list_paths(paths: Sequence[str]) -> str:
-    shown = min(len(paths) - 1, _SHOWN_FILES)
-    return ", ".join((*paths[:shown], list_some(paths[shown:])))
-
-
 def _find_private(source: str, files: Mapping[str, LocalFile], tracked: TrackedFiles) -> set[str]:
     """Return the ignored files that no build makes."""
-    ignored = tracked.find_ignored(one for one in files if stat.S_ISREG(files[one].mode) and not _LITTER.search(one))
+    ignored = tracked.find_ignored(one for one in files if stat.S_ISREG(files[one].mode) and not LITTER.search(one))
     return ignored - find_built(source, ignored).keys()
-
-
-def _drop_empty_dotenv(files: dict[str, LocalFile], source: str, tracked: TrackedFiles) -> None:
-    """Remove the files with variables if they are empty, and all that git ignores here: they count as missing."""
-    regular = [name for name, file in files.items() if stat.S_ISREG(file.mode)]
-    empty = {name for name in regular if not files[name].size_bytes and ".env" in PurePosixPath(source, name).name}
-    if empty and (ignored := tracked.find_ignored(regular)) <= empty:
-        for name in ignored:
-            del files[name]
 
 
 def _stack_on(base: KeptLayers, own: Mapping[str, LocalFile]) -> tuple[_Sent, dict[str, LocalFile]]:

@@ -128,6 +128,7 @@ class Admission:
             edition=(stored.find(stored.tables.edition, CLUSTER).value or FIRST_EDITION).edition,
             note=(current.sender or current).note if current is not None else "",
             origins=current.origins if current is not None else None,
+            consents=current.consents if current is not None else (),
             secrets=tuple(secret.name for secret in secrets if secret.lets_use(target.key, target.grantee)),
         )
         left, origins = find_left_sources(stored, target.key)

@@ -23,6 +23,7 @@ from zlayer.control.admission.generated_secrets import Generate, find_new_secret
 from zlayer.control.admission.previews_core import check_preview
 from zlayer.control.admission.senders import (
     Submission,
+    add_consents,
     check_order,
     choose_origins,
     find_revision,
@@ -210,7 +211,18 @@ def accept_proposal(
     extra = (*proposal.retried, *proposal.secrets, *noted)
     trace = _trace_of(stored, record, traceparent)
     return _revision_change(
-        stored, proposal.spec, proposal.planned, answer, text, extra, by=by, why=why, trace=trace, note=note, sent=sent
+        stored,
+        proposal.spec,
+        proposal.planned,
+        answer,
+        text,
+        extra,
+        by=by,
+        why=why,
+        trace=trace,
+        note=note,
+        sent=sent,
+        consents=submission.consents if submission is not None else (),
     )
 
 
@@ -497,6 +509,7 @@ def _revision_change(
     kind: str = "deployed",
     level: Level = "info",
     sent: tuple[Origins | None, Sender] | None = None,
+    consents: Sequence[str] = (),
 ) -> Change[T]:
     """Return the plan as one change. `sent` None: as in the revision whose spec it copies. Raises TooLargeError."""
     tables, key, now = stored.tables, spec.key, stored.now
@@ -522,6 +535,7 @@ def _revision_change(
             trace=trace,
             origins=origins,
             sender=sender,
+            consents=add_consents(find_revision(stored, key, record.revision - 1).value, consents),
         )
         writes.append(tables.deployments.op_put(key, record))
         writes.append(tables.revisions.op_put(revision_key(key, record.revision), revision))

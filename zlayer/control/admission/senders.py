@@ -13,7 +13,8 @@ from zlayer.model.origins import Origins, Sender
 from zlayer.model.records import DeletedRecord, DeploymentRecord, RevisionRecord
 from zlayer.store import Compare, Found, Operation, revision_key
 
-_OTHER_FIELDS_BYTES = 4096  # of a revision's record
+_OTHER_FIELDS_BYTES = 8192  # of a revision's record
+_MAX_CONSENTS = 128
 
 
 class Submission(msgspec.Struct, frozen=True, kw_only=True):
@@ -23,6 +24,7 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
     origins: Origins | None = None
     began_at: float | None = None
     kept_from: str = ""
+    consents: Sequence[str] = ()  # for `RevisionRecord.consents`
 
 
 class StaleSecretError(ConflictError):
@@ -75,8 +77,14 @@ def choose_origins(
     former = current.origins.paths if current is not None and current.origins is not None else {}
     mounts = {(volume.source, volume.image) for service in spec.services.values() for volume in service.volumes}
     paths = {source: path for source, path in (*former.items(), *asked.paths.items()) if (source, path.image) in mounts}
-    origins = msgspec.structs.replace(asked, paths=paths)
+    origins = msgspec.structs.replace(asked, paths=paths, consents=())
     return origins if _fits(stored, (spec, origins)) else None
+
+
+def add_consents(before: RevisionRecord | None, consents: Sequence[str]) -> tuple[str, ...]:
+    """Return `RevisionRecord.consents`. Those that were not used for the longest time make room."""
+    former = (one for one in (before.consents if before is not None else ()) if one not in consents)
+    return (*former, *consents)[-_MAX_CONSENTS:]
 
 
 def with_sources(stored: StoredState, deleted: DeletedRecord, record: DeploymentRecord) -> DeletedRecord:
@@ -134,10 +142,13 @@ def note_unchanged(
     origins = found.value.origins
     if submission.kept_from in ("", (origins or Origins()).fingerprint):
         origins = choose_origins(stored, record, record.spec, submission.origins) or origins
+    consents = add_consents(found.value, submission.consents)
     return [
         tables.deployments.compare(stored.find(tables.deployments, record.spec.key)),
         tables.revisions.compare(found),
-        tables.revisions.op_put(found.key, msgspec.structs.replace(found.value, origins=origins, sender=sender)),
+        tables.revisions.op_put(
+            found.key, msgspec.structs.replace(found.value, origins=origins, sender=sender, consents=consents)
+        ),
     ]
 
 

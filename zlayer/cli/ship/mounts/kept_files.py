@@ -1,17 +1,15 @@
-"""Finds what the server keeps of a mounted path for a sender who lacks some of its files that git ignores."""
+"""Reads what the server has of the mounted paths, for a sender who may lack some of their files."""
 
-import re
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
+from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from zlayer.cli.ship.deployed import Deployed
-from zlayer.cli.ship.mounts.build_output import CONTENT_HASH, find_built
+from zlayer.cli.ship.mounts.files_core import LITTER, unpack_given
+from zlayer.cli.ship.mounts.tracked_files import TrackedFiles
 from zlayer.client.api_client import ApiClient, deployment_path
 from zlayer.model.deployment import Deployment
-from zlayer.model.origins import SentLayer, SentPath, short_hash
-
-_STRAY = re.compile(r"(?:~|\.(?:log|sw[op]|bak|orig|tmp))$")  # editors and tools leave them in any checkout
-_JOURNAL = re.compile(r"-(?:wal|shm|journal)$")
+from zlayer.model.origins import SentLayer, SentPath
 
 
 class KeptLayers(NamedTuple):
@@ -23,12 +21,17 @@ class KeptLayers(NamedTuple):
 
 
 class KeptFiles:
-    """The mounted paths of the running revision. `incomplete`: see `ValueOrigins`."""
+    """The mounted paths of the running revision. `incomplete`, `kept_files`: see `ValueOrigins`."""
 
     def __init__(
-        self, client: ApiClient, spec: Deployment, deployed: Deployed, incomplete: Collection[str] = ()
+        self,
+        client: ApiClient,
+        spec: Deployment,
+        deployed: Deployed,
+        incomplete: Collection[str] = (),
+        kept_files: Collection[str] = (),
     ) -> None:
-        self.incomplete = incomplete
+        self._incomplete, self.lacks_values = {*incomplete, *kept_files}, bool(kept_files)
         self._client, self._deployment, self.deployed = client, spec.name, deployed
         self._layers: dict[str, list[SentLayer]] = {}
         self.can_list = deployed.keeps_origins
@@ -70,40 +73,23 @@ class KeptFiles:
             self._layers[source] = self._client.get(path, list[SentLayer], image=image) if image else []
         return {name for layer in self._layers[source] for name in layer.files}
 
-    def find_layers(self, source: str, select: Callable[[Iterable[str]], set[str]]) -> KeptLayers | None:
-        """Return the layers with the files that `select` keeps; None: it keeps none. Raises ApiError."""
+    def find_layers(self, source: str, names: set[str]) -> KeptLayers:
+        """Return the layers with these files of the running image. Raises ApiError."""
         files, layers = self.list_files(source), self._layers[source]
-        if not (names := select(files)):
-            return None
         return KeptLayers([layer for layer in layers if not names.isdisjoint(layer.files)], names, names == files)
 
+    def find_givers(self, source: str, tracked: TrackedFiles, checkout: str, files: set[str]) -> dict[str, set[str]]:
+        """Return the ignored ones of the running image's `files`, by the checkout that gave them; empty: it is unknown.
+        What git ignored for another checkout counts as ignored, since each user has further rules."""
+        last, files = self.find_record(source), {name for name in files if not LITTER.search(name)}
+        givers, ignored = unpack_given(last.given, files) if last is not None else {}, tracked.find_ignored(files)
+        if checkout in givers and tracked.knows_ignored:
+            givers[checkout] &= ignored
+        only_sender = last.checkout if last is not None and last.added is None else ""
+        givers.setdefault(only_sender, set()).update(ignored.difference(*givers.values()))
+        return givers
 
-def select_read_only(source: str, running: set[str], own: set[str], added: Collection[str]) -> set[str]:
-    """Like `select_lacking`, for a path without a volume, whose image is the only copy. Only the files of one build
-    replace each other. A journal goes with its database."""
-    built, builds = find_built(source, running | own), dict[str, set[str]]()
-    for name, folder in built.items():
-        builds.setdefault(folder, set()).add(name)
-    others = {name for name in running - built.keys() if _JOURNAL.sub("", name) not in own}
-    return others.union(*(select_lacking(names & running, names & own, added) for names in builds.values()))
-
-
-def select_lacking(running: set[str], own: Collection[str], added: Collection[str]) -> set[str]:
-    """Return those of the server's ignored files that stay. A sender who has a version of one replaces them all.
-
-    `own`: the sender's ignored files. `added`: see `SentPath`; a version of one of these replaces only these.
-    """
-    versions = {CONTENT_HASH.sub("", name) for name in own if not _STRAY.search(name)}
-    shared = {name for name in running if CONTENT_HASH.sub("", name) in versions}
-    first = {name for name in running if short_hash(name) not in added}
-    return set() if shared & first else first if shared else running
-
-
-def is_own_update(last: SentPath | None, own: SentPath, ignored: Iterable[str]) -> bool:
-    """Return whether the checkout that gave all running files has `ignored` ones in their place."""
-    return is_only_sender(last, own.checkout) and not all(map(_STRAY.search, ignored))
-
-
-def is_only_sender(last: SentPath | None, checkout: str) -> bool:
-    """Return whether the checkout gave all running files."""
-    return last is not None and last.added is None and last.checkout == checkout
+    def list_incomplete(self, source: str) -> set[str]:
+        """Return the files of a path that lack a secret here."""
+        paths = (path for path in map(PurePosixPath, self._incomplete) if path.is_relative_to(source))
+        return {"/".join(path.relative_to(source).parts) for path in paths}
