@@ -150,6 +150,12 @@ class ReadLogRange(Call[tuple[PastLine, ...]], frozen=True, kw_only=True):
     wanted: LogRange
 
 
+class SearchLogs(Call[tuple[PastLine, ...]], frozen=True, kw_only=True):
+    """Like ReadLogRange, with `contains`, which nodes of earlier releases would ignore."""
+
+    wanted: LogRange
+
+
 class CallApi(Call[bytes], frozen=True, kw_only=True):
     """Send a request to the node's own API. Answered by an ApiAnswer, followed by the body."""
 

@@ -110,7 +110,7 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 usage = await measure_replica(self.runtime, ref.container, self._log(ref))
                 ports = await asyncio.to_thread(read_listening_ports, pid) if pid else None
                 yield msgspec.json.encode(msgspec.structs.replace(usage, listening=ports))
-            case w.ReadLogRange(wanted=wanted):
+            case w.ReadLogRange(wanted=wanted) | w.SearchLogs(wanted=wanted):
                 if self.read_log_range is None:
                     raise NotServedError("this process keeps no logs of earlier replicas")
                 for chunk in _encode_long(await self.read_log_range(wanted)):

@@ -4,6 +4,9 @@ import msgspec
 
 from zlayer.model.ids import AllocationId
 
+MAX_SEARCH_CHARS = 1000
+NOT_READ = "(not read: "  # starts a line that says what an answer does not cover
+
 
 class LogRange(msgspec.Struct, frozen=True, kw_only=True):
     """Selects the last `lines` lines between two times. Empty or 0 in `service` and `replica` means all."""
@@ -17,11 +20,13 @@ class LogRange(msgspec.Struct, frozen=True, kw_only=True):
     until: float | None = None
     lines: int
     skipped: tuple[tuple[AllocationId, int], ...] = ()  # allocation and attempt of logs that the caller reads itself
+    contains: str = ""  # only lines with this text, in any letter case; runs count, too, unless `replica` is set
+    only: tuple[tuple[AllocationId, int], ...] | None = None  # like `skipped`: the logs to read; None: all
 
 
 class PastLine(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One line of a `LogRange`."""
 
     at: float
-    source: str  # service.replica or service.run
+    source: str  # service.replica or service.run; empty: the line says what a search did not cover
     text: str

@@ -40,6 +40,7 @@ from zlayer.control.admission.senders import StaleSecretError
 from zlayer.data import Author
 from zlayer.errors import NotFoundError, StoreUnavailableError
 from zlayer.model.api import STATES_PER_PAGE, DeploymentDetails, DeploymentProgress, DeploymentSummary, DeployRequest
+from zlayer.model.past_logs import MAX_SEARCH_CHARS
 from zlayer.spec import dump, dump_short
 
 log = logging.getLogger(__name__)
@@ -209,11 +210,12 @@ class DeploymentRoutes(Controller):
         until_s: Annotated[float, QueryParameter(ge=0)] = 0.0,
         previous: FromQuery[bool] = False,
         timestamps: FromQuery[bool] = False,
+        contains: Annotated[str, QueryParameter(max_length=MAX_SEARCH_CHARS)] = "",
     ) -> Response[str]:
         """Read the logs of all services, merged by time, with SERVICE.REPLICA before each line.
 
         Runs of jobs are included only if the deployment has nothing else: the newest run of each job. The parameters
-        are those of a service's logs.
+        are those of a service's logs. A search by `contains` includes all runs.
         """
         check_lines(lines, limits)
         query = LogQuery(
@@ -227,6 +229,7 @@ class DeploymentRoutes(Controller):
             until=time.time() - until_s if until_s else None,
             previous=previous,
             timestamps=timestamps,
+            contains=contains,
         )
         live: Response[Any] = LiveResponse(await log_text(query, deps, limits), streams, "text/plain")
         return live

@@ -38,6 +38,7 @@ from zlayer.model.api import (
 from zlayer.model.edge.cache import PurgeRequest, PurgeView
 from zlayer.model.edge.http_rules import Maintenance
 from zlayer.model.jobs import has_runs
+from zlayer.model.past_logs import MAX_SEARCH_CHARS
 from zlayer.model.plan import ServiceVariables
 from zlayer.node.runtime import ExecResult
 from zlayer.spec import describe_variables
@@ -260,19 +261,21 @@ class ServiceRoutes(Controller):
         previous: FromQuery[bool] = False,
         timestamps: FromQuery[bool] = False,
         run: Annotated[int, QueryParameter(ge=0)] = 0,
+        contains: Annotated[str, QueryParameter(max_length=MAX_SEARCH_CHARS)] = "",
     ) -> Response[str]:
         """Read the logs of a service, merged by time. `follow` continues until there are no replicas left.
 
         `instance` is the number of a replica, or of a job's run (default: the newest). `allocation` selects by id.
         `since_s` and `until_s` are ages in seconds; with either, replaced replicas, earlier attempts and all runs of a
         job are read, too. `previous` reads the attempt before the current one. `timestamps` adds the time to each line.
-        `run` reads the log of one run, also of a service that has replicas.
+        `run` reads the log of one run, also of a service that has replicas. `contains` searches all kept logs for a
+        text, in any letter case; lines that start with `(not read: ` say what the search did not cover.
         """
         check_lines(lines, limits)
         spec = deps.deployments.record(deployment).spec.services.get(service)
         is_job = spec is not None and has_runs(spec)
-        has_all_runs = is_job and not (run or instance or follow)
-        if has_all_runs and (since_s or until_s):  # the logs outlast the records of runs
+        has_all_runs = is_job and not (run or instance or (follow and not contains))
+        if has_all_runs and (since_s or until_s or contains):  # the logs outlast the records of runs
             run = deps.jobs.newest(deployment, service)
         elif run or is_job:
             run, instance = _find_run(deployment, service, run or instance, deps), 0
@@ -289,6 +292,7 @@ class ServiceRoutes(Controller):
             run=run,
             until=time.time() - until_s if until_s else None,
             has_all_runs=has_all_runs,
+            contains=contains,
         )
         text = await log_text(query, deps, limits)  # 404 before the stream starts
         live: Response[Any] = LiveResponse(text, streams, "text/plain")

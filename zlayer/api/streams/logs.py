@@ -5,13 +5,13 @@ import contextlib
 import heapq
 import logging
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from datetime import UTC, datetime
 
 import msgspec
 
 from zlayer.api.deps import ServerDeps
-from zlayer.api.streams.past_logs import read_log_range
+from zlayer.api.streams.past_logs import read_log_range, search_logs
 from zlayer.base.aio import cancel_and_wait
 from zlayer.config import ApiLimits
 from zlayer.errors import InvalidError, NotFoundError, StoreUnavailableError, UnreachableError
@@ -19,7 +19,7 @@ from zlayer.link import LogRequest
 from zlayer.model.allocation import Allocation, AllocationView
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.jobs import has_runs
-from zlayer.model.past_logs import LogRange
+from zlayer.model.past_logs import NOT_READ, LogRange, PastLine
 from zlayer.node.runtime import LogLine
 
 log = logging.getLogger(__name__)
@@ -40,12 +40,13 @@ class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
     run: int = 0  # run of a job; 0: replicas of a service
     until: float | None = None  # Unix seconds
     has_all_runs: bool = False  # a time range includes the other runs of the job
+    contains: str = ""  # only lines with this text, in any letter case
 
     @property
     def is_range(self) -> bool:
         """Whether the lines are selected by time, so that earlier attempts and replaced replicas count, too."""
         is_one_log = self.previous or self.allocation or (self.run and not self.has_all_runs)
-        return (self.since is not None or self.until is not None) and not is_one_log
+        return (self.since is not None or self.until is not None or bool(self.contains)) and not is_one_log
 
 
 class _LogSource(msgspec.Struct, frozen=True):
@@ -93,6 +94,8 @@ async def log_text(query: LogQuery, deps: ServerDeps, limits: ApiLimits) -> Asyn
             why="its replicas have not restarted, or the log was removed",
             fix="leave out --previous",
         )
+    if query.contains:
+        return await _search(sources, query, deps, limits)
     past, unread = await _read_past(sources, query, deps) if query.is_range else ([], sources)
     if not sources and not past and not (query.run and query.follow):
         if not query.service and _has_only_jobs(query.deployment, deps):
@@ -103,6 +106,39 @@ async def log_text(query: LogQuery, deps: ServerDeps, limits: ApiLimits) -> Asyn
     is_named = len(names) > 1 or can_start_later or not query.service
     existing, positions = await _read_existing(unread, past, query, deps)
     return _stream_lines(existing, positions, query, deps, limits, is_named=is_named)
+
+
+async def _search(
+    sources: Sequence[_LogSource], query: LogQuery, deps: ServerDeps, limits: ApiLimits
+) -> AsyncGenerator[bytes, None]:
+    """Return the matches as a stream. The nodes search up to now, and this server filters the lines that follow."""
+    positions: dict[_LogSource, _Position] = {}
+    if query.follow:
+        _, positions = await _read_existing(sources, (), msgspec.structs.replace(query, lines=0), deps)
+    searched_until = time.time() if query.follow else query.until
+    wanted = LogRange(
+        deployment=query.deployment,
+        created_at=deps.deployments.record(query.deployment).created_at,
+        service=query.service,
+        replica=query.replica,
+        since=query.since or 0.0,
+        until=searched_until,
+        lines=query.lines,
+        contains=query.contains,
+        only=None if query.is_range else tuple((source.allocation, source.attempt) for source in sources),
+    )
+    matches = _as_entries(await search_logs(wanted, deps))
+
+    def is_new_match(line: LogLine) -> bool:
+        is_match = query.contains.lower() in line.text.lower() or line.text.startswith(NOT_READ)
+        return is_match and line.at > (searched_until or 0.0)
+
+    return _stream_lines(matches, positions, query, deps, limits, is_named=True, is_followed=is_new_match)
+
+
+def _as_entries(lines: Sequence[PastLine]) -> list[Entry]:
+    named = {name: _LogSource(AllocationId(""), 0, name) for name in {line.source for line in lines}}
+    return [(named[line.source], LogLine(line.at, "stdout", line.text)) for line in lines]
 
 
 async def _read_past(
@@ -122,9 +158,7 @@ async def _read_past(
         skipped=tuple((source.allocation, source.attempt) for source in sources if query.until is None),
     )
     lines, answered = await read_log_range(wanted, deps)
-    named = {name: _LogSource(AllocationId(""), 0, name) for name in {line.source for line in lines}}
-    entries = [(named[line.source], LogLine(line.at, "stdout", line.text)) for line in lines]
-    return entries, [source for source in sources if query.until is None or source.node not in answered]
+    return _as_entries(lines), [source for source in sources if query.until is None or source.node not in answered]
 
 
 def _allocations(query: LogQuery, deps: ServerDeps) -> Sequence[AllocationView]:
@@ -199,13 +233,16 @@ async def _stream_lines(
     limits: ApiLimits,
     *,
     is_named: bool,
+    is_followed: Callable[[LogLine], bool] = lambda _: True,
 ) -> AsyncGenerator[bytes, None]:
     for at in range(0, len(existing), _LINES_AT_ONCE):
         yield b"".join(_format_entry(entry, query, is_named=is_named) for entry in existing[at : at + _LINES_AT_ONCE])
     if query.follow:
         async with contextlib.aclosing(_stream_new_entries(positions, query, deps, limits)) as batches:
             async for batch in batches:
-                yield b"".join(_format_entry(entry, query, is_named=is_named) for entry in batch)
+                yield b"".join(
+                    _format_entry(entry, query, is_named=is_named) for entry in batch if is_followed(entry[1])
+                )
 
 
 _LINES_AT_ONCE = 256  # maximum number of lines in one chunk of the response
@@ -396,4 +433,4 @@ def _format_entry(entry: Entry, query: LogQuery, *, is_named: bool) -> bytes:
     if query.timestamps:
         at = datetime.fromtimestamp(line.at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         text = f"{at} {text}"
-    return (f"{source.name} | {text}" if is_named else text).encode()
+    return (f"{source.name} | {text}" if is_named and source.name else text).encode()

@@ -1,16 +1,19 @@
 """The logs of ended attempts: kept by service, read by time, limited by bytes."""
 
 import os
+import random
 import shutil
 from pathlib import Path
 from types import SimpleNamespace
 
 import msgspec
 import pytest
+from rig.seeds import choose_seed
 
 from zlayer.model.ids import AllocationId
 from zlayer.model.past_logs import LogRange
 from zlayer.node.runtime import AttemptLog, PastLogs
+from zlayer.node.runtime.logs import log_search
 from zlayer.node.runtime.logs.log_budget_core import END_BYTES, KEEP_S, MAX_FILES, KeptFile, plan_trim
 from zlayer.node.runtime.logs.log_files import link_current_log, log_files
 from zlayer.node.runtime.logs.log_records import format_record
@@ -108,3 +111,35 @@ def test_age_and_number_of_files_are_limited() -> None:
     files = [KeptFile(str(number), "shop/web", 9, number + 1.0, is_past=True) for number in range(MAX_FILES)]
     assert plan_trim([first, *files], 999 * MIB, 5000.0).removed == (files[0],)
     assert plan_trim([first, files[5]], 999 * MIB, KEEP_S + 1).removed == (first,)
+
+
+def test_a_search_counts_matches_and_includes_runs(tmp_path: Path) -> None:
+    past = PastLogs(tmp_path / "past")
+    past.keep(written(tmp_path, 1, "PaymentError 1", *["fine"] * 6000))
+    past.keep(written(tmp_path, 2, "paymenterror 2", run="7"))
+    assert read(past, contains="PAYMENTerror") == ["PaymentError 1", "paymenterror 2"]
+    assert read(past, contains="error", lines=1) == read(past, contains="error", since=NOW + 11) == ["paymenterror 2"]
+    for limit in ({"until": NOW + 11}, {"replica": 1}, {"only": (("abc", 1),)}):
+        assert read(past, contains="error", **limit) == ["PaymentError 1"]
+    assert read(past, contains="error", created_at=6.0) == read(past, contains="error", deployment="bank") == []
+
+
+def test_a_search_that_runs_out_of_time_says_what_it_left_out(tmp_path: Path) -> None:
+    wanted = msgspec.structs.replace(WEB, contains="a")
+    (line,) = PastLogs(tmp_path / "past").read(wanted, [written(tmp_path, 1, "a")], deadline=0.0)
+    assert (line.source, "(not read: some lines before 2027-01-15 08:00:20 UTC" in line.text) == ("", True)
+
+
+def test_a_search_finds_the_same_as_a_filter_of_all_lines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_search, "BLOCK_BYTES", 200)
+    chance, log, past = random.Random(choose_seed()), written(tmp_path, 1), PastLogs(tmp_path / "past")
+    words = ["a", "B", "Ä", "ä", "ß", "Ж", ".*", "(", "stdout P ", "00", " "]
+    for _ in range(200):
+        records = []
+        for index in range(40):
+            text = "".join(chance.choices(words, k=chance.randrange(5)))
+            record = format_record(NOW + index, chance.choice(("stdout", "stderr")), text)
+            records.append(chance.choices((record, record.replace(b" F ", b" P "), record[9:]), (8, 2, 1))[0])
+        log.path.write_bytes(b"".join(records)[: chance.choice((None, -3))])
+        text = "".join(chance.choices(words, k=chance.randint(1, 2)))
+        assert read(past, log, contains=text) == [line for line in read(past, log) if text.lower() in line.lower()]

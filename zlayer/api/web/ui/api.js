@@ -60,8 +60,9 @@ function withBody(method, body, headers = {}) {
 }
 
 // Yields the lines of a streamed text, in arrays of those that arrived together. With `body`, sends a POST request.
-export async function* lines(path, query, signal, body) {
+export async function* lines(path, query, signal, body, onAnswer = () => {}) {
   const answer = await ask(path, query, signal, body && withBody("POST", body));
+  onAnswer();
   const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (;;) {

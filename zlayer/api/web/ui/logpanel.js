@@ -2,12 +2,14 @@
 // lost connection, or when the tab becomes visible again, it continues after the last line.
 
 import { ApiError, NoResponseError, lines, now, path } from "./api.js";
+import { count, time as dayAndTime } from "./format.js";
 
 const MAX_LINES = 5000; // more lines are removed from the page, the oldest first
 const REQUESTED_LINES = 1000; // number of earlier lines to request
 const PAUSE_MS = 2000;
 const ENDED_PAUSE_MS = 10_000; // pause before the next request if the service is stopped or has no log
 const LINE = /^(?:(\S+) \| )?(\d{4}-\d\d-\d\dT[\d:.]+Z) ?(.*)$/s;
+const NOT_READ = /^\S+Z \(not read: (.*)\)$/; // what a search did not cover; its matches start with their replica
 const ESCAPES = /\x1b\[[0-9;?]*[A-Za-z]/g; // terminal escape sequences: colours and cursor movements
 const COLOUR = /\x1b\[([0-9;]*)m/; // ECMA-48 §8.3.117
 const LEVELS = [
@@ -19,9 +21,9 @@ const LEVELS = [
 const isOver = ({ until }) => until > 0 && until < now();
 
 // The route and the parameters for the lines of a source; without `service`, of all services of the deployment.
-export function placeOf({ name, service, number, range_s, since, until, isPrevious }, more) {
+export function placeOf({ name, service, number, range_s, since, until, isPrevious, search }, more) {
   const ages = { since_s: since ? Math.max(1, now() - since) : range_s, until_s: isOver({ until }) && now() - until };
-  const query = { timestamps: true, previous: isPrevious, ...ages, ...more };
+  const query = { timestamps: true, previous: isPrevious, contains: search, ...ages, ...more };
   return service
     ? [path("deployments", name, "services", service, "logs"), { instance: number, ...query }]
     : [path("deployments", name, "logs"), query];
@@ -32,7 +34,8 @@ export class LogPanel {
   #note = document.createElement("p");
   #down = document.createElement("button");
   #searchText = "";
-  #shown = 0;
+  #isSearching = true;
+  #notRead = new Set();
   #isAtEnd = true;
   #last = { at: "", texts: [] }; // the lines with the newest timestamp
   #isBehind = false; // after reconnecting, the first lines may already be shown
@@ -41,6 +44,7 @@ export class LogPanel {
   constructor(node, source) {
     this.node = node;
     this.source = source;
+    this.#searchText = source.search.toLowerCase();
     this.#list.className = "lines";
     this.#list.tabIndex = 0;
     this.#list.setAttribute("role", "log");
@@ -58,16 +62,6 @@ export class LogPanel {
     foot.append(this.#note, this.#down);
     node.append(this.#list, foot);
     this.#run();
-  }
-
-  search(text) {
-    const searchText = text.toLowerCase();
-    if (searchText === this.#searchText) return;
-    this.#searchText = searchText;
-    this.#shown = 0;
-    for (const line of this.#list.children) this.#match(line);
-    this.#say();
-    if (this.#isAtEnd) this.#toEnd();
   }
 
   async #run() {
@@ -104,14 +98,18 @@ export class LogPanel {
     let received = 0;
     this.#isBehind = this.#last.at !== "";
     this.#say("");
-    for await (const found of lines(...placeOf(this.source, asked), signal)) {
+    const onAnswer = () => {
+      this.#isSearching = false;
+      this.#say();
+    };
+    for await (const found of lines(...placeOf(this.source, asked), signal, undefined, onAnswer)) {
       if (!this.node.isConnected) return;
       this.#take(found);
       received += found.length;
     }
     if (!isComplete) this.#say("End of output.");
-    else if (received >= asked.lines) this.#say(`The last ${asked.lines} lines; Download has more.`);
-    else this.#say(since && !received ? "No output in this time." : "");
+    else if (received >= asked.lines && !this.#searchText) this.#say(`The last ${asked.lines} lines; Download has more.`);
+    else this.#say(since && !received && !this.#searchText ? "No output in this time." : "");
   }
 
   #take(found) {
@@ -121,6 +119,11 @@ export class LogPanel {
   }
 
   #isNew(text) {
+    const gap = this.#searchText && NOT_READ.exec(text);
+    if (gap) {
+      this.#notRead.add(`Not read: ${gap[1]}.`);
+      return false;
+    }
     const at = LINE.exec(text)?.[2] ?? this.#last.at;
     if (this.#isBehind && at <= this.#last.at) return at === this.#last.at && !this.#last.texts.includes(text);
     this.#isBehind = false;
@@ -133,10 +136,7 @@ export class LogPanel {
     const made = document.createDocumentFragment();
     for (const text of this.#waiting.splice(0)) made.append(this.#line(text));
     this.#list.append(made);
-    for (let over = this.#list.children.length - MAX_LINES; over > 0; over--) {
-      if (!this.#list.firstChild.hidden) this.#shown -= 1;
-      this.#list.firstChild.remove();
-    }
+    for (let over = this.#list.children.length - MAX_LINES; over > 0; over--) this.#list.firstChild.remove();
     this.#say();
     if (this.#isAtEnd) this.#toEnd();
   }
@@ -145,7 +145,7 @@ export class LogPanel {
     const [, from, at, rest] = LINE.exec(text) ?? [null, "", "", text];
     const line = document.createElement("div");
     const time = document.createElement("time");
-    time.textContent = at ? clock(new Date(at)) : "";
+    time.textContent = at ? dayAndTime(Date.parse(at) / 1000) : "";
     const content = document.createElement("span");
     content.className = "said";
     line.append(time);
@@ -163,12 +163,10 @@ export class LogPanel {
     return line;
   }
 
-  // Highlights the search text in a line, or hides the line if it does not contain the text.
+  // Highlights the search text in a line.
   #match(line) {
     const content = line.lastChild;
     const found = this.#searchText ? line.text.toLowerCase().indexOf(this.#searchText) : -1;
-    line.hidden = this.#searchText !== "" && found < 0;
-    if (!line.hidden) this.#shown += 1;
     if (found < 0) {
       content.replaceChildren(...colouredParts(line.coloured));
       return;
@@ -180,9 +178,9 @@ export class LogPanel {
 
   #say(text) {
     if (text !== undefined) this.state = text;
-    const isEmpty = !this.#list.children.length && !this.state;
-    const counted = this.#searchText ? `${this.#shown} of ${this.#list.children.length} lines` : "";
-    const note = isEmpty ? "No output yet." : [counted, this.state].filter(Boolean).join(". ");
+    const shown = this.#list.children.length;
+    const counted = this.#searchText && (this.#isSearching ? !this.state && "Searching…" : `${count(shown, "matching line")}.`);
+    const note = [counted, this.state, ...this.#notRead].filter(Boolean).join(" ") || (shown ? "" : "No output yet.");
     if (this.#note.textContent !== note) this.#note.textContent = note;
   }
 
@@ -196,8 +194,6 @@ export class LogPanel {
     this.#list.scrollTop = this.#list.scrollHeight;
   }
 }
-
-const clock = (date) => date.toTimeString().slice(0, 8);
 
 // Splits a text at its colour sequences. The result is text, and elements with the class `colour-N`, N from 1 to 6.
 function colouredParts(text) {

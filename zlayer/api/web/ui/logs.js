@@ -18,7 +18,9 @@ export const title = (parts) => {
 export const feeds = () => [DEPLOYMENTS];
 
 const panels = new WeakMap();
+const TYPING_MS = 300; // the nodes search when no key was pressed for this long
 let search = "";
+let typing;
 let isPrevious = false;
 let range_s = "";
 let hasTimes = matchMedia("(min-width: 48rem)").matches; // a phone has no room for them
@@ -43,7 +45,7 @@ export function view(live, parts, redraw) {
     .find((one) => one.deployment.name === name)
     ?.services.find((one) => one.name === service)?.rtype;
   const hasRestarts = !service || kind === "service";
-  const source = { name, service, number, range_s, hasRestarts, isPrevious: isPrevious && hasRestarts };
+  const source = { name, service, number, range_s, search, hasRestarts, isPrevious: isPrevious && hasRestarts };
   if (period) Object.assign(source, { since: Number(since), until: Number(until), range_s: "", hasRestarts: false, isPrevious: false });
   return [
     head,
@@ -107,8 +109,12 @@ function numbers(deployments, name, service, number, period) {
 
 function controls(redraw, source) {
   const searched = (event) => {
-    search = event.currentTarget.value;
-    redraw();
+    const { value } = event.currentTarget;
+    clearTimeout(typing);
+    typing = setTimeout(() => {
+      [search, typing] = [value, undefined];
+      redraw();
+    }, TYPING_MS);
   };
   const before = (event) => {
     isPrevious = event.currentTarget.checked;
@@ -129,14 +135,15 @@ function controls(redraw, source) {
       { id: "range", value: range_s, onchange: ranged },
       Object.entries(RANGES)
         .sort(([one], [other]) => one - other)
-        .map(([value, text]) => h("option", { key: value, value }, text)),
+        .map(([value, text]) => h("option", { key: value, value }, search && !value ? "All kept lines" : text)),
     ),
     h("label", { for: "search", class: "unseen" }, "Search"),
     h("input", {
       id: "search",
       type: "search",
       placeholder: "Search",
-      value: search,
+      maxlength: 1000,
+      own: (node) => node !== document.activeElement && !typing && (node.value = search), // never while the user types
       oninput: searched,
       spellcheck: "false",
     }),
@@ -155,7 +162,6 @@ function controls(redraw, source) {
 function panel(source) {
   const own = (node) => {
     if (!panels.has(node)) panels.set(node, new LogPanel(node, source));
-    panels.get(node).search(search);
   };
   return h("div", { key: JSON.stringify(source), class: `log${hasTimes ? "" : " untimed"}`, own });
 }

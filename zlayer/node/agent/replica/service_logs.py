@@ -10,6 +10,7 @@ from zlayer.model.past_logs import LogRange, PastLine
 from zlayer.node.agent.replica.state import ReplicaState, StateFolder
 from zlayer.node.runtime import AttemptLog
 
+SEARCH_S = 10.0
 TRIM_EVERY_S = 300.0
 TRIM_PAUSE_S = 5.0  # a rollout or a crash loop ends many attempts
 
@@ -22,6 +23,7 @@ class ServiceLogs:
         self._replicas = replicas
         self._clock = clock
         self._deployments: frozenset[str] | None = None  # None until the first orders
+        self._searching = asyncio.Lock()  # many searches at once would take the threads that deploys need
 
     def set_deployments(self, deployments: Collection[str]) -> None:
         """Set the keys of the cluster's deployments: the logs of all others are removed."""
@@ -31,6 +33,10 @@ class ServiceLogs:
 
     async def read(self, wanted: LogRange) -> list[PastLine]:
         """Return the lines of a time range, the oldest first. Raises OSError."""
+        if wanted.contains:
+            deadline = time.monotonic() + SEARCH_S
+            async with self._searching:
+                return await in_thread(self._states.past_logs.read, wanted, self._attempts(), deadline)
         return await asyncio.to_thread(self._states.past_logs.read, wanted, self._attempts())
 
     async def turn(self) -> None:

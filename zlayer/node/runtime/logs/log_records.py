@@ -40,6 +40,11 @@ class LineJoiner:
         self._line_bytes = line_bytes
         self._partial: dict[str, LogLine] = {}
 
+    @property
+    def has_partial(self) -> bool:
+        """Whether a line is incomplete."""
+        return bool(self._partial)
+
     def add(self, record: LogLine) -> LogLine | None:
         """Return the line that this record completes; None if the line is still incomplete."""
         partial = self._partial.pop(record.stream, None)

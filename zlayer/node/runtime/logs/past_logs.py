@@ -8,9 +8,11 @@ failure of a series. The names are the only index, so a kill at any moment leave
 import contextlib
 import heapq
 import logging
+import math
 import os
 import re
 import shutil
+import time
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
@@ -19,10 +21,11 @@ import msgspec
 
 from zlayer.base.files import make_folder, remove_tree, write_atomically
 from zlayer.model.ids import AllocationId
-from zlayer.model.past_logs import LogRange, PastLine
+from zlayer.model.past_logs import NOT_READ, LogRange, PastLine
 from zlayer.node.runtime.logs.log_budget_core import DISK_SHARE, END_BYTES, KEEP_S, KeptFile, Role, plan_trim
 from zlayer.node.runtime.logs.log_files import log_files, remove_log
 from zlayer.node.runtime.logs.log_records import LineJoiner, parse_record
+from zlayer.node.runtime.logs.log_search import search_log
 
 log = logging.getLogger(__name__)
 
@@ -69,14 +72,23 @@ class PastLogs:
         except OSError as exc:
             log.warning("log not kept", extra={"log": str(attempt.path), "why": str(exc)})
 
-    def read(self, wanted: LogRange, attempts: Iterable[AttemptLog]) -> list[PastLine]:
-        """Return the wanted lines of this folder and of `attempts`, the oldest first."""
+    def read(self, wanted: LogRange, attempts: Iterable[AttemptLog], deadline: float = math.inf) -> list[PastLine]:
+        """Return the wanted lines of this folder and of `attempts`, the oldest first. A search reads the newest files
+        first, and ends at the monotonic `deadline` with a line that says so."""
         files = sorted(self._files_in(wanted, attempts), reverse=True)
         newest: list[tuple[float, int, int, PastLine]] = []  # a heap
         for rank, (written_at, path, source) in enumerate(files):
             if len(newest) >= wanted.lines and (not newest or written_at + _MTIME_SLACK_S < newest[0][0]):
                 break
-            for index, line in enumerate(_read_range(path, source, wanted)):
+            try:
+                lines = (
+                    _search(path, source, wanted, deadline) if wanted.contains else _read_range(path, source, wanted)
+                )
+            except TimeoutError:
+                before = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(written_at + _MTIME_SLACK_S))
+                text = f"{NOT_READ}some lines before {before} UTC, as the search took too long; choose a shorter range)"
+                return [PastLine(written_at, "", text), *(entry[-1] for entry in sorted(newest))]
+            for index, line in enumerate(lines):
                 push = heapq.heappush if len(newest) < wanted.lines else heapq.heappushpop
                 push(newest, (line.at, -rank, index, line))
         return [entry[-1] for entry in sorted(newest)]
@@ -123,7 +135,9 @@ class PastLogs:
             if (match := _PAST_NAME.fullmatch(entry.name))
         ]
         for paths, service, replica, run, attempt in logs:
-            if bool(run) != wanted.of_runs or wanted.replica not in (0, replica) or attempt in skipped:
+            is_of_kind = bool(run) == wanted.of_runs or (wanted.contains and not wanted.replica)
+            is_chosen = attempt not in skipped and (wanted.only is None or attempt in wanted.only)
+            if not (is_of_kind and is_chosen and wanted.replica in (0, replica)):
                 continue
             number = f"{run}-{replica}" if run and replica > 1 else run or replica
             for path in paths:
@@ -206,3 +220,15 @@ def _read_range(path: str, source: str, wanted: LogRange) -> Iterable[PastLine]:
                 lines.append(PastLine(line.at, source, line.text))
     lines.extend(PastLine(line.at, source, line.text) for line in joiner.unfinished() if line.at >= wanted.since)
     return lines
+
+
+def _search(path: str, source: str, wanted: LogRange, deadline: float) -> Iterable[PastLine]:
+    """Return the last matches in one file. Raises TimeoutError."""
+    until = math.inf if wanted.until is None else wanted.until
+    with contextlib.suppress(FileNotFoundError), Path(path).open("rb") as file:
+        first = parse_record(file.peek())
+        if first is None or first.at <= until:
+            found = search_log(file, wanted.contains, LineJoiner(_LINE_BYTES), deadline)
+            lines = (PastLine(line.at, source, line.text) for line in found if wanted.since <= line.at <= until)
+            return deque(lines, wanted.lines)
+    return ()
