@@ -1,6 +1,7 @@
 """Takes the pictures of the dashboard for README.md and docs/monitor.md from a real node: `make pictures`."""
 
 import asyncio
+import contextlib
 import subprocess
 import tempfile
 from pathlib import Path
@@ -19,7 +20,19 @@ VIEWS = {"overview": "#/", "service": "#/service/shop/web"}
 SIZE = (1400, 500)
 TRAFFIC_S = 240  # the charts begin when the node starts
 HOOK_PORT = 9876
-VISITORS = ("curl", "-sk", "--rate", "17/s", "--connect-to", "::127.0.0.1:443", "https://shop.example.com/?p=[1-9999]")
+PAGES = "https://shop.example.com/{,,version,index.html,favicon.ico}"
+VISITORS = ("curl", "-sk", "--rate", "17/s", "--connect-to", "::127.0.0.1:443", *[PAGES] * 2000)
+MEMORY_KIB = 1 << 20
+
+
+def write_memory(node: Instance) -> None:
+    """Write the node's /proc/meminfo, as lxcfs does for a container: 1 GiB, less what its own processes use now."""
+    used_kib = 0
+    for pid in {*node.space.processes(), *node.container_pids()}:
+        with contextlib.suppress(OSError, IndexError):
+            used_kib += int(Path(f"/proc/{pid}/smaps_rollup").read_text().split("Pss:")[1].split()[0])
+    with (node.base / "meminfo").open("r+") as file:
+        file.write(f"MemTotal: {MEMORY_KIB} kB\nMemAvailable: {MEMORY_KIB - used_kib:9} kB\n")
 
 
 def deploy_shop(node: Instance) -> None:
@@ -37,13 +50,15 @@ def deploy_shop(node: Instance) -> None:
         node.deploy(deployment("shop", web=web, db=database))
 
 
-async def take(link: str) -> None:
+async def take(node: Instance, link: str) -> None:
     """Write each view in light and dark."""
     with tempfile.TemporaryDirectory(prefix="zlayer-pictures-") as folder:
         async with browsing(Path(folder)) as browser:
             await browser.resize(*SIZE)
             await open_page(browser, link, "#/")
-            await asyncio.sleep(TRAFFIC_S)
+            for _ in range(TRAFFIC_S // 5):
+                write_memory(node)
+                await asyncio.sleep(5)
             for name, place in VIEWS.items():
                 await browser.run(f"location.hash = {place!r}")
                 await browser.until(
@@ -59,7 +74,10 @@ def main() -> None:
     FOLDER.mkdir(exist_ok=True)
     with Instance() as node:
         node.port_words = []
-        node.start()
+        (node.base / "meminfo").touch()
+        write_memory(node)
+        node.inside("mount", "--bind", str(node.base / "meminfo"), "/proc/meminfo")
+        node.start(warm=False)
         channel = node.space.socket()
         channel.bind(("127.0.0.1", HOOK_PORT))
         with WebReceiver(channel), linked(node) as link:
@@ -67,7 +85,7 @@ def main() -> None:
             deploy_shop(node)
             with subprocess.Popen(node.space.enter(VISITORS), stdout=subprocess.DEVNULL) as visitors:
                 try:
-                    asyncio.run(take(link))
+                    asyncio.run(take(node, link))
                 finally:
                     visitors.kill()
 

@@ -7,6 +7,7 @@ from functools import partial
 from benchmarks.operations.continuous import open_reading, open_requests, open_uploads, open_week
 from benchmarks.operations.data import open_backup, open_restore
 from benchmarks.operations.failures import open_control, open_dns, open_leader, open_proxy
+from benchmarks.operations.history import open_cpu, open_day, open_disk, open_growth, open_search
 from benchmarks.operations.start import open_help
 from benchmarks.plan import Case, Contestant, MeasureError, Notes, Plan, Sample, nothing_shared
 
@@ -55,6 +56,11 @@ class OperationsBench:
         Operation("dns-node-lost", "wall_s", open_dns),
         Operation("backup-1gb", "wall_s", open_backup),
         Operation("restore-1gb", "wall_s", open_restore),
+        Operation("history-cpu", "cpu_percent", open_cpu),
+        Operation("history-disk", "disk_mb", open_disk),
+        Operation("history-day", "wall_ms", open_day),
+        Operation("history-growth", "factor", open_growth),
+        Operation("log-search", "wall_s", open_search),
         Operation("continuous-idle", "cpu_percent", partial(open_uploads, 0)),
         Operation("continuous-1tps", "cpu_percent", partial(open_uploads, 1)),
         Operation("continuous-100tps", "cpu_percent", partial(open_uploads, 100)),

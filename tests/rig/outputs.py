@@ -87,7 +87,7 @@ COMMANDS: Mapping[str, tuple[str, ...]] = {
     "zlayer upgrade": ("--to 9.0.0",),
     "zlayer volume describe": (SERVICE,),
     "zlayer volume ls": ("",),
-    "zlayer why": (TEXT,),
+    "zlayer why": (TEXT, f"{TEXT} --since 1h"),
 }
 # Values that commands select by
 _GIVEN = {"SecretView.name": f"{SECRET_PREFIX}{TEXT}", "StandbyView.service": SERVICE}

@@ -29,6 +29,7 @@ from zlayer.link.work import ContainerRef
 from zlayer.model.api import NodeView, ReplicaView, SettingView
 from zlayer.model.cluster_api import ClusterView, LeaderMove
 from zlayer.model.deployment import Service
+from zlayer.model.edge.proxy import TrafficSeries
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.machine import MachineHistory
 from zlayer.node.agent import ImageUse
@@ -54,6 +55,7 @@ class NodeDeps(msgspec.Struct, frozen=True, kw_only=True):
     confirm: Callable[[], str]  # accept the orders of a restored state; returns why they were refused
     # What the machine used in the last hour, or in the given number of seconds. Blocks.
     history: Callable[..., MachineHistory] = lambda *_: MachineHistory()
+    traffic_history: Callable[[str, float], TrafficSeries] | None = None  # likewise, of a service
 
     @property
     def id(self) -> NodeId:

@@ -2,7 +2,7 @@
 
 Each of the two parts is a ring, in which a row begins with the number of its period since 1970: rows of an earlier turn
 of the ring count as missing. The space is allocated when the file is created, so a full disk does not stop the writes.
-Nothing is synced, and nothing stays in memory. All functions block.
+Nothing is synced, and nothing stays in memory. All functions block. Nodes only import such files (node/history).
 """
 
 import contextlib

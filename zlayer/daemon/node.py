@@ -34,7 +34,8 @@ from zlayer.model.security.registry_secrets import SealedCredential
 from zlayer.model.security.secrets import SealedSecret
 from zlayer.node.agent import Agent, NodeData, NodeEvents
 from zlayer.node.builds import NodeBuilds
-from zlayer.node.dataplane import DataPlane, DataPlaneCollector, Event, TrafficHistory, WorkerChecks, record_history
+from zlayer.node.dataplane import DataPlane, DataPlaneCollector, Event, WorkerChecks
+from zlayer.node.history import HistoryRecorder
 from zlayer.node.images import Credential, ImageLookup, Images
 from zlayer.node.network import Mesh, NodeNetwork
 from zlayer.node.runtime import Runtime, WorkloadEnvFile, create_runtime
@@ -79,6 +80,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     reloading: SettingsReloader
     public_host: PublicHost
     results: RequestResults
+    history: HistoryRecorder
 
 
 def build_node(
@@ -121,7 +123,6 @@ def build_node(
     log_bytes = limit_log_bytes(Path(proxy.access_log), proxy.access_log_bytes, ACCESS_LOG_SHARE)
     proxy = msgspec.structs.replace(proxy, access_log_bytes=log_bytes)
     dataplane = DataPlane(paths.dataplane, proxy, clock, events.note_node, config.network.container_prefix4, paths.data)
-    dataplane.history = TrafficHistory(paths.history / "services", clock)
     reloading = reloading or SettingsReloader(Settings(config=config))
 
     log_export = LogExport(config.traces, paths, record.name, clock)
@@ -131,6 +132,7 @@ def build_node(
     def note_orders(orders: NodeOrders) -> None:
         results.assignments = orders.assignments
         log_export.assignments = orders.assignments
+        history.note_orders(orders)
         mesh.note(orders)
         if orders.settings is not None:
             reloading.follow(config, orders.settings)
@@ -153,6 +155,7 @@ def build_node(
         note_orders=note_orders,
         unreached_nodes=mesh.unreached,
     )
+    history = HistoryRecorder(paths.history, dataplane, clock, agent.stats.latest_usage, agent.machine.read_average)
     dataplane.watcher.subscribe(lambda event: _handle_event(event, agent, dataplane, note_missing, wake_replica))
     traces = None
     if has_traces(config.traces):
@@ -185,6 +188,7 @@ def build_node(
         reloading=reloading,
         public_host=PublicHost(config),
         results=results,
+        history=history,
     )
 
 
@@ -270,7 +274,7 @@ def run_node(node: Node, group: asyncio.TaskGroup, shutdown: Shutdown) -> None:
         "listeners": node.dataplane.retry_bind,
         "ring": node.dataplane.watcher.turn,
         **node.log_export.loops(),
-        "traffic history": lambda: record_history(node.dataplane, node.clock, node.agent.memory_peaks.take),
+        "history": node.history.turn,
         "results of requests": node.results.turn,
         "neighbours": node.mesh.follow,
         "spare space": lambda: _take_spare_space(node),
@@ -310,6 +314,7 @@ async def close_node(node: Node, shutdown: Shutdown) -> None:
             await node.dataplane.shutdown(LAST_RESPONSES_S)
         except (ZlayerError, TimeoutError) as exc:
             log.warning("the data plane was not stopped", extra={"why": str(exc)})
+    await node.history.close()
     async with asyncio.timeout(CLOSE_S):
         if node.traces is not None:
             await node.traces.close()

@@ -85,11 +85,12 @@ def report_checks(node: Node, view: Callable[[], NodeView]) -> None:
 
     node.agent.stats.read_checks = read_checks
     node.agent.stats.read_failing = node.results.failing
+    node.agent.stats.read_failing_paths = lambda: node.history.failing_paths
 
 
 def _report_downtime(node: Node) -> Iterator[NodeCheck]:
     """Yield for a while after the start that nothing was served before it, as after a power cut."""
-    since, until = node.agent.machine_history.earlier_at, node.record.started_at
+    since, until = node.history.earlier_at, node.record.started_at
     is_long = since is not None and until - since > LEAST_DOWNTIME_S
     if since is not None and is_long and node.dataplane.was_down and node.clock.now() < until + DOWNTIME_SHOWN_S:
         start, end = (f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M}" for at in (since, until))

@@ -34,6 +34,7 @@ def workplace_of(node: Node, api: ASGIApp | None = None, upstream: LinkUpstream 
         count_offline=node.network.count_offline_packets,
         log_path=_states(node).log_path,
         read_log_range=node.agent.logs.read,
+        read_history=node.history.read,
         volumes=NodeVolumes(node.paths, node.agent.held, node.agent.find_image_volume, node.guard),
         copies=VolumeCopies(node.paths, node.agent.find_image_volume, node.guard),
         images=node.images,

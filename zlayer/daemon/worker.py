@@ -137,7 +137,8 @@ async def run_worker(worker: Worker, shutdown: Shutdown) -> None:
             proxy=node.dataplane,
             settings=lambda: node.reloading.views(node.config),
             confirm=partial(_confirm, worker),
-            history=node.agent.machine_history.read,
+            history=node.history.read_machine,
+            traffic_history=node.history.read_traffic,
         )
         app = create_worker_app(deps, node.config.api)
         metrics = metrics_listener(node.config, lambda: worker_view(worker), node.clock)

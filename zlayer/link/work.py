@@ -34,6 +34,7 @@ from zlayer.model.storage.volumes import CopyStep, VolumeKey, VolumeUse
 from zlayer.model.storage.written_data import Engine
 from zlayer.model.why import Listening
 from zlayer.node.agent import Snapshot
+from zlayer.node.history import HistoryQuery, NodeHistory
 from zlayer.node.images import Credential
 from zlayer.node.runtime import ExecResult, Usage
 from zlayer.security.access import Principal
@@ -154,6 +155,12 @@ class SearchLogs(Call[tuple[PastLine, ...]], frozen=True, kw_only=True):
     """Like ReadLogRange, with `contains`, which nodes of earlier releases would ignore."""
 
     wanted: LogRange
+
+
+class ReadHistory(Call[NodeHistory], frozen=True, kw_only=True):
+    """Read the node's sums of requests, paths and resource use."""
+
+    query: HistoryQuery
 
 
 class CallApi(Call[bytes], frozen=True, kw_only=True):

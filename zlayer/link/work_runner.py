@@ -17,6 +17,7 @@ from zlayer.model.ids import AllocationId, ContainerId, NodeId
 from zlayer.model.past_logs import LogRange, PastLine
 from zlayer.node.agent import ImageUse, NodeData, NodeRoom, NodeUpgrades, NodeVolumes, ReplicaUploads, VolumeCopies
 from zlayer.node.builds import NodeBuilds
+from zlayer.node.history import HistoryQuery, NodeHistory
 from zlayer.node.images import Images
 from zlayer.node.runtime import CommandSpec, Runtime, Size, is_log_cut, log_disk_size, read_listening_ports
 
@@ -45,6 +46,7 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
     wake_and_wait: Callable[[AllocationId], Awaitable[None]]
     log_path: Callable[[AllocationId, int], Path]
     read_log_range: Callable[[LogRange], Awaitable[list[PastLine]]] | None = None  # None: not supported
+    read_history: Callable[[HistoryQuery], Awaitable[NodeHistory]] | None = None  # None: not supported
     volumes: NodeVolumes | None = None  # None: volumes are not supported
     copies: VolumeCopies | None = None  # None: not supported
     images: Images | None = None  # None: not supported
@@ -114,6 +116,9 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 if self.read_log_range is None:
                     raise NotServedError("this process keeps no logs of earlier replicas")
                 for chunk in _encode_long(await self.read_log_range(wanted)):
+                    yield chunk
+            case w.ReadHistory(query=query) if self.read_history is not None:
+                for chunk in _encode_long(await self.read_history(query)):
                     yield chunk
             case w.MeasureVolumes(volumes=volumes):
                 yield msgspec.json.encode(await self._volumes.measure(volumes))

@@ -8,7 +8,7 @@ from zlayer.model.allocation import Allocation
 from zlayer.model.cluster_api import NodeRole
 from zlayer.model.deployment import Placement, Service
 from zlayer.model.edge.cache import AskedPurge
-from zlayer.model.edge.results import FailingEndpoint
+from zlayer.model.edge.results import FailingEndpoint, FailingPath
 from zlayer.model.edge.routing import LeftOut
 from zlayer.model.edge.traffic import Traffic
 from zlayer.model.editions import Editions
@@ -136,6 +136,7 @@ class NodeStats(msgspec.Struct, frozen=True, kw_only=True):
     purges: tuple[AskedPurge, ...] = ()  # never stored: the server writes them to `purges/D/S`
     checks: tuple[NodeCheck, ...] = ()  # only those that fail
     failing: tuple[FailingEndpoint, ...] | None = ()  # None: the node has not watched the requests for long enough
+    failing_paths: tuple[FailingPath, ...] = ()
 
     @property
     def shown(self) -> str:

@@ -23,6 +23,14 @@ from zlayer.model.security.registry_secrets import SealedCredential
 from zlayer.model.security.secrets import SealedSecret
 
 
+class DeploymentVersion(msgspec.Struct, frozen=True):
+    """What a node's history needs to know of a deployment, also without one of its replicas. 0: not known."""
+
+    key: str
+    created_at: float = 0.0
+    revision: int = 0
+
+
 class NodeOrders(msgspec.Struct, frozen=True, kw_only=True):
     """Everything that a node has to do, complete at one revision: what is not in the orders must not run.
 
@@ -51,6 +59,7 @@ class NodeOrders(msgspec.Struct, frozen=True, kw_only=True):
     # Deployment's key and name of each service and job of the cluster, whose logs and history the node keeps. None: an
     # earlier release sent the orders.
     declared: tuple[tuple[str, str], ...] | None = None
+    versions: tuple[DeploymentVersion, ...] = ()
 
 
 class Upstream(Protocol):

@@ -6,15 +6,12 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-import msgspec
 import pytest
-from rig.api.api_views import observed_top
 from rig.api.browser import Browser, browsing
 from rig.instance import ROOT, Instance
 from rig.specs import cached_service, deployment, service, web
 
 from zlayer.base.series_file import mean, write_minute
-from zlayer.model.edge.service_traffic import measure_traffic
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(240)]
 
@@ -131,23 +128,6 @@ async def test_logs_are_followed_and_searched_and_markup_stays_text(shared: Inst
             assert await browser.run("document.querySelectorAll('img, body script').length") == 0
 
 
-MEASURED = """(async () => {
-    const { observed, recent } = await import(document.querySelector("script[src]").src.replace("main", "traffic"));
-    const { p50, p99, rate } = recent(LOOKS.reduce(observed, undefined), "shop/web");
-    return [p50, p99, rate];
-})()"""
-
-
-async def test_the_page_and_the_command_line_measure_the_same_traffic(shared: Instance, tmp_path: Path) -> None:
-    looks = [observed_top(100.0, 1000, 10), observed_top(102.0, 1400, 90)]
-    with linked(shared) as link:
-        async with browsing(tmp_path) as browser:
-            await open_page(browser, link, "#/")
-            figures = await browser.run(MEASURED.replace("LOOKS", msgspec.json.encode(looks).decode()))
-    had = measure_traffic(looks[0], looks[1])["shop/web"]
-    assert figures == pytest.approx([had.latency.quantile_us(0.5), had.latency.quantile_us(0.99), had.rate])
-
-
 def row_state(name: str) -> str:
     """Return an expression for the class and the text of a service's state on the overview."""
     row = f"[...document.querySelectorAll('tbody tr')].find(row => row.querySelector('th a').innerText === {name!r})"
@@ -181,6 +161,8 @@ async def test_charts_offer_a_week_and_lead_to_the_logs_of_a_time(node: Instance
     node.deploy(talking("after the deploy"))
     (folder := node.data / "history" / "services").mkdir(parents=True, exist_ok=True)
     write_minute(folder / "talk@web", int(time.time() / 60) - 3 * 1440, (0, 0, 0, 0, 3 << 30), [mean] * 5)
+    node.stop_server()
+    node.start()  # imports that file of an earlier release
     shown = "document.querySelector('.log')?.innerText"
     with linked(node) as link:
         async with browsing(tmp_path) as browser:

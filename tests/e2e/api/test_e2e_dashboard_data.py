@@ -47,7 +47,7 @@ async def test_a_database_is_backed_up_tested_and_restored_by_buttons(node: Inst
             await open_page(browser, link, "#/service/shop/db")
             await shows(browser, "[aria-label=Volumes]", "shop/data", "MiB")
             await shows(browser, "main", "This data is in no backup")
-            assert "Slowest recent requests" not in await browser.text()
+            assert "Paths" not in await browser.text()
             await double_click(browser, button("Back up now shop/db"))
             await finished(browser, "shop/db is in the backup")
             assert len(node.json("backup", "ls", "shop/db")) == 1

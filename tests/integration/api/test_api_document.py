@@ -75,6 +75,8 @@ def test_the_document_describes_every_route(document: dict[str, Any]) -> None:
         "POST /auth/sign-out",
         "GET /api/v1/images/platforms",
         "GET /api/v1/proxy/history",
+        "GET /api/v1/history",
+        "GET /api/v1/deployments/{name}/history",
         "POST /api/v1/access/keys",
         "DELETE /api/v1/access/keys/{key}",
         "GET /api/v1/cluster",

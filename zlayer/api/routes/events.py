@@ -1,4 +1,4 @@
-"""Routes that say what happened and why: events, and `zlayer why`."""
+"""Routes that say what happened and why: events, the history, and `zlayer why`."""
 
 import asyncio
 from collections.abc import Iterable
@@ -6,22 +6,26 @@ from typing import Annotated, Any
 
 import msgspec
 from litestar import Request, get
-from litestar.params import FromQuery, QueryParameter
+from litestar.params import FromPath, FromQuery, QueryParameter
 
-from zlayer.api.auth.authorization import check_deployment, visible_to
+from zlayer.api.auth.authorization import check_deployment, limits_of, visible_to
 from zlayer.api.deps import Deps, Limits, ServerDeps
 from zlayer.api.problems import problems
+from zlayer.api.streams.history import read_cluster_history, read_deployment_history
 from zlayer.api.streams.logs import LogQuery, log_text
 from zlayer.base.redact import HIDDEN, hide_options
 from zlayer.config import ApiLimits
 from zlayer.control import find_error_line, with_cache_result
 from zlayer.errors import InvalidError, NotFoundError, UnreachableError
+from zlayer.model.history import MONTH_S, HistoryView
 from zlayer.model.jobs import has_runs
 from zlayer.model.records import Decision
 from zlayer.model.why import WhyView
 from zlayer.node.dataplane import proxy_requests
 
 Caller = Request[Any, Any, Any]
+Since = Annotated[float, QueryParameter(gt=0, le=MONTH_S)]
+Until = Annotated[float, QueryParameter(ge=0, le=MONTH_S)]
 
 _MAX_EVENTS = 1000
 _RECENT_REQUESTS = 10_000
@@ -65,6 +69,39 @@ async def explain(
     lines = await _last_lines(view, deps, limits)
     view = msgspec.structs.replace(view, log=lines[-_LINES:], error_line=find_error_line(lines))
     return hide_secrets(view, await _secret_values(view, deps))
+
+
+@get(
+    "/api/v1/deployments/{name:str}/history",
+    tags=["Deployments"],
+    responses=problems(400, 404),
+    opt={"role": "reader", "scope": "name"},
+)
+async def get_deployment_history(
+    name: FromPath[str],
+    deps: Deps,
+    request: Request[Any, Any, Any],
+    service: FromQuery[str] = "",
+    since_s: Since = 3600.0,
+    until_s: Until = 0.0,
+) -> HistoryView:
+    """Read requests, paths, CPU and memory of a deployment, or of one `service`, from all nodes.
+
+    `since_s` and `until_s` are ages in seconds, up to 30 days. `usage` lists all services of the deployment, and those
+    of other deployments unless the caller is limited to some.
+    """
+    return await read_deployment_history(name, service, since_s, until_s, deps, has_all_usage=not limits_of(request))
+
+
+@get("/api/v1/history", tags=["Nodes"], responses=problems(400, 404), opt={"role": "reader"})
+async def get_cluster_history(
+    deps: Deps, node: FromQuery[str] = "", since_s: Since = 3600.0, until_s: Until = 0.0
+) -> HistoryView:
+    """Read requests, CPU and memory of all services together, from all nodes.
+
+    With `node`, read those of one node, and also its `machine` and the `usage` of each service.
+    """
+    return await read_cluster_history(node, since_s, until_s, deps)
 
 
 def hide_secrets(view: WhyView, secrets: Iterable[str]) -> WhyView:
@@ -130,4 +167,4 @@ async def _last_lines(view: WhyView, deps: ServerDeps, limits: ApiLimits) -> tup
     return tuple(hide_options(line)[:_LINE_CHARS] for line in text.decode(errors="replace").splitlines())
 
 
-EVENT_ROUTES: tuple[Any, ...] = (list_events, explain)
+EVENT_ROUTES: tuple[Any, ...] = (list_events, explain, get_deployment_history, get_cluster_history)

@@ -42,6 +42,8 @@ def get_history(
 
     Up to an hour, there is a value for each minute; up to a week, for each 5 minutes.
     """
+    if own_node.traffic_history is not None:
+        return own_node.traffic_history(service, since_s)
     history = own_node.proxy.history
     return history.read(service, since_s) if history is not None else TrafficSeries(at=0.0, every_s=MINUTE_S)
 

@@ -115,7 +115,7 @@ def logs(
 
 
 def _matches(lines: Iterable[bytes], grep: str | None) -> Iterator[bytes]:
-    """Yield the lines; what a search did not cover goes to stderr. Raises NotServedError if the server did not search."""
+    """Yield the lines, but print the gaps of a search to stderr. Raises NotServedError if the server cannot search."""
     for line in lines:
         text = line.decode(errors="replace") if grep else ""
         if grep and without_timestamp(line).startswith(NOT_READ.encode()):

@@ -29,7 +29,7 @@ from zlayer.model.ids import NodeId, container_id
 from zlayer.model.image import NeededImage
 from zlayer.model.network import MACHINE_NAMES, PolicyContainer, PolicyEndpoint, PolicyService
 from zlayer.model.node import NodeRecord
-from zlayer.model.orders import NodeOrders
+from zlayer.model.orders import DeploymentVersion, NodeOrders
 from zlayer.model.records import VirtualAddress
 from zlayer.model.security.certificates import SealedCertificates
 from zlayer.model.workload import closed_networks, networks_of
@@ -44,6 +44,7 @@ class _DeploymentOrders(msgspec.Struct, frozen=True):
     needs: CertificateNeeds
     images: tuple[NeededImage, ...]
     declared: tuple[tuple[str, str], ...]
+    versions: tuple[DeploymentVersion, ...]
 
 
 class OrderMemos:
@@ -113,6 +114,7 @@ class ClusterOrders:
             edition=state.edition,
             images=tuple(image for deployment in deployments for image in deployment.images),
             declared=tuple(service for deployment in deployments for service in deployment.declared),
+            versions=tuple(version for deployment in deployments for version in deployment.versions),
         )
         memos.keep(state)
 
@@ -259,6 +261,7 @@ def _deployment_orders(deployment: str, index: ServiceIndex, memos: OrderMemos) 
         policies=tuple(_policy_services(index, memos.policies)),
         names=tuple(dns_services(index, memos.names)),
         declared=tuple((key, name) for key, record in state.deployments.items() for name in record.spec.services),
+        versions=tuple(DeploymentVersion(key, own.created_at, own.revision) for key, own in state.deployments.items()),
         hosts=hosts_lines(deployment, index),
         needs=certificate_needs(index),
         images=memos.images.get(deployment, (state.deployments, state.revisions), partial(_images, deployment, state)),

@@ -377,6 +377,7 @@ def _backends(replicas: _Replicas, endpoint: Endpoint, current: Service) -> tupl
                 has_last_files=view.allocation.id in last,
                 is_last_resort=view.status.is_overloaded or is_failing,
                 is_failing=is_failing,
+                revision=view.allocation.revision,
             )
         )
     return tuple(backends)

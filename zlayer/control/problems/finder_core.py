@@ -5,7 +5,7 @@ from itertools import chain
 
 import msgspec
 
-from zlayer.control.problems import backups_core, certificates_core, jobs_core, nodes_core, services_core
+from zlayer.control.problems import backups_core, certificates_core, jobs_core, nodes_core, paths_core, services_core
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Change, Finding, Good, Observation, Problem, Undecided, problem_id
 
@@ -33,6 +33,7 @@ FINDERS: Sequence[Callable[[ClusterStatus, float], Iterable[Finding]]] = (
     services_core.find_failed_deploys,
     services_core.find_unready_services,
     services_core.find_failing_requests,
+    paths_core.find_broken_paths,
     services_core.find_repeated_kills,
     services_core.find_failing_dns,
     nodes_core.find_full_volumes,

@@ -11,12 +11,13 @@ _NAMES = {"check": "machine", "no-backup": "backup"}
 
 
 def with_problems(facts: Sequence[WhyFact], service: str, problems: Sequence[ProblemView]) -> list[WhyFact]:
-    """Return the facts of DEPLOYMENT/SERVICE with its problems. A full disk comes first, since it causes the others."""
+    """Return the facts of DEPLOYMENT/SERVICE with its problems. A full disk comes first, since it causes the others,
+    and so does a broken path, which matters more than other notes."""
     first: list[WhyFact] = []
     last: list[WhyFact] = []
     for problem in problems:
         if problem.kind not in _EXPLAINED and service.lower() in map(str.lower, problem.services):
-            (first if problem.kind == "disk" else last).append(_fact(problem, service))
+            (first if problem.kind in ("disk", "path") else last).append(_fact(problem, service))
     return [*first, *facts, *last]
 
 
@@ -27,4 +28,4 @@ def _fact(problem: ProblemView, service: str) -> WhyFact:
     name = _NAMES.get(problem.kind, problem.kind)
     if problem.severity == "error" or problem.kind == "job":
         return WhyFact(name=name, state="wrong", text=text, cause=text, fix=fix)
-    return WhyFact(name=name, state="note", text=text, fix=fix)
+    return WhyFact(name=name, state="note", text=text, cause=text if problem.kind == "path" else "", fix=fix)

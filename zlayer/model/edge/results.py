@@ -13,3 +13,14 @@ class FailingEndpoint(msgspec.Struct, frozen=True, kw_only=True):
     answered: int = 0  # with a status below 500
     errors: int = 0  # with a status 5xx
     unanswered: int = 0  # the visitor gave up or still waits, or the proxy's timeout ended the request
+
+
+class FailingPath(msgspec.Struct, frozen=True):
+    """A path that has errors with a revision, and has not yet worked reliably with it."""
+
+    service: str  # DEPLOYMENT/SERVICE, the deployment in lower case
+    path: str  # such as `POST /orders/*`
+    revision: int  # of the replicas
+    worked_in: int  # the last revision with which the path worked at this node; 0: none
+    requests: int
+    errors: int  # with a status 5xx

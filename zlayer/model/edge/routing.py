@@ -49,6 +49,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
     has_last_files: bool = False  # it drains, and its version has no other replica: it is still asked for files
     is_last_resort: bool = False  # it gets requests only while no other backend is available
     is_failing: bool = False  # its check fails, and it is in the routing only because no replica is healthy
+    revision: int = 0  # from which the replica was created, for the history; 0: not known
 
 
 class ClientCertificates(msgspec.Struct, frozen=True, kw_only=True):

@@ -56,7 +56,6 @@ from zlayer.node.agent.replica.service_logs import ServiceLogs
 from zlayer.node.agent.replica.state import ReplicaState, StateFolder
 from zlayer.node.agent.reports import StatsReporter, StatusReporter
 from zlayer.node.agent.services import NodeServices
-from zlayer.node.agent.usage_history import MachineRecorder, MemoryPeaks
 from zlayer.node.agent.volumes.node_volumes import volume_folder
 from zlayer.node.images import Credential, Images, ImageUse
 from zlayer.node.network import NodeNetwork
@@ -118,8 +117,6 @@ class Agent:
         self._replicas: dict[AllocationId, Replica] = {}
         self._strays: dict[AllocationId, str] = {}  # deployments of replicas that still ran when the orders lacked them
         self.machine = MachineMeter(paths.data, clock)
-        self.machine_history = MachineRecorder(paths.history / "machine", self.machine, clock)
-        self.memory_peaks = MemoryPeaks()
         self._stats = StatsReporter(
             node,
             upstream,
@@ -237,7 +234,6 @@ class Agent:
             ("runtime", self._services.runtime.watch),
             ("events", self._services.events.turn),
             ("logs", self.logs.turn),
-            ("machine history", self.machine_history.turn),
             ("sleepers", self._wake_missed_replicas),
             ("images", self.image_collector.turn),
             ("disk", self._survey.turn),
@@ -400,7 +396,6 @@ class Agent:
                 self._declared_services = frozenset((name.deployment.lower(), name.service) for name in orders.names)
                 self._services_changed.notify()
             declared = self._declared_services if orders.declared is None else orders.declared
-            self.memory_peaks.services = declared
             self.logs.set_deployments({deployment for deployment, _ in declared})
 
     async def _remove_volumes_of_old_services(self) -> None:
@@ -544,7 +539,6 @@ class Agent:
         replica = self._replicas.get(allocation)
         if replica is not None:
             replica.note_usage(usage)
-            self.memory_peaks.note(replica.state.assignment.allocation, usage.memory_bytes)
 
     @property
     def applied(self) -> RoutingApplied | None:

@@ -15,7 +15,7 @@ from zlayer.base.disk_space import describe_full_disk
 from zlayer.config import LoopLimits
 from zlayer.model.allocation import AllocationStatus
 from zlayer.model.edge.cache import MAX_PURGES, AskedPurge
-from zlayer.model.edge.results import FailingEndpoint
+from zlayer.model.edge.results import FailingEndpoint, FailingPath
 from zlayer.model.edge.traffic import Traffic, with_request_rates
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeCheck, NodeRecord, NodeStats
@@ -122,6 +122,8 @@ class StatsReporter:
         self.has_direct: Callable[[AllocationId], bool] = lambda _: False  # has it connections past the proxy?
         self.read_checks: Callable[[], tuple[NodeCheck, ...]] = tuple  # the node's checks that fail
         self.read_failing: Callable[[], tuple[FailingEndpoint, ...] | None] = tuple
+        self.read_failing_paths: Callable[[], tuple[FailingPath, ...]] = tuple
+        self.latest_usage = self._usage.latest
 
     def note(self, status: AllocationStatus) -> None:
         """Update which containers run, for the usage measurement."""
@@ -197,6 +199,7 @@ class StatsReporter:
             unbound=self._proxy.unbound(),
             checks=self.read_checks(),
             failing=self.read_failing(),
+            failing_paths=self.read_failing_paths(),
             traffic=self._traffic,
         )
 

@@ -62,6 +62,10 @@ class UsageMeter:
         self._usages = {key: container for key, container in self._usages.items() if key in self._running}
         return tuple(self._usages[key] for key in sorted(self._usages))
 
+    def latest(self) -> list[AllocationUsage]:
+        """Return the last samples of the containers that run now."""
+        return [usage for allocation, usage in self._usages.items() if allocation in self._running]
+
     def _is_new(self, container: ContainerId) -> bool:
         return self._samples.get(container, _Sample()).count < NEW_SAMPLES
 

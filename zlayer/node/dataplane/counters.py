@@ -7,6 +7,7 @@ import operator
 import os
 import struct
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 
 import msgspec
 
@@ -35,6 +36,8 @@ _TIMEOUTS_END = layout.COUNTERS_UPSTREAM_FIELDS.index(_TIMEOUTS) + 1
 _RESULTS_END = layout.COUNTERS_ENDPOINT_FIELDS.index(_TIMEOUTS) + 1
 _HELD_END = layout.COUNTERS_ENDPOINT_FIELDS.index("held_open") + 1
 _CACHE_END = layout.COUNTERS_ENDPOINT_FIELDS.index("latency0")
+_KEY, _STATUS = map(layout.COUNTERS_ENDPOINT_FIELDS.index, ("key", "status0"))
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _BUCKETS = {  # of each histogram: the names of its fields
     name: tuple(f"{name}{index}" for index in range(layout.LATENCY_BUCKETS))
     for name in ("connect", "first_byte", "latency")
@@ -132,6 +135,10 @@ class Counters:
         pid: int = layout.COUNTERS_HEADER.unpack(raw)[layout.COUNTERS_HEADER_FIELDS.index("worker_pid")]
         return pid
 
+    def identity(self) -> str:
+        """Return a text that is equal for two views only if they show the same memory."""
+        return f"{_BOOT_ID.read_text().strip()}/{os.fstat(self._descriptor).st_ino}"
+
     # -- keys and slots --------------------------------------------------------------------------------------------
 
     def backend_keys(self) -> dict[int, int]:
@@ -215,6 +222,19 @@ class Counters:
         fields = self._sum(layout.COUNTERS_ENDPOINT_FIELDS[:_RESULTS_END], offset, key)
         answered, timeouts = sum(fields[f"status{index}"] for index in range(1, 5)), fields[_TIMEOUTS]
         return answered, fields["status5"] - timeouts, fields["status0"] + timeouts + fields["open"] % 2**64
+
+    def requests(self, slot: int) -> tuple[int, ...]:
+        """Return the key of the endpoint in this slot, its requests, those with a 5xx, and the buckets of their
+        latency. Cheaper than `endpoint`."""
+        key = self._words(self._head["endpoint_keys_offset"] + slot * 8, 1)[0]
+        offset = self._head["endpoints_offset"] + slot * self._head["endpoint_stride"]
+        blocks = (self._words(base + offset, _CACHE_END + layout.LATENCY_BUCKETS) for base in self._thread_bases())
+        own = [
+            (sum(words[_STATUS : _STATUS + 6]), words[_STATUS + 5], *words[_CACHE_END:])
+            for words in blocks
+            if words[_KEY] == key
+        ]
+        return (key, *map(sum, zip(*own, strict=True))) if own else (key, 0, 0)
 
     def cache(self, slot: int) -> tuple[int, dict[str, int]]:
         """Return the stored bytes of the endpoint in this slot, and its requests by what the cache did."""

@@ -8,7 +8,7 @@ import os
 import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
@@ -32,8 +32,10 @@ from zlayer.node.dataplane.traffic import (
     read_latencies,
     read_recent_latency,
 )
-from zlayer.node.dataplane.traffic_history import TrafficHistory
 from zlayer.node.dataplane.watcher import ReportEvent, Watcher
+
+if TYPE_CHECKING:
+    from zlayer.node.dataplane.old_forms import TrafficHistory
 
 log = logging.getLogger(__name__)
 
@@ -72,7 +74,7 @@ class DataPlane:
         self._descriptor = -1
         self._counters: Counters | None = None
         self._traffic = TrafficReader()
-        self.history: TrafficHistory | None = None  # None: this process keeps none
+        self.history: TrafficHistory | None = None  # set only by programs that were written for earlier releases
 
     # -- lifecycle -------------------------------------------------------------------------------------------------
 

@@ -3,6 +3,8 @@ phases.
 """
 
 import os
+from collections.abc import Sequence
+from itertools import zip_longest
 
 import msgspec
 
@@ -92,6 +94,24 @@ class Recorder:
         """Return how many requests each data thread has recorded since its start."""
         offsets = (self._first + lane * self._stride for lane in range(self._lanes))
         return [int.from_bytes(os.pread(self._descriptor, 8, offset), "little") for offset in offsets]
+
+    def read_between(self, before: Sequence[int], after: Sequence[int], limit: int) -> tuple[list[bytes], bool]:
+        """Return the records between two results of `counts`, and whether these are all. Of more than about `limit`,
+        return each thread's newest."""
+        new = [max(0, now - then) for now, then in zip_longest(after, before, fillvalue=0)]
+        size, total, records = layout.RECORD.size, sum(new), []
+        for lane, end in enumerate(after):
+            number = end - min(new[lane], self._slots, 1 + new[lane] * limit // max(1, total))
+            start = self._first + lane * self._stride
+            while number < end:
+                count = min(end - number, self._slots - number % self._slots)
+                offset = start + layout.RECORDER_LANE.size + number % self._slots * size
+                copy = os.pread(self._descriptor, count * size, offset)
+                writing = int.from_bytes(os.pread(self._descriptor, 8, start), "little")
+                overwritten = max(0, writing + 1 - self._slots - number)
+                records += [copy[at : at + size] for at in range(overwritten * size, len(copy), size)]
+                number += count
+        return records, len(records) == total
 
     def _read(self, lane: int) -> list[bytes]:
         """Return one thread's complete records: their sequence number is even and equal in two copies."""

@@ -1,14 +1,11 @@
 """Builds the API's views of the data plane: processes, counters and recorded requests."""
 
-import asyncio
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 
 import msgspec
 
-from zlayer.base.aio import in_thread
 from zlayer.base.clock import Clock
-from zlayer.base.series_file import wait_for_minute
 from zlayer.errors import DataPlaneError
 from zlayer.model.edge.proxy import (
     ProxyBackend,
@@ -72,17 +69,6 @@ def proxy_top(plane: DataPlane, clock: Clock) -> ProxyTop:
         endpoints=tuple(_endpoints(plane)),
         backends=tuple(_backends(plane)),
     )
-
-
-async def record_history(
-    plane: DataPlane, clock: Clock, take_memory: Callable[[], Mapping[str, int | None] | None] = lambda: None
-) -> None:
-    """Wait for the end of the minute, and add it to the history. `take_memory` returns the argument of
-    `TrafficHistory.add`; None while the cluster's services are not known."""
-    minute = await wait_for_minute(clock)
-    if plane.history is not None and (memory := take_memory()) is not None:
-        top = await asyncio.to_thread(proxy_top, plane, clock) if plane.counters is not None else None
-        await in_thread(plane.history.add, minute, top, memory)
 
 
 def _endpoints(plane: DataPlane) -> Iterator[ProxyEndpoint]:

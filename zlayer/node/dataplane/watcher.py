@@ -133,10 +133,20 @@ class Watcher:
         backend = self._backends.get(key)
         return backend.allocation if backend is not None else ""
 
+    def backend_revision(self, key: int) -> int:
+        """Return the revision from which the replica was created; 0 for an unknown key."""
+        backend = self._backends.get(key)
+        return backend.revision if backend is not None else 0
+
     @property
     def has_recorder(self) -> bool:
         """Whether the supervisor has a flight recorder."""
         return self._recorder is not None
+
+    @property
+    def recorder(self) -> Recorder | None:
+        """The flight recorder, until the next `attach` or `detach` closes it."""
+        return self._recorder
 
     def _close_detached(self) -> None:
         while self._detached:

@@ -233,7 +233,7 @@ def test_the_order_does_not_depend_on_the_order_of_records() -> None:
 
 
 def test_a_backend_has_both_addresses() -> None:
-    expected = Backend(allocation=AllocationId("a1"), address4="10.200.1.1", address6="fd::1:1", port=8080)
+    expected = Backend(allocation=AllocationId("a1"), address4="10.200.1.1", address6="fd::1:1", port=8080, revision=2)
     assert route(declared(view("a1", NEW, 2)), "0.0.0.0", 8080).backends == (expected,)
     assert isinstance(routing_of(declared(), CONFIG).listeners[0], Listener)
 

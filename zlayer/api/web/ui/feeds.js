@@ -1,12 +1,13 @@
 // The requests to the API, and their intervals.
 
 import { ApiError, get, now, path } from "./api.js";
-import { observed } from "./traffic.js";
 
 const MAX_PARALLEL = 4; // parallel requests: browsers allow six connections, and logs use one
 const PAGE_SIZE = 500; // deployments per response
 const READY_INTERVAL_S = 10; // pause between requests for the status of a ready deployment
 const MAX_PER_S = 5; // requests per second for ready deployments
+const SPARKLINE_S = 300;
+const MONTH_S = 30 * 86400;
 
 const plain = (key, every_s, ...parts) => ({ key, every_s, read: () => get(path(...parts)) });
 
@@ -17,10 +18,14 @@ export const JOBS = plain("jobs", 5, "jobs");
 export const CRONS = plain("crons", 15, "cron");
 export const VOLUMES = plain("volumes", 3, "volumes");
 export const DATA_BACKUPS = plain("data backups", 10, "data-backups");
+// The present traffic of each service, as [{at, current}] for the last minutes in which the page was open.
 export const TRAFFIC = {
   key: "traffic",
-  every_s: 2,
-  read: async (known) => observed(known, await get(path("proxy", "top"))),
+  every_s: 3,
+  read: async (known = []) => {
+    const { current } = await get(path("history"), { since_s: 1 });
+    return [...known.filter((one) => one.at > now() - SPARKLINE_S), { at: now(), current }];
+  },
 };
 
 export const PROBLEMS = plain("problems", 2, "problems");
@@ -30,11 +35,14 @@ export const pastProblems = (range_s) => ({
   read: () => get(path("problems"), { since: Math.floor(now() - range_s) }),
 });
 
-// Traffic and memory of one service or of all, on this node or another one; `traffic` continues it.
-export const history = (service, since_s, node = "") => ({
-  key: `history ${service} ${since_s} ${node}`,
-  every_s: 60,
-  read: () => get(path("proxy", "history"), { service, since_s, node }),
+// The history of a deployment's service, of a node, or of all services. `zoom`: {since, until} within `range_s`, or null.
+export const history = ({ name, service, node }, range_s, zoom) => ({
+  key: `history ${[name, service, node, range_s, zoom?.since, zoom?.until]}`,
+  every_s: range_s > 3600 ? 30 : 5,
+  read: () => {
+    const ages = zoom ? { since_s: Math.min(MONTH_S, now() - zoom.since), until_s: Math.max(0, now() - zoom.until) } : { since_s: range_s };
+    return get(name ? path("deployments", name, "history") : path("history"), { service, node, ...ages });
+  },
 });
 
 // Every deployment with its services and replicas.
@@ -109,12 +117,6 @@ export function volumeUse(name) {
   return { key: `volume ${name}`, every_s: 60, read: () => get(path("volumes", owner, volume), { replica }) };
 }
 export const member = (name) => plain(`member ${name}`, 5, "nodes", name);
-// What the node's machine used.
-export const machine = (name, since_s) => ({
-  key: `machine ${name} ${since_s}`,
-  every_s: 30,
-  read: () => get(path("node", "history"), { node: name, since_s }),
-});
 export const runs = (name) => plain(`runs ${name}`, 4, "jobs", name, "executions");
 
 export const events = (name = "", service = "") => ({
@@ -124,10 +126,3 @@ export const events = (name = "", service = "") => ({
 });
 
 export const why = (target) => ({ key: `why ${target}`, every_s: 5, read: () => get(path("why"), { target }) });
-
-// The slowest recent requests, which the data plane has recorded.
-export const slowest = (name, service) => ({
-  key: `slowest ${name}/${service}`,
-  every_s: 5,
-  read: () => get(path("proxy", "requests"), { endpoint: `${name}/${service}/`, slowest: true, limit: 10 }),
-});

@@ -1,16 +1,17 @@
-// What the charts show: figures of traffic, memory and machines, and marks for deploys and problems. Each function adds
-// the feeds that it needs for the chosen range.
+// What the charts show: figures of traffic, memory and machines, and marks for deploys and problems. Functions with `live`
+// add the feeds that they need for the chosen range.
 
 import { now } from "./api.js";
-import { chosenRange } from "./charts.js";
-import { history as pastTraffic, machine, pastProblems, pastRevisions, PROBLEMS } from "./feeds.js";
+import { chosenRange, chosenZoom } from "./charts.js";
+import { history, pastProblems, pastRevisions, PROBLEMS } from "./feeds.js";
 import { bytes, cores, latency, rate } from "./format.js";
 import { logsOf } from "./problems.js";
 import { problemLevel } from "./states.js";
-import { history, pointsOf, recent } from "./traffic.js";
 
 const MAX_MARKED_DEPLOYMENTS = 20; // each costs a request; of the others, only the last deploy is marked
 const ADVICE = ["messages", "no-backup"]; // kinds of problems that last until something is set up: they would cover every chart
+
+const historyKeys = new Map(); // by subject: the key of the feed that was last used
 
 function read(live, feed) {
   live.addFeeds([feed]);
@@ -22,50 +23,61 @@ function peak(points, field) {
   return values.length ? Math.max(...values) : null;
 }
 
-// Requests, latency and errors of one service, or of all services.
-export function trafficFigures(live, id = "") {
-  const known = live.value("traffic");
-  const current = recent(known, id);
-  const past = read(live, pastTraffic(id, chosenRange()));
-  const points = chosenRange() > 3600 ? pointsOf(past) : history(known, id, past);
-  return [
-    { name: "Requests/s", points, fields: ["rate"], format: rate, value: current?.rate, more: `peak ${rate(peak(points, "rate"))}` },
-    { name: "Latency (p99)", points, fields: ["p99", "p50"], format: latency, value: current?.p99, more: `p50 ${latency(current?.p50)}` },
-    { name: "Errors/s (5xx)", points, fields: ["errors"], format: rate, value: current?.errors, more: `peak ${rate(peak(points, "errors"))}` },
-  ];
+// Returns the server's answer for the chosen range; undefined while it loads. `subject`: {name, service}, {node} or {}.
+export function readHistory(live, subject) {
+  const feed = history(subject, chosenRange(), chosenZoom());
+  const id = JSON.stringify(subject);
+  const before = historyKeys.get(id);
+  if (before && before !== feed.key) live.dropFeed(before); // or each range would be read for ever
+  historyKeys.set(id, feed.key);
+  return read(live, feed);
 }
 
-// The memory of a service's replicas. Each node records that of its own.
-export function memoryFigure(live, service) {
-  const id = `${service.deployment}/${service.name}`;
-  const own = live.value("node")?.node;
-  const others = (live.value("nodes") ?? []).filter((node) => node.name !== own && node.state === "ready");
-  const sums = new Map();
-  for (const node of ["", ...others.map((one) => one.name)]) {
-    for (const { at, memory_bytes } of pointsOf(read(live, pastTraffic(id, chosenRange(), node)))) {
-      if (memory_bytes != null) sums.set(at, (sums.get(at) ?? 0) + memory_bytes);
-    }
-  }
-  const used = service.instances.map((one) => one.memory_bytes).filter((one) => one != null);
-  const value = used.length ? used.reduce((sum, one) => sum + one) : null;
-  const points = [...sums].sort(([one], [other]) => one - other).map(([at, memory_bytes]) => ({ at, memory_bytes }));
-  points.push({ at: now(), memory_bytes: value });
-  return { name: "Memory", points, fields: ["memory_bytes"], format: bytes, value, more: `peak ${bytes(peak(points, "memory_bytes"))}` };
+// Each point in the middle of its period, and then the present values.
+function pointsOf(past, stored, present) {
+  const points = (stored ?? []).map((point) => ({ ...point, at: (point.at + Math.min(past.until, point.at + past.every_s)) / 2 }));
+  return past && present && !chosenZoom() ? [...points, { ...present, at: past.until }] : points;
 }
 
-// CPU, memory and disk of a node's machine. A node of an older version reports none.
-export function machineFigures(live, { name, usage, cpu_millicores, memory_bytes }) {
-  const past = read(live, machine(name, chosenRange()));
-  const points = (past?.usage ?? []).map((one, index) => ({ at: past.at - (past.usage.length - 1.5 - index) * past.every_s, ...one }));
-  const all = [...points.filter((point) => point.at < now()), { at: now(), ...usage }];
-  const used = (title, field, format, most, total = format(most)) =>
-    ({ name: title, points: all, fields: [field], format, value: usage?.[field], more: `of ${total}`, most });
+// A figure of the services' values. Its number is the present value, or that of the selected range.
+function figure(past, name, fields, format) {
+  const points = pointsOf(past, past?.points, past?.current[""]);
+  const values = chosenZoom() ? past?.total : past?.current[""];
+  const more = fields[1] ? `p50 ${format(values?.[fields[1]])}` : `peak ${format(peak(points, fields[0]))}`;
+  return { name, points, fields, format, value: values?.[fields[0]], more };
+}
+
+export const trafficFigures = (past) => [
+  figure(past, "Requests/s", ["rate"], rate),
+  figure(past, "Latency (p99)", ["p99_us", "p50_us"], latency),
+  figure(past, "Errors/s (5xx)", ["error_rate"], rate),
+];
+
+export const usageFigures = (past) => [
+  { ...figure(past, "CPU (cores)", ["cpu_millicores"], cores), most: 100 }, // or an idle service would look busy
+  figure(past, "Memory", ["memory_bytes"], bytes),
+];
+
+// CPU, memory and disk of a node's machine. `suffix` follows their names.
+export function machineFigures(past, { usage, cpu_millicores, memory_bytes }, suffix = "") {
+  const points = pointsOf(past, past?.machine, usage);
+  const used = (title, field, format, most, total = format(most)) => {
+    const [value, more] = chosenZoom() ? [peak(points, field), `peak, of ${total}`] : [usage?.[field], `of ${total}`];
+    return { name: title + suffix, points, fields: [field], format, value, more, most };
+  };
   return [
-    used("Cores", "cpu_millicores", cores, cpu_millicores, cpu_millicores / 1000),
+    used("CPU (cores)", "cpu_millicores", cores, cpu_millicores, cpu_millicores / 1000),
     used("Memory", "memory_bytes", bytes, memory_bytes),
     used("Disk", "disk_bytes", bytes, usage?.disk_total_bytes),
   ];
 }
+
+// The deploys, runs and backups in the history of a deployment.
+export const historyMarks = (past) =>
+  (past?.marks ?? []).map(({ kind, subject, at, until, number, note }) => {
+    const texts = { deploy: `revision ${number}${note && ` (${note})`}`, run: `run ${number}`, backup: "backup" };
+    return { at, until: until ?? undefined, level: "off", word: kind, text: `${subject} ${texts[kind]}`, logs: subject };
+  });
 
 // The revisions of `deployments` ([{name, revision, updated_at}]), and the problems for which `isShown` is true.
 export function marks(live, deployments, isShown = () => true) {

@@ -32,12 +32,18 @@ export function time(at) {
   return isToday ? text : `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())} ${text}`;
 }
 
-// The minute of a time in the last week, with the day if it is not today.
+// The minute of a time in the last month, with the day if it is not today.
 export function minute(at) {
   const date = new Date(at * 1000);
   const text = `${two(date.getHours())}:${two(date.getMinutes())}`;
   const isToday = date.toDateString() === new Date().toDateString();
   return isToday ? text : `${date.toLocaleDateString("en", { weekday: "short" })} ${date.getDate()}, ${text}`;
+}
+
+// A range of time. Its end says "today" if its start has another day.
+export function minutes(since, until) {
+  const [start, end] = [minute(since), minute(until)];
+  return `${start} to ${start.includes(",") && !end.includes(",") ? "today, " : ""}${end}`;
 }
 
 export function rate(perSecond) {

@@ -40,6 +40,12 @@ export class Live {
     }
   }
 
+  dropFeed(key) {
+    clearTimeout(this.#entries.get(key)?.timer);
+    this.#activeKeys.delete(key);
+    this.#entries.delete(key);
+  }
+
   value(key) {
     return this.#entries.get(key)?.value;
   }

@@ -4,7 +4,7 @@ import { getText } from "./api.js";
 import { perform } from "./actions.js";
 import { h } from "./dom.js";
 import { DEPLOYMENTS } from "./feeds.js";
-import { minute } from "./format.js";
+import { minute, minutes } from "./format.js";
 import { LogPanel, placeOf } from "./logpanel.js";
 import { empty, heading, link, loading, logsAt } from "./parts.js";
 
@@ -70,7 +70,7 @@ function periodLinks(target, { since, until }) {
   return h(
     "nav",
     { class: "period", key: "period", "aria-label": "Time range" },
-    h("strong", null, until ? `${minute(since)} to ${minute(until)}` : `Since ${minute(since)}`),
+    h("strong", null, until ? minutes(since, until) : `Since ${minute(since)}`),
     link(logsAt(target, since - length_s, since), "Earlier"),
     until > 0 && link(logsAt(target, until, until + length_s), "Later"),
     link(`logs/${target}`, "Latest lines"),

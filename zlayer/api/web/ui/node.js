@@ -3,8 +3,9 @@
 import { charts } from "./charts.js";
 import { h } from "./dom.js";
 import { DEPLOYMENTS, member } from "./feeds.js";
-import { machineFigures, marks } from "./figures.js";
+import { machineFigures, marks, readHistory } from "./figures.js";
 import { ago } from "./format.js";
+import { usageSection } from "./history.js";
 import { empty, errorNotice, facts, heading, link, loading, section, state } from "./parts.js";
 
 export const title = ([name]) => name;
@@ -45,7 +46,8 @@ export function view(live, [name], redraw) {
 
 function usage(live, node, redraw) {
   const deployments = (live.value(DEPLOYMENTS.key) ?? []).map((one) => one.deployment);
-  return charts({ figures: machineFigures(live, node), marks: marks(live, deployments), logs: "" }, redraw);
+  const past = readHistory(live, { node: node.name });
+  return [charts({ past, figures: machineFigures(past, node), marks: marks(live, deployments), logs: "" }, redraw), usageSection(past)];
 }
 
 // `deployment/service/replica`

@@ -6,12 +6,11 @@ import { editor } from "./deploy.js";
 import { h } from "./dom.js";
 import { appOf, isPreview, origin, previewCard } from "./environments.js";
 import { CRONS, DEPLOYMENTS, JOBS, NODE, NODES, PROBLEMS, TRAFFIC } from "./feeds.js";
-import { machineFigures, marks, trafficFigures } from "./figures.js";
+import { machineFigures, marks, readHistory, trafficFigures } from "./figures.js";
 import { ago, count, latency, rate, time, until } from "./format.js";
 import { addresses, empty, errorNotice, heading, link, loading, section, state, table } from "./parts.js";
 import { problemList } from "./problems.js";
 import { deploymentState, serviceState, worstLevel } from "./states.js";
-import { history, recent } from "./traffic.js";
 
 export const title = () => "Services";
 export const feeds = () => [NODE, DEPLOYMENTS, PROBLEMS, TRAFFIC, NODES, JOBS, CRONS];
@@ -62,12 +61,14 @@ function headline(found, deployments, lostAt) {
   );
 }
 
-// The traffic of all services, and memory and disk of the node that serves the page.
+// The traffic of all services on all nodes, and the machine of the node that serves the page.
 function allCharts(live, deployments, redraw) {
   const node = live.value(NODES.key)?.find((one) => one.name === live.value(NODE.key)?.node);
-  const figures = [...trafficFigures(live), ...(node ? machineFigures(live, node).slice(1) : [])];
+  const past = readHistory(live, {});
+  const suffix = live.value(NODES.key)?.length > 1 ? ` of ${node?.name}` : "";
+  const figures = [...trafficFigures(past), ...(node ? machineFigures(readHistory(live, { node: node.name }), node, suffix) : [])];
   const all = deployments.map((one) => one.deployment);
-  return charts({ figures, marks: marks(live, all), logs: all.length === 1 ? all[0].name : "" }, redraw);
+  return charts({ past, figures, marks: marks(live, all), logs: all.length === 1 ? all[0].name : "" }, redraw);
 }
 
 function services(live, deployments, known, redraw) {
@@ -109,15 +110,16 @@ function card(live, deployment, rows, known) {
 
 function columns(live, known) {
   const id = (one) => `${one.deployment}/${one.name}`;
-  const current = (one) => recent(known, id(one));
+  const readings = (one) => (known ?? []).map(({ at, current }) => ({ ...current[`${one.deployment.toLowerCase()}/${one.name}`], at }));
+  const current = (one) => readings(one).at(-1);
   return [
     { name: "Service", cell: (one) => [link(`service/${id(one)}`, one.name), addresses(one)] },
     { name: "State", cell: (one) => state(...serviceState(one, live.value(PROBLEMS.key))) },
     { name: "Ready", kind: "number", cell: (one) => ready(live, one) },
     { name: "Image", kind: "more", cell: (one) => h("code", { title: one.image }, shortImage(one.image)) },
-    { name: "Requests", kind: "more", cell: (one) => one.rtype === "service" && lines(history(known, id(one)), ["rate"]) },
+    { name: "Requests", kind: "more", cell: (one) => one.rtype === "service" && lines(readings(one), ["rate"]) },
     { name: "Req/s", kind: "number more", cell: (one) => rate(current(one)?.rate) },
-    { name: "p99", kind: "number more", cell: (one) => latency(current(one)?.p99) },
+    { name: "p99", kind: "number more", cell: (one) => latency(current(one)?.p99_us) },
     { name: "Actions", kind: "buttons", cell: (one) => actions(live, one) },
   ];
 }

@@ -1,13 +1,14 @@
-// One service: traffic, replicas, slowest requests and configuration.
+// One service: traffic, paths, replicas and configuration.
 
 import { decide, may, restart, runNow, scale, stopOrStart } from "./actions.js";
 import { commitOf } from "./changes.js";
 import { charts } from "./charts.js";
 import { dataNotices, dataSections } from "./data.js";
 import { h } from "./dom.js";
-import { NODES, PROBLEMS, TRAFFIC, VOLUMES, backups, deployment, revisions, slowest, variables } from "./feeds.js";
-import { marks, memoryFigure, trafficFigures } from "./figures.js";
-import { age, ago, bytes, cores, latency, time } from "./format.js";
+import { PROBLEMS, VOLUMES, backups, deployment, revisions, variables } from "./feeds.js";
+import { historyMarks, marks, readHistory, trafficFigures, usageFigures } from "./figures.js";
+import { age, ago, bytes, cores } from "./format.js";
+import { pathSection } from "./history.js";
 import { runFacts } from "./jobs.js";
 import { addresses, empty, errorNotice, facts, heading, link, loading, place, section, state, table } from "./parts.js";
 import { problemList } from "./problems.js";
@@ -16,10 +17,7 @@ import { serviceState } from "./states.js";
 export const title = ([name, service]) => `${name}/${service}`;
 export const feeds = ([name, service]) => [
   deployment(name),
-  TRAFFIC,
   PROBLEMS,
-  NODES,
-  slowest(name, service),
   revisions(name),
   variables(name, service),
   VOLUMES,
@@ -37,25 +35,19 @@ export function view(live, [name, service], redraw) {
   const list = live.value(PROBLEMS.key);
   const concerns = (one) => one.services.includes(id) || (one.kind === "deploy" && one.deployment === name);
   const problems = (list?.problems ?? []).filter((one) => one.services.includes(id));
-  const hasTraffic = found.rtype === "service" && found.endpoints.some((one) => !["tcp", "udp"].includes(one.protocol)) && !live.error("traffic");
+  const hasTraffic = found.rtype === "service" && found.endpoints.some((one) => !["tcp", "udp"].includes(one.protocol));
+  const past = readHistory(live, { name, service });
+  const figures = [...(hasTraffic ? trafficFigures(past) : []), ...usageFigures(past)];
   return [
     heading(way, state(...serviceState(found, list)), addresses(found), ways(id, found), buttons(live, name, found)),
     dataNotices(live, found),
     problemList(live, problems),
     found.message && !problems.some((one) => one.cause === found.message) && h("p", { class: "notice", key: "message" }, found.message),
     found.held && !problems.some((one) => one.cause === found.held) && h("p", { class: "notice", key: "held" }, found.held),
-    !live.error("traffic") &&
-      charts(
-        {
-          figures: [...(hasTraffic ? trafficFigures(live, id) : []), memoryFigure(live, found)],
-          marks: marks(live, [live.value(key).deployment], concerns),
-          logs: id,
-        },
-        redraw,
-      ),
+    charts({ past, figures, marks: [...historyMarks(past), ...marks(live, [], concerns)], logs: id }, redraw),
+    hasTraffic && pathSection(past),
     found.rtype === "service" && section("Replicas", found.instances.length ? replicas(found.instances) : empty("No replicas.")),
     dataSections(live, found),
-    hasTraffic && section("Slowest recent requests", requests(live.value(`slowest ${id}`), found.instances)),
     section("Configuration", configuration(live, found, commitOf(live.value(`revisions ${name}`) ?? [], found.revision))),
     environment(live.value(`variables ${id}`)),
   ];
@@ -108,36 +100,6 @@ function stateOf(one) {
 
 const messageOf = (one) =>
   one.message || (one.exit_reason ? `last exit: ${one.exit_reason}, ${ago(one.exited_at)}` : "");
-
-function requests(found, instances) {
-  if (!found?.length) return empty("No requests recorded.");
-  const replica = new Map(instances.map((one) => [one.allocation, one.replica]));
-  const columns = [
-    { name: "Duration", kind: "short", cell: (one) => latency(one.duration_us) },
-    { name: "Status", cell: (one) => status(one) },
-    { name: "Time", kind: "short", cell: (one) => time(one.at) },
-    {
-      name: "Request",
-      kind: "text",
-      cell: (one) => h("code", null, requestLine(one)),
-    },
-    { name: "Replica", kind: "number more", cell: (one) => replica.get(one.backend) ?? "–" },
-    { name: "Error", kind: "more", cell: (one) => one.reason },
-  ];
-  return table("Slowest requests", columns, found, (one) => one.span_id || `${one.at} ${one.client}`);
-}
-
-// Without the query string, which may contain tokens: users with the role reader see this page.
-function requestLine({ method, target, is_cut, protocol }) {
-  if (!method) return protocol;
-  const [path, ...query] = target.split("?");
-  return `${method} ${path}${query.length ? "?…" : is_cut ? "…" : ""}`;
-}
-
-function status({ status: code, reason }) {
-  if (!code) return state(reason ? "none" : "closed", reason ? "wrong" : "off");
-  return code >= 500 ? state(code, "wrong") : String(code);
-}
 
 // References such as `$S:NAME` are shown as written; the API sends no secret's value.
 function environment(found) {

@@ -1,16 +1,20 @@
-"""Keeps each service's traffic and memory on this node for a week, in one file of 50 KB (base/series_file.py)."""
+"""The history in ring files, only for programs that were written for earlier releases. Nodes use `node.history`."""
 
+import asyncio
 import logging
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
+from zlayer.base.aio import in_thread
 from zlayer.base.clock import Clock
 from zlayer.base.files import make_folder
-from zlayer.base.series_file import HOUR_S, MINUTE_S, Merge, Row, mean, read_series, write_minute
+from zlayer.base.series_file import HOUR_S, MINUTE_S, Merge, Row, mean, read_series, wait_for_minute, write_minute
 from zlayer.model.edge.histogram import Histogram, add_counts
 from zlayer.model.edge.proxy import ProxyTop, TrafficSeries
 from zlayer.model.edge.service_traffic import Traffic, measure_traffic
+from zlayer.node.dataplane.plane import DataPlane
+from zlayer.node.dataplane.views import proxy_top
 
 log = logging.getLogger(__name__)
 
@@ -68,6 +72,17 @@ class TrafficHistory:
         return TrafficSeries(
             at=series.at, every_s=series.every_s, rate=rate, errors=errors, p50=p50, p99=p99, memory_bytes=memory
         )
+
+
+async def record_history(
+    plane: DataPlane, clock: Clock, take_memory: Callable[[], Mapping[str, int | None] | None] = lambda: None
+) -> None:
+    """Wait for the end of the minute, and add it to the history. `take_memory` returns the argument of
+    `TrafficHistory.add`; None while the cluster's services are not known."""
+    minute = await wait_for_minute(clock)
+    if plane.history is not None and (memory := take_memory()) is not None:
+        top = await asyncio.to_thread(proxy_top, plane, clock) if plane.counters is not None else None
+        await in_thread(plane.history.add, minute, top, memory)
 
 
 def _file_name(service: str) -> str:

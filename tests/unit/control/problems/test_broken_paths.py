@@ -1,0 +1,34 @@
+"""When the nodes' reports of failing paths become a problem."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from zlayer.control.problems.cluster_core import ClusterStatus
+from zlayer.control.problems.kinds_core import Problem
+from zlayer.control.problems.paths_core import find_broken_paths
+from zlayer.model.edge.results import FailingPath
+from zlayer.model.node import NodeStats
+
+
+@pytest.mark.parametrize(
+    ("reports", "in_maintenance", "is_problem"),  # of each node: revision, where it worked, requests, errors
+    [
+        ([(2, 1, 10, 6)], False, True),
+        ([(2, 1, 5, 5), (2, 0, 5, 5)], False, True),
+        ([(2, 1, 9, 9)], False, False),
+        ([(2, 1, 10, 5)], False, False),
+        ([(2, 0, 99, 99)], False, False),
+        ([(3, 2, 99, 99)], False, False),  # it was rolled back
+        ([(2, 1, 99, 99)], True, False),
+    ],
+)
+def test_most_of_ten_requests_at_all_nodes_must_fail(reports, in_maintenance, is_problem):
+    replica = SimpleNamespace(revision=2, desired="running")
+    service = SimpleNamespace(deployment="Shop", name="web", instances=[replica], in_maintenance=in_maintenance)
+    stats = {
+        str(node): NodeStats(node=str(node), at=0.0, failing_paths=(FailingPath("shop/web", "GET /", *report),))
+        for node, report in enumerate(reports)
+    }
+    (finding,) = find_broken_paths(ClusterStatus(deployments=[SimpleNamespace(services=[service])], stats=stats), 0.0)
+    assert (finding.subject, isinstance(finding, Problem)) == ("revision 2 of Shop", is_problem)

@@ -1,0 +1,68 @@
+"""Follows each path of a service from one revision to the next, to find those that a deploy has broken. Pure.
+
+A revision is on trial for a path until it has answered that path ten times in a row. Later failures have other causes,
+such as a database that is down, which a rollback does not repair.
+"""
+
+import heapq
+import re
+from http import HTTPStatus
+from typing import TypeAlias
+
+import msgspec
+
+PROVING_ANSWERS = 10
+MAX_TRIALS = 200  # of a service
+# Quotes, markup, NUL, templates and `..`: many apps answer such probes with 500 in every revision
+_find_probe = re.compile(rb"(?i)['<>\\`]|\.\.|\$\{|%(?:00|27|3c|3e|5c|60|2e%2e|24%7b)").search
+_INTENDED = (HTTPStatus.NOT_IMPLEMENTED, HTTPStatus.SERVICE_UNAVAILABLE)  # 503: maintenance or load shedding
+
+
+class Trial(msgspec.Struct, array_like=True, gc=False):
+    """How one path fares with the newest revision that has served it. New fields belong at the end."""
+
+    revision: int = 0
+    worked_in: int = 0  # the last earlier revision with which the path worked; 0: none
+    answered_in: int = 0  # the deployment's revision at the last good answer: not every deploy replaces the replicas
+    requests: int = 0
+    errors: int = 0
+    streak: int = 0  # good answers since the last error
+    sampled: int = 0  # requests that were read, of all revisions
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the revision is on trial, and has errors. A path that was requested once is not reported."""
+        return self.streak < PROVING_ANSWERS and self.errors > 0 and self.sampled > 1
+
+    def count(self, status: int, weight: int, revision: int, current: int, *, is_clean: bool = True) -> None:
+        """Add an answer of a replica of `revision`. `current`: the deployment's revision. `is_clean`: the path had
+        no error at about the same time."""
+        self.sampled += 1
+        if revision > self.revision:
+            if self.answered_in and (self.streak >= PROVING_ANSWERS or 2 * self.errors < self.requests):
+                self.worked_in = min(self.answered_in, revision - 1)
+            self.revision, self.answered_in, self.requests, self.errors, self.streak = revision, 0, 0, 0, 0
+        if revision < self.revision:
+            return
+        self.requests += weight
+        if status < HTTPStatus.BAD_REQUEST:
+            self.answered_in = max(revision, current)
+            self.streak += is_clean
+        elif status >= HTTPStatus.INTERNAL_SERVER_ERROR and self.streak < PROVING_ANSWERS:
+            self.errors += weight
+            self.streak = 0
+
+
+Trials: TypeAlias = dict[str, Trial]  # by path
+
+
+def is_evidence(status: int, target: bytes) -> bool:
+    """Return whether a replica's answer says anything about its revision."""
+    if status < HTTPStatus.INTERNAL_SERVER_ERROR:
+        return status not in (0, HTTPStatus.NOT_FOUND)
+    return status not in _INTENDED and not _find_probe(target)
+
+
+def keep_frequent(trials: Trials) -> Trials:
+    """Return the most requested paths, with room for new ones."""
+    return dict(heapq.nlargest(MAX_TRIALS * 3 // 4, trials.items(), key=lambda item: item[1].sampled))
