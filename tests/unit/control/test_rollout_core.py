@@ -457,10 +457,13 @@ def test_a_replica_that_cannot_start_on_a_full_disk_is_placed_again() -> None:
         state(stuck(), view(2)),
         state(stuck("pulling web:1"), view(2), stats=FULL),
         state(stuck(), view(2), stats=FULL, spec=OWN),
+        state(
+            stuck(), view(2), stats=FULL, spec=msgspec.structs.replace(SPEC, volumes=(Volume(name="a", target="/a"),))
+        ),
         state(stuck(inherits_data=True), view(2), stats=FULL),
         state(stuck(attempt=2), view(2), stats=FULL),
     ],
-    ids=["not reported", "its pull fills the disk", "own volume", "inherited data", "it has run"],
+    ids=["not reported", "its pull fills the disk", "own volume", "shared volume", "inherited data", "it has run"],
 )
 def test_other_replicas_stay_on_a_full_disk(given: ServiceState) -> None:
     assert actions(given) == ()

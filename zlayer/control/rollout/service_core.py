@@ -120,7 +120,8 @@ def is_stuck_on_full_disk(view: AllocationView, state: ServiceState) -> bool:
     cannot_write = status.phase == "pulling" and status.message.startswith(STATE_UNWRITTEN) and allocation.attempt == 1
     if not (could_start_elsewhere or cannot_write):
         return False
-    may_have_data = allocation.inherits_data or state.has_own_data
+    is_bound = state.spec is not None and any(volume.name for volume in state.spec.volumes)
+    may_have_data = allocation.inherits_data or state.has_own_data or is_bound
     return not may_have_data and any(node.full_disk for node in state.stats if node.node == allocation.node)
 
 
