@@ -11,7 +11,14 @@ import msgspec
 
 from histories.virtual_time import VirtualClock
 from zlayer.data.databases.logins_core import PRINT_VARIABLE
-from zlayer.data.standby.standby_core import prepare_command, promote_command, watch_command
+from zlayer.data.standby.commits_core import READ_COMMAND
+from zlayer.data.standby.standby_core import (
+    inspect_command,
+    prepare_command,
+    probe_command,
+    promote_command,
+    watch_command,
+)
 from zlayer.errors import BackupTargetError, ConflictError, HostError, NotFoundError, NotServedError, UnreachableError
 from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.databases.postgres import ADOPT_POSTGRES, TRAITS
@@ -436,7 +443,9 @@ class Node:
             return " ".join(words if "system_identifier" in argv[-1] else words[:3])
         if argv == promote_command():
             folder.is_standby = False
-        return "1800000000.5"
+            return f"1800000000.5 {len(folder.rows)}"
+        answers = {READ_COMMAND: "{}", inspect_command(): "0 0 - -", probe_command(): f"0 {len(folder.rows)}"}
+        return answers.get(argv, "1800000000.5")
 
     def _find(self, volume: VolumeKey, purpose: str = "") -> Folder:
         if (volume, purpose) not in self.folders:

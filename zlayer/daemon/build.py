@@ -141,6 +141,7 @@ def build(config: Config, record: NodeRecord, reloading: SettingsReloader | None
         find_on_other_servers=find_on_other_servers,
         reloading=reloading,
     )
+    node.agent.can_be_outvoted = getattr(store, "can_be_outvoted", None)  # importing MemberStore would load gRPC
     enrolling = EnrolmentService(tables, cache, certificates, record.id, config)
     cluster_link = ClusterLink(tables, cache, certificates, enrolling, node)
     nodes = Nodes(record.id, workplace_of(node).do, partial(read_logs, node), cluster_link.relay)

@@ -223,6 +223,13 @@ class RemoveVolume(Call[None], frozen=True, kw_only=True):
     volume: VolumeKey
 
 
+class EndWaiting(Call[None], frozen=True, kw_only=True):
+    """Remove the setting by which PostgreSQL's commits wait for a standby, if it is that of this period."""
+
+    volume: VolumeKey
+    period: str
+
+
 class PrepareCopy(Call[None], frozen=True, kw_only=True):
     """Create the copy of a volume that moves to this node, if the disk has the space. `size_bytes`: its limit."""
 

@@ -130,6 +130,8 @@ class WorkRunner(msgspec.Struct, frozen=True, kw_only=True):
                 await self._data.copy_volume(source, volume, size_bytes)
             case w.RemoveVolume(volume=volume):
                 await self._volumes.remove(volume)
+            case w.EndWaiting(volume=volume, period=period):
+                await self._volumes.end_waiting(volume, period)
             case w.PrepareCopy(volume=volume, needed_bytes=needed_bytes, size_bytes=size_bytes):
                 await self._copies.prepare(volume, needed_bytes, size_bytes)
             case w.ListCopy(volume=volume, has_blocks=has_blocks):

@@ -728,6 +728,7 @@ class StandbyPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     every_s: float | None = None  # copy the files of the volumes this often; None: PostgreSQL streams its changes
+    synchronous: bool = False  # commits wait for the standby
 
     @property
     def is_streaming(self) -> bool:

@@ -28,7 +28,7 @@ class Editions(msgspec.Struct, frozen=True):
     newest: int = FIRST
 
 
-KNOWN = Editions(oldest=1, newest=4)
+KNOWN = Editions(oldest=1, newest=5)
 INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record → its first edition
     {
         "Endpoint.dns": 2,
@@ -81,6 +81,7 @@ INTRODUCED_IN: Mapping[str, int] = MappingProxyType(  # field, or a whole record
         "DeploymentRecord.unset_logins": 4,
         "StandbyRecord.switchover": 4,
         "BackupPolicy.continuous": 4,
+        "StandbyPolicy.synchronous": 5,
     }
 )
 

@@ -29,6 +29,7 @@ class PolicyContainer(msgspec.Struct, frozen=True, kw_only=True):
     is_preview: bool = False  # does not reach the endpoints that other deployments open to the cluster
     direct_ports: tuple[int, ...] = ()  # of a local container: other nodes check who may connect to these TCP ports
     is_lost: bool = False  # of a remote container: its node was given up
+    has_standby: bool = False  # of a remote container: after a takeover it may still answer, but commits nothing
     is_enclosed: bool = False  # of a local container: it reaches only its networks
     closed_to: tuple[str, ...] = ()  # networks of services that may not connect, although they share another one
 

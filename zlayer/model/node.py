@@ -41,7 +41,7 @@ class NodeRecord(msgspec.Struct, frozen=True, kw_only=True):
     mesh_heard_at: str = ""
     editions: Editions = Editions()  # editions that the node's version of zlayer knows
     gpus: int = 0  # graphics cards that services may use
-    # a server that stops databases with a standby when it has lost contact to the store for long, see agent/fence.py
+    # a server that stops singletons when it has lost contact to the store for long, see fencing_core.py
     is_fenced: bool = False
 
     @property
@@ -79,7 +79,8 @@ class OutageRecord(msgspec.Struct, frozen=True, kw_only=True):
 def can_be_replaced(allocation: Allocation, service: Service | None, outage: OutageRecord, *, has_data: bool) -> bool:
     """Whether another replica may take the place of an allocation whose node is lost. Pure.
 
-    A singleton is replaced only after its node has certainly stopped it. An allocation whose data is on that node
+    A singleton is replaced only after its node has certainly stopped it (`fencing_core.outage_for`).
+    An allocation whose data is on that node
     (`has_data`) is not replaced: its successor would lack the data, and it may still be running.
     """
     if outage.state not in ("lost", "gone"):

@@ -778,13 +778,7 @@ STANDBY = Table(
     "and takes over when the node of the first one is lost. A change of these fields restarts nothing. `{}` needs "
     "PostgreSQL 13 or newer, one named volume, and a tcp endpoint for the database's port. The service becomes a "
     "singleton. zlayer creates the role `zlayer_standby`, which can only replicate, and adds a line for it to "
-    "pg_hba.conf. The standby does not take over if it received nothing in the last minute before the node was lost. "
-    "After a takeover, `zlayer events` shows the time of the last transaction, and the former database never starts "
-    "again. The standby is built again after the volume got other data, when its node or folder is gone, and when it "
-    "has not connected for 3 minutes although both servers run. If the database's folder is missing, the standby's "
-    "data becomes a former copy. A standby ends only while the database's node confirms that it has data: `zlayer "
-    "down`, or a deploy without `standby`, keeps the standby of a lost node. If the service comes up with another "
-    "database, the standby keeps the earlier one.",
+    "pg_hba.conf. [Failover](failover.md) has the guarantees and limits.",
     (
         Field(
             "every",
@@ -793,6 +787,12 @@ STANDBY = Table(
             "automatically.",
             "every_s",
             default_text="none; PostgreSQL streams its changes",
+        ),
+        Field(
+            "synchronous",
+            Flag(),
+            "For PostgreSQL, recommended: each commit waits until the standby has it on disk. A failover then loses no "
+            "commit, and takes about 20 s instead of 2 minutes.",
         ),
     ),
 )

@@ -24,9 +24,12 @@ def check_standby(service: Draft, report: Report) -> None:
         report.error(service.key_index("standby"), (*service.path, "standby"), text, "remove it")
     elif is_streaming(service):
         _check_streaming(service, report)
+    elif (standby := service.child("standby")).get("synchronous") is True:
+        text = "a copy that is made `every` so often cannot be synchronous"
+        fix = "for PostgreSQL, remove `every`; for other data, remove `synchronous`"
+        report.error(standby.key_index("synchronous"), (*standby.path, "synchronous"), text, fix)
     elif isinstance(every := service.child("standby").get("every"), int | float) and every < MIN_EVERY_S:
         text = "each copy pauses the service for a moment, so `every` must be at least 1m"
-        standby = service.child("standby")
         report.error(standby.index("every"), (*standby.path, "every"), text, "write e.g. `every: 15m`")
     elif not any(
         volume.is_written("name") and volume.get("read_only") is False for volume in service.drafts("volumes")

@@ -9,6 +9,7 @@ import msgspec
 
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView
 from zlayer.model.deployment import Service
+from zlayer.model.fencing_core import outage_for
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.node import NodeStats, OutageRecord, can_be_replaced
 from zlayer.model.storage.volumes import bound_volumes
@@ -179,6 +180,8 @@ def _can_be_replaced(cache: WatchCache, tables: Tables, allocation: Allocation, 
     place = (allocation.deployment, allocation.replica)
     keys = bound_volumes(service, *place, volumes) if service is not None else ()
     has_data = any(key in volumes and volumes[key].value.node == allocation.node for key in keys)
+    if service is not None and (node := cache.find(tables.nodes, allocation.node or "").value) is not None:
+        outage = outage_for(node, service, outage)
     return outage is _REMOVED or can_be_replaced(allocation, service, outage, has_data=has_data)
 
 

@@ -16,7 +16,15 @@ from zlayer.control import Secrets
 from zlayer.control.certificates import Certificates
 from zlayer.data import StandbyParts, Standbys
 from zlayer.data.databases.running import find_running
-from zlayer.data.standby.standby_core import forget_command, prepare_command, promote_command, watch_command
+from zlayer.data.standby.commits_core import READ_COMMAND
+from zlayer.data.standby.standby_core import (
+    forget_command,
+    inspect_command,
+    prepare_command,
+    probe_command,
+    promote_command,
+    watch_command,
+)
 from zlayer.errors import ConflictError, HostError, NotFoundError, UnreachableError
 from zlayer.link import work as w
 from zlayer.model.editions import KNOWN, EditionRecord
@@ -111,8 +119,8 @@ class Databases:
             for copy in copies:
                 self.rows[copy, COPY] = set(self.rows.setdefault((home, DATA), set()))
             return f"streaming 0.01 reserved 7001 {self.replied_at}" if copies else "- 0 reserved 7001"
-        assert argv in (promote_command(), forget_command())
-        return "1700000000.5\n"
+        answers = {READ_COMMAND: "{}", inspect_command(): "7 7 - -", probe_command(): "0 7", forget_command(): ""}
+        return "1700000000.5 7\n" if argv == promote_command() else answers[argv]
 
     def runs(self, deployment: str, node: NodeId) -> bool:
         """Return whether a replica of the deployment runs on the node, also if that node is cut off."""
@@ -279,7 +287,7 @@ async def test_the_last_copy_of_a_database_is_kept_and_can_take_over(tmp_path: P
 async def test_a_standby_that_no_longer_replies_does_not_count_as_current(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("zlayer.data.standby.standby_steps.SILENT_S", 0.2, raising=False)
+    monkeypatch.setattr("zlayer.data.standby.standby_upkeep.SILENT_S", 0.2)
     async with streaming(tmp_path) as (cluster, databases, standbys, _, _):
         databases.replied_at = 5
         await until(standbys, lambda view: (view.state, view.problem) == ("interrupted", "it does not reply"))

@@ -127,7 +127,7 @@ services:
   copied:
     image: {name: web}
     volumes: [{name: copied, target: /data}]
-    standby: {every: 1m}
+    standby: {every: 1m, synchronous: false}
   shared:
     image: {name: web}
     network: {share: db}

@@ -475,6 +475,7 @@ def test_a_postgresql_standby_makes_the_service_a_singleton() -> None:
         ("standby: {}", "exactly one volume"),
         ("standby: {every: 15m}", "has none that it writes to"),
         (DATA + "standby: {every: 5s}", "at least 1m"),
+        (DATA + "standby: {every: 5m, synchronous: true}", "cannot be synchronous"),
         ("standby: {}\nvolumes: [{host: /srv/db, target: /data}]", "exactly one volume"),
         ("standby: {}\nvolumes: [{name: data, target: /data, per_replica: true}]", "exactly one volume"),
         (DATA + "standby: {}\nscale: {mode: fixed, replicas: 2}", "standby allows only fixed with 1 replica"),

@@ -28,7 +28,7 @@ _GOOD_STATES = ("ready", "stopped")
 _CHANGING_STATES = ("pending", "deploying", "deleting")
 _GOOD_NODE_STATES = ("ready", "joined")
 _GOOD_CERTIFICATE_STATES = ("ok", "issuing", "self-signed")
-_ADVICE_KINDS = ("downtime", "no-backup", "no-volume", "target-images")
+_ADVICE_KINDS = ("downtime", "failover", "no-backup", "no-volume", "target-images")
 _MIN_ERROR_SHARE = 0.01  # share of a service's requests; fewer errors are not reported
 _MIN_ERROR_COUNT = 5
 

@@ -31,6 +31,8 @@ def describe_standby(standby: StandbyView) -> str:
     match standby.state:
         case "streaming":
             text = f"standby{where}, {_format_delay(standby.delay_s or 0.0)} behind"
+            text += ", synchronous" if standby.is_synchronous else ""
+            text += f", {standby.backlog_bytes >> 20} MiB to replay" if standby.backlog_bytes >> 20 else ""
         case "building":
             text = f"standby{where} copies the database for {format_age(standby.since)}"
         case "interrupted":
@@ -42,6 +44,8 @@ def describe_standby(standby: StandbyView) -> str:
         case "waiting":
             text = "no standby yet"
     text += f": {standby.problem}" if standby.problem else ""
+    if standby.why_one_copy:
+        text += "; commits have one copy" + (f": {standby.why_one_copy}" if standby.state == "streaming" else "")
     return f"{text}. Try: {standby.fix}" if standby.fix else text
 
 

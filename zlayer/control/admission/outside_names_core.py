@@ -144,7 +144,7 @@ INSIDE: Mapping[str, str] = MappingProxyType(
         "ContinuousPolicy": "keep_s every_s",
         "BackupKeep": "daily weekly monthly",
         "ProofPolicy": "every query",
-        "StandbyPolicy": "every_s",
+        "StandbyPolicy": "every_s synchronous",
     }
 )
 

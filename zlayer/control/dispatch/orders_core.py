@@ -25,6 +25,7 @@ from zlayer.model.allocation import AllocationView, Assignment
 from zlayer.model.cluster import LINK_PORT, SHARED, ClusterSettings, MeshPeer
 from zlayer.model.deployment import Service
 from zlayer.model.edge.names import NamedService
+from zlayer.model.fencing_core import has_streaming_standby
 from zlayer.model.ids import NodeId, container_id
 from zlayer.model.image import NeededImage
 from zlayer.model.network import MACHINE_NAMES, PolicyContainer, PolicyEndpoint, PolicyService
@@ -249,6 +250,7 @@ def _containers_of(views: Iterable[AllocationView], indexes: Mapping[str, Servic
                     address6=status.address6,
                     networks=networks_of(allocation.deployment, service),
                     is_lost=view.is_node_lost,
+                    has_standby=has_streaming_standby(service),
                     closed_to=closed_networks(allocation.deployment, service),
                 )
             )

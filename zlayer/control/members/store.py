@@ -22,6 +22,7 @@ from zlayer.control.members.upkeep import Upkeep, add_member, list_members
 from zlayer.control.members.voters_core import Member
 from zlayer.errors import ForbiddenError, HostError, StoreUnavailableError
 from zlayer.model.cluster import PEER_PORT, MemberInvitation, MemberRecord
+from zlayer.model.fencing_core import can_be_outvoted
 from zlayer.model.ids import NodeId
 from zlayer.store import Tables
 from zlayer.store.etcd import EtcdStore, check_not_replaced
@@ -53,6 +54,7 @@ class MemberStore(EtcdStore):
         self._process = MemberProcess(files, config.store)
         self._tasks: list[asyncio.Task[None]] = []
         self._refused = ""
+        self._voters = 0  # 0: not known yet
         self._upkeep: Upkeep | None = None  # None until this member's ID is known
 
     @property
@@ -92,6 +94,10 @@ class MemberStore(EtcdStore):
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await super().close()
+
+    def can_be_outvoted(self) -> bool:
+        """Return whether the store has a majority without this server; True while that is not known."""
+        return not self._voters or can_be_outvoted(is_voter=self.record.is_voter, voters=self._voters)
 
     async def members(self) -> Sequence[Member]:
         """Return all members of the store, with their state."""
@@ -202,6 +208,7 @@ class MemberStore(EtcdStore):
             for member in listed
             if f"{member.id:x}" != record.id and member.client_urls
         )
+        self._voters = sum(not member.is_learner for member in listed)
         is_voter = not next(member.is_learner for member in listed if f"{member.id:x}" == record.id)
         record = msgspec.structs.replace(record, others=others, is_voter=is_voter)
         if record != self.record:

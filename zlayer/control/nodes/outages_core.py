@@ -3,7 +3,7 @@
 A node whose lease has expired is `unknown`: its replicas may still run. After `lost_s` without a report it is `lost`,
 and replicas that can run elsewhere are replaced. What must never run twice is replaced when the node is `gone`: after
 `gone_s` it has stopped these replicas itself (agent/fence.py), or an operator has confirmed that it runs nothing.
-Servers stop nothing themselves, since no other node could decide to start it again.
+Which nodes stop which services is decided in model/fencing_core.py.
 
 Silence counts from the start of this control process, where that is later: nodes cannot report to a server that is
 down.
@@ -12,6 +12,7 @@ down.
 import msgspec
 
 from zlayer.config import NodeLimits
+from zlayer.model.fencing_core import can_be_gone, find_deadlines
 from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
 
 
@@ -57,11 +58,11 @@ def detect_outage(
         return OutageRecord(state="unknown", since=now), now + max(0.0, limits.lost_s - limits.lease_s)
     # `since` is now the time of its last report
     since = max(before.since if before.since <= now else 0.0, listening_since) - limits.lease_s
-    lost_at, gone_at = since + limits.lost_s, since + limits.gone_s
+    lost_at, gone_at = since + limits.lost_s, since + find_deadlines(limits).elsewhere_s
     state = before.state
     if now >= lost_at and state == "unknown":
         state = "lost"
-    if now >= gone_at and node.role == "worker":
+    if now >= gone_at and can_be_gone(node):
         state = "gone"
     wake_at = min((at for at in (lost_at, gone_at) if at > now), default=None)
     return msgspec.structs.replace(before, state=state), wake_at

@@ -7,12 +7,13 @@ from functools import partial
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
 from zlayer.model.storage.data import CLUSTER_REPOSITORY
-from zlayer.model.storage.former_data import MAY_BE_NEWER, STRAY_STANDBY, rank_stray
+from zlayer.model.storage.former_data import MAY_BE_NEWER, STRAY_STANDBY, TAKEOVER_LEFT, rank_stray
 from zlayer.model.storage.own_files import describe_unmounted
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 
 STATE = "cluster state"  # subject of problems with backups of the cluster's own state
 GAP_LISTED_S = 86400.0
+FAILOVER_LISTED_S = 3600.0
 _SUMMARIES = {
     "failed": "backups of {} fail",
     "late": "the last good backup of {} is too old",
@@ -144,7 +145,7 @@ def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             )
     for standby in status.standbys:
         subject = f"standby of {standby.service}"
-        if standby.state in ("waiting", "interrupted"):
+        if standby.state in ("waiting", "interrupted") or (standby.state == "streaming" and standby.problem):
             yield _of_service(standby.service)(
                 subject=subject,
                 summary=f"{standby.service} has no current standby",
@@ -152,8 +153,45 @@ def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
                 command=standby.fix,
                 since=standby.since,
             )
+        elif standby.state == "streaming" and standby.why_one_copy:
+            yield _of_service(standby.service)(
+                subject=subject,
+                summary=f"commits of {standby.service} have one copy",
+                cause=standby.why_one_copy,
+                command=f"zlayer events {standby.service}",
+            )
         else:
             yield (Good if standby.state == "streaming" else Undecided)("backup", subject)
+
+
+def find_failovers(status: ClusterStatus, now: float) -> Iterator[Finding]:
+    """Yield the recent failovers, and the former databases that may have commits which their standbys lacked."""
+    for standby in status.standbys:
+        if standby.failover and now < standby.failover_at + FAILOVER_LISTED_S:
+            yield _of_service(standby.service, "failover")(
+                subject=standby.service,
+                summary=f"{standby.service} has failed over to its standby",
+                cause=standby.failover,
+                command=f"zlayer events {standby.service}",
+                since=standby.failover_at,
+                is_due=True,
+                occurrence=f"{standby.failover_at:.0f}",
+            )
+    names = {node.id: node.name for node in status.nodes}
+    for former in status.formers:
+        is_kept = former.node in names and not (former.pending or former.is_ordered or former.is_returning)
+        if former.why == TAKEOVER_LEFT and former.is_only_copy and is_kept:
+            volume, node = volume_name(former.volume), names[former.node]
+            yield Problem(
+                kind="stray-data",
+                subject=f"{volume} on {node}, {former.id}",
+                summary=f"{node} has a former copy of volume {volume}, which may have commits that the database lacks",
+                cause="the standby was not synchronous when it took over",
+                command=f"zlayer volume describe {volume}; once you need none of those commits: "
+                f"zlayer volume rm {volume} --former {former.id}",
+                deployment=former.volume[0],
+                since=former.at,
+            )
 
 
 def find_stray_data(status: ClusterStatus, _now: float) -> Iterator[Finding]:

@@ -43,6 +43,7 @@ FINDERS: Sequence[Callable[[ClusterStatus, float], Iterable[Finding]]] = (
     backups_core.find_unsent_changes,
     backups_core.find_lost_targets,
     backups_core.find_broken_copies,
+    backups_core.find_failovers,
     backups_core.find_stray_data,
     backups_core.find_unprotected_data,
     backups_core.find_unmounted_databases,

@@ -46,6 +46,7 @@ KINDS: Mapping[str, Kind] = {
     "target": Kind("the backup target {} can be read again", "degraded_after_s", has_good=True),
     "fork": Kind("the fork of the {} is settled"),
     "record": Kind("the records of the {} can be read again"),
+    "failover": Kind("", is_repeated=False),
     "stray-data": Kind(""),
     "messages": Kind("messages can be sent again"),
     "no-volume": Kind(

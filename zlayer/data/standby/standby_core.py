@@ -10,6 +10,15 @@ import hmac
 
 import msgspec
 
+from zlayer.data.standby.settings_core import (
+    FOR_STANDBY,
+    LIMITS,
+    MARK,
+    RAISE_LIMITS,
+    READ_PART,
+    SETTINGS_FILES,
+    WRITE_PARTS,
+)
 from zlayer.model.deployment import (
     BackupPolicy,
     Deployment,
@@ -41,15 +50,21 @@ export PGCONNECT_TIMEOUT=10
 ask() {{ psql --no-psqlrc -qAt -v ON_ERROR_STOP=1 -d postgres "$@"; }}
 set -e
 """
+_IN_FOLDER = _ADMIN + """folder=$(ask -c 'show data_directory')\ncd "$folder"\n"""
+_ON_STANDBY = f"unset {PASSWORD}\n"  # there, it is the password of the role that replicates
+_RECEIVED = "coalesce(greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0', 0)"
 _LIMIT_SLOT = f"limit_slot() {{\nask <<'end'\n{LIMIT_SLOTS}end\n}}\n"
 _PREPARE = """\
 ask <<'end'
 \\set hash `printf %s "$STANDBY_HASH"`
+set synchronous_commit = local;
 set log_statement = none;
 set log_min_duration_statement = -1;
 set log_min_error_statement = panic;
 select 'create role zlayer_standby' where not exists (select from pg_roles where rolname = 'zlayer_standby') \\gexec
 alter role zlayer_standby with login replication nosuperuser nocreatedb nocreaterole password :'hash';
+-- An earlier standby may still be connected
+select count(pg_terminate_backend(pid)) from pg_stat_replication where usename = 'zlayer_standby' \\gset
 end
 rules=$(ask -c 'show hba_file')
 grep -q zlayer_standby "$rules" || printf '\\nhost replication zlayer_standby all scram-sha-256\\n' >>"$rules"
@@ -60,7 +75,10 @@ ask -F ' ' -c "select current_setting('server_version_num'), current_setting('po
 """
 _COPY = """\
 folder=$1 address=$2 port=$3 build=$4
-[ "$(cat "$folder/zlayer-standby" 2>/dev/null)" = "$build" ] && exit 0  # an earlier attempt has copied everything
+if [ "$(cat "$folder/zlayer-standby" 2>/dev/null)" = "$build" ]; then  # an earlier attempt has copied everything
+    cd "$folder" && raise_limits
+    exit
+fi
 set -e
 unset PGOPTIONS PGSERVICE PGSSLMODE PGHOSTADDR PGTARGETSESSIONATTRS
 primary="host=$address port=$port user=zlayer_standby application_name=zlayer_standby"
@@ -74,9 +92,11 @@ rm -rf "$folder"/* "$folder"/.[!.]*
 psql --no-psqlrc -qw "$primary replication=true" -c 'DROP_REPLICATION_SLOT zlayer_standby' >/dev/null 2>&1 || true
 pg_basebackup -w -d "$primary" -D "$folder" -R -X stream -C -S zlayer_standby -c fast
 settings=$folder/postgresql.auto.conf
-sed '/^primary_/d' "$settings" >"$settings.new"  # without the password, which is in the environment
+for_standby "$settings" >"$settings.new"  # without the password, which is in the environment
 printf "primary_conninfo = '%s'\\nprimary_slot_name = 'zlayer_standby'\\n" "$primary" >>"$settings.new"
 mv "$settings.new" "$settings"
+rm -f "$folder/zlayer-settings"
+(cd "$folder"; raise_limits)
 printf %s "$build" >"$folder/zlayer-standby"
 [ "$(id -u)" != 0 ] || chown -R postgres: "$folder"
 sync
@@ -86,12 +106,29 @@ limit_slot >/dev/null || true
 ask -F ' ' <<'end'
 select coalesce(max(state), '-'), coalesce(extract(epoch from max(replay_lag)), 0),
     coalesce((select wal_status from pg_replication_slots where slot_name = 'zlayer_standby'), 'lost'),
-    (select system_identifier from pg_control_system()), coalesce(extract(epoch from max(reply_time)), 0)
+    (select system_identifier from pg_control_system()), coalesce(extract(epoch from max(reply_time)), 0),
+    pg_current_wal_flush_lsn() - '0/0'
 from pg_stat_replication where application_name = 'zlayer_standby'
 end
+digest | grep . || echo unknown
+"""
+_INSPECT = f"""\
+{LIMITS}ask -F ' ' -v limits="$(limits | tr ' \\n' '=,')" <<'end'
+select {_RECEIVED}, coalesce(pg_last_wal_replay_lsn() - '0/0', 0), coalesce(string_agg(one, ','), '-')
+from unnest(string_to_array(rtrim(:'limits', ','), ',')) one
+where current_setting(split_part(one, '=', 1), true)::int < split_part(one, '=', 2)::int
+end
+cat zlayer-settings 2>/dev/null || echo -
+"""  # noqa: S608 - constants
+# pg_isready exits with 2 if there is no answer; a server that starts or refuses the login has answered
+_PROBE = f"""\
+code=0
+(unset PGSERVICE PGSSLMODE PGHOSTADDR; pg_isready -q -h "$PRIMARY_HOST" -p "$PRIMARY_PORT" -t 3) || code=$?
+ask -F ' ' -c "select ($code <> 2)::int, {_RECEIVED}"
 """
 _FORGET = f"""\
 ask <<'end'
+set synchronous_commit = local;
 select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'zlayer_standby';
 drop role if exists zlayer_standby;
 {RELEASE_LIMIT}end
@@ -106,11 +143,14 @@ _LAST_SHUTDOWN = """\
 ask -c checkpoint -c "select coalesce(max(extract(epoch from checkpoint_time)), 0) from pg_control_checkpoint()
     where checkpoint_lsn = redo_lsn and pg_last_wal_replay_lsn() - checkpoint_lsn <= 160"
 """
-_PROMOTE = """\
+_PROMOTE = f"""\
 [ "$(ask -c 'select pg_is_in_recovery()')" = f ] || [ "$(ask -c 'select pg_promote(true, 50)')" = t ]
-ask -c "select coalesce(extract(epoch from pg_last_xact_replay_timestamp()), 0)"
+ask -F ' ' -c "select coalesce(extract(epoch from pg_last_xact_replay_timestamp()), 0), {_RECEIVED}"
+cp -p postgresql.auto.conf zlayer-settings
+sed '/{MARK}$/d' postgresql.auto.conf >zlayer-settings
+mv zlayer-settings postgresql.auto.conf
 ask -c 'alter system reset primary_conninfo' -c 'alter system reset primary_slot_name' -c checkpoint
-"""
+"""  # noqa: S608 - constants
 
 
 class PrimarySettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -130,6 +170,17 @@ class Replication(msgspec.Struct, frozen=True, kw_only=True):
     is_catching_up: bool = False
     system_id: str = ""  # of the primary; another one means that its database was created again
     replied_at: float = 0.0  # the standby's last reply, by its own clock; it replies every 10 s. 0: not known
+    position: int = 0  # the end of the primary's write-ahead log, in bytes
+    settings: str = "-"  # a digest of the primary's configuration files
+
+
+class Replay(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of a standby, as it sees itself. Positions are bytes of the write-ahead log."""
+
+    received: int
+    replayed: int
+    lacking: str = ""  # the settings that it needs to replay further, as NAME=VALUE,…
+    settings: str = "-"  # `Replication.settings` of the files that it got last
 
 
 def standby_name(deployment: str, service: str) -> str:
@@ -166,12 +217,12 @@ def read_settings(output: str) -> PrimarySettings:
 def watch_command() -> tuple[str, ...]:
     """Return the command that asks the primary about the standby, for `read_replication`. It also keeps the
     standby's slot from filling the primary's disk."""
-    return ("sh", "-c", _ADMIN + _LIMIT_SLOT + _WATCH)
+    return ("sh", "-c", _IN_FOLDER + SETTINGS_FILES + _LIMIT_SLOT + _WATCH)
 
 
 def read_replication(output: str) -> Replication:
     """Return the state of the standby. Raises ValueError."""
-    state, delay, slot, system_id, replied_at, *_ = *output.split(), "", ""
+    state, delay, slot, system_id, replied_at, position, settings, *_ = *output.split(), "", "", "", ""
     return Replication(
         is_streaming=state == "streaming",
         delay_s=max(0.0, float(delay)),
@@ -179,7 +230,36 @@ def read_replication(output: str) -> Replication:
         is_catching_up=state not in ("streaming", "-"),
         system_id=system_id,
         replied_at=float(replied_at or 0),
+        position=int(position or 0),
+        settings=settings or "-",
     )
+
+
+def inspect_command() -> tuple[str, ...]:
+    """Return the command that asks the standby whether it replays, for `read_replay`."""
+    return ("sh", "-c", _ON_STANDBY + _IN_FOLDER + _INSPECT)
+
+
+def read_replay(output: str) -> Replay:
+    """Return the standby's own state. Raises ValueError."""
+    received, replayed, lacking, settings, *_ = *output.split(), "-"
+    return Replay(received=int(received), replayed=int(replayed), lacking=lacking.strip("-"), settings=settings)
+
+
+def probe_command() -> tuple[str, ...]:
+    """Return the command by which the standby calls PRIMARY_HOST at PRIMARY_PORT. It prints 1 if the primary answers,
+    else 0, and then the position that the standby has received."""
+    return ("sh", "-c", _ON_STANDBY + _ADMIN + _PROBE)
+
+
+def read_part_command() -> tuple[str, ...]:
+    """Return the command that prints the part with the number PART of an archive of the configuration files."""
+    return ("sh", "-c", _IN_FOLDER + READ_PART)
+
+
+def write_parts_command() -> tuple[str, ...]:
+    """Return the command that gives the standby the archive in PART0, PART1 and so on, whose files have DIGEST."""
+    return ("sh", "-c", _ON_STANDBY + _IN_FOLDER + WRITE_PARTS)
 
 
 def forget_command() -> tuple[str, ...]:
@@ -195,24 +275,37 @@ def shut_down_command() -> tuple[str, ...]:
 def last_shutdown_command() -> tuple[str, ...]:
     """Return the command that prints when the primary shut down, if that is the last thing which the standby has
     replayed, so that it lacks nothing; else 0."""
-    return ("sh", "-c", _ADMIN + _LAST_SHUTDOWN)
+    return ("sh", "-c", _ON_STANDBY + _ADMIN + _LAST_SHUTDOWN)
 
 
 def promote_command() -> tuple[str, ...]:
-    """Return the command that makes the standby a primary, and prints the time of its last transaction. It can be
-    repeated."""
-    return ("sh", "-c", _ADMIN + _PROMOTE)
+    """Return the command that makes the standby a primary, and prints the time of its last transaction and the
+    position that it had received. It can be repeated."""
+    return ("sh", "-c", _ON_STANDBY + _IN_FOLDER + _PROMOTE)
 
 
 def standby_deployment(
-    name: str, source: str, spec: Service, *, nodes: tuple[str, ...], secret: str, copy_args: tuple[str, ...]
+    name: str,
+    source: str,
+    spec: Service,
+    *,
+    nodes: tuple[str, ...],
+    secret: str,
+    copy_args: tuple[str, ...],
+    limits: str = "",
 ) -> Deployment:
     """Return the deployment that runs the standby of the service `source` (DEPLOYMENT/SERVICE).
 
     It has its own volume and no endpoints, and starts on one of `nodes`. `copy_args`: the database's folder, the
-    address and port of the primary, and what identifies this copy.
+    address and port of the primary, and what identifies this copy. Other `limits` restart it.
     """
-    script = ("sh", "-c", f"# copies the running database\n{POSTGRES_TOOLS}{_COPY}", "sh", *copy_args)
+    script = (
+        "sh",
+        "-c",
+        f"# copies the running database\n# {limits}\n{POSTGRES_TOOLS}{RAISE_LIMITS}{FOR_STANDBY}{_COPY}",
+        "sh",
+        *copy_args,
+    )
     copy = InitStep(id="copy", action=RunCommand(argv=script), timeout_s=COPY_S)
     service = msgspec.structs.replace(
         spec,

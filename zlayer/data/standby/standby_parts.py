@@ -31,8 +31,11 @@ class StandbyParts(msgspec.Struct, frozen=True, kw_only=True):
     limits: NodeLimits
 
 
-async def remove_copy(parts: StandbyParts, record: StandbyRecord, deployment: str) -> bool:
+async def remove_copy(
+    parts: StandbyParts, record: StandbyRecord, deployment: str, *, leaves_silent: bool = False
+) -> bool:
     """Remove a standby of `deployment`; its data becomes a former copy. Return False while it still stops.
+    `leaves_silent`: a node that does not report puts the data aside when it is back.
 
     Raises ConflictError while it could take over, and may have the last copy of the database; UnreachableError.
     """
@@ -51,7 +54,7 @@ async def remove_copy(parts: StandbyParts, record: StandbyRecord, deployment: st
     for key, volume in copies.items():
         stored = volumes[key].value
         home = nodes.get((stored.node or "",))
-        if home is not None and home.key not in parts.cache.snapshot(parts.tables.stats):
+        if home is not None and home.key not in parts.cache.snapshot(parts.tables.stats) and not leaves_silent:
             # Before the lock, which would cost two writes in each turn
             raise UnreachableError(
                 f"the former standby's node {home.value.name} does not report",
@@ -89,13 +92,17 @@ async def _put_aside(
         contained_in=None if record.is_only_copy or record.survivor else record.replaced_at,
         is_only_copy=bool(record.survivor),
     )
+    is_silent = (copy.node,) not in parts.cache.snapshot(parts.tables.stats)
     if is_image_volume(key):  # the database is in the named volume
-        await parts.nodes.ask(copy.node, RemoveVolume(volume=key))
+        if not is_silent:
+            await parts.nodes.ask(copy.node, RemoveVolume(volume=key))
         return
     formers = parts.tables.volume_formers
     # Recorded before the node renames the folder, so that the data is listed at every moment
     announced = msgspec.structs.replace(former, pending="keep volume", standby=key)
     await parts.cache.write(parts.tables, (), (formers.op_put(former.key, announced),))
+    if is_silent:
+        return
     try:
         call = ShiftFormer(volume=volume, former=former.id, step="keep volume", standby=key)
         has_data = await parts.nodes.ask(copy.node, call)

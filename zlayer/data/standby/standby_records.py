@@ -1,18 +1,49 @@
 """Reads and writes the records that the steps of a PostgreSQL standby decide on."""
 
+import asyncio
+from collections.abc import Mapping, Sequence
+
 import msgspec
 
+from zlayer.base.aio import Wakeup, cancel_and_wait
+from zlayer.data.node_calls import run_command
+from zlayer.data.standby.commits_core import Stall
 from zlayer.data.standby.standby_parts import StandbyParts
-from zlayer.data.volumes.former_copies import find_way_back
-from zlayer.errors import ConflictError
+from zlayer.data.volumes.former_copies import find_way_back, read_original
+from zlayer.errors import ConflictError, UnreachableError
 from zlayer.model.allocation import AllocationStatus, AllocationView
 from zlayer.model.deployment import Service
+from zlayer.model.fencing_core import has_fence
 from zlayer.model.ids import NodeId
-from zlayer.model.node import describe_mismatch
+from zlayer.model.node import NodeRecord, describe_mismatch
 from zlayer.model.records import Decision, Level
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
-from zlayer.model.storage.volumes import VolumeKey
+from zlayer.model.storage.volumes import VolumeKey, VolumeRecord
 from zlayer.store import Found, Operation, Record, node_name, replica_views, revision_key, service_key
+
+COMMAND_S = 90.0  # limit for a command in a container
+WATCH_S = 10.0  # the same for a regular check
+
+
+class Observations(msgspec.Struct, kw_only=True):
+    """What this leader has seen of one standby over time. Times are of its own clock, so the next leader starts
+    again."""
+
+    stall: Stall | None = None
+    barriers: dict[str, int] = {}  # by period, see commits_core.py
+    barrier_for: tuple[str, AllocationStatus] | None = None  # a period without one, and the primary
+    barrier_wanted: Wakeup = msgspec.field(default_factory=Wakeup)
+    unanswered_since: float | None = None  # the database's node does not answer the leader
+    unreached_since: float | None = None  # the database does not answer the standby
+    probed: Wakeup = msgspec.field(default_factory=Wakeup)  # notified after each probe
+    received: int = -1  # the standby's position at its last probe
+    received_since: float = 0.0
+    probed_at: float = 0.0  # the start of that probe
+    unreached_s: float = 0.0
+    faulty_since: float | None = None  # the database's machine cannot run it
+    replay_stall: Stall | None = None
+    follow_at: dict[int, int] = {}  # by revision: a position of the primary after its start with that revision
+    promoted_at: float | None = None
 
 
 class StandbyRecords:
@@ -26,7 +57,10 @@ class StandbyRecords:
         spec: Service,
         revision: int,
         stored: Record[StandbyRecord],
+        memory: Observations,
     ) -> None:
+        self._memory = memory
+        self._wants_synchronous = spec.standby is not None and spec.standby.synchronous
         self._parts = parts
         self._tables = parts.tables
         self._cache = parts.cache
@@ -38,7 +72,9 @@ class StandbyRecords:
         self._spec = spec
         self._revision = revision
         self._stored: Record[StandbyRecord] | Found[StandbyRecord] = stored
+        self._initial = stored
         self._record = stored.value
+        self._logs = f"zlayer logs {self._record.copy}/{spec.name}"
         volume = self._find_volume_name()
         self._volume: VolumeKey = (deployment.lower(), volume)
         self._copy_volume: VolumeKey = (self._record.copy.lower(), volume)
@@ -63,7 +99,65 @@ class StandbyRecords:
                 why="the cluster has one node" if len(nodes) == 1 else "`placement` allows no other node",
                 fix="add a node: zlayer token create",
             )
-        return tuple(others)
+        own, copy = self._find_deployed(), self._find_copy()
+        placed = (copy.allocation.node if copy is not None else None) or self._record.node
+        if own is not None and self._name_of(placed) in {*others} & {*own.placement.nodes}:
+            return own.placement.nodes  # another list would restart the standby
+        preferred = sorted(node.name for node in self._list_free_nodes(home) if has_fence(node))
+        return tuple(preferred if preferred and self._wants_synchronous else others)
+
+    def _list_free_nodes(self, home: NodeId) -> list[NodeRecord]:
+        """Return the nodes that would accept a new standby now."""
+        stats = self._cache.snapshot(self._tables.stats)
+        return [
+            node
+            for node in (record.value for record in self._cache.snapshot(self._tables.nodes).values())
+            if node.id != home and (node.id,) in stats and not stats[node.id,].value.full_disk
+            if not (
+                node.is_drained or node.is_cordoned or node.service or describe_mismatch(node, self._spec.placement)
+            )
+        ]
+
+    def _is_indispensable(self, node: NodeId | None) -> bool:
+        """Return whether the store needs the node. If it were lost, no leader could end the commits' wait for it."""
+        record = self._cache.find(self._tables.nodes, node or "").value
+        return record is not None and not has_fence(record)
+
+    def _find_deployed(self) -> Service | None:
+        """Return the standby's own service."""
+        deployed = self._cache.find(self._tables.deployments, self._record.copy.lower()).value
+        return deployed.spec.services.get(self._spec.name) if deployed is not None else None
+
+    def _list_replicas(self, home: NodeId) -> list[AllocationView]:
+        """Return the service's replicas that should run on the node."""
+        views = replica_views(self._cache, self._tables).get(self._key, ())
+        return [view for view in views if view.allocation.node == home and view.allocation.desired == "running"]
+
+    def _find_primary(self, home: NodeId) -> AllocationStatus | None:
+        """Return the running database, also if it is not ready: its health check may wait for a commit."""
+        statuses = (view.status for view in self._list_replicas(home) if view.silent_since is None)
+        return next((status for status in statuses if status is not None and status.phase == "running"), None)
+
+    async def _run(
+        self,
+        replica: AllocationStatus,
+        argv: Sequence[str],
+        env: Mapping[str, str] | None = None,
+        timeout_s: float = WATCH_S,
+    ) -> str:
+        """Like `run_command`, but raise UnreachableError once the node's lease has expired: a failover must not wait
+        for the timeout."""
+        changed = self._cache.changed(self._tables.stats)
+        running = asyncio.create_task(run_command(self._nodes, replica, argv, env or {}, timeout_s), name=self._name)
+        running.add_done_callback(lambda _: changed.notify())
+        try:
+            while not running.done():
+                if not self._reports(replica.node):
+                    raise UnreachableError(f"{self._name_of(replica.node)} does not report", fix="zlayer node ls")
+                await changed.wait()
+            return running.result()
+        finally:
+            await cancel_and_wait(running)
 
     def _find_replica(self, home: NodeId) -> AllocationStatus:
         """Return the running database. Raises ConflictError."""
@@ -96,23 +190,31 @@ class StandbyRecords:
         state = "interrupted" if self._record.state == "streaming" else self._record.state
         await self._change(state=state, problem=problem, fix=fix)
 
-    async def _change(self, **fields: object) -> StandbyRecord | None:
+    async def _change(self, *events: Operation, **fields: object) -> StandbyRecord | None:
         """Change fields of the record. Return None when another writer has changed it."""
         changed = msgspec.structs.replace(self._record, **fields)
+        if not (changed.build and changed.period):
+            changed = msgspec.structs.replace(changed, period="", is_synchronous=False)
         if changed == self._record:
             return changed
         if changed.state != self._record.state:
             changed = msgspec.structs.replace(changed, since=self._now())
-        records = self._tables.standbys
-        put = records.op_put(self._key, changed)
-        if not await self._cache.write(self._tables, (records.compare(self._stored),), (put,)):
-            return None
-        self._stored = self._cache.find(records, *self._key)
-        self._record = changed
-        return changed
+        return changed if await self._write(changed, *events) else None
 
-    async def _note_event(self, text: str, level: Level) -> None:
-        await self._cache.write(self._tables, (), (self._event(text, level),))
+    async def _write(self, record: StandbyRecord, *events: Operation) -> bool:
+        """Replace the record. Return False when another writer has changed it."""
+        records = self._tables.standbys
+        writes = (records.op_put(self._key, record), *events)
+        revision = await self._cache.write(self._tables, (records.compare(self._stored),), writes)
+        if revision:  # the cache may have a later change already
+            self._stored, self._record = Found(self._key, record, revision), record
+        return bool(revision)
+
+    async def _build_again(self, reason: str) -> None:
+        """Give up the standby, which then never takes over. Its data becomes a former copy."""
+        state = "interrupted" if self._record.has_data else self._record.state
+        event = self._event(f"the standby is built again: {reason}", "warning")
+        await self._change(event, state=state, build="", problem="it is built again", fix="")
 
     def _event(self, text: str, level: Level) -> Operation:
         event = Decision(
@@ -133,3 +235,16 @@ class StandbyRecords:
 
     def _name_of(self, node: NodeId | None) -> str:
         return node_name(self._cache, self._tables, node) if node else "?"
+
+    def _is_outdated(self, home: VolumeRecord) -> bool:
+        """Return whether the service's data was replaced after the standby was built."""
+        return home.replaced_at != self._record.replaced_at or self._restored_at() > self._record.restored_at
+
+    async def _is_empty(self, volume: VolumeKey) -> bool:
+        return await read_original(self._cache, self._tables, self._nodes, volume) == "empty"
+
+    def _restored_at(self) -> float:
+        """Return when a restore, or its undo, last replaced the service's data; 0: not in the last days."""
+        restores = self._cache.snapshot(self._tables.data_restores).items()
+        times = [record.value.at for key, record in restores if key[:2] == self._key and not record.value.is_loading]
+        return max(times, default=0.0)

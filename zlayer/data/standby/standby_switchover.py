@@ -38,9 +38,10 @@ class Switchover(StandbyRecords):
         *,
         is_silent: bool = False,
         switchover: Literal["", "stopping"] = "",
+        quiet_position: int | None = None,
     ) -> bool:
         """Lock the volume and stop the service's replica, in one transaction. Return whether that was written.
-        `is_silent`: the node will not report the stop."""
+        `is_silent`: the node may not report the stop."""
         now, tables = self._now(), self._tables
         guards: list[Compare] = [
             *further_guards,
@@ -51,7 +52,14 @@ class Switchover(StandbyRecords):
         ]
         locked = msgspec.structs.replace(home.value, busy=TAKEN_OVER, claim=TAKEOVER, busy_until=now + LOCKED_S)
         record = msgspec.structs.replace(
-            self._record, state="promoting", since=now, lost_node=node, switchover=switchover, problem="", fix=""
+            self._record,
+            state="promoting",
+            since=now,
+            lost_node=node,
+            switchover=switchover,
+            quiet_position=quiet_position,
+            problem="",
+            fix="",
         )
         writes: list[Operation] = [
             tables.volumes.op_put(self._volume, locked),

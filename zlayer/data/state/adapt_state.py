@@ -270,6 +270,7 @@ async def mark_survivors(tables: Tables) -> list[Operation]:
         if record.value.has_data:
             is_current = record.value.state == "streaming" or record.value.is_heir
             marked = msgspec.structs.replace(record.value, survivor="current" if is_current else "behind")
+            marked = msgspec.structs.replace(marked, period="", is_synchronous=False)  # it may have ended since
             writes.append(tables.standbys.op_put(record.key, marked))
     return writes
 

@@ -120,11 +120,12 @@ class FormerCopies:
         cache, tables, node = self._cache, self._tables, (former.node,)
         is_known, reports = node in cache.snapshot(tables.nodes), node in cache.snapshot(tables.stats)
         formers = (stored.value for stored in self._records() if stored.key != former.key)
+        standby = cache.snapshot(tables.volumes).get(former.standby or ())
         return Surroundings(
             node="removed" if not is_known else "reports" if reports else "silent",
             home=cache.find(tables.volumes, *former.volume).value,
             others=[other for other in formers if (other.volume, other.node) == (former.volume, former.node)],
-            has_standby=former.standby in cache.snapshot(tables.volumes),
+            has_standby=standby is not None and standby.value.node == former.node,
             original=original,
         )
 
@@ -134,7 +135,8 @@ class FormerCopies:
             case "put aside":
                 await self._put_aside(stored)
             case "follow standby":
-                is_ordered = not await self._shift(former, "check") or former.is_ordered
+                call = ShiftFormer(volume=former.volume, former=former.id, step="keep volume", standby=former.standby)
+                is_ordered = not await self._nodes.ask(former.node, call) or former.is_ordered
                 await self._write(stored, replace(former, pending="", standby=None, is_ordered=is_ordered))
             case "count" if passed_s:
                 await self._write(stored, replace(former, kept_s=former.kept_s + passed_s))

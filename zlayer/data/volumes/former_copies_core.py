@@ -12,7 +12,7 @@ from zlayer.model.storage.volumes import VolumeRecord
 Step = Literal[
     "wait",
     "put aside",  # its node renames the folder
-    "follow standby",  # its node is asked whether the removal of a standby has left data
+    "follow standby",  # its node puts aside what the removal of a standby has left
     "count",  # the leader's running time is added to its age
     "measure",  # the volume's node is asked for `Surroundings.original`; then the step is decided again
     "order",  # its deletion is stored first, so that no operator can bring back what is being deleted
@@ -28,7 +28,7 @@ class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
     node: Literal["reports", "silent", "removed"] = "reports"
     home: VolumeRecord | None  # None: the volume was removed
     others: Sequence[FormerRecord] = ()  # the other former copies of the volume on that node
-    has_standby: bool = False  # the volume `FormerRecord.standby` still exists
+    has_standby: bool = False  # the volume `FormerRecord.standby` is still on that node
     original: Original | None = None  # None: the volume's node was not asked
 
 

@@ -18,6 +18,7 @@ from zlayer.link import Nodes
 from zlayer.link.work import (
     FinishCopy,
 )
+from zlayer.model.fencing_core import can_be_gone, has_stopped
 from zlayer.model.ids import NodeId
 from zlayer.model.records import Decision
 from zlayer.model.storage.former_data import FormerRecord, former_id
@@ -144,17 +145,22 @@ class StandbyTakeovers:
 
 def check_stopped(cache: WatchCache, tables: Tables, volumes: Volumes, plan: MovePlan) -> None:
     """Raise ConflictError while a node that does not report may still run a singleton of the plan."""
-    singletons = {service.name for service, _ in plan.replicas if service.placement.singleton}
+    singletons = {service.name: service for service, _ in plan.replicas if service.placement.singleton}
     for user in (user for key in plan.volumes for user in volumes.users(key)):
         node, outage = (
             cache.find(tables.nodes, user.node or "").value,
             cache.find(tables.outages, user.node or "").value,
         )
-        if user.service in singletons and node is not None and (outage is None or outage.state != "gone"):
+        if user.service not in singletons or node is None:
+            continue
+        stopped = has_stopped(node, singletons[user.service], outage)
+        standby = cache.find(tables.standbys, plan.deployment.lower(), user.service).value
+        if stopped != "yes" and (stopped != "unless replicating" or (standby is not None and standby.has_data)):
+            waiting = "wait 2 minutes, or " if stopped == "later" and can_be_gone(node) else ""
             raise ConflictError(
                 f"{node.name} may still run {plan.deployment}/{user.service}",
                 why="that service must never run twice (placement.singleton)",
-                fix=f"wait 2 minutes, or switch the node off and type: zlayer node lost {node.name}",
+                fix=f"{waiting}switch the node off and type: zlayer node lost {node.name}",
             )
 
 

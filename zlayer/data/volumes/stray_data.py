@@ -86,7 +86,9 @@ class StrayData:
         formers = (stored.value for stored in cache.snapshot(tables.volume_formers).values())
         # By name: the folder of a replica's volume is inside that of a shared one
         own = {stored.key[:2] for stored in volumes if stored.value.node in (node, None)}
-        own |= {former.volume[:2] for former in formers if former.node == node and former.pending}
+        own |= {
+            key[:2] for one in formers if one.node == node and one.pending for key in (one.volume, one.standby) if key
+        }
         moves = (stored.value for stored in cache.snapshot(tables.volume_moves).values())
         own |= {key[:2] for move in moves if move.target == node and not move.has_ended for key in move.volumes}
         return [stored for stored in self._list_lasting() if stored.key[:2] not in own]

@@ -15,6 +15,7 @@ STRAY = "it was found on this node"
 STRAY_STANDBY = "a recovery, as a standby"
 STRAY_FORMER = "a change that the restored state lacks"
 MAY_BE_NEWER = (STRAY, STRAY_STANDBY, STRAY_FORMER)  # of several copies, the one with the first reason is the newest
+TAKEOVER_LEFT = "a takeover"  # with `is_only_copy`, it may have acknowledged commits that the standby lacked
 OTHER_BRANCH = "a restore of another branch"  # the same of a folder that a rehearsal or a replaced server has left
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 
@@ -35,7 +36,7 @@ class FormerRecord(msgspec.Struct, frozen=True, kw_only=True):
     has_plain_name: bool = False  # the folder is `.NAME.former`: an earlier release has named it
     # `VolumeRecord.replaced_at` of the volume that contains this data; None: the copy may have unique changes
     contained_in: float | None = None
-    is_only_copy: bool = False  # the volume was released, and has started again without this data
+    is_only_copy: bool = False  # the volume continues without this data, or a part of it: the copy does not expire
     is_ordered: bool = False  # an operator has asked for its deletion
     is_returning: bool = False  # it is about to become the volume
     is_replaced: bool = False  # while `pending`: another former copy on this node is about to become the volume

@@ -10,6 +10,10 @@ from zlayer.model.storage.database_logins import POSTGRES_LOGIN
 OLDEST_VERSION = 130000  # has wal_status and max_slot_wal_keep_size
 BACKUP_SLOT = "zlayer_backup_"  # the start of the name
 OWN_SLOTS = f"slot_name ~ '^(zlayer_standby$|{BACKUP_SLOT})'"
+SYNCHRONOUS_NAMES = "synchronous_standby_names"
+OWN_NAMES = "zlayer_standby, zlayer_period_"  # how the values start that zlayer gives to that setting
+STANDBY_SENDER = """pg_stat_replication
+    where pid = (select active_pid from pg_replication_slots where slot_name = 'zlayer_standby')"""
 # A standby's role exists before its slot
 _IS_USED = f"""(exists (select from pg_replication_slots where {OWN_SLOTS})
     or exists (select from pg_roles where rolname = 'zlayer_standby'))"""  # noqa: S608 - constants

@@ -41,6 +41,19 @@ class StandbyRecord(msgspec.Struct, frozen=True, kw_only=True):
     # Set by a restore of the state, until the database answers again: the standby may have the newest data. current: it
     # was streaming, and takes over if the database's volume is lost
     survivor: Literal["", "current", "behind"] = ""
+    # See data/standby/commits_core.py
+    period: str = ""  # ID of the period in which commits wait for the standby; empty: they should not
+    is_synchronous: bool = False  # the standby has every acknowledged commit
+    waiting_volume: str = ""  # name of the volume whose settings may still let commits wait
+    last_period: str = ""  # the ID in those settings
+    why_one_copy: str = ""
+    limits: str = ""  # the higher settings for which the standby was last restarted
+    backlog_bytes: int = 0  # received, but not replayed; a promotion replays it first
+    # Of a takeover that relies on the standby's silence: its position then. The promotion clears it if nothing more
+    # has arrived; otherwise the takeover waits for the former primary's fence again.
+    quiet_position: int | None = None
+    failover: str = ""  # describes the last takeover that was not planned
+    failover_at: float = 0.0
 
     @property
     def is_heir(self) -> bool:
@@ -67,3 +80,8 @@ class StandbyView(msgspec.Struct, frozen=True, kw_only=True):
     fix: str = ""
     can_switch_over: bool = False  # it takes over without a loss when the database's node is drained
     is_heir: bool = False  # after a restore of the state: it takes over if the database's volume is lost
+    is_synchronous: bool = False  # it has every acknowledged commit
+    why_one_copy: str = ""  # why it is not synchronous, although the service asks for that
+    backlog_bytes: int = 0  # write-ahead log that it has to replay before it takes over
+    failover: str = ""  # the last failover, with what it may have lost
+    failover_at: float = 0.0  # Unix seconds

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -22,6 +23,7 @@ from zlayer.model.allocation import Allocation, AllocationStatus, Assignment, Ph
 from zlayer.model.deployment import Service
 from zlayer.model.edge.cache import AskedPurge
 from zlayer.model.edge.routing import RoutingApplied
+from zlayer.model.fencing_core import has_fence
 from zlayer.model.ids import AllocationId, ContainerId, NodeId, container_id
 from zlayer.model.image import NeededImage, services_by_image
 from zlayer.model.machine_grants import with_grants
@@ -48,6 +50,7 @@ from zlayer.node.agent.network.endpoint_logins import EndpointLogins
 from zlayer.node.agent.network.node_routing import NodeRouting
 from zlayer.node.agent.network.repair import NetworkRepair
 from zlayer.node.agent.network.sign_in_gate import SignInGate
+from zlayer.node.agent.node_fence import NodeFence, Running
 from zlayer.node.agent.orphans import Orphans
 from zlayer.node.agent.replica.init_steps import step_container
 from zlayer.node.agent.replica.isolated_container import isolated_container, without_lost_container
@@ -66,6 +69,8 @@ log = logging.getLogger(__name__)
 IN_USE: frozenset[Phase] = frozenset({"creating", "running", "stopping"})  # phases in which a replica has its devices
 
 WAKE_CHECK_S = 1.0
+VOTERS_CHECK_S = 1.0
+ASK_S = 15.0  # limit for asking a database about its standby
 
 
 def _unseal_nothing(sealed: SealedCertificates) -> NodeCertificates:
@@ -111,8 +116,10 @@ class Agent:
         self._proxy = proxy
         self._clock = clock
         self._config = config
-        has_fence = node.role == "worker" or node.is_fenced
-        self._fence = Fence(paths.run / "fence.json", config.nodes, self._recheck_replicas) if has_fence else None
+        open_fence = partial(Fence, limits=config.nodes, on_change=self._recheck_replicas)
+        self._fence = NodeFence(node, paths.run, config.nodes, open_fence, self._list_running)
+        # Whether the store has a majority without this server; None: this node has no member of etcd
+        self.can_be_outvoted: Callable[[], bool] | None = None
         self._singleton_changed = Wakeup()
         self._replicas: dict[AllocationId, Replica] = {}
         self._strays: dict[AllocationId, str] = {}  # deployments of replicas that still ran when the orders lacked them
@@ -124,7 +131,7 @@ class Agent:
             proxy,
             clock,
             self._note_usage,
-            self._fence,
+            self._fence.servers,
             config.nodes.lease_s,
             unreached_nodes,
             paths.data,
@@ -237,7 +244,8 @@ class Agent:
             ("sleepers", self._wake_missed_replicas),
             ("images", self.image_collector.turn),
             ("disk", self._survey.turn),
-            ("fence", self._maintain_fence),
+            *([("fence", self._maintain_fence), ("standby contact", self._ask_standbys)] * has_fence(self._node)),
+            *([("voters", self._follow_voters)] * (self.can_be_outvoted is not None)),
             ("names", self._routing.follow_names),
             ("connections", self._routing.connections.turn),
             ("data", self._remove_volumes_of_old_services),
@@ -248,19 +256,13 @@ class Agent:
         services = (replica.state.assignment.service for replica in tuple(self._replicas.values()))
         return with_grants(self._config.policy, (service for service in services if service.writes_to_host))
 
-    def is_fenced(self, service: Service) -> bool:
+    def is_fenced(self, service: Service, allocation: AllocationId | None = None) -> bool:
         """Whether the service must not run here now, because another node may start it soon."""
-        return self._fence is not None and self._fence.is_closed and self._may_start_elsewhere(service)
-
-    def _may_start_elsewhere(self, service: Service) -> bool:
-        """Whether another node takes over the service when this one is silent: singletons of workers, and of servers
-        only databases with a standby."""
-        has_standby = service.standby is not None and service.standby.is_streaming
-        return service.placement.singleton and (self._node.role == "worker" or has_standby)
+        return self._fence.is_closed(service, allocation)
 
     def awaits_orders(self, service: Service) -> bool:
         """Whether the service must not start before the first orders: its standby may have taken over meanwhile. That
-        matters on servers, which have no fence."""
+        matters on servers without a fence."""
         return not self._has_orders.is_set() and service.standby is not None
 
     def awaits_stray(self, allocation: Allocation) -> bool:
@@ -343,17 +345,33 @@ class Agent:
     async def _maintain_fence(self) -> None:
         """Update the fence, and name the processes that the fence's watcher kills when this process cannot stop
         them."""
-        if self._fence is None:
-            await asyncio.Event().wait()  # waits until cancelled
-            return
-        self._fence.report_change()
-        singletons = (
-            replica
-            for replica in self._replicas.values()
-            if self._may_start_elsewhere(replica.state.assignment.service)
-        )
-        await asyncio.to_thread(self._fence.guard, [pid for replica in singletons if (pid := replica.status().pid)])
-        await self._singleton_changed.wait(self._fence.check_interval_s)
+        await self._fence.guard()
+        await self._singleton_changed.wait(self._fence.servers.check_interval_s)
+
+    async def _ask_standbys(self) -> None:
+        async def run(allocation: AllocationId, argv: tuple[str, ...]) -> str:
+            if (replica := self._replicas.get(allocation)) is None:
+                return ""
+            return (await self._services.runtime.exec(replica.container, argv, timeout_s=ASK_S)).stdout.decode()
+
+        await self._fence.ask_standbys(run)
+        await self._clock.sleep(self._fence.ask_interval_s)
+
+    async def _follow_voters(self) -> None:
+        """Start or end a server's fencing when the number of voters changes."""
+        await self._has_orders.wait()
+        if self._needs_fence() != self._fence.is_recorded_as:
+            await self._fence.register(self._upstream.register, is_fenced=self._needs_fence())
+            self._recheck_replicas()
+        await self._clock.sleep(VOTERS_CHECK_S)
+
+    def _needs_fence(self) -> bool:
+        return self._node.is_fenced if self.can_be_outvoted is None else self.can_be_outvoted()
+
+    def _list_running(self) -> list[Running]:
+        services = ((key, one, one.state.assignment.service) for key, one in self._replicas.items())
+        singletons = (Running(key, spec, one.status().pid) for key, one, spec in services if spec.placement.singleton)
+        return [replica for replica in singletons if replica.pid]
 
     # -- adoption --------------------------------------------------------------------------------------------------
 
@@ -375,6 +393,7 @@ class Agent:
             replica.adopt(containers.get(name), attachment)
             self._replicas[allocation] = replica
         recall_answers(states.values(), services)
+        self._fence.adopt()
         self._is_adopted = True
         await self._orphans.remove((containers.keys() | attachments.keys()) - owned)
         log.info("adopted", extra={"allocations": len(states), "containers": len(containers)})
@@ -388,9 +407,10 @@ class Agent:
     # -- orders ----------------------------------------------------------------------------------------------------
 
     async def _follow_orders(self) -> None:
-        await self._upstream.register(self._node)
+        await self._fence.register(self._upstream.register, is_fenced=self._needs_fence())
         async for orders in self._upstream.orders(self._node.id):
             self._apply_orders(orders)
+            self._fence.note_edition(orders.edition.edition)
             # An older server sends no service names, which does not mean that there are no services
             if orders.names or not orders.services:
                 self._declared_services = frozenset((name.deployment.lower(), name.service) for name in orders.names)
@@ -478,7 +498,7 @@ class Agent:
         self._statuses.note(msgspec.structs.replace(status, boot=self._node.boot_id[:8]))
         self._stats.note(status)
         replica = self._replicas.get(status.id)
-        if status.pid and replica is not None and self._may_start_elsewhere(replica.state.assignment.service):
+        if status.pid and replica is not None and replica.state.assignment.service.placement.singleton:
             self._singleton_changed.notify()  # the fence's watcher must know the process before this one can die
 
     def wake_replica(self, allocation: AllocationId) -> bool:

@@ -1,16 +1,16 @@
-"""The fence: whether this node may run singletons, which must never run on two nodes.
+"""One fence: whether this node has had contact recently enough to run singletons (model/fencing_core.py).
 
-A worker node may run them only while a server has answered within `fence_s`. After that time another node may soon
-start them (control/nodes/outages_core.py), so this process stops them in order; `fence_grace_s` later
-fence_watch.py kills them, also when this process is dead or hangs. One of several servers does the same with databases
-that have a standby; for it, the store answers. Times are seconds since boot (CLOCK_BOOTTIME), which
+When the fence closes, this process stops them in order. Later fence_watch.py kills them, also when this process is
+dead or hangs. Times are seconds since boot (CLOCK_BOOTTIME), which
 also count while the machine is suspended. A reboot ends all containers anyway.
 """
 
 import contextlib
 import fcntl
 import logging
+import math
 import os
+import signal
 import sys
 import time
 from collections.abc import Callable, Iterable
@@ -20,6 +20,7 @@ import msgspec
 
 from zlayer.base.files import write_atomically
 from zlayer.config import NodeLimits
+from zlayer.model.fencing_core import find_deadlines
 from zlayer.node.agent import fence_watch
 from zlayer.node.runtime import start_ticks
 
@@ -49,11 +50,11 @@ class Fence:
         on_change: Callable[[], None] = lambda: None,
         now: Callable[[], float] = _since_boot,
     ) -> None:
-        self._path = path
-        self._limits = limits
+        self.path = path
+        self._deadlines = find_deadlines(limits)
         self._on_change = on_change
         self.now = now
-        self.check_interval_s = min(1.0, limits.fence_s / 10)
+        self.check_interval_s = min(1.0, self._deadlines.stop_s / 10)
         self._written: _WatchList | None = None
         self._watcher_pid = 0
         with contextlib.suppress(FileNotFoundError, msgspec.MsgspecError):
@@ -64,7 +65,26 @@ class Fence:
     @property
     def is_closed(self) -> bool:
         """Whether singletons must not run now."""
-        return self._heard_at is None or self.now() >= self._heard_at + self._limits.fence_s
+        return self.silent_s >= self._deadlines.stop_s
+
+    @property
+    def silent_s(self) -> float:
+        """The time since the last contact; infinite if there was none."""
+        return math.inf if self._heard_at is None else self.now() - self._heard_at
+
+    @property
+    def has_processes(self) -> bool:
+        """Whether the watcher's list has processes."""
+        return self._written is not None and bool(self._written.processes)
+
+    def remove(self) -> None:
+        """Delete the fence's files, which ends its watcher. Raises OSError."""
+        for path in (self.path, self.path.with_suffix(".lock")):
+            path.unlink(missing_ok=True)
+        if self._watcher_pid:
+            os.kill(self._watcher_pid, signal.SIGKILL)
+            os.waitpid(self._watcher_pid, 0)
+            self._watcher_pid = 0
 
     def record_answer(self, asked_at: float) -> None:
         """Record that a server answered a call that was sent at `asked_at` (a time of `now`)."""
@@ -85,13 +105,13 @@ class Fence:
             return
         started = ((pid, start_ticks(pid)) for pid in pids)
         processes = tuple(sorted((pid, ticks) for pid, ticks in started if ticks is not None))
-        kill_at = self._heard_at + self._limits.fence_s + self._limits.fence_grace_s
+        kill_at = self._heard_at + self._deadlines.kill_s
         watch_list = _WatchList(heard_at=self._heard_at, kill_at=kill_at, processes=processes)
-        if watch_list != self._written and (processes or (self._written is not None and self._written.processes)):
-            write_atomically(self._path, msgspec.json.encode(watch_list), is_durable=False)
+        if watch_list != self._written and (processes or self.has_processes):
+            write_atomically(self.path, msgspec.json.encode(watch_list), is_durable=False)
             self._written = watch_list
         if processes and not self.is_watched:
-            self._watcher_pid = _start_watcher(self._path)
+            self._watcher_pid = _start_watcher(self.path)
 
     @property
     def is_watched(self) -> bool:
@@ -100,7 +120,7 @@ class Fence:
             if os.waitpid(self._watcher_pid, os.WNOHANG) == (0, 0):
                 return True
             self._watcher_pid = 0
-        with self._path.with_suffix(".lock").open("w") as lock:
+        with self.path.with_suffix(".lock").open("w") as lock:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:

@@ -48,7 +48,7 @@ class ReplicaRouting(Protocol):
 class NodeReplicas(Protocol):
     """What a replica asks about the node's other replicas and the fence; `Agent` implements it."""
 
-    def is_fenced(self, service: Service) -> bool:
+    def is_fenced(self, service: Service, allocation: AllocationId) -> bool:
         """Whether the service must not run here now, because another node may start it soon."""
 
     def awaits_orders(self, service: Service) -> bool:

@@ -38,7 +38,14 @@ class Connections:
         ends = list({flow.server for flow in flows})
         answers = await asyncio.gather(*(_is_answering(*end) for end in ends))
         silent = {end for end, is_answering in zip(ends, answers, strict=True) if not is_answering}
-        flows = [flow for flow in flows if flow.server in silent]
+        return await self._end_flows([flow for flow in flows if flow.server in silent])
+
+    async def end_all(self, servers: Collection[str]) -> int:
+        """End the connections of this node and its containers to `servers`, also unanswered attempts; return how
+        many."""
+        return await self._end_flows(await self._thread.run(lambda: conntrack.find_flows(servers, self._timeout_s)))
+
+    async def _end_flows(self, flows: Collection[Flow]) -> int:
         namespaces = {attachment.address4: attachment.netns for attachment in self._addresses.desired()}
         if flows:
             await self._thread.run(lambda: self._end(flows, namespaces))

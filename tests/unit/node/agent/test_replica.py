@@ -192,7 +192,7 @@ class FakeReplicas:
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
 
-    def is_fenced(self, service: Service) -> bool:
+    def is_fenced(self, service: Service, allocation: str) -> bool:
         self._machine.decisions += 1
         return self._machine.is_fenced
 

@@ -13,6 +13,7 @@ from zlayer.errors import DataBackupError
 from zlayer.model.storage.database_logins import POSTGRES_TOOLS
 from zlayer.model.storage.histories_core import Base, Piece, Run, format_lsn, parse_lsn
 from zlayer.model.storage.moments_core import Covering, format_utc
+from zlayer.model.storage.replication_slots import OWN_NAMES
 from zlayer.node.agent.data.dumps_core import TOOL_MISSING
 
 WAL_FOLDER = "/tmp/zlayer-wal"  # noqa: S108 - in the container
@@ -54,7 +55,7 @@ postgres -D . -c max_prepared_transactions=$((prepared + 100)) "$@" || {{ kill $
 [ ! -e recovery.signal ] && pg_controldata . | grep -q 'state: *shut down$' || {{ echo interrupted >&2; exit 1; }}
 rm -f pg_wal backup_label.old postmaster.opts
 mv {WAL_FOLDER} pg_wal
-{{ cat /tmp/zlayer-settings; printf %s "$added"; }} >postgresql.auto.conf
+{{ sed '/{OWN_NAMES}/d' /tmp/zlayer-settings; printf %s "$added"; }} >postgresql.auto.conf
 chmod 600 postgresql.auto.conf
 [ -z "$added" ] || [ ! -f pg_hba.conf ] || sed -i '1i local all all trust' pg_hba.conf
 sync -f . 2>/dev/null || sync

@@ -69,6 +69,7 @@ from zlayer.node.agent.volumes.volume_archive import pack, unpack
 from zlayer.node.agent.volumes.volume_content import VolumeReplacement, exchange_volumes, open_volume
 from zlayer.node.agent.volumes.volume_mounts import disk_image_path, remember_volume, run_in_volume_thread
 from zlayer.node.agent.volumes.volume_passes import sync_content
+from zlayer.node.agent.volumes.waiting_commits import end_waiting
 from zlayer.node.runtime import Runtime
 
 CONTENT_FILE = "backup.json"
@@ -216,6 +217,7 @@ class NodeData:
             async with self._restoring(part.read_bytes):
                 await restic.restore(part.snapshot, replacement.folder)
             await run_in_volume_thread(lift_content, replacement.folder, part.file)
+            await run_in_volume_thread(end_waiting, replacement.folder)
         except BaseException:
             await asyncio.shield(run_in_volume_thread(replacement.drop))
             raise
@@ -232,6 +234,7 @@ class NodeData:
             survey = await run_in_volume_thread(survey_volume, original, ())
             await guard.admit(Demand(COPY, survey.used_bytes, survey.entries))
             await run_in_volume_thread(copy_to_new_volume, original, folder, size_bytes, guard)
+            await run_in_volume_thread(end_waiting, folder)
             await run_in_volume_thread(remember_volume, folder, self._paths)
 
     async def find_secret(self, volume: VolumeKey, values: Sequence[tuple[str, bytes]]) -> str:
@@ -289,6 +292,7 @@ class NodeData:
             ]
             if keeps_settings:
                 copy_settings(*folders)
+            end_waiting(folders[1])
             if not is_host_folder(one):
                 exchange_volumes(*folders)
                 remember_volume(folders[0], self._paths)

@@ -43,6 +43,8 @@ class DirectConnections:
         self._remote: frozenset[str] = frozenset()  # addresses of containers on other nodes
         self._lost: frozenset[str] = frozenset()  # those on nodes that were given up
         self._removed: set[str] = set()  # former ones that were not checked yet
+        self._databases: frozenset[str] = frozenset()  # remote ones with a standby
+        self._replaced: set[str] = set()  # former ones whose connections were not ended yet
         self._lost_due_at = 0.0
 
     def set_replicas(self, replicas: Iterable[tuple[Assignment, str]], revision: int) -> None:
@@ -60,7 +62,10 @@ class DirectConnections:
 
     def set_remote(self, containers: Iterable[PolicyContainer]) -> None:
         """Set the containers of the other nodes."""
+        containers = tuple(containers)
         is_lost = {container.address4: container.is_lost for container in containers}
+        self._replaced = (self._replaced | self._databases) - is_lost.keys()
+        self._databases = frozenset(container.address4 for container in containers if container.has_standby)
         self._removed |= self._remote - is_lost.keys()
         self._remote, self._lost = frozenset(is_lost), frozenset(address for address, lost in is_lost.items() if lost)
         if self._removed or self._lost:
@@ -83,6 +88,9 @@ class DirectConnections:
         await self._wake.wait(COUNT_EVERY_S if self._leaving or self._lost or self._removed else None)
         now = self._clock.now()
         due = [replica for replica in self._leaving.values() if (replica.count_from or now + 1) <= now]
+        if replaced := frozenset(self._replaced):
+            await self._network.connections.end_all(replaced)
+            self._replaced -= replaced
         if due:
             counts = await self._network.connections.count_from_containers({replica.address4 for replica in due})
             for replica in due:

@@ -230,7 +230,7 @@ class Replica:
         is_running = container is not None and container.phase == Phase.RUNNING
         return (
             self._is_shutting_down
-            or replicas.is_fenced(service)
+            or replicas.is_fenced(service, self._record.id)
             or (not is_running and replicas.awaits_orders(service))
             or (not is_running and self._assignment is not None and replicas.awaits_stray(self._assignment.allocation))
         )
@@ -536,8 +536,9 @@ class Replica:
     async def _upload_last_changes(self) -> None:
         """Let a continuous backup catch up before the stop, but not once another node may start the service."""
         uploading = asyncio.create_task(self.uploads.catch_up(), name=f"last changes of {self.container}")
+        replicas = self._services.replicas
         try:
-            while not uploading.done() and not self._services.replicas.is_fenced(self.state.assignment.service):
+            while not uploading.done() and not replicas.is_fenced(self.state.assignment.service, self._record.id):
                 await wait_for_wake_or_task(self._wake, uploading)
         finally:
             await cancel_and_wait(uploading)

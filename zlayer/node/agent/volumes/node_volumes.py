@@ -28,6 +28,7 @@ from zlayer.node.agent.volumes.volume_content import (
     remove_volume,
 )
 from zlayer.node.agent.volumes.volume_mounts import find_empty_start, remember_volume, run_in_volume_thread
+from zlayer.node.agent.volumes.waiting_commits import end_waiting
 from zlayer.node.images import StoredImage
 
 FindFolder = Callable[[VolumeKey], Awaitable[Path]]
@@ -90,11 +91,16 @@ class NodeVolumes:
             try:
                 async with self._guard.at(self._paths.volumes).guarding(Demand("the restore", is_urgent=True)):
                     await unpack(replacement.folder, pieces)
+                await run_in_volume_thread(end_waiting, replacement.folder)
             except BaseException:
                 await asyncio.shield(run_in_volume_thread(replacement.drop))
                 raise
             await asyncio.shield(run_in_volume_thread(replacement.keep))
             await run_in_volume_thread(remember_volume, volume_folder(self._paths, volume), self._paths)
+
+    async def end_waiting(self, volume: VolumeKey, period: str) -> None:
+        """See `EndWaiting`. Raises OSError, HostError."""
+        await run_in_volume_thread(end_waiting, volume_folder(self._paths, volume), period)
 
     async def find_conflicts(self, volume: VolumeKey, mount: Volume, image: StoredImage) -> list[str]:
         """Return the files that have changed both in the volume and in the image of a `source`. Raises HostError."""

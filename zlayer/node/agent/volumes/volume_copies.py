@@ -48,6 +48,7 @@ from zlayer.node.agent.volumes.volume_passes import (
     sync_content,
     write_changes,
 )
+from zlayer.node.agent.volumes.waiting_commits import end_waiting
 
 STANDBY_MARKER = "zlayer-standby"  # the last file that a standby writes when it copies the database
 EARLIER = "earlier"  # purpose of the folder with the last standby but one
@@ -218,6 +219,7 @@ class VolumeCopies:
             raise ConflictError(
                 "the node has other data of this volume", where=str(folder), fix="rename or delete the folder there"
             )
+        end_waiting(former)
         self._rename(former, folder)
 
     def _take_over(self, folder: Path, new: Path) -> None:

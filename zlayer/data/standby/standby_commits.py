@@ -1,0 +1,124 @@
+"""Lets commits wait for the standby, and ends that, as commits_core.py decides."""
+
+import secrets
+
+import msgspec
+
+from zlayer.data.standby.commits_core import (
+    BARRIER_COMMAND,
+    CHANGE_COMMAND,
+    READ_COMMAND,
+    Commits,
+    follow_stall,
+    names_of,
+    next_step,
+)
+from zlayer.data.standby.standby_records import StandbyRecords
+from zlayer.errors import UnreachableError, ZlayerError
+from zlayer.model.allocation import AllocationStatus
+from zlayer.model.records import Level
+from zlayer.model.storage.standbys import TAKING_OVER
+from zlayer.model.workload import fingerprint
+
+CHECK_S = 2.0
+CHANGING_S = 0.5  # the same while waiting begins; PostgreSQL reloads its settings meanwhile
+BARRIER_S = 240.0
+STRAY_S = 60.0  # the same for an asynchronous standby: a restored state may not know that commits wait
+
+
+class CommitsStep(StandbyRecords):
+    """One check of whether commits wait."""
+
+    async def run(self) -> float:
+        """Ask the primary, and do what follows. Return the time until the next check."""
+        record, memory, home = self._record, self._memory, self._cache.find(self._tables.volumes, *self._volume).value
+        pause_s = CHECK_S if self._wants_synchronous or record.waiting_volume else STRAY_S
+        if record.state in TAKING_OVER or home is None or home.node is None:
+            return pause_s
+        is_replaced = home.is_busy(self._now()) or bool(record.copy and self._is_outdated(home))
+        if is_replaced and not await self._change(period=""):
+            return CHANGING_S
+        primary = self._find_primary(home.node)
+        if primary is None:
+            memory.unanswered_since = None
+        commits = await self._read(primary) if primary is not None else None
+        if primary is None or commits is None:
+            memory.stall = None
+            return pause_s
+        memory.stall = follow_stall(memory.stall, commits, self._now())
+        step, why = next_step(
+            self._record,
+            commits,
+            obstacle="the database's volume is being changed" if is_replaced else self._find_obstacle(),
+            stalled_s=self._now() - memory.stall.since if memory.stall is not None else 0.0,
+            barrier=memory.barriers.get(record.period),
+        )
+        match step:
+            case "begin":
+                period = secrets.token_hex(8)
+                if await self._change(
+                    period=period, last_period=period, waiting_volume=self._volume[1], why_one_copy=""
+                ):
+                    await self._run(primary, CHANGE_COMMAND, {"FROM_NAMES": "", "TO_NAMES": names_of(period)})
+            case "note barrier":
+                memory.barrier_for = (record.period, primary)
+                memory.barrier_wanted.notify()
+            case "confirm":
+                await self._change(self._event("commits wait for the standby", "info"), is_synchronous=True)
+            case "end":
+                await self._end(primary, commits, why)
+            case "wait":
+                waiting_volume = record.waiting_volume if self._record.period else ""
+                await self._change(why_one_copy=why if self._wants_synchronous else "", waiting_volume=waiting_volume)
+                return pause_s
+        return CHANGING_S
+
+    async def _read(self, primary: AllocationStatus) -> Commits | None:
+        memory = self._memory
+        memory.unanswered_since = memory.unanswered_since or self._now()
+        try:
+            output = await self._run(primary, READ_COMMAND)
+        except (UnreachableError, TimeoutError):
+            return None
+        except ZlayerError:  # the node answers, but PostgreSQL starts or stops
+            output = ""
+        memory.unanswered_since = None
+        return msgspec.json.decode(output, type=Commits) if output else None
+
+    async def _end(self, primary: AllocationStatus, commits: Commits, why: str) -> None:
+        level: Level = "warning" if self._wants_synchronous else "info"
+        events = [self._event(f"commits have one copy: {why}", level)] if self._record.is_synchronous else []
+        ended = msgspec.structs.replace(
+            self._record, period="", is_synchronous=False, why_one_copy=why, waiting_volume=self._volume[1]
+        )
+        if commits.own_names:
+            ended = msgspec.structs.replace(ended, last_period=commits.own_names.removeprefix(names_of("")))
+        # Also written if it is unchanged: that proves that the observed period is not a later leader's
+        if await self._write(ended, *events) and commits.own_names:
+            await self._run(primary, CHANGE_COMMAND, {"FROM_NAMES": commits.own_names, "TO_NAMES": ""})
+
+    def _find_obstacle(self) -> str:
+        """Return why commits must not wait, by the records; empty: they may."""
+        record, copy = self._record, self._find_copy()
+        if not self._wants_synchronous:
+            return "the standby is asynchronous"
+        if not (record.build and record.has_data) or record.survivor or record.is_only_copy:
+            return "the standby is not ready"
+        if self._is_indispensable(record.node):
+            return f"the cluster cannot decide without {self._name_of(record.node)}; add a node for the standby"
+        own, node = self._find_deployed(), self._cache.find(self._tables.nodes, record.node or "").value
+        if copy is None or copy.status is None or copy.status.phase != "running" or own is None or node is None:
+            return "the standby does not run"
+        is_stopping = node.is_drained or copy.allocation.is_leaving or copy.allocation.workload != fingerprint(own)
+        return "the standby is being stopped" if is_stopping else ""
+
+
+class BarrierStep(StandbyRecords):
+    """Notes a period's barrier. Its checkpoint may take minutes, during which `CommitsStep` must go on."""
+
+    async def run(self) -> float:
+        """Run the command if `CommitsStep` has asked for it. Return the time until the next check."""
+        wanted, self._memory.barrier_for = self._memory.barrier_for, None
+        if wanted is not None and wanted[0] not in self._memory.barriers:
+            self._memory.barriers = {wanted[0]: int(await self._run(wanted[1], BARRIER_COMMAND, {}, BARRIER_S))}
+        return STRAY_S

@@ -1,0 +1,162 @@
+"""Decides the next step of a PostgreSQL standby, above all whether it takes over. Pure.
+
+Two databases must never acknowledge commits. A takeover therefore needs one of these proofs:
+
+- The standby is synchronous. After its promotion, the former primary's commits wait for ever.
+- The primary's node has stopped the database (model/fencing_core.py).
+- An operator has confirmed that the node is off.
+"""
+
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from zlayer.config import NodeLimits
+from zlayer.model.fencing_core import Stopped, find_deadlines
+from zlayer.model.node import OutageRecord
+from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
+
+MAX_BEHIND_S = 60.0  # a standby that received nothing for so long before the node was lost takes over only by command
+UNREACHED_S = 3.0  # a synchronous standby takes over only from a primary that has not answered it for so long
+
+CopyState = Literal["running", "stopped", "silent", "removed", "undeployed"]  # silent, removed: its node
+Action = Literal[
+    "wait",
+    "build",
+    "deploy",
+    "watch",
+    "build again",
+    "remove",
+    "inherit",
+    "switch over",
+    "take over",
+    "lock again",
+    "await shutdown",
+    "promote",
+    "switch",
+]
+
+
+class Step(NamedTuple):
+    """What the leader does next."""
+
+    action: Action
+    why: str = ""  # for users; with `wait`, it is the standby's problem
+    fix: str = ""
+
+
+class Facts(msgspec.Struct, frozen=True, kw_only=True):
+    """What the leader knows about a database and its standby, besides the standby's record."""
+
+    home: str = ""  # name of the database's node
+    other: str = ""  # name of the standby's node
+    logs: str = ""  # the command that shows the standby's log
+    is_locked: bool = False  # a takeover has locked the volume
+    is_outdated: bool = False  # the database's data was replaced after the standby was built
+    is_home_empty: bool = False
+    is_copy_empty: bool = False
+    copy: CopyState = "running"
+    outage: OutageRecord | None = None  # of the database's node, if that is silent or removed
+    stopped: Stopped = "later"
+    must_lose_nothing: bool = False  # the file asks for a synchronous standby, and its node allows that
+    is_scaled_to_zero: bool = False
+    operation: str = ""  # what another operation does with the volume
+    can_switch_over: bool = False
+    unanswered_s: float = 0.0  # for so long, the database's node has not answered the leader
+    unreached_s: float = 0.0  # for so long, the database has not answered the standby
+    received: int = 0  # the standby's position
+    quiet_s: float = 0.0  # for so long, the standby has received nothing
+    machine_fault: str = ""  # why the node cannot run a definition that the standby runs
+    faulty_s: float = 0.0
+
+
+def next_step(record: StandbyRecord, facts: Facts, limits: NodeLimits) -> Step:
+    """Return what the leader does next."""
+    if record.state in TAKING_OVER:
+        return Step(_continue_takeover(record, facts))
+    if not (record.copy and record.build):
+        return Step("remove" if record.copy else "build")
+    if facts.is_outdated or facts.copy == "removed":
+        return Step("build again", "the database was restored" if facts.is_outdated else "its node was removed")
+    if not record.has_data:
+        return Step("watch")
+    step = _without_folder(record, facts) or _without_primary(record, facts, limits)
+    return step or Step("switch over" if facts.can_switch_over else "watch")
+
+
+def _continue_takeover(record: StandbyRecord, facts: Facts) -> Action:
+    if not facts.is_locked:
+        return "lock again"
+    if record.state == "switching":
+        return "switch"
+    return "await shutdown" if record.switchover == "stopping" else "promote"
+
+
+def _without_folder(record: StandbyRecord, facts: Facts) -> Step | None:
+    if facts.is_home_empty and record.is_heir:
+        return Step("inherit")
+    if facts.is_copy_empty:
+        return Step("build again", "its folder is missing")
+    if not facts.is_home_empty:
+        return None
+    if record.is_synchronous:
+        return _find_delay(facts) or Step("take over", f"the database's folder on {facts.home} is missing")
+    return Step("build again", "the database's folder is missing, so the standby's data is kept as a former copy")
+
+
+def _without_primary(record: StandbyRecord, facts: Facts, limits: NodeLimits) -> Step | None:
+    """Return the step if the database is lost; None: it is not."""
+    if facts.outage is not None:
+        doubt = None if facts.outage.is_confirmed else _find_doubt(record, facts, facts.outage, limits)
+        return _find_delay(facts) or doubt or Step("take over", f"{facts.home} is lost")
+    if not record.is_synchronous or _find_delay(facts):
+        return None
+    if facts.machine_fault and facts.faulty_s >= limits.lost_s:
+        return Step("take over", f"{facts.home} cannot run the database: {facts.machine_fault}")
+    # The node reports through another server. Its commits wait, and the leader cannot end that.
+    if facts.unanswered_s >= 2 * limits.lease_s and facts.unreached_s >= UNREACHED_S:
+        return Step("take over", f"neither the leader nor the standby reaches {facts.home}")
+    return None
+
+
+def _find_delay(facts: Facts) -> Step | None:
+    """Return what must happen before any takeover."""
+    if facts.is_scaled_to_zero:
+        return Step("wait", "the database is stopped")
+    if facts.operation:
+        return Step("wait", f"the standby takes over later: {facts.operation}", "zlayer volume ls")
+    if facts.copy == "undeployed":
+        return Step("deploy")
+    if facts.copy == "silent":
+        return Step(
+            "wait", "the database and the node of its standby are both lost", advise_start(facts.home, facts.other)
+        )
+    if facts.copy == "stopped":
+        return Step("wait", "the standby cannot take over, because it does not run", facts.logs)
+    return None
+
+
+def advise_start(home: str, other: str) -> str:
+    """Return the advice for a database whose two nodes are lost."""
+    return f"start {home} or {other}; only if both disks are lost for good: zlayer node rm {other} --force"
+
+
+def _find_doubt(record: StandbyRecord, facts: Facts, outage: OutageRecord, limits: NodeLimits) -> Step | None:
+    """Return why the standby does not take over from a silent node without a command."""
+    silent = f"{facts.home} does not report"
+    if record.is_synchronous:
+        is_lost = facts.unreached_s >= UNREACHED_S
+        return None if is_lost else Step("wait", f"{silent}; the standby takes over if the database does not answer")
+    accepting = f"start the node again, or give up what is missing: zlayer node lost {facts.home}"
+    if facts.must_lose_nothing:
+        return Step("wait", f"{silent}, and the standby may lack acknowledged commits", accepting)
+    if facts.stopped == "never":
+        fix = f"switch it off, then: zlayer node lost {facts.home}"
+        return Step("wait", f"{silent}, and may still run the database", fix)
+    is_quiet = facts.quiet_s >= find_deadlines(limits).quiet_s
+    if facts.stopped == "later" or (facts.stopped == "unless replicating" and not is_quiet):
+        return Step("wait", f"{silent}; the standby takes over after 2 minutes without contact")
+    if (behind_s := outage.since - record.current_at) > MAX_BEHIND_S:
+        text = f"the standby does not take over: it received nothing for {behind_s:.0f} s before the node was lost"
+        return Step("wait", text, accepting)
+    return None
