@@ -13,7 +13,8 @@ pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1200)]
 COPY = "shop-db-standby/db"
 
 
-def test_a_standby_is_built_again_after_an_upgrade(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_synchronous", [False, True])
+def test_a_standby_is_built_again_after_an_upgrade(tmp_path: Path, is_synchronous: bool) -> None:
     with cluster_of(2) as cluster:
         cluster.start()
         server = cluster.server
@@ -25,7 +26,7 @@ def test_a_standby_is_built_again_after_an_upgrade(tmp_path: Path) -> None:
                 "env": {"POSTGRES_PASSWORD": "leaf"},
                 "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
                 "volumes": [{"name": "data", "target": target}],
-                "standby": {},
+                "standby": {"synchronous": is_synchronous},
             }
             server.zlayer("deploy", "--yes", str(server.spec_file(deployment("shop", db=service))), timeout_s=600)
 
@@ -33,11 +34,13 @@ def test_a_standby_is_built_again_after_an_upgrade(tmp_path: Path) -> None:
             return server.zlayer("exec", service, "--", "psql", "-Upostgres", "-qtAc", text, check=False).stdout.strip()
 
         def is_streaming() -> bool:
-            return [one["state"] for one in json.loads(server.api("GET", "/api/v1/standbys").body)] == ["streaming"]
+            standbys = json.loads(server.api("GET", "/api/v1/standbys").body)
+            return [(one["state"], one["is_synchronous"]) for one in standbys] == [("streaming", is_synchronous)]
 
-        server.zlayer("node", "cordon", "node-1")
+        other = "node-2" if is_synchronous else "node-1"  # a standby on the only server is never synchronous
+        server.zlayer("node", "cordon", other)
         deploy(17, "/var/lib/postgresql/data")
-        server.zlayer("node", "undrain", "node-1")
+        server.zlayer("node", "undrain", other)
         sql("create table orders as select 17 as n")
         server.wait(is_streaming, "the standby", 60)
         deploy(18, "/var/lib/postgresql")

@@ -22,6 +22,7 @@ PROMISES = (  # a real test of each main promise of the README
     "cluster/test_cluster_chaos.py::test_a_new_leader_decides",
     "cluster/test_cluster_lost_node.py::test_replicas_of_a_lost_node_are_replaced",
     "e2e/convert/test_e2e_like_docker.py::test_a_project_behaves_as_under_docker",
+    "cluster/test_cluster_failover.py::test_a_synchronous_standby_takes_over",
 )
 LACKING = "from rig import tiers\ntiers.find_missing_privileges = lambda: {!r}\npytest_plugins = ['rig.tiers']\n"
 

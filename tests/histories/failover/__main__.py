@@ -1,0 +1,38 @@
+"""Runs histories by their seeds, and prints each violation with its log."""
+
+import argparse
+import sys
+import traceback
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+
+from histories.failover.real import run_on_nodes
+from histories.failover.simulated import simulate
+from histories.failover.steps import make_history
+
+
+def run(seed: int, *, is_real: bool) -> bool:
+    history = make_history(seed)
+    try:
+        violation, log = (run_on_nodes if is_real else simulate)(history)
+    except Exception:  # counts as a violation, and the other histories go on
+        violation, log = "the run failed", [traceback.format_exc()]
+    if violation or is_real:
+        print(f"seed {seed}, {history[:2]}: {violation or 'no violation'}", *log, sep="\n    ", flush=True)
+    return not violation
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m histories.failover", description=__doc__)
+    parser.add_argument("first", type=int, help="the first seed")
+    parser.add_argument("count", type=int)
+    parser.add_argument("--real", action="store_true", help="on real nodes; needs root, and takes minutes for each")
+    parser.add_argument("--jobs", type=int, default=1, help="number of histories that run at once")
+    asked = parser.parse_args()
+    with ProcessPoolExecutor(asked.jobs) as pool:
+        passed = sum(pool.map(partial(run, is_real=asked.real), range(asked.first, asked.first + asked.count)))
+    print(f"{asked.count} histories, {asked.count - passed} with a violation")
+    return int(passed < asked.count)
+
+
+sys.exit(main())

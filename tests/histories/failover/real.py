@@ -1,0 +1,322 @@
+"""A world of real nodes with PostgreSQL. Each client's socket is in the network of an app's container."""
+
+import asyncio
+import contextlib
+import itertools
+import json
+import os
+import signal
+import socket
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+from rig.cluster import Cluster, Machine, cluster_of
+from rig.data.postgres import START, write_postgres_image
+from rig.data.row_client import CONNECT_S, TABLE, Ack, RowClient
+from rig.namespaces import Namespaces
+from rig.specs import deployment
+
+from histories.failover.rules import ViolationError, World, play
+from histories.failover.steps import LAYOUTS, History
+from zlayer.config import NodeLimits
+
+QUICK = NodeLimits(lease_s=5.0, lost_s=10.0, fence_s=30.0, fence_grace_s=3.0, fence_margin_s=7.0)
+APP, SINGLETON = "100001", "100002"  # arguments of `sleep`, by which their processes are found
+_LIMITS = """
+import msgspec, zlayer.daemon.lifecycle as lifecycle
+from zlayer.config import NodeLimits
+copy = lifecycle.copy_config
+lifecycle.copy_config = lambda config: msgspec.structs.replace(copy(config), nodes=NodeLimits(**{}))
+"""
+_READ = """select coalesce((select setting from pg_file_settings where name = 'max_connections' order by seqno desc
+    limit 1), '0'), string_agg(n::text, '|') from written"""
+
+
+def find_processes(machine: Machine, start: str) -> list[int]:
+    """Return the processes in containers whose command line starts so, and that are not frozen."""
+    found = []
+    for pid in machine.container_pids():
+        with contextlib.suppress(OSError):  # it exits meanwhile
+            if Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " ").startswith(start):
+                found += [pid] * (Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "T")
+    return found
+
+
+def set_link(one: Any, other: Any, *, is_cut: bool) -> None:
+    """Drop all packets between two machines without an error, or end that."""
+    for source, target in ((one, other), (other, one)):
+        words = f"replace {target.address} lladdr 02:00:00:00:00:01" if is_cut else f"del {target.address}"
+        subprocess.run(source.space.enter(f"ip neigh {words} dev lan0".split()), check=True, timeout=30)
+
+
+def _signal(pids: Any, number: signal.Signals) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+class RealWorld(World):
+    """Its methods block: the clients have their own threads."""
+
+    def __init__(self, history: History, limits: NodeLimits, cluster: Cluster, folder: Path) -> None:
+        super().__init__(history, limits)
+        self.machines = {machine.name: machine for machine in cluster.machines}
+        self.image = write_postgres_image(folder / "image")
+        self._cluster, self._folder = cluster, folder
+        self._cuts: set[frozenset[str]] = set()
+        self._frozen: dict[str, set[int]] = {}
+        self._off: set[str] = set()
+        self._full: set[str] = set()
+        self._change = 0
+        self._is_drained = self._must_deploy = False
+        self._actions = {step.action for steps in history.episodes for step in steps}
+
+    def start(self, stack: contextlib.ExitStack) -> None:
+        for machine in self.machines.values():
+            machine.preparation = _LIMITS.format(msgspec.structs.asdict(self.limits))
+            if "fill_disk" in self._actions:
+                machine.data.mkdir()
+                machine.inside("mount", "-t", "tmpfs", "-o", "size=8g,mode=755", "zt-disk", str(machine.data))
+        self._cluster.start_servers(self.servers) if self.servers > 1 else self._cluster.start()
+        server = self._cluster.server
+        server.zlayer("secret", "set", "token", "--grant", "shop", piped="first")
+        if self.servers == 1:  # the guide advises workers for the database
+            server.zlayer("node", "cordon", "node-1")
+        server.deploy(self.file(has_app=False))
+        if len(self.names) > 2:
+            server.wait(lambda: self._get("standbys") and self._get("standbys")[0]["node"], "the standby's node", 60)
+        server.zlayer("node", "undrain", "node-1")
+        server.deploy(self.file())
+        server.wait(lambda: self.sql(TABLE) is not None, "the database")
+        if "restore" in self._actions:
+            server.zlayer("backup", "target", "add", "nas", str(self._folder / "nas"))
+            server.zlayer("backup", "create", "shop/db")
+        hosts = server.zlayer("exec", "shop/one", "--", "cat", "/etc/hosts").stdout.splitlines()
+        address = next(line.split()[0] for line in hosts if "db" in line.split())
+        rows, is_over = itertools.count(1), threading.Event()
+        for name in self.names:
+            stack.enter_context(RowClient(name, partial(self._connect, name, address), rows, self.acks))
+        watcher = threading.Thread(target=self._watch_singleton, args=(is_over,))
+        watcher.start()
+        for undo in (watcher.join, is_over.set, self._end_faults):
+            stack.callback(undo)
+
+    def file(self, *, has_app: bool = True, is_broken: bool = False) -> str:
+        def sleeper(mark: str, **more: object) -> dict[str, object]:
+            quick = {"stop": {"signal": "SIGKILL"}, "update": {"min_healthy_time": "0s"}}
+            return {"image": {"name": self.image}, "command": {"entrypoint": ["sleep", mark]}, **quick, **more}
+
+        once = {"mode": "fixed", "replicas": 1}
+        apps = {f"app-{name}": sleeper(APP, placement={"nodes": [name]}, scale=once) for name in self.names if has_app}
+        db = self.database(self.image, self._change, is_broken=is_broken) | {"update": {"min_healthy_time": "0s"}}
+        db.setdefault("command", {"entrypoint": ["sh", "-c", START.replace("fsync=off", "fsync=on")]})
+        return deployment("shop", db=db, one=sleeper(SINGLETON, placement={"singleton": True}), **apps)
+
+    def _connect(self, name: str, address: str) -> tuple[socket.socket, Callable[[], bool]]:
+        pid = next(iter(find_processes(self.machines[name], f"sleep {APP}")), 0)
+        if not pid:
+            raise ConnectionError("the app does not run")
+        with contextlib.ExitStack() as stack:
+            channel = stack.enter_context(Namespaces.socket(SimpleNamespace(pid=pid)))
+            channel.settimeout(CONNECT_S)
+            channel.connect((address, 5432))
+            stack.pop_all()
+        return channel, Path(f"/proc/{pid}/root").exists
+
+    def _watch_singleton(self, is_over: threading.Event) -> None:
+        started: dict[int, float] = {}
+        while not is_over.wait(0.5):
+            for name, machine in self.machines.items():
+                at = time.monotonic()
+                for pid in find_processes(machine, f"sleep {SINGLETON}"):
+                    self.beats.append(Ack(0, name, started.setdefault(pid, at), at, time.monotonic()))
+
+    # -- the operator --------------------------------------------------------------------------------------------------
+
+    def _find_server(self) -> Machine | None:
+        running = [
+            name for name in self.names[: self.servers] if self.machines[name].server and name not in self._frozen
+        ]
+        name = min(running, key=lambda name: (name in self._full) + sum(name in cut for cut in self._cuts), default="")
+        return self.machines.get(name)
+
+    def type(self, *words: str, piped: str | None = None, timeout_s: float = 30) -> str | None:
+        """Return the output of a command on the best connected server; None: it has failed."""
+        with contextlib.suppress(subprocess.TimeoutExpired, TimeoutError):
+            if server := self._find_server():
+                done = server.zlayer(*words, check=False, timeout_s=timeout_s, piped=piped)
+                return done.stdout if done.returncode == 0 else None
+        return None
+
+    def sql(self, text: str, service: str = "shop/db") -> str | None:
+        return self.type("exec", service, "--", "psql", "-qtAc", text)
+
+    def _get(self, path: str) -> Any:
+        with contextlib.suppress(OSError):
+            if (server := self._find_server()) and (answer := server.api("GET", f"/api/v1/{path}")).status == 200:
+                return json.loads(answer.body)
+        return []
+
+    async def read_standby(self) -> dict[str, Any]:
+        return next(iter(self._get("standbys")), {})
+
+    async def find_roles(self) -> dict[str, str]:
+        if self._is_drained:
+            self._is_drained = None in [self.type("node", "undrain", name) for name in self.names]
+        if self._must_deploy:
+            self._send()
+        states = {one["state"] for one in self._get("nodes")} | {one["status"] for one in self._get("deployments")}
+        if states - {"rolled-back"} != {"ready"}:
+            return {}
+        leader = next((one["name"] for one in self._get("nodes") if one["is_leader"]), "node-1" * (self.servers == 1))
+        homes = [one["node"] for one in self._get("volumes") if one["name"] == "shop/data"]
+        return {"primary": homes[0], "leader": leader} if homes and leader else {}
+
+    async def read_database(self, *, of_standby: bool = False) -> tuple[set[int], int] | None:
+        if not (output := self.sql(_READ, "shop-db-standby/db" if of_standby else "shop/db")):
+            return None
+        limit, *rows = map(int, output.replace("|", " ").split())
+        return set(rows), limit
+
+    async def count_kept_copies(self) -> int:
+        return sum(former.get("left_s") is None for volume in self._get("volumes") for former in volume["formers"])
+
+    def _send(self, *, is_broken: bool = False) -> None:
+        """Deploy the file. After a failure or a mistake, the operator repeats that once the faults have ended."""
+        file = self._cluster.server.spec_file(self.file(is_broken=is_broken))
+        self._must_deploy = self.type("deploy", str(file), "--detach") is None or is_broken
+
+    # -- steps ---------------------------------------------------------------------------------------------------------
+
+    async def cut_pair(self, name: str, other: str) -> None:
+        if name != other:
+            self._cuts.add(frozenset((name, other)))
+            set_link(self.machines[name], self.machines[other], is_cut=True)
+
+    async def isolate(self, name: str) -> None:
+        for other in self.names:
+            await self.cut_pair(name, other)
+
+    async def power_off(self, name: str) -> None:
+        await self.freeze(name)  # no process says goodbye
+        await self.kill_control(name)
+        self.machines[name].simulate_reboot(keeps=self.machines[name].data)
+        _signal(self._frozen.pop(name), signal.SIGCONT)  # the test's registry
+        self._off.add(name)
+
+    async def reboot(self, name: str) -> None:
+        before = set(self._cuts)
+        await self.power_off(name)
+        self._join(self._cuts - before)
+        self._off.remove(name)
+        self.machines[name].start(ready=False)
+
+    async def freeze(self, name: str) -> None:
+        machine = self.machines[name]
+        self._frozen[name] = {*machine.space.processes(), *machine.container_pids()}
+        _signal(self._frozen[name], signal.SIGSTOP)
+        await self.isolate(name)
+
+    async def kill_control(self, name: str) -> None:
+        if self.machines[name].server is not None:
+            self.machines[name].kill_server()
+
+    async def restart_control(self, name: str) -> None:
+        if name not in {*self._off, *self._frozen}:
+            await self.kill_control(name)
+            self.machines[name].start(ready=False)
+
+    async def fill_disk(self, name: str) -> None:
+        """Leave no space, and let PostgreSQL crash, as it does without space for its log."""
+        machine = self.machines[name]
+        self._full.add(name)
+        script = f"""cd {machine.data}; rm -f volumes/*/data/db/postmaster.pid; mkdir -p filler
+            mount -o remount,size=$(($(df -k --output=used . | tail -1) + 20000))k zt-disk {machine.data}
+            cat /dev/zero >>filler/zeros || true"""
+        machine.inside("sh", "-c", script)
+        _signal(find_processes(machine, "postgres -D"), signal.SIGKILL)
+
+    async def drain(self, name: str) -> None:
+        self.type("node", "drain", name, "--yes", "--timeout", "0s")
+        self._is_drained = True
+
+    async def deploy(self, name: str) -> None:
+        self._change += 1
+        self._send()
+
+    async def deploy_broken(self, name: str) -> None:
+        self._send(is_broken=True)
+
+    async def switch_mode(self, name: str) -> None:
+        self.is_synchronous = not self.is_synchronous
+        self._send()
+
+    async def rotate(self, name: str) -> None:
+        self.type("secret", "rotate", "token", piped=f"value-{self.now()}")
+
+    async def restore(self, name: str) -> None:
+        self.type("restore", "shop/db", "--yes", timeout_s=120)
+
+    async def alter_system(self, name: str) -> None:
+        self.max_connections += 10
+        self.sql(f"alter system set max_connections = {self.max_connections}")
+        self.type("restart", "shop/db")
+
+    async def reset_system(self, name: str) -> None:
+        self.sql("alter system reset all")
+        self.sql("select pg_reload_conf()")
+
+    async def repair(self, name: str) -> None:
+        self._end_faults()
+        self._off.clear()
+        for machine in self.machines.values():
+            if machine.server is None or machine.server.poll() is not None:
+                machine.start(ready=False)
+
+    def _join(self, cuts: set[frozenset[str]]) -> None:
+        for cut in cuts:
+            set_link(*(self.machines[name] for name in cut), is_cut=False)
+        self._cuts = self._cuts - cuts
+
+    def _end_faults(self) -> None:
+        self._join(self._cuts)
+        while self._frozen:
+            self.thawed_at.append(time.monotonic())
+            _signal(self._frozen.popitem()[1], signal.SIGCONT)
+        while self._full:
+            machine = self.machines[self._full.pop()]
+            machine.inside("mount", "-o", "remount,size=8g", "zt-disk", str(machine.data))
+
+
+@contextlib.contextmanager
+def real_world(
+    history: History, limits: NodeLimits = QUICK, programs: dict[str, Path] | None = None
+) -> Iterator[RealWorld]:
+    """Yield a running cluster. `programs`: the checkouts of machines that run another release."""
+    with contextlib.ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="zl-failover-", dir="/var/tmp")))
+        world = RealWorld(history, limits, stack.enter_context(cluster_of(sum(LAYOUTS[history.layout]))), folder)
+        for name, machine in world.machines.items():
+            machine.program = (programs or {}).get(name, machine.program)
+        world.start(stack)
+        yield world
+
+
+def run_on_nodes(history: History, programs: dict[str, Path] | None = None) -> tuple[str, list[str]]:
+    """Run a history. Return the violation (empty: none) and the log."""
+    log: list[str] = []
+    with real_world(history, programs=programs) as world:
+        try:
+            asyncio.run(play(world, history, log))
+        except ViolationError as exc:
+            logs = [machine.log_end(5000) for machine in world.machines.values()]
+            return str(exc), [*log, world.type("events", "shop") or "", *logs]
+    return "", log

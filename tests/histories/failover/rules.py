@@ -1,0 +1,235 @@
+"""Plays a history in a world, and checks the promises of docs/failover.md after each episode."""
+
+import abc
+import asyncio
+import dataclasses
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from rig.data.row_client import Ack, longest_pause_s
+
+from histories.failover.steps import LAYOUTS, LONG, History, Step
+from zlayer.config import NodeLimits
+
+THAW_S = 2.0  # a singleton or an asynchronous primary may run so long after its frozen machine continues
+SETTLE_S = 600.0
+LOSSES = ("power_off", "isolate", "freeze")
+FAULTS = (*LOSSES, "reboot", "cut_pair", "kill_control", "restart_control")
+
+
+class ViolationError(Exception):
+    """An invariant does not hold."""
+
+
+class World(abc.ABC):
+    """A cluster with the database `shop/db`, a singleton, and a client on each machine. For each of `steps.ACTIONS`, it
+    has a coroutine that takes a machine's name; `cut_pair` takes two."""
+
+    def __init__(self, history: History, limits: NodeLimits) -> None:
+        self.servers, workers = LAYOUTS[history.layout]
+        self.names = [f"node-{number + 1}" for number in range(self.servers + workers)]
+        self.limits = limits
+        self.is_synchronous = history.is_synchronous  # in the file
+        self.max_connections = 100  # the user's last setting
+        self.placement: dict[str, Any] = {}  # of the database
+        self.acks: list[Ack] = []
+        self.beats: list[Ack] = []  # moments at which the singleton ran; `client` is its machine
+        self.thawed_at: list[float] = []
+
+    def now(self) -> float:
+        return asyncio.get_running_loop().time()
+
+    def database(self, image: str, change: int, *, is_broken: bool = False) -> dict[str, Any]:
+        """Return the service `db`."""
+        return {
+            "image": {"name": image},
+            "env": {"CHANGE": str(change), "TOKEN": "$S:token"},
+            "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
+            "volumes": [{"name": "data", "target": "/data"}],
+            "placement": self.placement,
+            "backup": {"schedule": "never", "method": "files"},
+            "standby": {"synchronous": True} if self.is_synchronous else {},
+        } | ({"command": {"entrypoint": ["false"]}} if is_broken else {})
+
+    @abc.abstractmethod
+    async def repair(self, name: str) -> None:
+        """End all faults and drains."""
+
+    @abc.abstractmethod
+    async def read_standby(self) -> dict[str, Any]:
+        """Return the standby as the API shows it; nothing if no server answers."""
+
+    @abc.abstractmethod
+    async def find_roles(self) -> dict[str, str]:
+        """Return the machines of `primary` and `leader`; nothing while a node, a rollout or a command is not ready."""
+
+    @abc.abstractmethod
+    async def read_database(self, *, of_standby: bool = False) -> tuple[set[int], int] | None:
+        """Return the rows, and the `max_connections` of the settings; None: it does not answer."""
+
+    @abc.abstractmethod
+    async def count_kept_copies(self) -> int:
+        """Return the number of former copies that do not expire."""
+
+
+@dataclasses.dataclass
+class Episode:
+    """What happened between two moments at which the cluster was healthy."""
+
+    steps: tuple[Step, ...]
+    roles: dict[str, str]
+    standby: dict[str, Any]
+    kept_copies: int
+    begun_at: float
+    step_ends: list[float] = dataclasses.field(default_factory=list)
+    standby_nodes: set[str] = dataclasses.field(default_factory=set)  # after each step
+    lost: set[int] = dataclasses.field(default_factory=set)
+    after: "Episode | None" = None  # the healthy cluster at the end
+
+    def has(self, *actions: str) -> bool:
+        return any(step.action in actions for step in self.steps)
+
+    @property
+    def has_failed_over(self) -> bool:
+        return self.standby.get("failover_at") != self.after.standby.get("failover_at")
+
+
+def promises_no_loss(world: World, episode: Episode) -> bool:
+    was_on_only_server = world.servers == 1 and "node-1" in {*episode.standby_nodes, episode.after.roles["primary"]}
+    return world.is_synchronous and not was_on_only_server and not episode.has("switch_mode", "reset_system")
+
+
+def find_overlaps(acks: Iterable[Ack], thawed_at: Iterable[float]) -> Iterator[Ack]:
+    """Yield the answers to requests that were sent after a later process had answered."""
+    first_at: dict[float, float] = {}
+    for ack in sorted(acks, key=lambda ack: ack.at):
+        first_at.setdefault(ack.server, ack.at)
+        is_replaced = any(server > ack.server and at <= ack.sent_at for server, at in first_at.items())
+        if is_replaced and not any(at <= ack.at <= at + THAW_S for at in thawed_at):
+            yield ack
+
+
+def check_one_at_a_time(world: World, episode: Episode) -> Iterator[str]:
+    acks, beats = ([one for one in ones if one.at > episode.begun_at] for ones in (world.acks, world.beats))
+    for ack in find_overlaps(acks, () if promises_no_loss(world, episode) else world.thawed_at):
+        yield f"two primaries acknowledge commits: {ack}"
+    for beat in find_overlaps(beats, world.thawed_at):
+        yield f"the singleton runs twice: {beat}"
+
+
+def check_rows(world: World, episode: Episode) -> Iterator[str]:
+    if not episode.lost or episode.has("restore", "reset_system"):
+        return
+    if promises_no_loss(world, episode):
+        yield f"acknowledged rows are lost: {len(episode.lost)}"
+    if not episode.has_failed_over or (len(episode.steps) == 1 and "are lost" not in episode.after.standby["failover"]):
+        yield "a loss of rows is not reported"
+    if episode.after.kept_copies <= episode.kept_copies:
+        yield "the copy with the lost rows expires"
+
+
+def check_healthy_pair(world: World, episode: Episode) -> Iterator[str]:
+    """The primary accepts writes for as long as no step harms it, its standby, or the link between them."""
+    primary, standby, until = episode.roles["primary"], episode.roles["standby"], episode.begun_at
+    for step, ended_at in zip(episode.steps, episode.step_ends, strict=True):
+        name = episode.roles[step.role]
+        is_harmless = {
+            "cut_pair": {name, episode.roles[step.other]} != {primary, standby},
+            "kill_control": name != primary,
+            # Without a majority, the control process of one of several servers does not start
+            "restart_control": name != primary or world.servers == 1 or until == episode.begun_at,
+            "switch_mode": True,
+            "repair": True,
+        }.get(step.action, step.action in FAULTS and name not in (primary, standby))
+        if not is_harmless:
+            break
+        until = ended_at
+    servers = {ack.server for ack in world.acks if episode.begun_at < ack.at < until}
+    if (pause_s := longest_pause_s(world.acks, primary, episode.begun_at, until)) > 10 or len(servers) > 1:
+        yield f"a healthy primary stops accepting writes: for {pause_s:.0f} s"
+
+
+def check_deadlines(world: World, episode: Episode) -> Iterator[str]:
+    """After a single loss that leaves a majority, the others' work resumes in time."""
+    step, roles, span = episode.steps[0], episode.roles, (episode.begun_at, episode.step_ends[0])
+    name, limits, is_synchronous = roles[step.role], world.limits, episode.standby.get("is_synchronous")
+    is_only_server = world.servers == 1 and name == "node-1"
+    if step.action not in LOSSES or (is_only_server and (step.action, name) != ("isolate", roles["primary"])):
+        return
+    fenced_s, most_s = limits.gone_s + 25, 25 if name == roles["leader"] else 15
+    if name == roles["primary"] and not is_only_server:
+        most_s = 30 if is_synchronous else fenced_s
+    for client in [name] if is_only_server else sorted({*world.names} - {name}):
+        if (pause_s := longest_pause_s(world.acks, client, *span)) > most_s:
+            yield f"writes resume too late: after {pause_s:.0f} s on {client}"
+    beats = [beat._replace(client="") for beat in world.beats if beat.client != name]
+    if not is_only_server and longest_pause_s(beats, "", *span) > fenced_s:
+        yield "the singleton does not move"
+
+
+def check_reasons(world: World, episode: Episode) -> Iterator[str]:
+    step, has_moved = episode.steps[0], episode.after.roles["primary"] != episode.roles["primary"]
+    if episode.has_failed_over and not episode.has(*{*FAULTS} - {"restart_control"}, "fill_disk", "drain"):
+        yield "a failover has no reason"
+    if has_moved and not episode.has_failed_over and not episode.has("drain", "restore"):
+        yield "a failover is not reported"
+    has_leader = world.servers > 1 or episode.roles["primary"] != "node-1"
+    must_move = step[:3] == ("fill_disk", "primary", LONG) and episode.standby.get("is_synchronous") and has_leader
+    if must_move and not any(episode.step_ends[0] - 5 < ack.at < episode.step_ends[0] for ack in world.acks):
+        yield "the database stays on a full disk"
+
+
+CHECKS = (check_one_at_a_time, check_healthy_pair, check_deadlines, check_rows, check_reasons)
+
+
+async def settle(world: World, limit_s: float = SETTLE_S) -> tuple[Episode, set[int]]:
+    """Wait until all clients write, the singleton runs, and the standby could take over. Return that state, and the
+    rows that the database lacks."""
+    deadline, good, own = world.now() + limit_s, 0, None
+    while world.now() < deadline:
+        since, before = world.now(), own
+        await asyncio.sleep(world.limits.lease_s / 2)
+        acknowledged = {ack.row for ack in world.acks}
+        standby, roles = await world.read_standby(), await world.find_roles()
+        own = copied = None
+        if roles and standby.get("state") == "streaming":
+            own, copied = await world.read_database(), await world.read_database(of_standby=True)
+        can_wait = world.is_synchronous and (len(world.names) > 2 or standby.get("node") != "node-1")
+        conditions = {
+            "writes": {ack.client for ack in world.acks[-200:] if ack.sent_at > since} == {*world.names},
+            "singleton": world.beats and world.beats[-1].at > since,
+            "nodes and rollouts": roles,
+            "standby": standby.get("state") == "streaming" and standby.get("is_synchronous", False) == can_wait,
+            "standby's rows and settings": before and own and copied and before[0] <= copied[0] and own[1] == copied[1],
+        }
+        good = good + 1 if all(conditions.values()) else 0
+        if good == 2:
+            roles |= {"standby": standby["node"], "singleton": world.beats[-1].client}
+            roles["spare"] = min({*world.names} - {roles["primary"], roles["standby"]}, default="node-1")
+            return Episode((), roles, standby, await world.count_kept_copies(), world.now()), acknowledged - own[0]
+    raise ViolationError(
+        f"the cluster does not recover: {[name for name, ok in conditions.items() if not ok]} {standby}"
+    )
+
+
+async def play(world: World, history: History, log: list[str]) -> None:
+    """Raise ViolationError at the first violation."""
+    episode, lost = await settle(world)
+    for episode.steps in history.episodes:
+        log.append(f"{world.now():.0f}: {episode.roles}")
+        episode.standby_nodes = {episode.roles["standby"]}
+        for step in episode.steps:
+            names = [episode.roles[role] for role in (step.role, step.other)][: 1 + (step.action == "cut_pair")]
+            log.append(f"{world.now():.0f}: {step.action} {' '.join(names)}")
+            await getattr(world, step.action)(*names)
+            await asyncio.sleep(step.pause * world.limits.gone_s)
+            episode.step_ends.append(world.now())
+            episode.standby_nodes.add((await world.read_standby()).get("node", ""))
+        log.append(f"{world.now():.0f}: repair")
+        await world.repair("")
+        episode.after, missing = await settle(world)
+        episode.lost, lost = missing - lost, missing
+        for check in CHECKS:
+            for violation in check(world, episode):
+                raise ViolationError(violation)
+        episode = episode.after

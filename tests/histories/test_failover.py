@@ -1,0 +1,132 @@
+"""Failover in virtual time: a sample of the random histories, and situations that they rarely reach."""
+
+import asyncio
+
+import pytest
+from rig.data.row_client import longest_pause_s
+
+from histories.failover.rules import find_overlaps, settle
+from histories.failover.simulated import SimulatedWorld, simulate
+from histories.failover.steps import History, Step, make_history
+
+CUT = Step("cut_pair", "primary", 0.2, "standby")
+EPISODES = {
+    "the third machine is lost": (Step("power_off", "spare"),),
+    "the singleton's machine is cut off": (Step("isolate", "singleton"),),
+    "the primary is cut off": (Step("isolate"),),
+    "the standby is lost": (Step("power_off", "standby"),),
+    "the primary is lost while commits have one copy": (CUT, Step("power_off")),
+    "the primary reaches only its standby, then nobody": (Step("cut_pair", other="spare"), Step("isolate")),
+    "a control process restarts without a server": (Step("power_off", "spare"), Step("restart_control")),
+    "the primary's control process is dead": (Step("kill_control", pause=0.1), Step("isolate")),
+    "the disk is full": (Step("fill_disk"),),
+    "the disk is full while commits have one copy": (CUT, Step("fill_disk")),
+    "a higher limit": (Step("alter_system", pause=0.5), Step("power_off")),
+    "the user removes the setting": (Step("reset_system", pause=0.1),),
+}
+
+
+def run(history: History, *story) -> None:
+    violation, log = simulate(history, *story)
+    assert not violation, "\n".join((violation, *log))
+
+
+def in_world(layout: str = "two workers", *, is_synchronous: bool = True):
+    """Make a test of a coroutine that takes a healthy world and its machines by role."""
+
+    def decorate(test):
+        async def story(world: SimulatedWorld, *_) -> None:
+            await test(world, (await settle(world))[0].roles)
+
+        return lambda: run(History(layout, is_synchronous, ()), story)
+
+    return decorate
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_a_random_history_keeps_the_promises(seed: int) -> None:
+    run(make_history(seed))
+
+
+@pytest.mark.parametrize("name", EPISODES)
+@pytest.mark.parametrize("cluster", [("two workers", True), ("two workers", False), ("three servers", True)], ids=str)
+def test_a_chosen_episode_keeps_the_promises(name: str, cluster: tuple[str, bool]) -> None:
+    run(History(*cluster, (EPISODES[name],)))
+
+
+@in_world("three servers")
+async def test_a_standby_whose_node_stays_lost_is_built_elsewhere(world, roles) -> None:
+    await world.power_off(roles["standby"])
+    await asyncio.sleep(240)
+    assert (await world.read_standby())["node"] == roles["standby"]
+    await asyncio.sleep(180)
+    standby = await world.read_standby()
+    assert (standby["node"], standby["is_synchronous"]) == (roles["spare"], True)
+    await world.repair("")
+    await asyncio.sleep(120)
+    assert [purpose[:7] for _, purpose in world.machines[roles["standby"]].folders] == ["former-"]
+    assert await world.count_kept_copies() == 0
+
+
+@in_world()
+async def test_a_lost_standby_is_kept_while_the_primary_is_down(world, roles) -> None:
+    await world.fill_disk(roles["primary"])
+    await world.power_off(roles["standby"])
+    await asyncio.sleep(600)
+    world.machines[roles["standby"]].is_on = True
+    await asyncio.sleep(90)
+    assert "it has all transactions" in (await world.read_standby())["failover"]
+
+
+@in_world()
+async def test_a_bad_deploy_on_a_full_disk_causes_no_failover(world, roles) -> None:
+    await world.deploy_broken("", rolls_back=False)
+    await world.fill_disk(roles["primary"])
+    await asyncio.sleep(200)
+    standby = await world.read_standby()
+    assert (standby["failover"], standby["is_synchronous"]) == ("", True)
+    assert await world.read_database(of_standby=True)
+
+
+@in_world(is_synchronous=False)
+async def test_contact_just_before_the_promotion_delays_the_takeover(world, roles) -> None:
+    await world.isolate(roles["primary"])
+    ((machine, _, copy),) = world.list_databases("shop-db-standby")
+    machine.before_promotion = lambda: copy.log.append(0)
+    await asyncio.sleep(220)
+    assert (await world.read_standby())["state"] == "switching"
+    await asyncio.sleep(40)
+    assert "has taken over" in (await world.read_standby())["failover"]
+
+
+@in_world()
+async def test_a_command_that_hangs_delays_no_failover(world, roles) -> None:
+    async def hang(*_):
+        await asyncio.Event().wait()
+        yield b""
+
+    begun_at, world.machines[roles["primary"]].work = world.now(), hang
+    await world.isolate(roles["primary"])
+    await asyncio.sleep(60)
+    assert longest_pause_s(world.acks, roles["spare"], begun_at, world.now()) < 20
+    assert not list(find_overlaps(world.acks, ()))
+
+
+@in_world()
+async def test_commits_do_not_wait_for_a_planned_stop_of_the_standby(world, roles) -> None:
+    begun_at = world.now()
+    await world.drain(roles["standby"])
+    await asyncio.sleep(30)
+    assert longest_pause_s(world.acks, roles["primary"], begun_at, world.now()) < 4
+
+
+@in_world()
+async def test_switching_the_mode_restarts_nothing(world, roles) -> None:
+    def list_pids() -> list[int]:
+        return [one.pid for machine in world.machines.values() for one in machine.list_running()]
+
+    before = list_pids()
+    for _ in range(2):
+        await world.switch_mode("")
+        await settle(world)
+    assert list_pids() == before
