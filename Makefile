@@ -132,6 +132,8 @@ test-histories: need-privileges setup-test ## random operations and faults on a 
 	$(if $(filter no,$(PAIRS)),,PYTHONPATH=tests $(PYTHON) -m histories.recovery --jobs 2)
 	PYTHONPATH=tests $(PYTHON) -m histories.recovery --seeds $(or $(FIRST),0) $(or $(RECOVERIES),2000) --jobs 2
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(SIMULATED),5000) --jobs 2
+	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(SIMULATED),5000) * 2 / 5)) --jobs 2
+	PYTHONPATH=tests $(PYTHON) -m histories.failover $(or $(FIRST),0) $$(($(or $(REAL),50) / 5)) --real --jobs 3
 	PYTHONPATH=tests $(PYTHON) -m histories.senders $(or $(FIRST),0) $(or $(SENDERS),500)
 	PYTHONPATH=tests $(PYTHON) -m histories $(or $(FIRST),0) $(or $(REAL),50) --real --jobs 8
 
@@ -187,6 +189,9 @@ bench-dns: need-privileges
 	$(BENCH) dns $(BENCH_ARGS)
 bench-api: need-privileges
 	$(BENCH) api $(BENCH_ARGS)
+.PHONY: bench-failover
+bench-failover: need-privileges setup-test
+	PYTHONPATH=tests $(PYTHON) -m benchmarks.failover $(BENCH_ARGS)
 .PHONY: bench-operations
 bench-operations: need-privileges
 	$(BENCH) operations $(BENCH_ARGS)

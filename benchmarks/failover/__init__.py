@@ -1,0 +1,1 @@
+"""Failover of PostgreSQL beside Patroni: `python -m benchmarks.failover`."""
