@@ -50,7 +50,7 @@ LONG_GROUPS = (
     ("e2e/data",),
     ("cluster",),
 )
-ONLY_FOR_FIRST_GROUP = ("tests/histories", "tools/release_checks.py")
+ONLY_FOR_FIRST_GROUP = ("tests/histories/[!f]*", "tools/release_checks.py")  # tests/cluster uses histories/failover
 
 
 class Suite(NamedTuple):

@@ -78,6 +78,7 @@ def test_a_synchronous_standby_takes_over_from_a_full_disk() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.release
 def test_nodes_of_two_releases_take_over_from_each_other(tmp_path: Path) -> None:
     episode = (Step("isolate"),)
     programs = {"node-2": earlier_release(tmp_path, RELEASE_0_4)}

@@ -25,7 +25,7 @@ def test_each_copy_accepts_a_commit(tmp_path: Path, method: str) -> None:
     db = {
         "image": {"name": write_postgres_image(tmp_path / "image")},
         "command": {"entrypoint": ["sh", "-c", START.replace("/data", HOME)]},
-        "env": {"PGDATA": f"{HOME}/db"},
+        "env": {"PGDATA": f"{HOME}/db", "POSTGRES_PASSWORD": "first"},
         "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
         "volumes": [{"name": "data", "target": HOME}],
         "update": {"min_healthy_time": "0s"},
@@ -60,10 +60,10 @@ def test_each_copy_accepts_a_commit(tmp_path: Path, method: str) -> None:
             server.zlayer("ship", str(server.spec_file(synchronous)), "--preview", "a", "--yes", timeout_s=300)
             commit(server, "shop-preview-a/db")
             server.zlayer("down", "shop-preview-a", "--yes")
+            server.zlayer("restore", "shop/db", "--beside", "--yes", timeout_s=300)
+            commit(server, "shop-restored/db")
+            server.zlayer("down", "shop-restored", "--yes")
         server.zlayer("backup", "verify", "shop/db", timeout_s=300)
-        server.zlayer("restore", "shop/db", "--beside", "--yes", timeout_s=300)
-        commit(server, "shop-restored/db")
-        server.zlayer("down", "shop-restored", "--yes")
         for words in ((), ("--undo",)):
             server.zlayer("restore", "shop/db", *words, "--yes", timeout_s=300)
             commit(server)

@@ -133,9 +133,9 @@ def test_a_file_that_only_the_first_group_uses_repeats_no_other_group(clone, cha
 
 
 def test_only_the_histories_import_their_modules():
-    imports = re.compile(r"^ *(?:from|import) histories\b", re.MULTILINE)
+    imports = re.compile(r"^ *(?:from|import) histories\b(?!\.failover)", re.MULTILINE)
     folders = {file.parent for file in (ROOT / "tests").rglob("*.py") if imports.search(file.read_text())}
-    assert folders == {ROOT / "tests/histories", ROOT / "tests/histories/recovery"}
+    assert folders == {ROOT / "tests/histories" / name for name in ("", "recovery", "failover")}
 
 
 def test_each_test_file_is_in_one_group_and_imports_no_test_file_of_another():
