@@ -182,6 +182,7 @@ PROXY_SOURCES = \
     proxy/exchange/cache_state.c \
     proxy/exchange/cache_store.c \
     proxy/exchange/cache_turn.c \
+    proxy/exchange/event_streams.c \
     proxy/exchange/exchange.c \
     proxy/exchange/failure.c \
     proxy/exchange/forward.c \

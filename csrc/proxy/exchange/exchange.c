@@ -123,6 +123,8 @@ static void end_exchange(struct zl_thread *t, struct zl_exchange *x) {
     ZL_ASSERT(x->is_over, ==, 0);
     ZL_ASSERT(x->backend.conn, ==, NULL);
     x->is_over = true;
+    if (x->response.is_event_stream)
+        zl_list_remove(&x->backend.wait_node);
     if (x->backend.wait != ZL_WAIT_NONE)
         zl_wait_queue_remove(t, x);
     if (x->ticket != NULL)

@@ -8,6 +8,7 @@
 #include "http/connection_login.h"
 #include "proxy/exchange/auth.h"
 #include "proxy/exchange/cache_steps.h"
+#include "proxy/exchange/event_streams.h"
 #include "proxy/exchange/failure.h"
 #include "proxy/exchange/read_ahead.h"
 #include "proxy/exchange/reuse.h"
@@ -133,6 +134,7 @@ static struct zl_verdict relay_final_head(struct zl_thread *t, struct zl_exchang
     x->response.body = zl_response_expected_body(x, r);
     bool is_whole = x->response.body.is_done || (r->body == ZL_BODY_LENGTH && r->body_bytes <= rest_bytes);
     bool may_read_ahead = !is_whole && zl_read_ahead_is_allowed(t, x, r); /* sending may overwrite the head */
+    bool is_event_stream = !is_whole && zl_event_streams_match(x, r);
     int error = x->frontend->send_head(t, x, r, rest, rest_bytes, &taken);
     if (error == ZL_EPROTO)
         return zl_verdict(ZL_NEXT_HANDLE_FAILURE, ZL_FAILURE_BAD_RESPONSE);
@@ -147,6 +149,8 @@ static struct zl_verdict relay_final_head(struct zl_thread *t, struct zl_exchang
     if (x->response.body.is_done)
         return finish_response(t, x);
     x->response.may_read_ahead = may_read_ahead;
+    if (is_event_stream)
+        zl_event_streams_add(t, x);
     zl_timeout_renew(t, x);
     return zl_verdict(ZL_NEXT_CONTINUE, 0);
 }

@@ -55,6 +55,8 @@ struct zl_exchange_backend {
     bool is_h2c : 1;              /* the backend speaks HTTP/2 without TLS */
     bool is_counted : 1;          /* this request is in the backend's `open` counter */
     bool has_used_free_retry : 1; /* the first pooled connection that turns out to be closed costs no retry */
+    bool is_draining : 1;         /* of an event stream: the backend gets no new requests */
+    bool is_stopping : 1;         /* of an event stream: the timer closes it (event_streams.h) */
     bool lacks_file : 1; /* the backend in `slot` does not have the file: the next must be of another version */
 };
 
@@ -114,6 +116,7 @@ struct zl_exchange_response {
     bool may_brotli : 1;            /* the client accepts brotli, which only such copies have */
     bool has_brotli_etag : 1;       /* the client has named the ETag of a copy with brotli */
     bool may_read_ahead : 1;        /* a slow client gets the body through a spool (read_ahead.h) */
+    bool is_event_stream : 1;       /* the exchange is in the thread's `event_streams` */
     bool is_timer_for_ahead : 1;    /* the backend's timer expires at `ahead_at_ms`, before any deadline */
 };
 

@@ -4,6 +4,7 @@
 
 #include <stdlib.h>
 
+#include "proxy/exchange/event_streams.h"
 #include "proxy/exchange/exchange.h"
 #include "proxy/exchange/read_ahead.h"
 #include "proxy/exchange/tunnel.h"
@@ -18,6 +19,7 @@ int zl_thread_exchanges_init(struct zl_thread *t) {
     zl_wait_queue_init(&all->wait_queue);
     zl_rush_thread_init(t);
     zl_list_init(&all->lost_logins);
+    zl_list_init(&all->event_streams);
     zl_list_init(&all->cache_waiting);
     zl_list_init(&all->background);
     zl_list_init(&all->background_ready);
@@ -50,6 +52,7 @@ void zl_thread_exchanges_close_unrouted(struct zl_thread *t) {
             zl_backend_conn_close_idle(t, bc);
     }
     zl_backend_h2s_drain_unrouted(t);
+    zl_event_streams_on_snapshot(t);
 }
 
 void zl_thread_exchanges_fini(struct zl_thread *t) {

@@ -19,6 +19,7 @@ struct zl_thread_exchanges {
     struct zl_pool pool;
     struct zl_list
         lost_logins; /* struct zl_backend_conn: client/driver.c closes them, with the clients logged in there */
+    struct zl_list event_streams; /* struct zl_exchange (event_streams.h) */
     struct zl_wait_queue wait_queue;
     struct zl_rush_thread rush;
     /* struct zl_cache_use: exchanges that wait for another one's response, by deadline; those without a client */

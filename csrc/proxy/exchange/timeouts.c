@@ -110,6 +110,8 @@ static uint64_t limit_to_read_ahead(struct zl_thread *t, struct zl_exchange *x, 
 }
 
 void zl_timeout_renew(struct zl_thread *t, struct zl_exchange *x) {
+    if (x->backend.is_stopping)
+        return;
     bool is_waiting = !zl_phase_is_answered(x->phase) && (x->request.body.is_done || is_client_awaiting_continue(x)) &&
                       !zl_conn_has_unsent(&x->backend.conn->conn);
     uint64_t deadline_ns = t->loop.now_ns + (is_waiting ? x->route.request_ms : idle_limit_ms(x)) * ZL_NS_PER_MS;
@@ -141,6 +143,10 @@ static bool is_tunnel_moving(struct zl_exchange *x) {
 }
 
 struct zl_verdict zl_timeout_judge(struct zl_thread *t, struct zl_exchange *x) {
+    if (x->backend.is_stopping) {
+        zl_exchange_set_reason(x, ZL_REASON_DRAINING);
+        return zl_verdict(ZL_NEXT_ABORT, 0);
+    }
     if (x->response.ahead_at_ms != 0 && x->response.is_timer_for_ahead) {
         x->frontend->schedule(t, x);
         zl_timeout_renew(t, x);

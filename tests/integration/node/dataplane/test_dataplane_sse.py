@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
 
+import msgspec
 import pytest
 from rig.node.dataplane.h2_client import h2_client
 from rig.node.dataplane.proxy import Plane, backend, connected, raw_backend, read_head, route, until
@@ -158,3 +159,17 @@ async def test_a_slow_reader_delays_no_other_and_misses_nothing(plane: Plane) ->
         while data := await reader.read(1 << 18):
             got += data
         assert got.count(b"data: ") == count
+
+
+@pytest.mark.parametrize("version", ["1.1", "2"])
+async def test_a_stream_ends_when_its_backend_is_told_to_stop(plane: Plane, version: str) -> None:
+    async with source(plane, "chunked") as events, listening(plane, version) as body:
+        own = backend(events.writers[0].get_extra_info("sockname")[1])
+        draining = msgspec.structs.replace(own, draining=True)
+        for state, backends in {b"unhealthy": (), b"healthy again": (own,), b"draining": (draining,)}.items():
+            plane.serve(route(*backends))
+            events.send(b"data: %s\n\n" % state)
+            await until(lambda wanted=state: wanted in body())
+        assert events.gone == 0
+        plane.serve(route())
+        await until(lambda: events.gone == 1)
