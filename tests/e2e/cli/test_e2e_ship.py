@@ -5,6 +5,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from rig.cli.builder_node import usual_weight
 from rig.cli.busybox_project import DOCKERFILE, write_project
 from rig.control.pebble import Pebble
 from rig.instance import Instance
@@ -132,3 +133,14 @@ def test_a_failed_step_is_explained(shared: Instance, shop: Path, steps: str, ex
     stderr = ship(shared, code=1).stderr
     assert expected in stderr
     assert ("try: buildah 1." in stderr) == ("does not know" in expected)
+
+
+@pytest.mark.parametrize("builder", ["buildah", pytest.param("node-1", marks=pytest.mark.long)])
+def test_the_dockerfiles_health_check_applies(node: Instance, shop: Path, builder: str) -> None:
+    check = 'HEALTHCHECK --interval=1s CMD ["/bin/busybox", "cp", "/www/index.html", "/www/checked"]\n'
+    (shop / "Dockerfile").write_text((shop / "Dockerfile").read_text() + check)
+    (shop / "compose.yaml").write_text("services: {web: {build: ., ports: ['8080:8080']}}")
+    node.zlayer("node", "label", "node-1", "builder=yes")
+    with usual_weight(node.tag):
+        ship(node, "--builder", builder)
+    assert node.get("/checked") == (200, b"one")

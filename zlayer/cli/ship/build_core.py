@@ -140,19 +140,16 @@ def _options(order: BuildOrder, platform: str) -> list[str]:
     return [*options, str(order.context)]
 
 
-def export_command(
-    program: str, order: BuildOrder, platform: str, image_id: str, *, is_plain: bool = False
-) -> list[str]:
+def export_command(program: str, order: BuildOrder, platform: str, image_id: str) -> list[str]:
     """Return the command that writes ARCHIVE from the program's store. `image_id`: the content of ID_FILE.
 
-    The ID is safer than the name, which another build may have changed.
+    The ID is safer than the name, which another build may have changed. The OCI format would lose HEALTHCHECK.
     """
     match program:
         case "podman":  # `podman push` would write to the virtual machine on macOS
-            options = ["--uncompressed"] if is_plain else []
-            return ["podman", "save", *options, "--format", "oci-archive", "--output", ARCHIVE, image_id]
+            return ["podman", "save", "--format", "docker-archive", "--output", ARCHIVE, image_id]
         case "buildah":
-            return ["buildah", "push", image_id.removeprefix("sha256:"), f"oci-archive:{ARCHIVE}"]
+            return ["buildah", "push", image_id.removeprefix("sha256:"), f"docker-archive:{ARCHIVE}"]
         case "nerdctl":
             return ["nerdctl", "save", "--platform", platform, "--output", ARCHIVE, order.name]
         case _:

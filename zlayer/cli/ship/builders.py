@@ -158,10 +158,7 @@ class ProgramBuilder:
             if self.name == "docker" and self._push_into_layout(image_id, key, order.name, folder / LAYOUT, run):
                 result = folder / LAYOUT
             else:
-                is_plain = self.name == "podman" and known.accepts_deltas(order.name)
-                finished = run(export_command(self.name, order, platform, image_id, is_plain=is_plain))
-                if is_plain and b"unknown flag" in finished.output:  # Podman 3.0
-                    finished = run(export_command(self.name, order, platform, image_id))
+                finished = run(export_command(self.name, order, platform, image_id))
             self.export_s += time.monotonic() - started_at
         if finished.code != 0:
             platforms, is_mac = (platform, str(this_platform())), sys.platform == "darwin"

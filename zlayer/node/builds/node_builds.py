@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import hashlib
 import logging
 import os
 import shutil
@@ -53,6 +54,7 @@ PASSED_VARIABLES = ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "http
 JOIN = 'while [ "$1" != -- ]; do echo $$ >"$1" || exit 1; shift; done; shift; exec "$@"'
 # A build sees no process of the node, and its mounts vanish with it.
 ISOLATION = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--ipc")
+_DETAILS_FILE = "details.json"  # the output of `buildah inspect`
 _DEMAND = Demand("the build", error=BuildFailedError)
 
 
@@ -109,7 +111,7 @@ class NodeBuilds:
             async with self._turn, contextlib.aclosing(self._run_build(folder, limits)) as outputs:
                 async for output in outputs:
                     yield encode_frame(FrameKind.OUTPUT, output)
-            image = await in_thread(_read_image, folder / IMAGE_FOLDER)
+            image = await in_thread(_read_image, folder / IMAGE_FOLDER, folder / _DETAILS_FILE)
             yield encode_frame(FrameKind.IMAGE, msgspec.json.encode(image))
             _, wanted = await anext(frames)
             known = {blob.digest for blob in image.blobs}
@@ -166,6 +168,8 @@ class NodeBuilds:
             async with contextlib.aclosing(export) as outputs:
                 async for output in outputs:
                     yield output
+            inspect = (*buildah, "inspect", "--type", "image", image_id)
+            await _read_all(run("/bin/sh", "-c", '"$@" >"$0"', str(folder / _DETAILS_FILE), *inspect))
         finally:
             await cancel_and_wait(watch)
             await group.remove()
@@ -300,9 +304,30 @@ def _blob_path(layout: Path, digest: str) -> Path:
     return layout / "blobs" / digest.replace(":", "/")
 
 
-def _read_image(layout: Path) -> BuiltImage:
+def _write_document(layout: Path, document: object) -> dict[str, object]:
+    """Add a blob, and return the fields of its descriptor."""
+    content = msgspec.json.encode(document)
+    digest = f"sha256:{hashlib.sha256(content).hexdigest()}"
+    _blob_path(layout, digest).write_bytes(content)
+    return {"digest": digest, "size": len(content)}
+
+
+def _add_health_check(layout: Path, manifest_digest: str, details: Path) -> str:
+    """Return the digest of the image with its HEALTHCHECK, which buildah's export to the OCI format has dropped."""
+    built = msgspec.json.decode(details.read_bytes())["Docker"].get("config") or {}
+    if not built.get("Healthcheck"):
+        return manifest_digest
+    manifest = msgspec.json.decode(_blob_path(layout, manifest_digest).read_bytes())
+    config = msgspec.json.decode(_blob_path(layout, manifest["config"]["digest"]).read_bytes())
+    config["config"] |= {name: built[name] for name in ("Healthcheck", "Shell") if name in built}
+    manifest["config"] |= _write_document(layout, config)
+    return str(_write_document(layout, manifest)["digest"])
+
+
+def _read_image(layout: Path, details: Path) -> BuiltImage:
     """Return the only image of an OCI layout (OCI image specification, image-layout.md)."""
     manifest_digest = msgspec.json.decode((layout / "index.json").read_bytes())["manifests"][0]["digest"]
+    manifest_digest = _add_health_check(layout, manifest_digest, details)
     manifest = _blob_path(layout, manifest_digest).read_bytes()
     document = msgspec.json.decode(manifest)
     config_digest = document["config"]["digest"]

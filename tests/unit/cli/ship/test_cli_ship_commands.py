@@ -61,7 +61,7 @@ def test_other_programs_build_first_and_export_by_id() -> None:
         "buildah",
         "push",
         "1",
-        "oci-archive:image.tar",
+        "docker-archive:image.tar",
     ]
     assert export_command("podman", ORDER, "linux/arm64", "sha256:1")[-3:] == ["--output", "image.tar", "sha256:1"]
     assert export_command("nerdctl", ORDER, "linux/arm64", "") == [
