@@ -28,7 +28,7 @@ from zlayer.link import Nodes
 from zlayer.link.work import ContainerRef
 from zlayer.model.api import NodeView, ReplicaView, SettingView
 from zlayer.model.cluster_api import ClusterView, LeaderMove
-from zlayer.model.deployment import Service
+from zlayer.model.deployment import Deployment, Service
 from zlayer.model.edge.proxy import TrafficSeries
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.machine import MachineHistory
@@ -86,6 +86,8 @@ class ServerDeps(msgspec.Struct, frozen=True, kw_only=True):
     data: Data
     notices: NoticeTargets
     problems: Problems | None = None  # None: a program that was written for an earlier release
+
+    ask_sites: Callable[[Deployment], Awaitable[dict[str, int]]] | None = None  # None: no loop judges sites
 
     cluster_nodes: ClusterNodes
     join_tokens: JoinTokens

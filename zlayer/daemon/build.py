@@ -24,6 +24,7 @@ from zlayer.control.members import (
     select_store,
 )
 from zlayer.control.problems.problems import Problems
+from zlayer.control.rollout.site_checks import ask_before
 from zlayer.control.scheduler import NodeChanges
 from zlayer.daemon.addresses import ranked
 from zlayer.daemon.cluster.clocks import ServerClocks
@@ -59,6 +60,7 @@ from zlayer.model.ids import AllocationId
 from zlayer.model.image import ServerImage
 from zlayer.model.node import NodeRecord
 from zlayer.node.agent import TargetImages
+from zlayer.node.agent.health.first_request import ask_site
 from zlayer.node.images import Credential, PullSecrets, check_secret
 from zlayer.node.network import Resolver
 from zlayer.observability.notifications import NoticeTargets
@@ -231,6 +233,7 @@ def deps_of(server: Server) -> ServerDeps:
             traffic_history=node.history.read_traffic,
         ),
         revision=lambda: server.cache.revision,
+        ask_sites=partial(ask_before, server.tables, server.cache, ask_site),
         admission=server.admission,
         deployments=server.deployments,
         decisions=server.decisions,

@@ -3,7 +3,7 @@
 Observed state is ordered by (attempt, phase) and only advances. Health and rotation are separate fields.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from http import HTTPStatus
 from typing import Literal
 
@@ -115,6 +115,7 @@ class Allocation(msgspec.Struct, frozen=True, kw_only=True):
     inherits_data: bool = False  # the replica takes over its predecessor's data in volumes that only the image declares
     is_too_large: bool = False  # the replica does not fit any known node, not even an empty one
     killed_at: tuple[float, ...] = ()  # the last three times that it was killed, or crashed after it had started
+    expected_ports: tuple[int, ...] = ()  # `AllocationView.ports` of the service's newest replica before this one
 
     @property
     def name(self) -> str:
@@ -199,6 +200,8 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     check_failure: CheckFailure = ""
     maintenance_until: float | None = None  # when the check of the unhealthy replica stopped getting that page
     runs_command: bool = False  # a command of `exec` runs in the unhealthy replica
+    # With `like_docker`: TCP ports on which the node has seen the replica listen; None: not known yet
+    ports: tuple[int, ...] | None = None
 
     @property
     def order(self) -> tuple[int, int]:
@@ -257,6 +260,19 @@ class AllocationView(msgspec.Struct, frozen=True, kw_only=True):
         return self.node_name or self.allocation.node or ""
 
     @property
+    def ports(self) -> tuple[int, ...]:
+        """The TCP ports on which the replica listens, or probably will."""
+        seen = self.status.ports if self.status is not None else None
+        return self.allocation.expected_ports if seen is None else seen
+
+    @property
     def is_completed(self) -> bool:
         """Whether the replica has done its work, and does not start again."""
         return self.status is not None and self.status.is_completed and self.status.attempt == self.allocation.attempt
+
+
+def find_ports(views: Iterable[AllocationView]) -> tuple[int, ...]:
+    """Return the ports of a service's newest replica."""
+    replicas = (view for view in views if not view.allocation.run)
+    newest = max(replicas, key=lambda view: view.allocation.created_at, default=None)
+    return newest.ports if newest is not None else ()

@@ -883,6 +883,11 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
         return self.like_docker and not self.network.host
 
     @property
+    def has_seen_ports(self) -> bool:
+        """Whether nodes report the ports on which the replicas listen."""
+        return self.like_docker and self.network.has_own
+
+    @property
     def inner_endpoints(self) -> tuple[Endpoint, ...]:
         """The endpoints at the service's own address. With `like_docker`, containers reach a public one's port without
         it, unless only the proxy can wake the service; then without TLS, as the program itself speaks."""

@@ -73,6 +73,14 @@ class DeletedRecord(msgspec.Struct, frozen=True, kw_only=True):
     origins: Origins | None = None  # of `sent`
 
 
+class SiteCheck(msgspec.Struct, frozen=True, kw_only=True):
+    """A public URL that answered before a deploy of the services behind it, and has to do so again."""
+
+    before: int  # its status
+    failure: str = ""  # for users; empty: not judged yet
+    may_roll_back: bool = True
+
+
 class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):
     """`revisions/D/N`: an accepted spec. The newest `RolloutLimits.keep_revisions` are kept."""
 
@@ -92,6 +100,7 @@ class RevisionRecord(msgspec.Struct, frozen=True, kw_only=True):
     sender: Sender | None = None
     # Hashes of a caller and what it has agreed to, the newest last. Each revision takes those of the one before
     consents: tuple[str, ...] = ()
+    sites: dict[str, SiteCheck] = {}  # by service, whose rollout does not finish until its entry is removed
 
     @property
     def is_way_back(self) -> bool:

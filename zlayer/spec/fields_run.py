@@ -290,7 +290,9 @@ HEALTH = _HealthTable(
             "also for later revisions with a 5xx. A 501, or a 503 with Retry-After, only gives a warning.\n\n"
             "While the last answer is an error other than 501, the node asks again at each `interval`. If that "
             "answer has failed a deploy, `deploy` of the same file, `ship` and `rollout status` exit with 1 until "
-            "the app recovers. `update.min_healthy_time` describes the second request.",
+            "the app recovers. `update.min_healthy_time` describes the second request.\n\n"
+            "With `like_docker`, a public service must also answer after a deploy of the servers "
+            "[behind it](updates.md#behind-your-own-nginx).",
             default_text="`true` without `check`, or with a command and a public endpoint; else `false`",
         ),
         Field(

@@ -107,6 +107,7 @@ async def check_deploy(
             began_at=data.began_at,
             kept_from=data.kept_from,
             consents=tuple(consents.values()),
+            answered=None if is_plan or deps.ask_sites is None else await deps.ask_sites(spec),
         ),
         caller=caller,
         promotion=promotion,

@@ -32,6 +32,7 @@ from zlayer.control.admission.senders import (
 )
 from zlayer.control.changes import Change, StoredState, check_not_deleting, check_revision, require_service
 from zlayer.control.rollout.deployment_core import before_current, why_no_undo
+from zlayer.control.rollout.site_checks import plan_checks
 from zlayer.control.secrets.secrets_core import (
     check_secrets,
     login_secrets,
@@ -222,7 +223,7 @@ def accept_proposal(
         trace=trace,
         note=note,
         sent=sent,
-        consents=submission.consents if submission is not None else (),
+        submission=submission or Submission(),
     )
 
 
@@ -509,7 +510,7 @@ def _revision_change(
     kind: str = "deployed",
     level: Level = "info",
     sent: tuple[Origins | None, Sender] | None = None,
-    consents: Sequence[str] = (),
+    submission: Submission = Submission(),
 ) -> Change[T]:
     """Return the plan as one change. `sent` None: as in the revision whose spec it copies. Raises TooLargeError."""
     tables, key, now = stored.tables, spec.key, stored.now
@@ -535,7 +536,8 @@ def _revision_change(
             trace=trace,
             origins=origins,
             sender=sender,
-            consents=add_consents(find_revision(stored, key, record.revision - 1).value, consents),
+            consents=add_consents(find_revision(stored, key, record.revision - 1).value, submission.consents),
+            sites={} if submission.answered is None else plan_checks(tables, stored.cache, spec, submission.answered),
         )
         writes.append(tables.deployments.op_put(key, record))
         writes.append(tables.revisions.op_put(revision_key(key, record.revision), revision))

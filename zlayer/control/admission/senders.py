@@ -1,7 +1,7 @@
 """What a deploy brings beside its file: values of secrets, its origins, and when it began. Pure."""
 
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -25,6 +25,7 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
     began_at: float | None = None
     kept_from: str = ""
     consents: Sequence[str] = ()  # for `RevisionRecord.consents`
+    answered: Mapping[str, int] | None = None  # statuses of sites before the deploy; None: no site is judged
 
 
 class StaleSecretError(ConflictError):

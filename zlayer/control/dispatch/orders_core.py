@@ -19,6 +19,7 @@ from zlayer.control.dispatch.dns_core import callable_replicas, dns_services
 from zlayer.control.dispatch.hosts_core import HostsLines, Lines, hosts_lines, lines_for
 from zlayer.control.dispatch.memo import Memo
 from zlayer.control.dispatch.routing_core import Router
+from zlayer.control.dispatch.unready_core import is_about_to_listen
 from zlayer.control.rollout.images_core import needed_images
 from zlayer.errors import StoreError
 from zlayer.model.allocation import AllocationView, Assignment
@@ -282,7 +283,8 @@ def _policy_services(index: ServiceIndex, memo: Memo[ServiceKey, PolicyService])
     may answer at their address."""
     for key, service in index.routed_services.items():
         address, former = index.state.addresses[key], index.former_ports(key[0], service)
-        callable_ = callable_replicas(index.replicas.get(key, ())) if service.has_every_port else ()
+        views = [view for view in index.replicas.get(key, ()) if not is_about_to_listen(view)]
+        callable_ = callable_replicas(views) if service.has_every_port else ()
         replicas4 = tuple(replica.address4 for replica in callable_ if replica.address4)
         make = partial(_policy_service, key[0], service, address, former, replicas4)
         yield memo.get(key, (service, address, former, replicas4), make)

@@ -41,6 +41,7 @@ from zlayer.control.dispatch.routing_tls_core import (
     with_on_demand,
     without_served,
 )
+from zlayer.control.dispatch.seen_ports_core import list_waiting_listeners
 from zlayer.control.dispatch.unready_core import (
     SUCCESSOR_WAIT_S,
     follows_network,
@@ -50,7 +51,7 @@ from zlayer.control.dispatch.unready_core import (
     is_running,
     keeps_requests,
 )
-from zlayer.model.allocation import AllocationView
+from zlayer.model.allocation import AllocationView, find_ports
 from zlayer.model.deployment import PROXY_IN, AdaptiveScale, Endpoint, Monitors, Service, needs_plain_http
 from zlayer.model.edge.cache import CacheState
 from zlayer.model.edge.direct_path import why_proxied
@@ -88,6 +89,7 @@ class _RouteSource(msgspec.Struct, frozen=True, kw_only=True):
     former_ports: tuple[tuple[str, int], ...]
     auth_endpoints: Mapping[str, str]  # SERVICE.DEPLOYMENT → the endpoint that is asked about requests
     users_since: Mapping[str, float]  # by endpoint; see DeploymentRecord
+    waiting: tuple[Listener, ...]  # see `seen_ports_core`
 
 
 class _Routes(msgspec.Struct, frozen=True):
@@ -171,10 +173,14 @@ def _route_sources(
         unready = tuple(replica for replica in unready if not keeps_requests(*replica))
         if service.like_docker and unready and not awaits_successor:  # Docker's ports do not depend on health
             replicas, unready = (*replicas, *unready), ()
+        name = state.deployments[deployment].spec.name if deployment in state.deployments else deployment
+        waiting = list_waiting_listeners(
+            name, service, state.addresses[key].address4, views, awaits_successor=awaits_successor
+        )
         yield (
             key,
             _RouteSource(
-                deployment=state.deployments[deployment].spec.name if deployment in state.deployments else deployment,
+                deployment=name,
                 name=key[1],
                 service=service,
                 is_declared=index.current_service(*key) is not None,
@@ -189,6 +195,7 @@ def _route_sources(
                 former_ports=index.former_ports(deployment, service),
                 auth_endpoints={asked: auth_endpoints[asked] for asked in auth_services(service)},
                 users_since=users_since.get(key[1], {}),
+                waiting=tuple(waiting),
             ),
         )
 
@@ -208,9 +215,16 @@ def _without_healthy_replica(key: ServiceKey, service: Service, index: ServiceIn
     is_expected = is_being_replaced(views) or (bool(owners) and follows_network(views, owners))
     awaits_successor = scale is not None and scale.wanted > 0 and is_expected
     running = sorted(filter(is_running, views), key=lambda view: (view.allocation.replica, view.allocation.id))
-    if running and awaits_successor and not has_peers(service, record.spec.services.values()):
+    # A worker may have the image and the `expose` of a server, but does not listen
+    others = (one for one in record.spec.services.values() if not find_ports(views) or _may_listen(key[0], one, index))
+    if running and awaits_successor and not has_peers(service, others):
         running = []
     return awaits_successor, tuple((view, index.service_of(view.allocation)) for view in running)
+
+
+def _may_listen(deployment: str, service: Service, index: ServiceIndex) -> bool:
+    views = index.replicas.get((deployment, service.name), ())
+    return bool(find_ports(views)) or all(view.status is None or view.status.ports is None for view in views)
 
 
 def _auth_endpoint(asked: str, deployment: str, state: ClusterState) -> str:
@@ -265,6 +279,8 @@ def _service_routes(source: _RouteSource, config: Config) -> _Routes:
     for key, routes in sorted(internal.items(), key=lambda item: item[0]):
         http = [route for route in routes if route[0].protocol != "https"]
         listeners.append(_make_listener(key, http or routes, config))  # on a virtual address, http wins over https
+    used = {port for _, port, _, kind in internal if kind != "udp"}  # also former ports
+    listeners += [listener for listener in source.waiting if listener.port not in used]
     return _Routes(tuple(listeners), tuple(public), tuple(redirected), tuple(plain))
 
 

@@ -24,6 +24,12 @@ def is_running(view: AllocationView) -> bool:
     return status.attempt == allocation.attempt and status.phase == "running" and not status.frozen
 
 
+def is_about_to_listen(view: AllocationView) -> bool:
+    """Return whether a new replica does not listen yet, although the one before it did."""
+    is_silent = view.status is None or view.status.ports is None
+    return bool(view.allocation.expected_ports) and is_silent and _is_coming(view)
+
+
 def keeps_requests(view: AllocationView, service: Service) -> bool:
     """Return whether an unhealthy replica gets requests while none is healthy: it may be busy or in maintenance."""
     is_ejected = service.health.on_unhealthy == "eject" and not service.health.restarts_late

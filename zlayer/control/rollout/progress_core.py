@@ -42,18 +42,19 @@ def update_progress(state: ServiceState, groups: Groups, goal: int, now: float) 
         record = msgspec.structs.replace(record, state="rolling", is_unproven=False, started_at=now, progress_at=now)
     if record.state not in ("rolling", "failed"):
         return record, ""
-    if _is_finished(state, groups, goal, now):
+    if state.site is None and _is_finished(state, groups, goal, now):
         record = msgspec.structs.replace(record, progress_at=now, is_unproven=goal == 0)
         if state.rolled_back_from is not None:
             return msgspec.structs.replace(record, state="rolled-back"), ""
         return msgspec.structs.replace(record, state="done", message=""), ""
     if record.state == "failed":
         return record, ""
-    why = _why_failed(state, groups, goal, record, now)
+    why = _why_failed(state, groups, goal, record, now) or (state.site.failure if state.site is not None else "")
     if not why:
         return record, ""
     why += _describe_full_disks(state, groups)
-    if not state.spec.update.auto_rollback or not state.can_roll_back or state.rolled_back_from is not None:
+    may_roll_back = state.spec.update.auto_rollback and (state.site is None or state.site.may_roll_back)
+    if not may_roll_back or not state.can_roll_back or state.rolled_back_from is not None:
         return msgspec.structs.replace(record, state="failed", message=why), ""
     # A replica that migrates its data must not be stopped halfway, however long that takes.
     if state.others.is_data_changing or is_data_changing(state.spec, groups.current, state.revision):

@@ -43,7 +43,7 @@ from zlayer.control.rollout.service_inputs import gate_of_service, read_startups
 from zlayer.control.rollout.startup_core import Startup, others_of
 from zlayer.control.rollout.steady_core import has_stopped, is_steady
 from zlayer.errors import AddressesExhaustedError, ConflictError, StoreError, TooLargeError, ZlayerError
-from zlayer.model.allocation import Allocation, AllocationView
+from zlayer.model.allocation import Allocation, AllocationView, find_ports
 from zlayer.model.ids import AllocationId, allocation_id
 from zlayer.model.records import (
     AdmissionRecord,
@@ -312,6 +312,7 @@ class RolloutController:
                 waits_for=action.waits_for,
                 waits_since=now if action.waits_for else 0.0,
                 inherits_data=image_data in self._cache.snapshot(tables.volumes),
+                expected_ports=find_ports(state.views) if state.spec is not None and state.spec.has_seen_ports else (),
             )
             put = tables.allocations.op_put(key, allocation)
             text = f"of revision {state.revision}" + (f"; it {action.waits_for}" if action.waits_for else "")

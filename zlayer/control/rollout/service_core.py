@@ -11,7 +11,7 @@ from zlayer.model.allocation import STATE_UNWRITTEN, AllocationView
 from zlayer.model.deployment import Service, Stop
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeStats
-from zlayer.model.records import RolloutRecord
+from zlayer.model.records import RolloutRecord, SiteCheck
 
 
 class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
@@ -38,6 +38,7 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
     gate: Gate = OPEN  # whether its dependencies let it start
     has_stopping_dependents: bool = False  # its replicas stop after theirs
     others: Others = Others()  # how far the other services of the revision have started
+    site: SiteCheck | None = None  # its public URL has yet to answer with the other services of the revision
 
     @property
     def has_own_data(self) -> bool:

@@ -24,6 +24,7 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
     record = snapshot.record.value
     spec = None if record.deleting else record.spec.services.get(name)
     scale, rollout = snapshot.scales.get(name), snapshot.rollouts.get(name)
+    revision = snapshot.revisions.get(record.revision)
     return ServiceState(
         deployment=record.spec.name,
         service=name,
@@ -42,6 +43,7 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
         drained=snapshot.drained,
         homes=_homes_of(snapshot, spec.network.share) if spec is not None and spec.network.share else {},
         has_stopping_dependents=_has_stopping_dependents(snapshot, name),
+        site=revision.value.sites.get(name) if revision is not None else None,
     )
 
 

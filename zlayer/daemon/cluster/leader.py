@@ -13,12 +13,14 @@ from zlayer.base.clock import Clock, WallClock
 from zlayer.config import Config
 from zlayer.control import Admission, run_controllers
 from zlayer.control.dns_zones import HostRecords
+from zlayer.control.rollout.site_checks import SiteChecks
 from zlayer.control.scheduler import Scheduler
 from zlayer.daemon.addresses import advertised
 from zlayer.daemon.build import Server
 from zlayer.daemon.cluster.editions import raise_edition
 from zlayer.daemon.node import trace_resource
 from zlayer.model.election import LeaderRecord
+from zlayer.node.agent.health.first_request import ask_site
 from zlayer.observability import DeployTraces, PostDeployTraces, TraceSender
 from zlayer.observability.notifications import NoticeLoop
 from zlayer.security.access import IssuerKeyFetcher
@@ -53,7 +55,11 @@ class LeaderOnlyCollector(Collector):
 async def run_deciding_loops(store: Store, cache: WatchCache, clock: Clock, config: Config, further: Turns) -> None:
     """Run every deciding loop until cancelled. `store`: the store with the leader's guarded writes."""
     state = (store, Tables(store), cache)
-    turns = {"scheduler": Scheduler(*state, clock, config).turn, **further}
+    turns = {
+        "scheduler": Scheduler(*state, clock, config).turn,
+        "sites": SiteChecks(state[1], cache, clock, ask_site).turn,
+        **further,
+    }
     async with asyncio.TaskGroup() as group:
         deciding = run_controllers(*state, Admission(*state, clock, config), clock, config)
         group.create_task(deciding, name="controllers")

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from zlayer.model.deployment import CommandCheck, Endpoint, Health, ImageSpec, Service, TcpCheck
 from zlayer.model.image import ImageCheck
-from zlayer.node.agent.health.docker_health_core import choose_health, has_listener
+from zlayer.node.agent.health.docker_health_core import choose_health, list_listeners
 
 SSH = Endpoint(name="ssh", protocol="tcp", port=22, expose="public")
 SITE = Endpoint(name="site", protocol="https", port=3000, expose="public")
@@ -40,4 +40,4 @@ def test_times_come_from_the_file_the_image_or_docker() -> None:
     ],
 )
 def test_only_a_listener_for_other_containers_counts(row: str, listens: bool) -> None:
-    assert has_listener(f"  sl  local_address rem_address   st\n   0: {row} 00000000:00000000\n") is listens
+    assert bool(list_listeners(f"  sl  local_address rem_address   st\n   0: {row} 00000000:00000000\n")) is listens

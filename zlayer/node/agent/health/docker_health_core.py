@@ -11,6 +11,7 @@ from zlayer.model.image import ImageCheck
 
 LISTEN_WAIT_S = 60.0  # a server without a check counts as starting for this long, unless it listens earlier
 _DOCKER_DEFAULTS = {"interval_s": 30.0, "timeout_s": 30.0, "start_grace_s": 0.0, "retries": 3}
+_LOOPBACK6 = f"{0x01000000:032X}"
 _LISTENING = "0A"  # TCP_LISTEN in /proc/net/tcp
 
 
@@ -32,9 +33,9 @@ def is_expected_to_listen(service: Service) -> bool:
     return service.like_docker and any(endpoint.protocol != "udp" for endpoint in service.endpoints)
 
 
-def has_listener(table: str) -> bool:
-    """Return whether lines of /proc/net/tcp or tcp6 show a socket that listens for other containers. Databases listen
-    on the loopback address while they create their files."""
+def list_listeners(table: str) -> set[int]:
+    """Return the ports in lines of /proc/net/tcp or tcp6 that listen for other containers. Databases listen on the
+    loopback address while they create their files."""
     rows = (line.split() for line in table.splitlines()[1:])
-    addresses = (row[1].partition(":")[0] for row in rows if row[3:4] == [_LISTENING])
-    return any(not address.endswith("7F") and address != f"{0x01000000:032X}" for address in addresses)
+    places = (row[1].partition(":") for row in rows if row[3:4] == [_LISTENING])
+    return {int(port, 16) for address, _, port in places if not address.endswith("7F") and address != _LOOPBACK6}

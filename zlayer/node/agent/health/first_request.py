@@ -9,12 +9,13 @@ import msgspec
 
 from zlayer.base.aio import cancel_and_wait
 from zlayer.model.allocation import Answer, is_maintenance
-from zlayer.model.deployment import Endpoint
+from zlayer.model.deployment import Endpoint, Service
 from zlayer.model.records import decided
 from zlayer.node.agent.health.answer_core import AnswerFacts, RequestResult, judge_answer, needs_comparison
 from zlayer.node.agent.health.first_request_core import (
     MAX_REDIRECTS,
     Request,
+    choose_endpoint,
     follow_redirect,
     in_dialect,
     is_broken_site,
@@ -167,6 +168,23 @@ async def _ask(request: Request, endpoint: Endpoint, patience_s: float) -> Respo
         return own.result()
     finally:
         await cancel_and_wait(*tasks)
+
+
+async def ask_site(service: Service, address: str, timeout_s: float) -> Answer:
+    """Send a running replica its first request again. Without an endpoint for that, the answer is empty."""
+    if (endpoint := choose_endpoint(service)) is None:
+        return Answer(status=0, text="")
+    request = make_request(service.name, endpoint, address)
+    try:
+        async with asyncio.timeout(timeout_s):
+            response, text = await _browse(request, endpoint, service.health.timeout_s)
+    except TimeoutError:
+        response, text = None, f"{request.text} got no answer in {timeout_s:g} s"
+    if response is None:
+        return Answer(status=0, text=text, is_failure=True)
+    return Answer(
+        status=response.status, text=text, is_failure=is_broken_site(endpoint, response.status, response.headers)
+    )
 
 
 async def request_once(request: Request, timeout_s: float) -> Response | None:

@@ -1,9 +1,7 @@
 """Probes one running container until it stops; `health_core` decides what the outcomes mean."""
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Sequence
-from pathlib import Path
 
 import msgspec
 
@@ -19,13 +17,13 @@ from zlayer.node.agent.health.answer_core import RequestResult
 from zlayer.node.agent.health.docker_health_core import (
     LISTEN_WAIT_S,
     choose_health,
-    has_listener,
     is_expected_to_listen,
 )
 from zlayer.node.agent.health.first_request import FirstRequestProbe
 from zlayer.node.agent.health.first_request_core import choose_endpoint, missing_answer
 from zlayer.node.agent.health.health_core import HealthProgress
 from zlayer.node.agent.health.health_tls import connect_tls
+from zlayer.node.agent.health.listening_ports import read_ports
 from zlayer.node.agent.health.protocol_check import check_protocols
 from zlayer.node.agent.health.sort_order import fit_sort_order, has_sort_order
 from zlayer.node.agent.network.loopback_core import LOOPBACK
@@ -254,22 +252,13 @@ class HealthWatch:
         ran_s = self._services.clock.now() - self.progress.started_at
         if self.progress.successes or self._allocation.run or not 0 <= ran_s < LISTEN_WAIT_S:
             return False
-        return is_expected_to_listen(self._state.assignment.service) and not await asyncio.to_thread(
-            _listens, self._pid
-        )
+        is_server = bool(self._allocation.expected_ports) or is_expected_to_listen(self._state.assignment.service)
+        return is_server and not await asyncio.to_thread(read_ports, self._pid)
 
     async def _exec(self, argv: Sequence[str], timeout_s: float) -> tuple[int, str]:
         result = await self._services.runtime.exec(self._container, tuple(argv), timeout_s=timeout_s)
         output = (result.stdout + result.stderr).decode(errors="replace") if result.code else ""
         return result.code, await self._output.hide(output)
-
-
-def _listens(pid: int) -> bool:
-    for name in ("tcp", "tcp6"):  # listening sockets come first
-        with contextlib.suppress(OSError), Path(f"/proc/{pid}/net/{name}").open() as table:
-            if has_listener(table.read(1 << 16)):
-                return True
-    return False
 
 
 def _progress_of(state: ReplicaState, services: NodeServices) -> HealthProgress:

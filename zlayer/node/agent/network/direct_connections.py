@@ -47,14 +47,15 @@ class DirectConnections:
         self._replaced: set[str] = set()  # former ones whose connections were not ended yet
         self._lost_due_at = 0.0
 
-    def set_replicas(self, replicas: Iterable[tuple[Assignment, str]], revision: int) -> None:
-        """Set the node's replicas with their IPv4 addresses, as of the routing `revision`."""
+    def set_replicas(self, replicas: Iterable[tuple[Assignment, str, tuple[int, ...]]], revision: int) -> None:
+        """Set the node's replicas with their IPv4 addresses and seen ports, as of the routing `revision`."""
         leaving = {}
-        for assignment, address4 in replicas:
+        for assignment, address4, seen in replicas:
             allocation = assignment.allocation
             if allocation.desired == "stopped" or not (allocation.is_leaving or allocation.yielding_since):
                 continue
-            if ports := direct_ports(assignment.service):
+            # Seen ports count only in a short handover: a pool's idle connections would delay each other stop
+            if ports := direct_ports(assignment.service) + seen * (allocation.drain_s is not None):
                 reason, known = (allocation.is_leaving, allocation.yielding_since), self._leaving.get(allocation.id)
                 is_known = known is not None and known.reason == reason
                 leaving[allocation.id] = known if known and is_known else _Leaving(reason, revision, address4, ports)

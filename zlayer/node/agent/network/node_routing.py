@@ -132,9 +132,13 @@ class NodeRouting:
         if published != self._published:
             self._published = published
             self.update_policy_soon()
-        addresses = {key: replica.attachment.address4 for key, replica in self._replicas.items() if replica.attachment}
+        addresses = {
+            key: (replica.attachment.address4, replica.state.ports or ())
+            for key, replica in self._replicas.items()
+            if replica.attachment
+        }
         self.connections.set_replicas(
-            ((item, addresses[item.allocation.id]) for item in orders.assignments if item.allocation.id in addresses),
+            ((item, *addresses[item.allocation.id]) for item in orders.assignments if item.allocation.id in addresses),
             orders.routing.revision,
         )
         self._wake.notify()

@@ -28,6 +28,7 @@ from zlayer.node.agent.continuous.replica_uploads import ReplicaUploads
 from zlayer.node.agent.health.first_request import FirstRequestProbe
 from zlayer.node.agent.health.health_core import HealthProgress
 from zlayer.node.agent.health.health_watch import HealthWatch
+from zlayer.node.agent.health.listening_ports import watch_ports
 from zlayer.node.agent.replica.freezer import Freezer
 from zlayer.node.agent.replica.image_pull import pull_image
 from zlayer.node.agent.replica.init_core import InitProgress
@@ -431,6 +432,7 @@ class Replica:
     async def _watch_container(self) -> None:
         """Supervise the running container until it exits or should no longer run."""
         waiting = asyncio.create_task(self._services.runtime.wait(self.container), name=f"wait {self.container}")
+        ports_task = asyncio.create_task(self._watch_ports(), name=f"ports {self.container}")
         health_task, watched_check = None, None
         try:
             while not waiting.done() and self._next_step() == "run":
@@ -454,9 +456,20 @@ class Replica:
         finally:
             if health_task is not None:
                 await cancel_and_wait(health_task)
-            await cancel_and_wait(waiting)
+            await cancel_and_wait(waiting, ports_task)
         if not waiting.cancelled():  # only after the last probe, whose outcome would otherwise overwrite the exit
             await self._note_end(waiting)
+
+    async def _watch_ports(self) -> None:
+        """Report the ports of a replica with `like_docker`. The state's next write includes them."""
+        record, clock, assignment = self._record, self._services.clock, self.state.assignment
+
+        def note(ports: tuple[int, ...]) -> None:
+            record.state = msgspec.structs.replace(record.state, ports=ports)
+            record.report()
+
+        if assignment.service.has_seen_ports and not assignment.allocation.run:
+            await watch_ports(self.status().pid, self.state.started_at or clock.now(), self.state.ports, clock, note)
 
     async def _watch_health(self) -> None:
         """Probe the container's health, or keep it paused; never returns. Changes do not interrupt a running check:

@@ -127,6 +127,7 @@ class ReplicaRecord:
             is_unconfirmed=state.health == "healthy" and state.is_unconfirmed,
             error=state.answer if state.health == "healthy" and state.answer and state.answer.is_error else None,
             takes_direct=True,
+            ports=state.ports,
             is_completed=self._is_completed,
         )
 

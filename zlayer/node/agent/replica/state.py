@@ -74,6 +74,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     isolated: int = 0  # the attempt whose exited container is kept (isolated_container.py); 0: none
     first_failures: tuple[int, ...] = ()  # recent attempts that began a series of failures
     image_check: ImageCheck | None = None  # with `like_docker`: that of the attempt's image
+    ports: tuple[int, ...] | None = None  # see AllocationStatus; they outlast the attempt
 
 
 STATE = FileFormat(ReplicaState)

@@ -1,0 +1,75 @@
+"""Updates of a compose project whose own nginx forwards to an app without `expose` or `healthcheck`."""
+
+from pathlib import Path
+
+import pytest
+from apps.images.publish import write_layout
+from rig.convert.project_folder import ProjectFolder
+from rig.instance import Instance
+from rig.steady_load import steady_load
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
+
+IMAGE = "registry.test/nginx:1"
+COMPOSE = f"""\
+services:
+  front: {{image: {IMAGE}, command: nginx -c /conf, volumes: ["./front.conf:/conf:ro"], depends_on: [web]}}
+  web: {{image: {IMAGE}, command: "sh -c 'sleep 2; exec nginx -c /conf'", volumes: ["./web.conf:/conf:ro"%s]}}
+  worker: {{image: {IMAGE}, command: sleep 9999, stop_signal: SIGKILL, volumes: ["./web.conf:/conf:ro"]}}
+volumes: {{data: }}
+"""
+FILE = """\
+compose: compose.yaml
+services:
+  web: {update: {min_healthy_time: 1s}}
+  worker: {update: {min_healthy_time: 1s}}
+  front:
+    endpoints: [{name: web, protocol: http, port: 8080, expose: public}]
+    update: {min_healthy_time: 0s}
+"""
+CONF = "daemon off; events {} http { access_log off; server { listen %d; location / { %s; } } }"
+
+
+def start(node: Instance, folder: Path, mount: str = "") -> ProjectFolder:
+    write_layout(folder / "image", ["nginx:1"])
+    node.zlayer("push", str(folder / "image"), IMAGE, timeout_s=300)
+    shop, front = ProjectFolder(node, folder), CONF % (8080, "proxy_pass http://web:8000")
+    shop.write({"compose.yaml": COMPOSE % mount, "zlayer.yaml": FILE, "front.conf": front})
+    ship(shop, "return 200 one")
+    return shop
+
+
+def ship(shop: ProjectFolder, answer: str, code: int = 0) -> str:
+    shop.write({"web.conf": CONF % (8000, answer)})
+    return shop.type("ship", code=code).stderr
+
+
+def test_no_request_fails_and_a_broken_version_is_rolled_back(node: Instance, tmp_path: Path) -> None:
+    shop = start(node, tmp_path)
+    with steady_load(node, 20) as load:
+        said = ship(shop, "return 200 two")
+    assert (load.failed, load.worst_s > 1, node.get("/")) == (0, True, (200, b"two"))
+    assert not [line for line in said.splitlines() if "worker" in line and "listens on no port" in line]
+    assert "answered 500, but 200 before" in ship(shop, "return 500", code=1)
+    assert node.get("/") == (200, b"two")
+
+
+@pytest.mark.long
+def test_a_broken_version_with_a_volume_stays_and_fails_each_ship(node: Instance, tmp_path: Path) -> None:
+    shop = start(node, tmp_path, ', "data:/data"')
+    for answer in ("return 500", "return 500", "return 500 other"):
+        assert "zlayer rollout undo shop" in ship(shop, answer, code=1)
+        assert node.try_get("/") == 500
+    shop.type("rollout", "undo", "shop")
+    assert node.get("/") == (200, b"one")
+    ship(shop, "add_header Retry-After 60 always; return 503")
+    shop.write({"zlayer.yaml": FILE + "    health: {first_request: false}\n"})
+    ship(shop, "return 500")
+
+
+@pytest.mark.long
+def test_a_site_is_judged_although_its_health_check_fails_too(node: Instance, tmp_path: Path) -> None:
+    shop, check = start(node, tmp_path), "{type: command, command: [curl, -f, 'http://localhost:8080']}"
+    shop.write({"zlayer.yaml": f"{FILE}    health: {{interval: 200ms, retries: 1, check: {check}}}\n"})
+    ship(shop, "return 200 one")
+    assert "answered 500, but 200 before" in ship(shop, "return 500", code=1)
