@@ -235,6 +235,20 @@ async def test_an_access_token_lasts_for_15_minutes_and_as_long_as_its_rule(ci: 
     assert (refused.status, "rule for this CI job was removed" in refused.json["message"]) == (401, True)
 
 
+async def test_the_jobs_of_one_rule_are_one_caller(ci: Ci) -> None:
+    await ci.trust()
+    logins = (
+        {"api_key": "", "api_secret": "", "id_token": ci.issuer.token(ci_audience(ci.access.trust.cluster))}
+        for _ in "12"
+    )
+    tokens = [(await ci.remote.request("POST", "/auth/token", login)).json["access_token"] for login in logins]
+    tokens.append(await ci.remote.token(name="github:acme/shop"))
+    first, second, other = [
+        (await ci.remote.get("/api/v1/deployments/shop/origins", one)).json["caller"] for one in tokens
+    ]
+    assert first == second != other
+
+
 async def test_a_new_repository_with_the_same_name_is_refused(ci: Ci) -> None:
     await ci.trust()
     await ci.log_in()

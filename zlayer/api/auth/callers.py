@@ -47,7 +47,8 @@ def caller_hash(request: Request[Any, Any, Any]) -> str:
     principal = request.scope.get(PRINCIPAL)
     if not isinstance(principal, Principal) or principal.kind == "socket":
         return ""
-    return short_hash(principal.id, principal.name)
+    basis = principal.basis  # the name distinguishes the tokens that one key has created for others
+    return short_hash(basis.key or basis.trust or basis.person or principal.id, principal.name)
 
 
 def caller_name(request: Request[Any, Any, Any]) -> str:
