@@ -58,6 +58,7 @@ class DeployRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     origins: Origins | None = None  # stored with the revision
     began_at: float | None = None  # `now` of the deployment's origins: refuse the file if a later deploy was first
     kept_from: str = ""  # the fingerprint of the origins that gave values of the file: refuse it if they have changed
+    edits: Annotated[int, msgspec.Meta(ge=0)] = 0  # the revision whose printed file this is: inherit all else from it
 
     def __repr__(self) -> str:
         return f"DeployRequest(source={self.source!r}, …)"  # no secret in a log

@@ -11,8 +11,10 @@ from typing import TypeAlias
 import msgspec
 
 from zlayer.base.redact import HIDDEN, hide_fields, hide_options, is_secret_name
+from zlayer.base.units import format_duration
 from zlayer.model.deployment import Deployment, ImageSpec, Service, env_source
 from zlayer.model.plan import ChangeKind, FieldChange, ServiceVariables
+from zlayer.model.previews import PreviewPolicy
 from zlayer.spec.fields_service import DEPLOYMENT
 
 _Fields: TypeAlias = dict[str, tuple[str, str]]  # path → (complete text, text without secrets)
@@ -37,6 +39,8 @@ def differences(before: Deployment | None, after: Deployment) -> tuple[FieldChan
             found += [msgspec.structs.replace(one, kind="add", before="") for one in written if one.kind != "remove"]
         elif was != now:
             found += _compare(_fields_beside(was, now), _fields_beside(now, was), place)
+    if before is not None and before.previews != after.previews:
+        found += _compare(_preview_fields(before.previews), _preview_fields(after.previews), "environments")
     return tuple(found)
 
 
@@ -44,6 +48,15 @@ def describe_variables(service: Service) -> ServiceVariables:
     """Return the service's variables as `differences` shows them, and the names of its secrets."""
     env = {name: _shown(("env", name), value, value) for name, value in sorted(service.env.items())}
     return ServiceVariables(env=env, secrets=dict(sorted(service.secrets.items())))
+
+
+def _preview_fields(policy: PreviewPolicy | None) -> _Fields:
+    found: _Fields = {}
+    if policy is not None:
+        fields = msgspec.to_builtins(policy) | {"allow": list(policy.allow)}
+        fields["keep"] = format_duration(fields.pop("keep_s"))
+        _flatten(fields, ("preview",), found)
+    return found
 
 
 def _fields_beside(service: Service, other: Service) -> _Fields:

@@ -4,10 +4,11 @@ import os
 from pathlib import Path
 
 import pytest
+import yaml
 from e2e.api.test_e2e_dashboard import linked, open_page
 from rig.api.browser import Browser, browsing
 from rig.instance import Instance
-from rig.specs import deployment, web
+from rig.specs import deployment, service, web
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(240)]
 
@@ -255,6 +256,34 @@ async def test_a_double_click_sends_one_request(shared: Instance, tmp_path: Path
             await browser.run("document.querySelector('.deploy').requestSubmit(); " * 2)
             await browser.until("document.querySelector('.deploy .primary').disabled === false")
             assert [count_requests(browser, end) for end in ("/trigger", "/restart", "/scale", "/plan")] == [1] * 4
+
+
+async def test_the_editor_changes_only_the_current_revisions_file(shared: Instance, tmp_path: Path) -> None:
+    def deploy(level: str) -> None:
+        file = yaml.safe_load(deployment("shop", web=service("web:v1", env={"LEVEL": level})))
+        shared.deploy(yaml.safe_dump(file | {"environments": {"preview": {"host": "*.preview.example"}}}))
+
+    field, submit = "document.querySelector('#spec')", "document.querySelector('.deploy').requestSubmit()"
+    deploy("first-level")
+    with linked(shared) as link:
+        async with browsing(tmp_path) as browser:
+            await open_page(browser, link, "#/deploy/shop")
+            await browser.until(f"{field}?.value.includes('first-level')")
+            deploy("second-level")
+            await browser.run(submit)
+            await browser.until("document.body.innerText.includes('has changed since revision 1')")
+            await browser.run("location.hash = '#/deployment/shop'")
+            await browser.until(f"{field} === null")
+            await browser.run("location.hash = '#/deploy/shop'")
+            await browser.until(f"{field}?.value.includes('second-level')")
+            await browser.run(f"{field}.value = {field}.value.replace('second-level', 'edited')")
+            await browser.run(f"{field}.dispatchEvent(new Event('input')); {submit}")
+            await browser.until("document.querySelector('.deploy .primary').innerText === 'Deploy'")
+            await browser.run(submit)
+            await result(browser, "shop is being deployed")
+    assert [one["field"] for one in shared.json("rollout", "history", "shop")[0]["fields"]] == [
+        "services.web.env.LEVEL"
+    ]
 
 
 AS_READER = """const answered = window.fetch;

@@ -55,6 +55,7 @@ def test_no_request_fails_and_a_broken_version_is_rolled_back(node: Instance, tm
 
 
 @pytest.mark.long
+@pytest.mark.release
 def test_a_broken_version_with_a_volume_stays_and_fails_each_ship(node: Instance, tmp_path: Path) -> None:
     shop = start(node, tmp_path, ', "data:/data"')
     for answer in ("return 500", "return 500", "return 500 other"):

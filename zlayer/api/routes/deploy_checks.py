@@ -27,8 +27,9 @@ from zlayer.api.routes.promotions import find_promotion, name_images
 from zlayer.api.sent_files import keep_conflicting_files, require_sent, resolve_sent_files
 from zlayer.config import ApiLimits
 from zlayer.control import CallerLimits, Promotion, describe_consent, policy_warnings, repository_of, with_consent
+from zlayer.control.admission.edits_core import inherit_settings, list_same_images
 from zlayer.control.admission.senders import Submission
-from zlayer.errors import ForbiddenError
+from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.api import DeployRequest
 from zlayer.model.deployment import Deployment
 from zlayer.model.origins import Origins, short_hash
@@ -36,6 +37,8 @@ from zlayer.model.plan import Loss, SecretChange
 from zlayer.spec import parse, require_served, use_built_images, use_sent_files
 
 Caller = Request[Any, Any, Any]
+
+_UNTIL_NEXT_SHIP = "the next `zlayer ship` undoes this edit, unless you also make it in the project's files"
 
 
 class CheckedDeploy(msgspec.Struct, frozen=True, kw_only=True):
@@ -67,13 +70,17 @@ async def check_deploy(
     if (data.secrets or data.secret_hashes) and not may_store_secrets(request):  # it could guess a value
         why = "that needs the role operator, without a limit to deployments"
         raise ForbiddenError("you may not store secrets", why=why, fix="send the file without `secrets`")
+    if data.edits and (data.environment or data.branch or data.images_from or data.origins):
+        fix = "leave out `environment`, `branch`, `images_from` and `origins`"
+        raise InvalidError("an edit inherits its environment, images and origins", fix=fix)
     promotion = await find_promotion(request, data, deps)
     spec, warnings = await parse_request(request, promotion.request, deps)
     caller = await check_caller(request, spec, deps, limits.registry_timeout_s)
     if not is_plan:
         await name_images(promotion, deps)
+    pinned = list_same_images(spec, deps.deployments.record(spec.name).spec) if data.edits else promotion.digests
     spec, of_images = await resolve_images(
-        spec, deps, limits.registry_timeout_s, is_limited=bool(caller.deployments), pinned=promotion.digests
+        spec, deps, limits.registry_timeout_s, is_limited=bool(caller.deployments), pinned=pinned
     )
     unbuilt = promotion.request.built if is_plan else {}
     warnings += tuple(warning for warning in of_images if warning.partition(":")[0] not in unbuilt)
@@ -106,6 +113,7 @@ async def check_deploy(
             origins=data.origins,
             began_at=data.began_at,
             kept_from=data.kept_from,
+            edits=data.edits,
             consents=tuple(consents.values()),
             answered=None if is_plan or deps.ask_sites is None else await deps.ask_sites(spec),
         ),
@@ -126,8 +134,13 @@ async def parse_request(request: Caller, data: DeployRequest, deps: ServerDeps) 
     if is_remote(request):  # a relative path would refer to the caller's machine
         data = msgspec.structs.replace(data, folder="")
     deployment, warnings = await asyncio.to_thread(parse_file, data, deps)
+    if data.edits and (record := deps.admission.find_record(deployment.key)) is not None:
+        deployment = inherit_settings(deployment, record.spec)
+        warnings += (_UNTIL_NEXT_SHIP,) * (deps.admission.describe_origins(deployment)[0].origins is not None)
     check_may_deploy(request, deployment)
-    if deployment.branch:  # only now is the app known, whose stored revision has the host
+    if deployment.branch and data.edits:
+        deployment = deps.admission.as_preview(deps.admission.with_project_volumes(deployment))
+    elif deployment.branch:  # only now is the app known, whose stored revision has the host
         policy = deps.admission.preview_policy(deployment.base)
         deployment, warnings = await asyncio.to_thread(parse_file, data, deps, policy.host)
         warnings += policy_warnings(deployment, policy)

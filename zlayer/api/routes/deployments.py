@@ -121,6 +121,9 @@ class DeploymentRoutes(Controller):
 
         `secrets` are stored in the transaction of the revision, so a refused file changes none. With `began_at`, the
         answer is 409 if a deploy that began later has been accepted.
+
+        `edits` names the revision whose printed file was edited; 412 if that is not the current one. The new revision
+        inherits its environment, previews, origins and note, and the digests and replicas that were not edited.
         """
         checked = await check_deploy(request, data, deps, limits, is_plan=False, strict_upgrades=strict_upgrades)
         deployment, losses, revision = checked.spec, checked.losses, if_match(request)
@@ -136,6 +139,11 @@ class DeploymentRoutes(Controller):
         if needs_upgrade(losses):
             upgrades = await upgrade_data(deps, deployment, author)
         revision = None if upgrades else revision  # each upgrade has made a revision
+        if upgrades and data.edits:
+            edits = deps.deployments.record(deployment.name).revision
+            checked = msgspec.structs.replace(
+                checked, submission=msgspec.structs.replace(checked.submission, edits=edits)
+            )
         has_images = data.built or data.sent
         async with (
             deps.data.previews.deploying(deployment) if deployment.branch and has_images else contextlib.nullcontext(),

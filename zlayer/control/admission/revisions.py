@@ -19,6 +19,7 @@ from zlayer.control.admission.admission_core import (
 )
 from zlayer.control.admission.caller_limits_core import UNLIMITED, CallerLimits, check_caller_limits
 from zlayer.control.admission.deleted_core import find_kept_spec
+from zlayer.control.admission.edits_core import find_note
 from zlayer.control.admission.generated_secrets import Generate, find_new_secrets, write_secrets
 from zlayer.control.admission.previews_core import check_preview
 from zlayer.control.admission.senders import (
@@ -122,6 +123,8 @@ def propose_revision(
     existing = _read_existing(stored, asked.key)
     before = existing.record
     check_revision(before, asked.name, if_revision)
+    edits = submission.edits if submission is not None else 0
+    check_revision(before, asked.name, edits or None)
     secrets = {key[0]: record for key, record in stored.cache.snapshot(stored.tables.secrets).items()}
     check_zones(asked, zones_of(secrets))
     check_providers(asked, {key[0] for key in stored.cache.snapshot(stored.tables.access_providers, partial=True)})
@@ -132,6 +135,12 @@ def propose_revision(
     sent = write_staged(stored, staged) if generate != "plan" else ()
     spec = with_versions(spec, known | {secret.after.name: secret.after for secret in staged})
     planned = plan_admission(spec, existing, stored.now, stored.config)
+    if edits and before is not None:  # an operator's `scale` and `stop` stay
+        old = {name: (service.rtype, service.scale) for name, service in before.spec.services.items()}
+        same = {name for name, service in spec.services.items() if old.get(name) == (service.rtype, service.scale)}
+        planned = msgspec.structs.replace(
+            planned, scales={name: one for name, one in planned.scales.items() if name not in same}
+        )
     if (record := planned.record or before) is not None:
         spec = record.spec  # with the former sites
     if before is not None and submission is not None and planned.record is not None:
@@ -199,6 +208,11 @@ def accept_proposal(
     removed = tuple(sorted(before.keys() - record.spec.services.keys()))
     answer = AdmissionResult(record=record, is_changed=proposal.planned.record is not None, removed=removed)
     submission, sent, noted = proposal.submission, None, []
+    if submission is not None and submission.edits:
+        revisions = stored.cache.snapshot(stored.tables.revisions).items()
+        kept = {one.value.revision: one.value for key, one in revisions if key[0] == record.spec.key}
+        note = note or find_note(kept, submission.edits)
+        submission = msgspec.structs.replace(submission, origins=kept[submission.edits].origins)
     if submission is not None:
         sender = Sender(began_at=min(submission.began_at or stored.now, stored.now), by=by, note=note)
         if answer.is_changed:

@@ -41,6 +41,12 @@ export async function getText(path, query = {}) {
   return reading(() => answer.text());
 }
 
+// Returns a deployment's text with its revision, which is the response's ETag.
+export async function getRevision(path, query = {}) {
+  const answer = await ask(path, query, AbortSignal.timeout(TIMEOUT_MS));
+  return [await reading(() => answer.text()), Number(/\d+/.exec(answer.headers.get("ETag")))];
+}
+
 // Sends a change. Returns the response's record, or null without one.
 export async function send(method, path, body, headers = {}) {
   const answer = await ask(path, {}, AbortSignal.timeout(TIMEOUT_MS), withBody(method, body, headers));

@@ -1,6 +1,6 @@
 // Deploys a pasted, typed or dropped file: first the plan, then the deploy. `#/deploy/NAME` starts with the current file.
 
-import { ApiError, getText, path, send } from "./api.js";
+import { ApiError, getRevision, path, send } from "./api.js";
 import { CALLER, may, report } from "./actions.js";
 import { changeList } from "./changes.js";
 import { h } from "./dom.js";
@@ -20,7 +20,15 @@ let text = FIRST_APP;
 let plan = null; // the plan for `text`
 let error = null;
 let isBusy = false;
-let loadedName = ""; // the deployment whose file was loaded
+let loadedName = ""; // the deployment whose file was loaded; null: load it again
+let loadedRevision = 0; // 0: `text` is no edit of that file
+
+// The deployment may change while the user is on another page.
+window.addEventListener("hashchange", () => (loadedName &&= null));
+
+// With another name, the text is a copy and no edit.
+const editedRevision = () => (/^deployment:\s*["']?([\w.-]+)/m.exec(text)?.[1].toLowerCase() === loadedName?.toLowerCase() ? loadedRevision : 0);
+const request = () => ({ spec: text, source: FILE, edits: editedRevision() || undefined });
 
 export const title = ([name]) => (name ? `Deploy ${name}` : "Deploy");
 export const feeds = () => [];
@@ -43,8 +51,7 @@ export function editor(redraw) {
   };
   const take = async (file) => {
     if (!file) return;
-    text = await file.text();
-    [plan, error] = [null, null];
+    [text, loadedRevision, plan, error] = [await file.text(), 0, null, null];
     redraw();
   };
   const dropped = (event) => {
@@ -58,7 +65,7 @@ export function editor(redraw) {
   return h(
     "form",
     { class: "deploy", key: "deploy", onsubmit: submit },
-    h("label", { for: "spec" }, "Deployment file"),
+    h("label", { for: "spec" }, editedRevision() ? `Deployment file, revision ${loadedRevision}` : "Deployment file"),
     h("textarea", {
       id: "spec",
       value: text,
@@ -87,9 +94,12 @@ export function editor(redraw) {
 
 async function load(name, redraw) {
   loadedName = name;
-  [text, plan, error] = [name ? "" : FIRST_APP, null, null];
+  [text, loadedRevision, plan, error] = [name ? "" : FIRST_APP, 0, null, null];
   if (!name) return;
-  await attempt(redraw, async () => (text = await getText(path("deployments", name, "spec"), { defaults: "false" })));
+  await attempt(redraw, async () => {
+    const loaded = await getRevision(path("deployments", name, "spec"), { defaults: "false" });
+    if (name === loadedName) [text, loadedRevision] = loaded;
+  });
 }
 
 // `lost`: the message if the node sends no response.
@@ -102,6 +112,9 @@ async function attempt(redraw, run, lost = "The node does not respond.") {
   } catch (problem) {
     if (!(problem instanceof ApiError)) error = { message: lost, details: [] };
     else error = problem;
+    if (problem.status === 412 && editedRevision()) {
+      error = { message: `${loadedName} has changed since revision ${loadedRevision}. Reload the page, and edit it again.`, details: [] };
+    }
   } finally {
     isBusy = false;
     redraw();
@@ -109,14 +122,14 @@ async function attempt(redraw, run, lost = "The node does not respond.") {
 }
 
 const check = (redraw) =>
-  attempt(redraw, async () => (plan = await send("POST", path("plan"), { spec: text, source: FILE })));
+  attempt(redraw, async () => (plan = await send("POST", path("plan"), request())));
 
 async function deploy(redraw) {
   const { deployment, revision } = plan;
   const unchanged = revision ? { "If-Match": `"${revision}"` } : { "If-None-Match": "*" };
   // The user has seen the plan's losses above the button
   const accepts_losses = plan.losses.some((one) => one.confirmed_by === "accepts_losses") || undefined;
-  const run = () => send("POST", path("deployments"), { spec: text, source: FILE, accepts_losses }, unchanged);
+  const run = () => send("POST", path("deployments"), { ...request(), accepts_losses }, unchanged);
   const lost = `The connection was lost, so ${deployment} may or may not have been deployed. Show the changes again.`;
   await attempt(redraw, async () => {
     try {
