@@ -167,7 +167,7 @@ async def test_charts_offer_a_week_and_lead_to_the_logs_of_a_time(node: Instance
     with linked(node) as link:
         async with browsing(tmp_path) as browser:
             await open_page(browser, link, "#/service/talk/web")
-            await browser.until("document.querySelectorAll('.chart .deployed').length === 2")
+            await browser.until("document.querySelectorAll('.figure:first-child .deployed').length === 2")
             assert "3.0 GiB" not in await browser.text()
             await browser.run("document.querySelectorAll('.ranges input')[2].click()")
             await browser.until("document.body.innerText.includes('peak 3.0 GiB')")

@@ -163,9 +163,9 @@ function select(times, redraw) {
   moveCursor(null, redraw);
 }
 
-// Returns up to three round times of the browser's time zone, as [{at, text}].
+// Returns up to four round times of the browser's time zone, as [{at, text}].
 function ticksBetween(start, end) {
-  const step_s = TICK_STEPS_S.find((one) => (end - start) / one <= 3.5) ?? TICK_STEPS_S.at(-1);
+  const step_s = TICK_STEPS_S.find((one) => (end - start) / one <= 5) ?? TICK_STEPS_S.at(-1);
   const zone_s = (at) => new Date(at * 1000).getTimezoneOffset() * 60;
   const margin_s = (end - start) * 0.1; // room for half a label
   const ticks = [];
