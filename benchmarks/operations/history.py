@@ -70,7 +70,7 @@ def open_disk(plan: Plan) -> Iterator[Callable[[], float]]:
 def open_day(plan: Plan) -> Iterator[Callable[[], Sample]]:
     """Wall ms for a day of a whole deployment."""
     folder = _write_month(plan, SERVICES)
-    yield lambda: Sample(_read_day_ms(folder, SERVICES, ""), {"one service ms": _read_day_ms(folder, SERVICES, "s0")})
+    yield lambda: _with_cpu(lambda: _read_day_ms(folder, SERVICES, ""))
 
 
 @contextlib.contextmanager
@@ -90,7 +90,7 @@ def open_growth(plan: Plan) -> Iterator[Callable[[], Sample]]:
 
 
 @contextlib.contextmanager
-def open_search(plan: Plan) -> Iterator[Callable[[], float]]:
+def open_search(plan: Plan) -> Iterator[Callable[[], Sample]]:
     """Wall seconds for 20 files of 10 MB."""
     past, path, now = PastLogs(plan.folder / "past"), plan.folder / "1.log", time.time()
     line = format_record(now, "stdout", "INFO GET /products/4711 HTTP/1.1 200 3 ms, from a browser with a long name")
@@ -107,7 +107,12 @@ def open_search(plan: Plan) -> Iterator[Callable[[], float]]:
             raise MeasureError(f"the search found {len(found)} of 20 lines")
         return time.monotonic() - begun
 
-    yield perform
+    yield lambda: _with_cpu(perform)
+
+
+def _with_cpu(perform: Callable[[], float]) -> Sample:
+    begun_s = time.process_time()
+    return Sample(perform(), {"cpu ms": 1e3 * (time.process_time() - begun_s)})
 
 
 def _measure_recorder(plan: Plan, count: int) -> Sample:

@@ -58,6 +58,7 @@ def test_the_sums_equal_the_clients_counts_across_restarts() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.release
 async def test_a_limited_token_finds_last_nights_failure(tmp_path: Path) -> None:
     with cluster_of(2) as cluster:
         server, (worker,) = cluster.server, cluster.workers

@@ -21,7 +21,8 @@ def find_broken_paths(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             broken[path.service, path.revision].append(path)
     by_revision: dict[tuple[str, int], list[tuple[str, FailingPath]]] = defaultdict(list)
     for name, service in status.services():
-        for revision in {replica.revision for replica in service.instances if replica.desired != "stopped"}:
+        running = {replica.revision for replica in service.instances if replica.desired != "stopped"}
+        for revision in running or {service.revision}:  # an idle service may have no replica
             paths = () if service.in_maintenance else broken[f"{service.deployment.lower()}/{service.name}", revision]
             by_revision[service.deployment, revision] += [(name, path) for path in paths]
     for (deployment, revision), found in by_revision.items():

@@ -26,6 +26,7 @@ log = logging.getLogger(__name__)
 
 FILE_NAME = "history-1.db"  # another format gets another number
 RESERVE_BYTES = 512 * 1024
+REMOVED_AT_ONCE = 50
 EXPIRED_AT_ONCE = 3  # rows of a series: a clock that is far ahead for a while does not erase the month
 _TABLES = {
     f"{kind}{every_s}": kept_s + HOUR_S  # a range is rounded outwards
@@ -33,7 +34,7 @@ _TABLES = {
     for every_s, kept_s in lengths.items()
 }
 _PRAGMAS = "pragma page_size=8192; pragma journal_mode=persist; pragma cache_size=-256; pragma secure_delete=fast"
-_OF_THE_DISK = ("FULL", "IOERR", "CANTOPEN", "BUSY", "READONLY")  # all other errors of SQLite mean damage
+_OF_THE_DISK = ("FULL", "IOERR", "CANTOPEN", "BUSY")  # all other errors of SQLite mean damage
 _BLOB = "cast(ifnull(row, 0) as blob)"  # damage may change the type of a value
 Row = TypeVar("Row")
 
@@ -76,9 +77,11 @@ class HistoryFile:
         self._connection.execute("replace into state (rowid, row) values (1, ?)", (_pack(state),))
 
     def remove(self, series: str) -> None:
-        """Delete all rows of a series."""
+        """Delete all rows of a series. They are spread over the file, so this commits as often as the journal needs."""
         for table in _TABLES:
-            self._connection.execute(f"delete from {table} where series = ?", (series,))
+            some = f"select rowid from {table} where series = ? limit {REMOVED_AT_ONCE}"
+            while self._connection.execute(f"delete from {table} where rowid in ({some})", (series,)).rowcount:
+                self._connection.commit()
 
     def expire(self, series: str, now: float) -> None:
         """Delete some rows that are too old."""

@@ -174,23 +174,29 @@ class Ledger:
         if not samples:
             return
         try:
-            self._remove_former_rows()
-            with open_history(self._folder) as file:
-                file.make_room()
-                for series in (MACHINE, ALL, *self._versions):
-                    file.expire(series, self._minute)
-                for series, rows in samples.items():
-                    self._store_series(file, series, rows)
-                named = {
-                    series: {path: trial for path, trial in trials.items() if trial.sampled > 1}
-                    for series, trials in self._state.trials.items()
-                }
-                file.write_state(msgspec.structs.replace(self._state, trials=named))
+            try:
+                self._write(samples)
+            except HostError:  # a damaged file is gone now
+                self._write(samples)
             self._is_failing = False
         except HostError as exc:
             if not self._is_failing:
                 log.warning("history not written", extra={"why": exc.why})
             self._is_failing = True
+
+    def _write(self, samples: Mapping[str, Sequence[Sums]]) -> None:
+        self._remove_former_rows()
+        with open_history(self._folder) as file:
+            file.make_room()
+            for series in (MACHINE, ALL, *self._versions):
+                file.expire(series, self._minute)
+            for series, rows in samples.items():
+                self._store_series(file, series, rows)
+            named = {
+                series: {path: trial for path, trial in trials.items() if trial.sampled > 1}
+                for series, trials in self._state.trials.items()
+            }
+            file.write_state(msgspec.structs.replace(self._state, trials=named))
 
     def _remove_former_rows(self) -> None:
         for series in sorted(self._state.removed):

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from zlayer.control.problems.cluster_core import ClusterStatus
-from zlayer.control.problems.kinds_core import Problem
+from zlayer.control.problems.kinds_core import Problem, Undecided
 from zlayer.control.problems.paths_core import find_broken_paths
 from zlayer.model.edge.results import FailingPath
 from zlayer.model.node import NodeStats
@@ -25,10 +25,18 @@ from zlayer.model.node import NodeStats
 )
 def test_most_of_ten_requests_at_all_nodes_must_fail(reports, in_maintenance, is_problem):
     replica = SimpleNamespace(revision=2, desired="running")
-    service = SimpleNamespace(deployment="Shop", name="web", instances=[replica], in_maintenance=in_maintenance)
+    service = SimpleNamespace(
+        deployment="Shop", name="web", revision=2, instances=[replica], in_maintenance=in_maintenance
+    )
     stats = {
         str(node): NodeStats(node=str(node), at=0.0, failing_paths=(FailingPath("shop/web", "GET /", *report),))
         for node, report in enumerate(reports)
     }
     (finding,) = find_broken_paths(ClusterStatus(deployments=[SimpleNamespace(services=[service])], stats=stats), 0.0)
     assert (finding.subject, isinstance(finding, Problem)) == ("revision 2 of Shop", is_problem)
+
+
+def test_scaling_to_zero_does_not_end_the_problem_so_no_second_message_follows():
+    service = SimpleNamespace(deployment="shop", name="web", revision=2, instances=[], in_maintenance=False)
+    status = ClusterStatus(deployments=[SimpleNamespace(services=[service])])
+    assert list(find_broken_paths(status, 0.0)) == [Undecided("path", "revision 2 of shop")]

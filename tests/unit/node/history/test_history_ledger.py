@@ -17,7 +17,7 @@ from zlayer.model.history import HistoryView
 from zlayer.model.orders import DeploymentVersion
 from zlayer.node.history import add_answers, plan_query
 from zlayer.node.history.breaks_core import MAX_TRIALS
-from zlayer.node.history.file import FILE_NAME
+from zlayer.node.history.file import FILE_NAME, open_history
 from zlayer.node.history.ledger import Ledger
 from zlayer.node.history.paths_core import MAX_PATHS, name_path
 from zlayer.node.history.sampler import Cursor, Reading, Visit
@@ -200,3 +200,23 @@ def test_the_95th_percentile_of_many_stored_periods_is_near_the_true_one(node: N
         times_us += [int(median_us * chance.lognormvariate(0, 0.7)) for _ in range(200)]
         node.serve(*(get("/", took_us=took_us) for took_us in times_us[-200:]), after_s=300)
     assert node.read(DAY_S).paths[0].p95_us == pytest.approx(sorted(times_us)[len(times_us) * 95 // 100], rel=0.2)
+
+
+def test_a_header_that_forbids_writes_counts_as_damage(node: Node) -> None:
+    with (node.folder / FILE_NAME).open("r+b") as file:
+        file.seek(18)  # the "file format write version"
+        file.write(b"\x09")
+    for count in (0, 7, 0):
+        node.serve(*[get("/")] * count, after_s=60)
+    assert node.read().total.requests == 7
+
+
+def test_removing_a_service_needs_no_larger_journal(node: Node) -> None:
+    row, journal = Sums(note=random.Random(1).randbytes(1000).hex()), node.folder / f"{FILE_NAME}-journal"
+    with open_history(node.folder) as file:
+        for at in range(600):
+            for series in ("shop/web", "a/a", "b/b", "c/c"):
+                file.sums.write(series, 300, {at: row})
+    before = journal.stat().st_size
+    node.ledger.set_services({})
+    assert (node.ledger.read_stored("shop/web", 300, 0, 600), journal.stat().st_size) == ({}, before)
