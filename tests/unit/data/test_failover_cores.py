@@ -68,6 +68,7 @@ def test_only_progress_ends_a_stall(flushed, since) -> None:
         (BEGUN, FULL | {"unanswered_s": 20, "unreached_s": 3}, "watch"),
         (BEGUN, GONE | {"must_lose_nothing": True, "unreached_s": 60}, "wait"),
         (BEGUN, {"must_lose_nothing": True, "outage": replace(GONE["outage"], is_confirmed=True)}, "take over"),
+        (StandbyRecord(since=0.0), {"operation": "it is being restored"}, "wait"),
         (PLAIN, GONE, "take over"),
         (PLAIN, GONE | {"stopped": "yes", "quiet_s": 0}, "take over"),
         (replace(PLAIN, current_at=49.0), GONE, "wait"),

@@ -39,7 +39,7 @@ FOR_STANDBY = f"""\
 for_standby() {{
     own=$(sed -n "s/^zlayer.slot_limit = '\\([-0-9]*\\) \\([0-9]*\\)'/\\1|\\2/p" "$1")
     grep -Eiv -e '^(primary_|recovery_(target|min|end)|restore_command|hot_standby |zlayer[.])' -e '{MARK}$' \\
-        -e "^{SYNCHRONOUS_NAMES} = .*zlayer_standby" -e "^max_slot_wal_keep_size = '(${{own:-none}})'" "$1" || true
+        -e "^{SYNCHRONOUS_NAMES} " -e "^max_slot_wal_keep_size = '(${{own:-none}})'" "$1" || true
     printf '%s {MARK}\\n' 'hot_standby = on' 'wal_retrieve_retry_interval = 500'
 }}
 """

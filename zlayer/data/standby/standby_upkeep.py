@@ -34,6 +34,7 @@ from zlayer.model.security.secrets import SecretRequest
 SILENT_S = 35.0  # without regular replies, the primary asks for one after 30 s
 REPLAY_S = 60.0  # a replay that stands for longer is a problem; queries on the standby may delay it by 30 s
 RECONNECT_S = 180.0  # a standby with a problem for so long, although the primary is healthy, is built again
+REFUSALS = 6  # attempts to copy the database; they take about a minute
 MOVE_AFTER = 10  # times `NodeLimits.lost_s`: a standby whose node is silent for longer than a reboot is built elsewhere
 
 
@@ -167,7 +168,10 @@ class Upkeep(StandbyRecords):
             await self.deploy(home)
         elif self._record.state == "building":
             problem = status.message if status and status.last_exit else copy.allocation.unplaced
-            await self._change(node=node, problem=problem, fix=self._logs if problem and node else "")
+            if "FATAL" in problem and copy.allocation.failures > REFUSALS:  # a new build sets the login again
+                await self._build_again("the database refuses its login")
+            else:
+                await self._change(node=node, problem=problem, fix=self._logs if problem and node else "")
         elif replication.is_lost:
             await self._build_again("it was away for too long")
         else:

@@ -74,6 +74,8 @@ def next_step(record: StandbyRecord, facts: Facts, limits: NodeLimits) -> Step:
     """Return what the leader does next."""
     if record.state in TAKING_OVER:
         return Step(_continue_takeover(record, facts))
+    if facts.operation and not record.copy:  # the standby's login would be given to data that is being replaced
+        return Step("wait", facts.operation, "zlayer volume ls")
     if not (record.copy and record.build):
         return Step("remove" if record.copy else "build")
     if facts.is_outdated or facts.copy == "removed":
