@@ -16,7 +16,7 @@ from histories.failover.rules import find_overlaps, play, settle
 from histories.failover.steps import History, Step
 from rig.data.postgres import START
 from rig.data.row_client import longest_pause_s
-from rig.earlier_release import earlier_release
+from rig.earlier_release import ROOT, earlier_release
 from rig.next_release import next_release
 from rig.observability.receivers import WebReceiver
 
@@ -81,8 +81,12 @@ def test_a_synchronous_standby_takes_over_from_a_full_disk() -> None:
 @pytest.mark.release
 def test_nodes_of_two_releases_take_over_from_each_other(tmp_path: Path) -> None:
     episode = (Step("isolate"),)
-    programs = {"node-2": earlier_release(tmp_path, RELEASE_0_4)}
+    programs = dict.fromkeys(("node-1", "node-2", "node-3"), earlier_release(tmp_path, RELEASE_0_4))
     with real_world(History("two workers", False, ()), programs=programs) as world:
+        for machine in (world.machines["node-1"], world.machines["node-3"]):
+            machine.stop_server()
+            machine.program = ROOT
+            machine.start()
         world.placement = {"nodes": ["node-2", "node-3"]}
         asyncio.run(world.deploy(""))
         asyncio.run(play(world, History("two workers", False, (episode, episode)), []))
@@ -99,7 +103,8 @@ def test_the_standby_follows_a_limit_on_the_command_line_up_and_down() -> None:
             world.machines["node-1"].deploy(json.dumps(file))
             shown = f"{limit}\n"
             wait(world, lambda: world.sql("show max_connections", "shop-db-standby/db") == shown, shown)  # noqa: B023
-            asyncio.run(settle(world))
+            assert world.sql(f"create table t{limit} ()") == ""
+            wait(world, lambda: world.sql(f"table t{limit}", "shop-db-standby/db") is not None, "the replay")  # noqa: B023
         assert "built again" not in world.type("events", "shop")
 
 

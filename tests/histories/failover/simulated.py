@@ -160,7 +160,7 @@ class SimulatedWorld(World):
         if (stats := self._find_stats(machine)) is None or stats.full_disk != full:
             stats = NodeStats(node=machine.name, at=self._clock.now(), routing_revision=10**9, full_disk=full)
             await self.tables.stats.put(machine.name, stats)
-        if not machine.is_up:
+        if not machine.is_up or machine.idle_at == self.cache.revision:
             return
         allocations = (record.value for record in self.cache.snapshot(self.tables.allocations).values())
         orders = {one.id: one for one in allocations if one.node == machine.name}
@@ -168,6 +168,11 @@ class SimulatedWorld(World):
             machine.stop(machine.replicas.pop(key), "stopped")
         for allocation in orders.values():
             self._obey(machine, allocation)
+        is_due = any(
+            one.status.phase == "pulling" or one.status.attempt != orders[key].attempt
+            for key, one in machine.replicas.items()
+        )
+        machine.idle_at = 0 if is_due else self.cache.revision
         statuses = (replica.status for replica in machine.replicas.values())
         if changed := [one for one in statuses if self.cache.find(self.tables.status, one.id).value != one]:
             await fence.guard()

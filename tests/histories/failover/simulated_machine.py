@@ -77,6 +77,7 @@ class Machine(Node):
         self.fence: NodeFence | None = None
         self.wants_control = True
         self.is_frozen = False
+        self.idle_at = 0  # the revision whose orders need no further work
         self.reported_at = 0.0
         self.closed_at: dict[int, float] = {}  # by pid
         self.changes: list[Any] = []  # all commands that changed whether commits wait
@@ -119,6 +120,8 @@ class Machine(Node):
         if (fence := self.fence) and asks:
             await fence.ask_standbys(run)
             await fence.guard()
+        if not (due or self.closed_at or (fence and fence.servers.is_closed)):
+            return
         for running in self.list_running():
             if fence and fence.is_closed(running.service, running.id):
                 self.closed_at.setdefault(running.pid, now)
@@ -126,12 +129,13 @@ class Machine(Node):
                 self.stop(self.replicas[running.id], "cut-off")
 
     def stop(self, replica: Replica, cause: str) -> None:
-        now = VirtualClock().now()
+        now, self.idle_at = VirtualClock().now(), 0
         if replica.folder is not None:
             own = self.database(replica.folder)
             if cause == "stopped" and own.standby is not None and len(own.standby.log) == len(own.log):
                 own.standby.shut_down_at = now
             own.standby, own.waiting = None, {}
+        self.closed_at.pop(replica.status.pid, None)
         ended = ExitRecord(code=1, at=now, cause=cause)
         replica.folder = None
         replica.status = msgspec.structs.replace(replica.status, phase="stopped", exit=ended, health="unknown", pid=0)
