@@ -145,7 +145,7 @@ def find_broken_copies(status: ClusterStatus, _now: float) -> Iterator[Finding]:
             )
     for standby in status.standbys:
         subject = f"standby of {standby.service}"
-        if standby.state in ("waiting", "interrupted") or (standby.state == "streaming" and standby.problem):
+        if standby.state in ("waiting", "interrupted") or (standby.state == "streaming" and standby.fix):
             yield _of_service(standby.service)(
                 subject=subject,
                 summary=f"{standby.service} has no current standby",

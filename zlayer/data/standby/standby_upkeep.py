@@ -212,7 +212,7 @@ class Upkeep(StandbyRecords):
             is_only_copy=False,
             survivor="",
             problem=uncopied,
-            fix="",
+            fix=uncopied and "use an image with tar, base64 and sha256sum, and keep those files below 700 kB",
         )
         return ""
 
