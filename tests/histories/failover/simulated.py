@@ -382,8 +382,9 @@ class SimulatedWorld(World):
 
     async def reset_system(self, name: str) -> None:
         self._reset_periods.add(self.cache.find(self.tables.standbys, *KEY).value.period)
-        for *_, own in self.list_databases():
-            own.names, own.setting = "", 100
+        for machine, _, own in self.list_databases():
+            if machine.name == self._find_home():  # on a former primary, it would let commits return
+                own.names, own.setting = "", 100
 
     async def repair(self, name: str) -> None:
         self.cuts.clear()
