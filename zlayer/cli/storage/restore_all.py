@@ -5,6 +5,7 @@ import itertools
 import time
 from collections.abc import Iterable, Iterator
 from graphlib import TopologicalSorter
+from http import HTTPStatus
 from urllib.parse import quote
 
 import click
@@ -41,7 +42,13 @@ def restore_all(client: ApiClient) -> bool:
     for listed in client.deployments():
         if listed.environment == PREVIEW:
             previews.add(listed.name)
-        if (names := find_waiting(client, listed.name)) and listed.name not in previews:
+        try:
+            names = find_waiting(client, listed.name)
+        except ApiError as exc:
+            if exc.status != HTTPStatus.NOT_FOUND:
+                raise
+            continue  # removed meanwhile, such as the standby of a removed node
+        if names and listed.name not in previews:
             waiting[listed.name] = names
         elif names:
             fix = f"zlayer down {listed.name}, and then: zlayer ship --preview"
