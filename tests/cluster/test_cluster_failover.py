@@ -25,6 +25,8 @@ from zlayer.config import NodeLimits
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
 PORT = 9099
+ADD_RULES = 'yes "$1" | head -n 3000 >>/data/db/pg_hba.conf'  # several parts
+READ_RULES = "select md5(substring(pg_read_file('pg_hba.conf'), '^.*[|]'))"  # each start of the image appends a line
 RELEASE_0_4 = "811053a3"
 
 
@@ -39,9 +41,11 @@ def test_a_synchronous_standby_takes_over_with_every_row() -> None:
         channel.bind(("127.0.0.1", PORT))
         with WebReceiver(channel) as hook:
             server.zlayer("notify", "add", "hook", f"http://127.0.0.1:{PORT}/")
+            server.zlayer("exec", "shop/db", "--", "sh", "-c", ADD_RULES, "sh", "# grüße 100% \\n \\c $HOME 'a' `b` |")
             assert world.sql("alter system set max_connections = 120") == ""
             roles = asyncio.run(settle(world, 180))[0].roles
             assert " behind, synchronous" in server.zlayer("status", check=False).stdout
+            rules = world.sql(READ_RULES) or "\n"
             former = world.acks[-1].server
             asyncio.run(world.isolate(roles["primary"]))  # its own client still reaches it
             wait(
@@ -51,6 +55,7 @@ def test_a_synchronous_standby_takes_over_with_every_row() -> None:
             )
             acknowledged = {ack.row for ack in world.acks}
             assert acknowledged <= asyncio.run(world.read_database())[0]
+            assert world.sql(READ_RULES) == rules != "\n"
             assert world.sql("show max_connections") == "120\n"
             wait(world, lambda: "it has all transactions" in str(hook.messages), "the notification")
             assert list(find_overlaps(world.acks, ())) == []

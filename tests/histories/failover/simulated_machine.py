@@ -186,7 +186,7 @@ class Machine(Node):
             "inspect": f"{end} {own.replayed} {lacking} {own.digest}",
             "probe": f"{own.reaches_primary:d} {end}",
             "promote": f"1800000000.5 {end}",
-            "read_part": str(own.setting),
+            "read_part": f"{own.setting}|{own.setting}",
             "last_shutdown": str(own.shut_down_at),
             "barrier": str(end),
             "contact": f"{end}|{flushed or 0}|1",

@@ -9,15 +9,21 @@ MARK = "# only for the standby"
 PART_BYTES = 60_000  # below the limits of a command's output and of one variable
 MAX_PARTS = 16
 
-# With the certificates and the included files that settings may name
-SETTINGS_FILES = """\
-with_settings() {
+# With the certificates and the included files that settings may name. The archive has a line for each file: its name,
+# and its content for `printf %b`. PostgreSQL writes it, so that the image needs no further tool.
+SETTINGS_FILES = r"""
+list_settings() {
     for file in *.conf *.crt *.key *.pem *.crl *conf*/*.conf *.d/*.conf; do
-        [ ! -f "$file" ] || set -- "$@" "./$file"
+        case $file in *[!A-Za-z0-9_./-]*) ;; *) [ ! -f "$file" ] || printf './%s ' "$file" ;; esac
     done
-    "$@"
 }
-digest() { with_settings sha256sum | sha256sum | cut -c 1-32; }
+from_archive() {
+    ask -v names="$(list_settings)" -v wanted="$1" <<'end'
+select :wanted from (select string_agg(name || ' ' || replace(encode(pg_read_binary_file(name), 'escape'), chr(10),
+    chr(92) || 'n'), chr(10) order by name) archive from unnest(string_to_array(rtrim(:'names'), ' ')) name) files,
+    encode(sha256(convert_to(archive, 'UTF8')), 'hex') digest
+end
+}
 """
 # Prints the settings below which a standby does not replay (PostgreSQL's manual, "Hot Standby"), as `NAME VALUE`
 LIMITS = """\
@@ -44,28 +50,28 @@ for_standby() {{
 }}
 """
 READ_PART = f"""\
-{SETTINGS_FILES}with_settings tar -chf - | base64 | tail -c "+$((PART * {PART_BYTES} + 1))" | head -c {PART_BYTES}
+{SETTINGS_FILES}from_archive "digest, substr(archive, $PART * {PART_BYTES} + 1, {PART_BYTES})"
 """
-WRITE_PARTS = f"""\
+WRITE_PARTS = rf"""
 {SETTINGS_FILES}{FOR_STANDBY}[ -e standby.signal ] || exit 0
-rm -rf zlayer-received
-mkdir zlayer-received
-trap 'rm -rf zlayer-received' EXIT
-printf %s {" ".join(f'"$PART{number}"' for number in range(MAX_PARTS))} | base64 -d | tar -xpf - -C zlayer-received
-place() {{
-    for file; do
-        [ -d "../${{file%/*}}" ] || mkdir -m 755 "../${{file%/*}}"
-        [ ! -e "$file" ] || [ -L "../$file" ] || cmp -s "$file" "../$file" || mv -f "$file" "../$file"
-    done
-}}
-prune() {{ for file; do [ -e "zlayer-received/$file" ] || rm -f "$file"; done; }}
-[ "$(cd zlayer-received; digest)" = "$DIGEST" ] || exit 0  # they have changed meanwhile: the next check copies them
-settings=$(for_standby zlayer-received/postgresql.auto.conf; grep '^primary_' postgresql.auto.conf)
-printf '%s\\n' "$settings" >zlayer-received/postgresql.auto.conf
-(cd zlayer-received; with_settings sync 2>/dev/null || sync)
-with_settings prune
-(cd zlayer-received; with_settings place)
+umask 022
+archive() {{ printf '%s\n' "{"".join(f"$PART{number}" for number in range(MAX_PARTS))}"; }}
+archive | while IFS= read -r line; do
+    file=${{line%% *}}
+    cp -p postgresql.auto.conf zlayer-received  # for its owner and mode
+    printf %b "${{line#* }}" >zlayer-received
+    if [ "$file" = ./postgresql.auto.conf ]; then
+        settings=$(for_standby zlayer-received; grep '^primary_' "$file")
+        printf '%s\n' "$settings" >zlayer-received
+    fi
+    [ -L "$file" ] || {{ [ -f "$file" ] && [ "$(cat "$file")" = "$(cat zlayer-received)" ]; }} || {{
+        mkdir -p "${{file%/*}}"
+        sync zlayer-received 2>/dev/null || sync
+        mv -f zlayer-received "$file"
+    }}
+done
+for file in $(list_settings); do archive | grep -q "^$file " || rm -f "$file"; done
+rm -f zlayer-received
 ask -c 'select pg_reload_conf()' >/dev/null
 echo "$DIGEST" >zlayer-settings
-chmod 644 zlayer-settings
 """

@@ -110,10 +110,10 @@ select coalesce(max(state), '-'), coalesce(extract(epoch from max(replay_lag)), 
     pg_current_wal_flush_lsn() - '0/0'
 from pg_stat_replication where application_name = 'zlayer_standby'
 end
-digest | grep . || echo unknown
+from_archive digest || echo unknown
 """
 _INSPECT = f"""\
-{LIMITS}ask -F ' ' -v limits="$(limits | tr ' \\n' '=,')" <<'end'
+{LIMITS}ask -F ' ' -v limits="$(limits | while read -r name least; do printf %s "$name=$least,"; done)" <<'end'
 select {_RECEIVED}, coalesce(pg_last_wal_replay_lsn() - '0/0', 0), coalesce(string_agg(one, ','), '-')
 from unnest(string_to_array(rtrim(:'limits', ','), ',')) one
 where current_setting(split_part(one, '=', 1), true)::int < split_part(one, '=', 2)::int
@@ -253,7 +253,8 @@ def probe_command() -> tuple[str, ...]:
 
 
 def read_part_command() -> tuple[str, ...]:
-    """Return the command that prints the part with the number PART of an archive of the configuration files."""
+    """Return the command that prints the digest of the configuration files, `|`, and the part with the number PART
+    of their archive."""
     return ("sh", "-c", _IN_FOLDER + READ_PART)
 
 

@@ -212,7 +212,7 @@ class Upkeep(StandbyRecords):
             is_only_copy=False,
             survivor="",
             problem=uncopied,
-            fix=uncopied and "use an image with tar, base64 and sha256sum, and keep those files below 700 kB",
+            fix=uncopied and "let PostgreSQL read all configuration files in its folder, and keep them below 700 kB",
         )
         return ""
 
@@ -227,7 +227,11 @@ class Upkeep(StandbyRecords):
     async def _copy_settings(self, primary: AllocationStatus, standby: AllocationStatus, digest: str) -> None:
         env = {"DIGEST": digest}
         for number in range(MAX_PARTS):
-            part = env[f"PART{number}"] = await self._run(primary, read_part_command(), {"PART": str(number)})
+            output = await self._run(primary, read_part_command(), {"PART": str(number)})
+            present, _, part = output.removesuffix("\n").partition("|")
+            if present != digest:  # the files have changed meanwhile: the next check copies them
+                return
+            env[f"PART{number}"] = part
             if len(part) < PART_BYTES:
                 await self._run(standby, write_parts_command(), env)
                 return
