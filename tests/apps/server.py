@@ -82,14 +82,17 @@ class Server(Instance):
         self.start_sshd("0.0.0.0")
         self.start(warm=False)  # Ctrl-C ends the parent of warm processes, and the node must still be removed
 
-    def start_docker(self, store: Literal["classic", "containerd"] = "containerd") -> None:
+    def start_docker(
+        self, store: Literal["classic", "containerd"] = "containerd", *, has_bridge: bool = False
+    ) -> DockerEngine:
         """Start the Docker Engine that builds images for `zlayer ship`. Its images outlast `replace_machine`, like
         those of a laptop. Replaces an engine that runs."""
         self._docker.close()
         mirror = {"registry-mirrors": [f"http://127.0.0.1:{PORT}"]}
         # The store of containerd keeps layers compressed; the classic one compresses them again.
-        engine = DockerEngine(self.space, store=store, has_bridge=False, settings=mirror)
+        engine = DockerEngine(self.space, store=store, has_bridge=has_bridge, settings=mirror)
         self._variables |= self._docker.enter_context(engine).env
+        return engine
 
     def uninstall(self) -> str:
         """Remove the node. The files of several real images can take minutes."""

@@ -11,11 +11,12 @@ from apps.clients.minio import Minio, MinioCluster
 from apps.clients.node import NextJs, NodeRed
 from apps.clients.previews import Previews
 from apps.clients.short_forms import Databases, Shop
+from apps.clients.uploads import UPLOADS
 from apps.clients.vite import Vite
 from apps.clients.wordpress import WordPress
 
 # The order of their turns: those that take longest come first.
 _CLASSES = (Previews, MongoDb, Gitea, WordPress, MinioCluster, NodeRed, Django, MySql, MongoDbReplicaSet, NextJs)
 _CLASSES += (Minio, Shop, Databases, Vite, Postgres16, Postgres17, Postgres18, Redis, Postfix, Mosquitto)
-_CLASSES += (FailedMigrations, MySqlEdits, DatabaseEdits, Frameworks, Drivers)
+_CLASSES += (FailedMigrations, MySqlEdits, DatabaseEdits, Frameworks, Drivers, *UPLOADS)
 APPS = {app.name: app for app in _CLASSES}

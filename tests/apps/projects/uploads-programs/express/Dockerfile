@@ -1,0 +1,3 @@
+FROM example/express:1
+COPY . .
+CMD ["node", "uploads.cjs"]
