@@ -130,3 +130,14 @@ async def test_switching_the_mode_restarts_nothing(world, roles) -> None:
         await world.switch_mode("")
         await settle(world)
     assert list_pids() == before
+
+
+@in_world("three servers")
+async def test_an_earlier_replica_whose_stop_was_not_reported_delays_no_failover(world, roles) -> None:
+    await world.deploy("")
+    while all(one.value.desired != "stopped" for one in world.cache.snapshot(world.tables.allocations).values()):
+        await world.cache.changed(world.tables.allocations).wait()
+    begun_at = world.now()
+    await world.power_off(roles["primary"])
+    await asyncio.sleep(150)
+    assert longest_pause_s(world.acks, roles["spare"], begun_at, world.now()) < 30

@@ -17,7 +17,7 @@ from zlayer.model.ids import NodeId
 from zlayer.model.node import OutageRecord
 from zlayer.model.storage.standbys import TAKING_OVER
 from zlayer.model.storage.volumes import TAKEOVER, VolumeRecord
-from zlayer.store import Record, allocation_spec, revision_key
+from zlayer.store import Record, allocation_spec, find_operation, revision_key
 
 CHECK_S = 10.0  # pause between two checks of a standby
 BUSY_S = 2.0  # the same while it is built, or its primary fails
@@ -81,6 +81,7 @@ class StandbyStep(Takeover):
         memory.faulty_since = (memory.faulty_since or now) if fault else None
         outage, stopped = self._find_outage(node)
         scale = self._cache.find(self._tables.scale, *self._key).value
+        operation = find_operation(self._cache, self._tables, self._volume, now)
         is_probed = now < memory.probed_at + FRESH_S
         return Facts(
             home=self._name_of(node),
@@ -96,6 +97,7 @@ class StandbyStep(Takeover):
             must_lose_nothing=self._wants_synchronous and not self._is_indispensable(record.node),
             is_scaled_to_zero=scale is not None and scale.wanted == 0,
             operation=self._find_operation(),
+            is_moving=operation is not None and operation.kind == "move",
             can_switch_over=self._can_switch_over(node),
             unanswered_s=now - (memory.unanswered_since or now),
             unreached_s=memory.unreached_s if is_probed else 0.0,

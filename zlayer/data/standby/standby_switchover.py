@@ -11,6 +11,7 @@ from typing import Literal
 
 import msgspec
 
+from zlayer.control.replicas.readiness_core import is_gone
 from zlayer.data.node_calls import run_command
 from zlayer.data.standby.standby_core import last_shutdown_command, shut_down_command
 from zlayer.data.standby.standby_records import StandbyRecords
@@ -67,13 +68,15 @@ class Switchover(StandbyRecords):
         ]
         allocations = self._cache.snapshot(tables.allocations)
         for view in replica_views(self._cache, tables).get(self._key, ()):
-            if view.allocation.desired != "stopped":
-                guards.append(tables.allocations.compare(allocations[view.allocation.id,]))
-                stopped = msgspec.structs.replace(view.allocation, desired="stopped", stopped_at=now)
-                if is_silent:  # the rollout would wait until the server is back and reports the stop
-                    writes += [tables.allocations.op_delete(stopped.id), tables.status.op_delete(stopped.id)]
-                else:
-                    writes.append(tables.allocations.op_put(stopped.id, stopped))
+            allocation = view.allocation
+            # The rollout would wait for the node's report, also for a replica that was told to stop earlier
+            if is_silent and not is_gone(view, (), now, self._spec.stop):
+                guards.append(tables.allocations.compare(allocations[allocation.id,]))
+                writes += [tables.allocations.op_delete(allocation.id), tables.status.op_delete(allocation.id)]
+            elif allocation.desired != "stopped":
+                guards.append(tables.allocations.compare(allocations[allocation.id,]))
+                stopped = msgspec.structs.replace(allocation, desired="stopped", stopped_at=now)
+                writes.append(tables.allocations.op_put(stopped.id, stopped))
         return bool(await self._cache.write(tables, guards, [*writes, event]))
 
     def _find_operation(self) -> str:

@@ -61,6 +61,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     must_lose_nothing: bool = False  # the file asks for a synchronous standby, and its node allows that
     is_scaled_to_zero: bool = False
     operation: str = ""  # what another operation does with the volume
+    is_moving: bool = False  # that operation keeps the data; each takeover ends with such a move
     can_switch_over: bool = False
     unanswered_s: float = 0.0  # for so long, the database's node has not answered the leader
     unreached_s: float = 0.0  # for so long, the database has not answered the standby
@@ -74,7 +75,8 @@ def next_step(record: StandbyRecord, facts: Facts, limits: NodeLimits) -> Step:
     """Return what the leader does next."""
     if record.state in TAKING_OVER:
         return Step(_continue_takeover(record, facts))
-    if facts.operation and not record.copy:  # the standby's login would be given to data that is being replaced
+    # The standby's login would be given to data that is being replaced
+    if facts.operation and not (facts.is_moving or record.copy):
         return Step("wait", facts.operation, "zlayer volume ls")
     if not (record.copy and record.build):
         return Step("remove" if record.copy else "build")
