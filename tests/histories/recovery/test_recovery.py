@@ -19,9 +19,10 @@ from zlayer.errors import ConflictError
 from zlayer.model.jobs import JobRecord
 from zlayer.model.security.access import ApiKeyRecord
 from zlayer.model.storage.data import DataRestoreRequest
+from zlayer.model.storage.lineage_core import Lineage
 from zlayer.spec import parse
 
-SETTLED_FORK = History(("recovery", "old_server_returns", "settle", "days_pass"), False, 3)
+SETTLED_FORK = History(("recovery", "old_server_returns", "settle", "days_pass"), True, 3)
 WHOLE_APP = History(("upload", "upload", "days_pass", "recovery"), False, has_app=True)
 SAMPLE = [
     SETTLED_FORK,
@@ -69,6 +70,11 @@ def test_a_broken_rule_is_found(monkeypatch, broken: str, result: bool, steps: t
 def test_the_sample_finds_a_volume_that_is_filled_twice(monkeypatch) -> None:
     monkeypatch.setattr("zlayer.data.backups.shared_volumes.choose_offers", lambda _: {})
     assert "the shared volume has other files" in simulate(WHOLE_APP)[0]
+
+
+def test_the_sample_finds_the_deletion_of_what_a_replaced_server_wrote_later(monkeypatch) -> None:
+    monkeypatch.setattr(Lineage, "is_inherited", lambda self, item: 0 <= self.depth_of(item) < len(self.writers) - 1)
+    assert simulate(SETTLED_FORK)[0].startswith("3:")
 
 
 def test_a_random_history_draws_only_possible_steps() -> None:
