@@ -18,7 +18,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 ROWS = (
-    Row("Deploy 20 services, until all answer", "lifecycle-docker", "stack-deploy", "compose", "s"),
+    Row("Deploy the same Compose file with 20 services", "lifecycle-compose", "stack-deploy", "compose", "s"),
     Row("Update under load, with `min_healthy_time: 0s`", "lifecycle-docker", "stack-update", "compose", "s"),
     Row("Replace a crashed replica", "lifecycle-docker", "stack-recovery", "compose", "s"),
     Row("Memory for 20 idle services, without the apps", "lifecycle-docker", "stack-idle-memory", "compose", "MB"),

@@ -24,6 +24,7 @@ Results go to standard output, everything else to standard error. `-o json` prin
 | 0 | succeeded; for `status` and `doctor`: no problem found |
 | 1 | failed or rolled back; for `status` and `doctor`: a problem was found |
 | 2 | the command line is wrong |
+| 3 | for `plan`: a deploy would change something |
 | 124 | the time of `--timeout` has passed |
 | 130 | interrupted |
 

@@ -6,7 +6,8 @@
  * left it open for a second. If one is lost all the same, its endpoint reuses none for such requests for ten minutes.
  *
  * A server that recycles a worker closes all of its connections at once. So during a probation, which is longer than
- * usual workers live, only one such request at a time is on a reused connection.
+ * usual workers live, only one such request at a time is on a reused connection. A probation lasts for the first 5,000
+ * such requests, and starts again after a loss. None reuses a connection that has been idle for a second.
  *
  * In Apache's prefork and in Puma, an idle connection occupies a worker, while new connections wait to be accepted. So
  * idle connections are closed early while the new connections to the same backend get no answer. */

@@ -6,6 +6,13 @@
  * A wait lasts from sending a request to the head of its response. An app has fallen behind when even its fastest
  * answers take longer and longer, while more and more requests are open.
  *
+ * A limit starts when the fastest answers have become slower for 3 s, more requests arrive and more clients leave than
+ * the app answers, and it serves less than half as many clients as it can. If clients wait for 7 s or more, the app
+ * must also answer well after they have left, or they must keep leaving for twice that time.
+ *
+ * The app then gets as many requests at once as it answers in about 0.5 s; more if its clients wait long, or if its
+ * throughput falls. Once 200 clients in a row have left within 9 s, waiting requests are refused for 45 s.
+ *
  * A limit must not cost an answer that the client would have got without it. rush_search_test.c checks these rules:
  * - It starts only when more clients leave than the app answers.
  * - It applies only to the kinds of requests that lose clients or fall behind: others may not need the same workers.

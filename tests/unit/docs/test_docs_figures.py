@@ -52,8 +52,8 @@ def agents_row(nodes):
 
 
 MEMORY = f"{median('api', 'idle-20-services'):.0f} MB"
-DEPLOY = medians("lifecycle-docker", "stack-deploy", "compose")
-STACK_MEMORY = medians("lifecycle-docker", "stack-idle-memory", "compose")
+DEPLOY = medians("lifecycle-compose", "stack-deploy", "compose")
+STACK_MEMORY = medians("lifecycle-compose", "stack-idle-memory", "compose")
 BESIDE_IMAGES = medians("visitors", "chromium-images", "haproxy", "caddy", "nginx")
 SMALL_REQUEST = medians("proxy", "tls13-128", "nginx-1.26")
 SCHEDULER, NODES = SchedulerLimits(), NodeLimits()
