@@ -3,6 +3,7 @@
 The C sources are listed once, in csrc/sources.mk; pyproject.toml has everything else about the package.
 """
 
+import copy
 import os
 import shlex
 import shutil
@@ -161,6 +162,13 @@ class BuildNative(build_ext):
                 directives = {"language_level": 3, "embedsignature": False}
                 one.sources = cythonize([one], build_dir="build/cython", compiler_directives=directives)[0].sources
         super().build_extensions()
+
+    def build_extension(self, ext: Extension) -> None:
+        """Compile into a separate folder. Extensions share sources and are built in parallel, so the linker of one
+        could otherwise read an object file while another's compiler rewrites it."""
+        command = copy.copy(self)
+        command.build_temp = str(Path(self.build_temp) / ext.name)
+        build_ext.build_extension(command, ext)
 
     def build_programs(self) -> None:
         targets = [f"build/release/{name}" for name in PROGRAMS]
