@@ -352,20 +352,8 @@ class History:
                     if name in removed and (sender, name) in self._given:
                         key, form = USES.get(name, (name, "%s"))
                         wanted[key] = form % DEFAULTS.get(name, "")
-        # Once the token was taken back, each sender has the file's default, which is such an older value, too
-        if (
-            self._replaced
-            and self._is_token_taken_back()
-            and new.env["API_TOKEN"] in (old.env["API_TOKEN"], *DEFAULTS.values())
-        ):
-            wanted["API_TOKEN"] = new.env["API_TOKEN"]
         wanted = {key: value for key, value in wanted.items() if value is not None}
         assert new.env == wanted, f"rule 1: {new.env}, not {wanted}"
-
-    def _is_token_taken_back(self) -> bool:
-        origins = self._server.list_revisions(self._name)[self._server.revision(self._name)].origins
-        is_named = any(re.search(r"^removes .*API_TOKEN", said, re.MULTILINE) for said in self._log)
-        return is_named and "API_TOKEN" not in origins.secrets
 
     def _check_files(self, sender: Sender, old: State, new: State, removed: str) -> None:
         top = sender.path / "www"
