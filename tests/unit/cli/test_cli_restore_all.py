@@ -4,8 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from zlayer.cli.storage import data_backup
 from zlayer.cli.storage.restore_all import restore_all
-from zlayer.model.storage.data import WITHOUT_DATA
+from zlayer.model.storage.continuous import ContinuousRecord
+from zlayer.model.storage.data import WITHOUT_DATA, DataBackup
 from zlayer.model.storage.former_data import STRAY
 from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volumes import UNCONFIRMED, FormerView, VolumeView
@@ -47,3 +49,14 @@ def test_no_backup_replaces_what_a_silent_standby_has(
     assert f"{fix}; to use the backup instead: zlayer restore shop/db" in said
     assert all(f"the volumes on {node} were not checked" in said for node in ("n1", "n2"))
     assert f"may be newer. To use it: {found.command}" in said
+
+
+def test_a_restore_names_the_newer_backup_that_it_skips(capsys, monkeypatch) -> None:
+    backups = [
+        DataBackup(id=name, deployment="shop", service="db", method="postgres", made_at=at, is_initial=name == "extra")
+        for name, at in (("extra", 2000.0), ("nightly", 1000.0))
+    ]
+    monkeypatch.setattr(data_backup, "read_continuous", lambda *_: ContinuousRecord(default="nightly"))
+    monkeypatch.setattr(data_backup, "_list_for_restore", lambda *_, **__: backups)
+    assert data_backup._choose(None, "shop/db", "", "").id == "nightly"
+    assert "--at extra" in capsys.readouterr().err

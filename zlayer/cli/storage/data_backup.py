@@ -116,7 +116,8 @@ def _verify(client: ApiClient, name: str, request: ProofRequest) -> None:
     default="",
     metavar="WHEN",
     help="A backup's ID, or a time: that moment of a continuous backup, else the last backup before it. 10m ago, "
-    "14:07, yesterday, '2026-12-21 03:00 UTC', now. [default: the newest backup]",
+    "14:07, yesterday, '2026-12-21 03:00 UTC', now. [default: the newest backup, except the extra ones after a "
+    "restore, load, upgrade or failover]",
 )
 @click.option(
     "--from",
@@ -271,6 +272,10 @@ def _choose(client: ApiClient, name: str, source: str, at: str) -> DataBackup | 
     backup = select_backup(backups, wanted, time.time(), owner, has_moments=find_covering(record, None) is not None)
     for line in () if at else advise_moments(owner, record, backup):
         click.echo(line, err=True)
+    if not at and (newest := max(backups, key=lambda one: one.made_at)).is_initial and newest.made_at > backup.made_at:
+        skipped = f"backup {newest.id} of {format_local_time(newest.made_at)} is newer than {backup.id}"
+        why = "it is skipped, because it was made right after a restore, load, upgrade or failover"
+        click.echo(f"warning: {skipped}; {why}. To take it, add: --at {newest.id}", err=True)
     return backup
 
 
