@@ -31,7 +31,8 @@ KINDS: Mapping[str, Kind] = {
     "service": Kind("{} is ready again", "service_after_s", "service_absent_s", has_good=True),
     "replicas": Kind("{} has all its replicas again", "degraded_after_s", "service_absent_s", has_good=True),
     "requests": Kind("{} answers again", "requests_after_s", "service_absent_s", has_good=True),
-    "path": Kind("{} no longer runs", absent="service_absent_s", is_repeated=False),
+    # The delay outlasts the seconds in which a lost database still counts as ready
+    "path": Kind("{} no longer runs", "requests_after_s", "service_absent_s", is_repeated=False),
     "restarts": Kind("{} is no longer restarted", has_good=True),
     "volume": Kind("the volumes of {} have space again", absent="service_absent_s"),
     "dns": Kind("the DNS records of {} are written again", "degraded_after_s"),

@@ -7,9 +7,11 @@ import msgspec
 
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Problem, Undecided
+from zlayer.control.problems.services_core import is_down
 from zlayer.model.edge.results import FailingPath
 
 LEAST_REQUESTS = 10
+RECONNECT_S = 30.0  # after a failover, the database starts and the app replaces its connections
 
 
 def find_broken_paths(status: ClusterStatus, _now: float) -> Iterator[Finding]:
@@ -17,7 +19,12 @@ def find_broken_paths(status: ClusterStatus, _now: float) -> Iterator[Finding]:
     before."""
     broken = defaultdict(list)
     for path in _add_reports(status):
-        if path.worked_in and path.requests >= LEAST_REQUESTS and 2 * path.errors > path.requests:
+        if (
+            path.worked_in
+            and path.requests >= LEAST_REQUESTS
+            and 2 * path.errors > path.requests
+            and not _has_other_cause(path, status)
+        ):
             broken[path.service, path.revision].append(path)
     by_revision: dict[tuple[str, int], list[tuple[str, FailingPath]]] = defaultdict(list)
     for name, service in status.services():
@@ -44,6 +51,19 @@ def find_broken_paths(status: ClusterStatus, _now: float) -> Iterator[Finding]:
         )
 
 
+def _has_other_cause(path: FailingPath, status: ClusterStatus) -> bool:
+    """Return whether another service of the deployment is down, or was failing over until the path's last error."""
+    prefix = path.service.partition("/")[0] + "/"
+    silent = {node.name for node in status.nodes if node.id not in status.stats}
+    for name, service in status.services():
+        if name.lower().startswith(prefix) and name.lower() != path.service.lower():
+            nodes = {replica.node for replica in service.instances if replica.desired == "running"}
+            if is_down(service) or (nodes and nodes <= silent):
+                return True
+    standbys = (standby for standby in status.standbys if standby.service.lower().startswith(prefix))
+    return any(path.failed_at < standby.failover_at + RECONNECT_S for standby in standbys)
+
+
 def _add_reports(status: ClusterStatus) -> Iterator[FailingPath]:
     reports = defaultdict(list)
     for stats in status.stats.values():
@@ -54,4 +74,5 @@ def _add_reports(status: ClusterStatus) -> Iterator[FailingPath]:
             max(same, key=lambda report: report.worked_in),
             requests=sum(report.requests for report in same),
             errors=sum(report.errors for report in same),
+            failed_at=max(report.failed_at for report in same),
         )

@@ -24,3 +24,4 @@ class FailingPath(msgspec.Struct, frozen=True):
     worked_in: int  # the last revision with which the path worked at this node; 0: none
     requests: int
     errors: int  # with a status 5xx
+    failed_at: float = 0.0  # Unix seconds of the last error

@@ -28,6 +28,7 @@ class Trial(msgspec.Struct, array_like=True, gc=False):
     errors: int = 0
     streak: int = 0  # good answers since the last error
     sampled: int = 0  # requests that were read, of all revisions
+    failed_at: float = 0.0  # Unix seconds of the last error
 
     @property
     def is_failing(self) -> bool:

@@ -130,9 +130,9 @@ class Ledger:
             self._samples[series].append(row)
         if reading is not None:
             self._state.cursor = reading.cursor
-            self._count_paths(reading)
+            self._count_paths(reading, at)
 
-    def _count_paths(self, reading: Reading) -> None:
+    def _count_paths(self, reading: Reading, at: float) -> None:
         trials = self._state.trials
         # The order within a sample is unknown, so good answers prove a revision only if no error came with them
         failed = {visit[:2] for visit in reading.visits if visit.is_evidence and visit.status >= 500}
@@ -145,6 +145,7 @@ class Ledger:
                 trial = trials.setdefault(series, {}).setdefault(path, Trial())
                 current = self._versions[series].revision
                 trial.count(status, weight, revision, current, is_clean=(series, path) not in failed)
+                trial.failed_at = at if is_error else trial.failed_at
         for series, count, is_error in reading.unread:
             if series in self._versions:
                 other = self._row_of(series, OTHER)
@@ -166,7 +167,9 @@ class Ledger:
             failing = [(path, trial) for path, trial in trials.items() if trial.is_failing]
             failing.sort(key=lambda item: (not item[1].worked_in, -item[1].revision, -item[1].errors))
             for path, trial in failing[:REPORTED_PATHS]:
-                yield FailingPath(series, path, trial.revision, trial.worked_in, trial.requests, trial.errors)
+                yield FailingPath(
+                    series, path, trial.revision, trial.worked_in, trial.requests, trial.errors, trial.failed_at
+                )
 
     def store(self) -> None:
         """Write the samples that are only in memory."""

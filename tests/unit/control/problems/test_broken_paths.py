@@ -40,3 +40,25 @@ def test_scaling_to_zero_does_not_end_the_problem_so_no_second_message_follows()
     service = SimpleNamespace(deployment="shop", name="web", revision=2, instances=[], in_maintenance=False)
     status = ClusterStatus(deployments=[SimpleNamespace(services=[service])])
     assert list(find_broken_paths(status, 0.0)) == [Undecided("path", "revision 2 of shop")]
+
+
+@pytest.mark.parametrize(
+    ("db_node", "db_replicas", "failover_at", "is_problem"),
+    [("silent", 1, 0.0, False), ("n", 0, 0.0, False), ("n", 1, 995.0, False), ("n", 1, 900.0, True)],
+)
+def test_the_errors_of_a_failover_are_not_blamed_on_a_deploy(db_node, db_replicas, failover_at, is_problem):
+    def service(name, node, replicas):
+        instances = [SimpleNamespace(revision=2, desired="running", node=node)]
+        state = {"in_maintenance": False, "is_asleep": False, "status": "ready", "desired_replicas": 1}
+        return SimpleNamespace(
+            deployment="shop", name=name, revision=2, instances=instances, replicas=replicas, **state
+        )
+
+    report = FailingPath("shop/web", "GET /orders", 2, 1, 14, 14, failed_at=1000.0)
+    status = ClusterStatus(
+        deployments=[SimpleNamespace(services=[service("web", "n", 1), service("db", db_node, db_replicas)])],
+        nodes=[SimpleNamespace(id=name, name=name) for name in ("n", "silent")],
+        stats={"n": NodeStats(node="n", at=0.0, failing_paths=(report,))},
+        standbys=[SimpleNamespace(service="shop/db", failover_at=failover_at)],
+    )
+    assert [isinstance(finding, Problem) for finding in find_broken_paths(status, 0.0)] == [is_problem]
