@@ -51,7 +51,7 @@ def add(name: str | None, address: str | None, heartbeat: str | None) -> None:
       zlayer notify add --heartbeat https://hc-ping.com/1f0c2d3e
 
     A message waits 30 seconds for further problems and names all of them; that about a lost node also lists its
-    services. A target gets at most 10 messages an hour; beyond that, only a new error is sent at once.
+    services. A target gets at most 10 messages an hour; beyond that, only a new error or a failover is sent at once.
     """
     if heartbeat is not None:
         name, address = name or "heartbeat", None if heartbeat == "-" else heartbeat

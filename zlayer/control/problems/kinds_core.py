@@ -23,6 +23,7 @@ class Kind(msgspec.Struct, frozen=True):
     absent: str = ""  # how long it is absent before it counts as solved
     has_good: bool = False  # its finder yields `Good` for each subject, so any other subject was removed or stopped
     is_repeated: bool = True  # a message reminds of it every day
+    is_immediate: bool = False  # each one is sent at once, even beyond the limit: the next one would replace it
 
 
 KINDS: Mapping[str, Kind] = {
@@ -47,7 +48,7 @@ KINDS: Mapping[str, Kind] = {
     "target": Kind("the backup target {} can be read again", "degraded_after_s", has_good=True),
     "fork": Kind("the fork of the {} is settled"),
     "record": Kind("the records of the {} can be read again"),
-    "failover": Kind("", is_repeated=False),
+    "failover": Kind("", is_repeated=False, is_immediate=True),
     "stray-data": Kind(""),
     "messages": Kind("messages can be sent again"),
     "no-volume": Kind(

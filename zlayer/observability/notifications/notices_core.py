@@ -159,11 +159,12 @@ def find_due(
             for key, problem in sorted(problems.items())
             if key not in included and _knows(target, problem) and _is_repeated(problem)
         ]
-    at = min(item.at for item in news) + limits.group_s
+    is_immediate = any(kind_of(problems[item.id].real_kind).is_immediate for item in news)
+    at = min(item.at for item in news) + (0.0 if is_immediate else limits.group_s)
     if delivery.failures:
         at = max(at, retry_at(delivery, now, limits))
     recent = _recent(delivery, now, limits)
-    if len(recent) >= limits.max_messages and not _find_urgent(news, delivery, problems, now, limits):
+    if len(recent) >= limits.max_messages and not (is_immediate or _find_urgent(news, delivery, problems, now, limits)):
         at = max(at, recent[-limits.max_messages] + limits.window_s)
     return Due(tuple(news), at)
 

@@ -208,6 +208,18 @@ def test_the_limit_of_messages_does_not_hide_a_new_outage() -> None:
     assert world.messages[-1][2]["requests/shop/web"] == "new"
 
 
+@pytest.mark.parametrize("pause_s", [20, 90])
+def test_every_failover_is_sent_even_beyond_the_limit_of_messages(world: World, pause_s: float) -> None:
+    for number in range(1, LIMITS.max_messages + 5):
+        add(world, "failover", "shop/db", occurrence=str(number), cause=f"to box-{number}", is_due=True)
+        world.run(pause_s)
+        assert len(world.messages) == number
+        assert f"Cause: to box-{number}\n" in world.text
+    world.fail("shop")
+    world.run(600)
+    assert len(world.messages) == number
+
+
 def test_the_end_of_a_report_about_a_downtime_is_no_message() -> None:
     world = World()
     add(world, "downtime", "box-1")
