@@ -141,3 +141,32 @@ async def test_an_earlier_replica_whose_stop_was_not_reported_delays_no_failover
     await world.power_off(roles["primary"])
     await asyncio.sleep(150)
     assert longest_pause_s(world.acks, roles["spare"], begun_at, world.now()) < 30
+
+
+@in_world("three servers")
+async def test_a_deploy_that_was_rolled_back_delays_no_failover(world, roles) -> None:
+    await world.deploy_broken("")
+    await asyncio.sleep(120)
+    await settle(world)
+    begun_at = world.now()
+    await world.power_off(roles["primary"])
+    await asyncio.sleep(150)
+    assert longest_pause_s(world.acks, roles["spare"], begun_at, world.now()) < 30
+
+
+@in_world("three servers")
+async def test_a_takeover_suggests_no_copy_from_before_it(world, roles) -> None:
+    await world.restore("")
+    await asyncio.sleep(60)
+    roles = (await settle(world))[0].roles
+    assert any(one.value.node != roles["primary"] for one in world.cache.snapshot(world.tables.volume_formers).values())
+    await world.power_off(roles["primary"])
+    while not (await world.read_standby()).get("failover"):
+        await world.cache.changed(world.tables.standbys).wait()
+    await world.fill_disk(roles["standby"])  # the new primary does not get ready
+    fixes = set()
+    for _ in range(120):
+        await asyncio.sleep(1)
+        fixes.add((await world.read_standby())["fix"])
+    assert [fix for fix in fixes if "--former" in fix] == []
+    assert "zlayer why shop/db" in fixes

@@ -169,7 +169,8 @@ class SimulatedWorld(World):
         for allocation in orders.values():
             self._obey(machine, allocation)
         is_due = any(
-            one.status.phase == "pulling" or one.status.attempt != orders[key].attempt
+            one.status.phase == "pulling"
+            or (one.status.attempt != orders[key].attempt and orders[key].desired != "stopped")
             for key, one in machine.replicas.items()
         )
         machine.idle_at = 0 if is_due else self.cache.revision
@@ -180,14 +181,17 @@ class SimulatedWorld(World):
 
     def _obey(self, machine: Machine, wanted: Allocation) -> None:
         replica, now = machine.replicas.get(wanted.id), self._clock.now()
+        if replica is not None and wanted.desired == "stopped":
+            if replica.status.phase != "stopped":
+                machine.stop(replica, "stopped")
+            return  # an agent reports no attempt that it has not begun
         if replica is None or (replica.status.attempt != wanted.attempt and wanted.start_at <= now):
             status = AllocationStatus(
                 id=wanted.id, node=machine.name, attempt=wanted.attempt, phase="pulling", prepared=True
             )
             service = allocation_spec(self.cache, self.tables, wanted)
             replica = machine.replicas[wanted.id] = Replica(wanted, service, status, {})
-        if wanted.desired == "stopped" and replica.status.order != (wanted.attempt, 5):
-            replica.status = replace(replica.status, attempt=wanted.attempt)
+        if wanted.desired == "stopped":
             machine.stop(replica, "stopped")
         if wanted.desired != "running" or replica.status.phase != "pulling":
             return

@@ -163,7 +163,9 @@ class StandbyRecords:
         """Return the running database. Raises ConflictError."""
         if status := self._find_ready(home):
             return status
-        way_back = find_way_back(self._cache, self._tables, self._volume)
+        volume = self._cache.find(self._tables.volumes, *self._volume).value
+        taken_over_at = volume.replaced_at if volume is not None and volume.generation.reason == "takeover" else 0.0
+        way_back = find_way_back(self._cache, self._tables, self._volume, since=taken_over_at)
         fix = f"zlayer why {self._name}{f'; if its data is lost: {way_back}' if way_back else ''}"
         raise ConflictError(f"{self._name} is not ready", fix=fix)
 

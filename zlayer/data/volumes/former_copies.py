@@ -40,15 +40,17 @@ async def read_original(cache: WatchCache, tables: Tables, nodes: Nodes, volume:
         return "unknown"
 
 
-def find_way_back(cache: WatchCache, tables: Tables, volume: VolumeKey) -> str:
-    """Return the command that brings back the newest former copy on a node that reports; empty: there is none."""
+def find_way_back(cache: WatchCache, tables: Tables, volume: VolumeKey, *, since: float = 0.0) -> str:
+    """Return the command that brings back the newest former copy on a node that reports; empty: there is none.
+    `since`: earlier copies are outdated, unless a restored state did not know them."""
     formers = [
         former
         for former in (stored.value for stored in cache.snapshot(tables.volume_formers).values())
         if former.volume == volume and not former.is_ordered and (former.node,) in cache.snapshot(tables.stats)
     ]
     strays = sorted((one for one in formers if one.why in MAY_BE_NEWER), key=lambda one: rank_stray(one.why, one.at))
-    newest = strays[0] if strays else max(formers, key=lambda former: former.at, default=None)
+    recent = (former for former in formers if former.at >= since)
+    newest = strays[0] if strays else max(recent, key=lambda former: former.at, default=None)
     node = cache.find(tables.nodes, newest.node).value if newest is not None else None
     return newest.command(node.name) if newest is not None and node is not None else ""
 
