@@ -238,6 +238,7 @@ def ApiDoors(  # noqa: N802 - it was a class
         "read_logs": read_logs,
         "do_work": do_work,
         "wake": _return_nothing,
+        "ask_sites": None,
     }
     fields: dict[str, Any] = dict.fromkeys(ApiDeps.__struct_fields__, _Absent())
     return ApiDeps(**fields | given)

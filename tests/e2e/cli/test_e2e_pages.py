@@ -131,8 +131,9 @@ def test_the_guides_commands_work_on_one_node(server: Systemd, laptop: Laptop, t
     assert "www.example.com" in server.zlayer("certificate", "show", "shop")
     laptop.paste(f"zlayer deploy - <<END\n{MY_APP}END", "/root")
 
-    why, requests, _ = pasted("monitor.md")
+    why, history, search, requests, _ = pasted("monitor.md")
     assert laptop.paste(why, "/root").startswith("my-app/web is ready")
+    laptop.paste(history + "".join(line for line in search.splitlines(keepends=True) if " -f " not in line), "/root")
     trace = f"traceparent: 00-{requests.split('proxy trace ')[1].split()[0]}-00f067aa0ba902b7-01"
     laptop.paste(f"curl -sSk -H '{trace}' https://{HOST}/", "/root")
     laptop.paste("curl -sS localhost/cart -H 'Host: shop.example.com'", "/root")
