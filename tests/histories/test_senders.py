@@ -5,7 +5,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from rig.cli.team import Server
+from rig.cli.team import IMAGE, Sender, Server
 from rig.seeds import choose_seed
 
 from histories.senders import History
@@ -39,6 +39,30 @@ def run(server: Server, folder: Path, first: int, count: int) -> None:
 
 def test_a_team_keeps_the_rules(server: Server, tmp_path: Path) -> None:
     run(server, tmp_path, choose_seed(FIRST_SEED), SAMPLE)
+
+
+def test_a_sender_takes_back_its_own_value_but_never_a_rotated_one(server: Server, tmp_path: Path) -> None:
+    laptop, variable = Sender(server, tmp_path, "shop"), "API_TOKEN=${API_TOKEN:-for-development}"
+    laptop.write({"compose.yaml": f"services: {{web: {{image: {IMAGE}, environment: ['{variable}']}}}}"})
+
+    def ship(token: str) -> str:
+        laptop.write({".env": f"LEVEL=1\nAPI_TOKEN={token}\n"})
+        assert laptop.type("ship", "--detach", "--yes").code == 0
+        return server.env("shop")["API_TOKEN"]
+
+    def rotate(token: str) -> None:
+        before = server.revision("shop")
+        server.call(server.plane.secrets.put("shop-api-token", SecretRequest(text=token)))
+        server.call(server.plane.until(lambda: server.plane.deployments.record("shop").revision > before))
+
+    ship("first-token")
+    for number in range(2):  # the second rotation replaces the default
+        rotate(f"rotated-{number}")
+        assert [ship(""), ship(f"own-token-{number}"), ship("")] == [
+            f"rotated-{number}",
+            f"own-token-{number}",
+            "for-development",
+        ]
 
 
 def compare_databases_file_by_file(patch: pytest.MonkeyPatch) -> None:

@@ -1,10 +1,12 @@
 """Where the values and files of a revision came from, so that a sender who lacks a source keeps what it gave.
 
-The command line writes and reads these records; the server only stores them with the revision. A *template* is a
+The command line writes and reads these records; the server stores them with the revision. A *template* is a
 variable's value with `${S:name}` in the place of each secret, or UNKNOWN.
 """
 
 import msgspec
+
+from zlayer.model.text_references import find_references
 
 UNKNOWN = "${E:_}"  # the template of a confidential value without its own secret, such as a part of a password
 
@@ -45,6 +47,12 @@ class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     consents: tuple[str, ...] = ()  # only in a request: hashes of the outside paths that the sender has agreed to send
 
     @property
+    def given_secrets(self) -> set[str]:
+        """The names of the secrets whose values come from a sender's variables."""
+        templates = (one for values in (*self.files.values(), self.secrets) for one in values.values() if one)
+        return {name for one in templates for source, name in find_references(one) if source == "secret"}
+
+    @property
     def fingerprint(self) -> str:
         """A hash of all that a sender can keep."""
         files = {path: values for path, values in self.files.items() if path not in self.tracked}
@@ -69,6 +77,7 @@ class OriginsView(msgspec.Struct, frozen=True, kw_only=True):
     note: str = ""  # of the last deploy, such as a git commit
     origins: Origins | None = None  # None: the sender of the revision has recorded none
     secrets: tuple[str, ...] = ()  # the names of those that the deployment may use
+    rotated: tuple[str, ...] = ()  # those of `secrets` in which an operator has replaced a deploy's value
     may_store_secrets: bool = False
     is_deleted: bool = False  # `spec` and `origins` are those from before `zlayer down`
     caller: str = ""  # a hash of the caller's key or CI rule; empty on the unix socket, whose user many people share

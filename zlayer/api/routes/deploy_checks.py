@@ -49,6 +49,7 @@ class CheckedDeploy(msgspec.Struct, frozen=True, kw_only=True):
     caller: CallerLimits
     promotion: Promotion
     secrets: dict[str, SecretChange]
+    taken_back: set[str]  # the secrets that a sender no longer gives
     losses: tuple[Loss, ...]
     warnings: tuple[str, ...]
     unsent: tuple[str, ...]
@@ -98,13 +99,14 @@ async def check_deploy(
     consents = {
         one: short_hash(caller_hash(request), one) for one in (*(data.origins or Origins()).consents, *conflicts)
     }
-    known = deps.admission.describe_origins(spec)[0].consents if conflicts else ()
-    warnings += tuple(conflicts.pop(image).line for image in [*conflicts] if consents[image] in known)
+    before = deps.admission.describe_origins(spec)[0]
+    warnings += tuple(conflicts.pop(image).line for image in [*conflicts] if consents[image] in before.consents)
     await deps.secrets.check_logins(spec)
     await deps.certificates.zones.check_auto_hosts(spec)
-    secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check)
+    taken_back = before.origins.given_secrets - data.origins.given_secrets if before.origins and data.origins else set()
+    secrets, staged = await deps.secrets.stage(spec, data.secrets, deps.data.passwords.check, taken_back)
     if data.secret_hashes:
-        secrets |= await deps.secrets.compare(spec, data.secret_hashes)
+        secrets |= await deps.secrets.compare(spec, data.secret_hashes, taken_back)
     losses = await find_losses(deps, spec, unbuilt=unbuilt) + tuple(conflicts.values())
     return CheckedDeploy(
         spec=spec,
@@ -120,6 +122,7 @@ async def check_deploy(
         caller=caller,
         promotion=promotion,
         secrets=secrets,
+        taken_back=taken_back,
         losses=with_strict_upgrades(losses) if decides_upgrades and not is_plan else losses,
         warnings=warnings,
         unsent=unsent,

@@ -123,13 +123,15 @@ class Admission:
         stored, record = self._changes.read(), self.find_record(target.key)
         current = find_revision(stored, target.key, record.revision).value if record is not None else None
         secrets = (secret.value for secret in stored.cache.snapshot(stored.tables.secrets).values())
+        usable = [secret for secret in secrets if secret.lets_use(target.key, target.grantee)]
         view = OriginsView(
             now=stored.now,
             edition=(stored.find(stored.tables.edition, CLUSTER).value or FIRST_EDITION).edition,
             note=(current.sender or current).note if current is not None else "",
             origins=current.origins if current is not None else None,
             consents=current.consents if current is not None else (),
-            secrets=tuple(secret.name for secret in secrets if secret.lets_use(target.key, target.grantee)),
+            secrets=tuple(secret.name for secret in usable),
+            rotated=tuple(secret.name for secret in usable if secret.is_rotated),
         )
         left, origins = find_left_sources(stored, target.key)
         if left is not None and (left.base.lower(), left.environment) == (target.base.lower(), target.environment):

@@ -7,7 +7,7 @@ writes: so no running service loses access to its secrets.
 import re
 import secrets
 import string
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -120,11 +120,15 @@ class Secrets:
         raise conflict_error(f"secret {name}")
 
     async def stage(
-        self, spec: Deployment, values: Mapping[str, str], check: Callable[[str, bytes], Awaitable[None]]
+        self,
+        spec: Deployment,
+        values: Mapping[str, str],
+        check: Callable[[str, bytes], Awaitable[None]],
+        taken_back: Collection[str] = (),
     ) -> tuple[dict[str, SecretChange], Sequence[StagedSecret]]:
         """Compare the values of a deploy with the stored ones. Return the differences, and what `spec` has to store.
 
-        Changes nothing. Raises as `put` does.
+        `taken_back`: the secrets that return to their default. Changes nothing. Raises as `put` does.
         """
         changes, staged = dict[str, SecretChange](), []
         used, now = {name for service in spec.services.values() for name in service.secret_places}, self._clock.now()
@@ -143,7 +147,7 @@ class Secrets:
                 equal = [version for version in kept if kept[version] == value]
                 if before.version in equal:
                     continue
-                if equal and is_superseded(before, max(equal)):
+                if equal and is_superseded(before, max(equal), taken_back):
                     changes[name] = "superseded"
                     continue
                 if before.version in kept:
@@ -156,7 +160,9 @@ class Secrets:
             staged.append(StagedSecret(before, as_deployed(after), writes))
         return changes, staged
 
-    async def compare(self, spec: Deployment, hashes: Mapping[str, str]) -> dict[str, SecretChange]:
+    async def compare(
+        self, spec: Deployment, hashes: Mapping[str, str], taken_back: Collection[str] = ()
+    ) -> dict[str, SecretChange]:
         """Return the differences as `stage` does, for `DeployRequest.secret_hashes`."""
         changes: dict[str, SecretChange] = {}
         for name, asked in hashes.items():
@@ -165,7 +171,8 @@ class Secrets:
             kept = await self.read_values(name) if record is not None and record.may_use == (spec.grantee,) else {}
             equal = [version for version in kept if short_hash(name, kept[version].decode(errors="replace")) == asked]
             if record is None or record.version not in equal:
-                changes[name] = "superseded" if record and equal and is_superseded(record, max(equal)) else "changed"
+                is_kept = record and equal and is_superseded(record, max(equal), taken_back)
+                changes[name] = "superseded" if is_kept else "changed"
         return changes
 
     async def remove(self, name: str) -> None:

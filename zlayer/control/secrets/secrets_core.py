@@ -235,8 +235,10 @@ def as_deployed(secret: SecretRecord) -> SecretRecord:
     return msgspec.structs.replace(secret, deployed=(*secret.deployed, secret.version)[-_KNOWN_DEPLOYS:])
 
 
-def is_superseded(secret: SecretRecord, version: int) -> bool:
+def is_superseded(secret: SecretRecord, version: int, taken_back: Collection[str]) -> bool:
     """Return whether an operator has replaced this version by hand, so that a deploy must not bring its value back."""
+    if secret.name in taken_back and not secret.is_rotated:
+        return False
     return version < secret.version and not {version + 1, secret.version} <= set(secret.deployed)
 
 

@@ -38,6 +38,11 @@ class SecretRecord(msgspec.Struct, frozen=True, kw_only=True):
     rolled: int = 0
     deployed: tuple[int, ...] = ()  # the last versions that came with a deploy, and not by `zlayer secret set`
 
+    @property
+    def is_rotated(self) -> bool:
+        """Whether an operator has replaced the value that a deploy gave."""
+        return bool(self.deployed) and self.version not in self.deployed
+
     def lets(self, deployment: str) -> bool:
         """Whether a deployment may use the secret. `deployment` is its name in lower case."""
         return EVERYONE in self.may_use or deployment in self.may_use

@@ -27,7 +27,7 @@ def choose_removed(
     if deployed.origins is None or not values.absent:
         return []
     sender = Giver(name_checkout(folder), deployed.view.caller, dialog.can_ask)
-    actions = decide_values(values, deployed.origins, deployed.services, sender)
+    actions = decide_values(values, deployed.origins, deployed.services, sender, deployed.view.rotated)
     removed, asked = ([one for one in actions if actions[one] == action] for action in ("remove", "ask"))
 
     def name(secrets: list[Absent]) -> str:

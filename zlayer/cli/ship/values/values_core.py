@@ -28,9 +28,12 @@ class Giver(NamedTuple):
 
 
 def decide_values(
-    values: ValueOrigins, origins: Origins, services: Mapping[str, Any], sender: Giver
+    values: ValueOrigins, origins: Origins, services: Mapping[str, Any], sender: Giver, rotated: Collection[str]
 ) -> dict[Absent, Action]:
-    """Return the action for each absent secret. `origins`, `services`: those of the running revision."""
+    """Return the action for each absent secret. `origins`, `services`: those of the running revision.
+
+    `rotated`: the secrets whose value is an operator's, which no sender can take back.
+    """
     logins, actions = _list_logins(services), {}
     for absent in values.absent:
         givers = [one.partition(":") for one in origins.givers.get(f"{absent.source}:{absent.variable}", ())]
@@ -41,7 +44,8 @@ def decide_values(
         else:
             secrets = list_secrets(_find_template(origins, absent.source, absent.variable))
             is_login = bool(_DATABASE_PASSWORD.search(absent.variable)) or not logins.isdisjoint(secrets)
-            entry = Entry(is_own=has_given, is_protected=is_login or _is_blank(values, absent.source), needs_yes=True)
+            is_own = has_given and set(secrets).isdisjoint(rotated)
+            entry = Entry(is_own=is_own, is_protected=is_login or _is_blank(values, absent.source), needs_yes=True)
         actions[absent] = decide(entry)
     return actions
 
