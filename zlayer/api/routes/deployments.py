@@ -319,6 +319,7 @@ async def _watch_progress(name: str, deps: ServerDeps, limits: ApiLimits) -> Asy
     changed = deps.deployments.changed()
     sent: DeploymentProgress | None = None
     while True:
+        begun_at = time.monotonic()
         progress = sent  # keep the last progress while the store cannot be read: the deployment may still exist
         try:
             progress = deps.deployments.progress(name)
@@ -326,8 +327,10 @@ async def _watch_progress(name: str, deps: ServerDeps, limits: ApiLimits) -> Asy
             return
         except StoreUnavailableError:
             log.info("watch waits for the store", extra={"deployment": name})
+        took_s = time.monotonic() - begun_at
         if progress is not None and progress != sent:
             sent = progress
             yield msgspec.json.encode(progress) + b"\n"
+        await asyncio.sleep(min(20 * took_s, 0.2))  # the rollout needs the same thread: a watcher gets a twentieth
         if not await changed.wait(limits.watch_pause_s) and sent is not None:
             yield msgspec.json.encode(sent) + b"\n"

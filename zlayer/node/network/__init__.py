@@ -24,6 +24,7 @@ from zlayer.node.network.dns.nameservers import machine_ndots, machine_resolvers
 from zlayer.node.network.dns.probe import can_reach_dns
 from zlayer.node.network.layout import mesh_link
 from zlayer.node.network.linux.namespace import connect_inside
+from zlayer.node.network.linux.socket_diag import list_reachable_ports
 from zlayer.node.network.node_mesh.mesh import Mesh, mesh_public_key
 from zlayer.node.network.node_mesh.mesh_core import mesh_address, next_addresses
 from zlayer.node.network.node_network import NodeNetwork
@@ -44,6 +45,7 @@ __all__ = [
     "derive_config",
     "hosts_file",
     "is_generated_resolv_conf",
+    "list_reachable_ports",
     "machine_ndots",
     "machine_resolvers",
     "machine_search_domains",

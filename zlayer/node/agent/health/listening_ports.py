@@ -7,8 +7,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 from zlayer.base.clock import Clock
+from zlayer.errors import NetworkError
 from zlayer.node.agent.health.docker_health_core import LISTEN_WAIT_S, list_listeners
+from zlayer.node.network import list_reachable_ports
 
+_KERNEL_S = 5.0
 _MAX_PORTS = 4  # each takes one of the proxy's listeners
 _FIRST_RANDOM_PORT = 32768  # the default of ip_local_port_range: the next replica would get another one
 _GRPC_PORT = 50051  # in that range, but the port of all examples of gRPC
@@ -17,7 +20,9 @@ _PAUSES_S = (0.25, 300.0)  # polled, more rarely as the container ages: the kern
 
 def read_ports(pid: int) -> set[int]:
     """Return the TCP ports at which other containers reach the process' network namespace."""
-    ports = set[int]()
+    with contextlib.suppress(OSError, NetworkError), Path(f"/proc/{pid}/ns/net").open("rb") as namespace:
+        return list_reachable_ports(namespace.fileno(), _KERNEL_S)
+    ports = set[int]()  # without the module tcp_diag. Slow: each read walks the connection table of the whole machine
     for name in ("tcp", "tcp6"):  # listening sockets come first
         with contextlib.suppress(OSError), Path(f"/proc/{pid}/net/{name}").open() as table:
             ports |= list_listeners(table.read(1 << 16))

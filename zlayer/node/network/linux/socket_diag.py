@@ -1,23 +1,24 @@
-"""Closes TCP connections whose local address the node has lost, or whose server is on a lost node.
+"""Lists TCP listeners, and closes connections whose local address the node has lost, or whose server is on a lost node.
 
-No answers arrive on them any more, and no error is reported: requests would hang until their timeout. Uses sock_diag
-(sock_diag(7), linux/inet_diag.h; SOCK_DESTROY: Linux 4.5). Every call blocks: network thread only.
+No answers arrive on those any more, and no error is reported: requests would hang until their timeout. Uses sock_diag
+(sock_diag(7), linux/inet_diag.h; SOCK_DESTROY: Linux 4.5). Every call blocks.
 """
 
 import errno
 import socket
 import struct
 from collections.abc import Collection, Iterable
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from zlayer.node.network.linux.netlink_socket import DUMP, NetlinkSocket, request
 
 _NETLINK_SOCK_DIAG = 4
 _BY_FAMILY, _DESTROY = 20, 21
-_ALL_STATES = 0xFFFFFFFF
+_ALL_STATES, _LISTENING = 0xFFFFFFFF, 1 << 10  # TCP_LISTEN
 _ID_AT, _ID_BYTES = 4, 48  # struct inet_diag_sockid in struct inet_diag_msg: ports, addresses, link, cookie
 _SOURCE_AT, _TARGET_AT = _ID_AT + 4, _ID_AT + 20
 _ANY_COOKIE = b"\xff" * 8  # INET_DIAG_NOCOOKIE
+_IPV4_MAPPED = IPv6Address("::ffff:0:0").packed[:12]
 _FINE = frozenset({errno.ENOENT, errno.EOPNOTSUPP})  # already closed; a kernel without SOCK_DESTROY
 
 
@@ -54,6 +55,21 @@ def destroy_sockets(
         channel.close()
 
 
-def _diag_request(socket_id: bytes) -> bytes:
+def list_reachable_ports(namespace_fd: int, timeout_s: float) -> set[int]:
+    """Return the TCP ports that listen on other addresses than loopback. Raises NetworkError."""
+    channel, ports = NetlinkSocket(_NETLINK_SOCK_DIAG, timeout_s, namespace_fd), set[int]()
+    try:
+        for family, prefix in ((socket.AF_INET, _IPV4_MAPPED), (socket.AF_INET6, b"")):
+            asked = _diag_request(bytes(_ID_BYTES), family, _LISTENING)
+            for body in channel.dump(request(_BY_FAMILY, DUMP, asked, "list the listeners")):
+                address = IPv6Address((prefix + body[_SOURCE_AT:])[:16])
+                if not (address.ipv4_mapped or address).is_loopback:
+                    ports.add(int.from_bytes(body[_ID_AT : _ID_AT + 2]))
+        return ports
+    finally:
+        channel.close()
+
+
+def _diag_request(socket_id: bytes, family: int = socket.AF_INET, states: int = _ALL_STATES) -> bytes:
     """Return a struct inet_diag_req_v2."""
-    return struct.pack("=BBBBI", socket.AF_INET, socket.IPPROTO_TCP, 0, 0, _ALL_STATES) + socket_id
+    return struct.pack("=BBBBI", family, socket.IPPROTO_TCP, 0, 0, states) + socket_id
