@@ -95,7 +95,8 @@ enum zl_reason {
         28, /* the backend answered with an error: a reason for its ejection, not for a failed request */
     ZL_REASON_INTERNAL = 27, /* out of memory, or a bug */
 };
-#define ZL_REASONS 32u
+#define ZL_REASONS         32u
+#define ZL_BACKEND_REASONS 30u /* the reasons of failed attempts are below this */
 
 /* The result of a cache lookup: how an entry answered, or why the response was not stored. */
 enum zl_cache_result {
@@ -348,7 +349,9 @@ struct zl_counters_upstream {
     zl_counter rush_at_ns;
     zl_counter rush_patient_ms; /* 0: written by a worker before 0.4.0 */
     zl_counter rush_refusing_ns;
-    zl_counter failures[ZL_REASONS];           /* failed attempts, by enum zl_reason */
+    zl_counter failures[ZL_BACKEND_REASONS];   /* failed attempts, by enum zl_reason */
+    zl_counter event_streams;                  /* gauge: those of `open` that are event streams */
+    zl_counter event_stream_at_ns;             /* when the last one began */
     zl_counter first_byte[ZL_LATENCY_BUCKETS]; /* time from sending the request to the response's first byte */
 };
 

@@ -14,6 +14,8 @@ bool zl_event_streams_match(const struct zl_exchange *x, const struct zl_respons
 void zl_event_streams_add(struct zl_thread *t, struct zl_exchange *x) {
     x->response.is_event_stream = true;
     zl_list_push_back(&t->exchanges->event_streams, &x->backend.wait_node);
+    zl_count(&x->backend.counters->event_streams, 1);
+    atomic_store_explicit(&x->backend.counters->event_stream_at_ns, t->loop.now_ns, memory_order_relaxed);
 }
 
 static bool is_member(const struct zl_thread *t, const struct zl_exchange *x) {

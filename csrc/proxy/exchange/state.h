@@ -212,6 +212,8 @@ static inline void zl_exchange_count_failure(struct zl_exchange *x, enum zl_reas
 
 /* The backend works on this request no longer: correct its count of open requests. */
 static inline void zl_exchange_leave_backend(struct zl_thread *t, struct zl_exchange *x) {
+    if (x->backend.is_counted && x->response.is_event_stream)
+        zl_count(&x->backend.counters->event_streams, UINT64_MAX); /* minus 1 */
     if (x->backend.is_counted)
         zl_thread_uncount_backend_request(t, x->backend.slot);
     x->backend.is_counted = false;

@@ -153,6 +153,7 @@ static void subtract_upstream_gauges(struct zl_counters_upstream *u, struct zl_c
     store_counter(&u->open, 0);
     store_counter(&u->connections, 0);
     store_counter(&u->pending, 0);
+    store_counter(&u->event_streams, 0);
 }
 
 static bool is_block_claimed(void *base, uint32_t block) {

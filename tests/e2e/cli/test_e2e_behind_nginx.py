@@ -1,5 +1,6 @@
 """Updates of a compose project whose own nginx forwards to an app without `expose` or `healthcheck`."""
 
+import time
 from pathlib import Path
 
 import pytest
@@ -74,3 +75,22 @@ def test_a_site_is_judged_although_its_health_check_fails_too(node: Instance, tm
     shop.write({"zlayer.yaml": f"{FILE}    health: {{interval: 200ms, retries: 1, check: {check}}}\n"})
     ship(shop, "return 200 one")
     assert "answered 500, but 200 before" in ship(shop, "return 500", code=1)
+
+
+def test_an_old_event_stream_delays_no_update_and_a_kill_is_named(node: Instance, tmp_path: Path) -> None:
+    write_layout(tmp_path / "image", ["nginx:1"])
+    node.zlayer("push", str(tmp_path / "image"), IMAGE, timeout_s=300)
+    shop, drain_s = ProjectFolder(node, tmp_path), 6
+    web = f'image: {IMAGE}, command: nginx -c /conf, volumes: ["./web.conf:/conf:ro", "data:/data"]'
+    own = "endpoints: [{name: web, protocol: http, port: 8000, expose: public}], update: {min_healthy_time: 0s}"
+    stop = f"stop: {{drain: {drain_s}s, grace: 1s, signal: SIGHUP}}"
+    shop.write({"compose.yaml": f"services: {{web: {{{web}}}}}\nvolumes: {{data: }}"})
+    shop.write({"zlayer.yaml": f"compose: compose.yaml\nservices: {{web: {{{own}, {stop}}}}}"})
+    events = "location /events { default_type text/event-stream; ssi on; ssi_types *; limit_rate 2k; alias /bin/bash; }"
+    ship(shop, f"{events} return 200 one")
+    with node.space.connect("127.0.0.1", 8080) as stream:
+        stream.sendall(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert b"text/event-stream" in stream.recv(1000)
+        time.sleep(drain_s)
+        assert "ignored SIGHUP, and was killed after 1 s" in ship(shop, "return 200 two")
+    assert "open requests did not finish" not in shop.type("events", "shop").stdout

@@ -204,6 +204,9 @@ class FakeProxy:
     def open_requests(self) -> Mapping[AllocationId, int]:
         return self.open
 
+    def old_event_streams(self, allocation: AllocationId, age_s: float) -> int:
+        return 0
+
     def last_page_servers(self) -> frozenset[AllocationId]:
         return frozenset()
 

@@ -178,7 +178,8 @@ def print_late_warnings(client: ApiClient, accepted: DeploymentDetails, *, is_fi
     warnings = {
         (event.service, event.message): None
         for event in events
-        if event.kind in LATE_WARNINGS and (event.level, event.revision) == ("warning", accepted.revision)
+        if (event.kind in LATE_WARNINGS and (event.level, event.revision) == ("warning", accepted.revision))
+        or (event.kind == "killed" and event.steady_at >= accepted.updated_at)  # of the former revision
     }
     for service, message in warnings:
         click.echo(f"warning: services.{service}: {printable(message)}", err=True)

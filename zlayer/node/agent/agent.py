@@ -438,6 +438,9 @@ class Agent:
             for key, assignment in listed.items()
             if (assignment.allocation.draining_since or assignment.allocation.yielding_since) is not None
         )
+        self._stats.yielding = {
+            key: one.service.stop.drain_s for key, one in listed.items() if one.allocation.yielding_since is not None
+        }
         for allocation, assignment in listed.items():
             replica = self._replicas.get(allocation)
             if replica is None and self._is_shutting_down:

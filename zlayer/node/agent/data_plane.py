@@ -31,6 +31,9 @@ class Proxy(Protocol):
     def open_requests(self) -> Mapping[AllocationId, int]:
         """Return the number of open requests per allocation; allocations without any are missing."""
 
+    def old_event_streams(self, allocation: AllocationId, age_s: float) -> int:
+        """Return how many open requests of the replica are known to be event streams older than `age_s`."""
+
     def recent_latency(self, allocation: AllocationId) -> RecentLatency | None:
         """Return how fast the replica has last answered requests of this node; None: it has answered none."""
 

@@ -119,6 +119,7 @@ class StatsReporter:
         self._pages_ended_at: dict[AllocationId, float] = {}
         self._purges: set[AskedPurge] = set()  # not sent yet
         self.draining: frozenset[AllocationId] = frozenset()
+        self.yielding: dict[AllocationId, float] = {}  # those of `draining` that a successor waits for: `stop.drain`
         self.has_direct: Callable[[AllocationId], bool] = lambda _: False  # has it connections past the proxy?
         self.read_checks: Callable[[], tuple[NodeCheck, ...]] = tuple  # the node's checks that fail
         self.read_failing: Callable[[], tuple[FailingEndpoint, ...] | None] = tuple
@@ -218,5 +219,6 @@ class StatsReporter:
         }
         loading = {key for key, at in ended_at.items() if at <= now < at + PAGE_LOAD_S}
         open_requests = self._proxy.open_requests() if self.draining else {}
-        busy = {key for key in self.draining if open_requests.get(key, 0) > 0 or self.has_direct(key)}
+        endless = {key: self._proxy.old_event_streams(key, drain_s) for key, drain_s in self.yielding.items()}
+        busy = {key for key in self.draining if open_requests.get(key, 0) > endless.get(key, 0) or self.has_direct(key)}
         return tuple(sorted(loading | busy))

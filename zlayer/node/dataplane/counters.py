@@ -165,6 +165,13 @@ class Counters:
         """Return the number of open requests at the backend in this slot."""
         return self.backend(slot)["open"]
 
+    def event_streams(self, slot: int, begun_before_ns: int) -> int:
+        """Return the open event streams of the backend in this slot, in the threads that have begun no later one."""
+        offset = self._head["upstreams_offset"] + slot * self._head["upstream_stride"]
+        offset += 8 * layout.COUNTERS_UPSTREAM_FIELDS.index("event_streams")
+        threads = (self._words(base + offset, 2) for base in self._thread_bases())
+        return sum(count for count, last_ns in threads if last_ns < begun_before_ns)
+
     def pages(self, slot: int) -> int:
         """Return how many pages browsers asked the backend in this slot for while two versions served."""
         offset = self._head["upstreams_offset"] + slot * self._head["upstream_stride"]

@@ -12,6 +12,7 @@ BACKENDS_VERSION = 1
 BACKEND_ASLEEP = 2
 BACKEND_LAST_RESORT = 1
 BACKEND_OWN = 4
+BACKEND_REASONS = 30
 BACKEND_TRANSPARENT = 8
 CACHE_BYPASS = 7
 CACHE_CREDENTIALS = 11
@@ -905,7 +906,9 @@ COUNTERS_UPSTREAM_FIELDS = (
     "rush_at_ns",
     "rush_patient_ms",
     "rush_refusing_ns",
-    *(f"failures{index}" for index in range(32)),
+    *(f"failures{index}" for index in range(30)),
+    "event_streams",
+    "event_stream_at_ns",
     *(f"first_byte{index}" for index in range(216)),
 )
 

@@ -273,6 +273,12 @@ class DataPlane:
             for allocation, slots in self._delivery.allocation_slots.items()
         }
 
+    def old_event_streams(self, allocation: AllocationId, age_s: float) -> int:
+        """Return how many open requests of the replica are known to be event streams older than `age_s`."""
+        counters, before_ns = self._counters, time.monotonic_ns() - int(age_s * 1e9)
+        slots = self._delivery.allocation_slots.get(allocation, ())
+        return sum(counters.event_streams(slot, before_ns) for slot in slots) if counters is not None else 0
+
     def recent_latency(self, allocation: AllocationId) -> RecentLatency | None:
         """Return how fast the replica has last answered requests of this node; None: it has answered none."""
         slots = self._delivery.allocation_slots.get(allocation, ())

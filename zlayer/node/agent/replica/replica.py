@@ -7,6 +7,7 @@ with the reason, and the servers' restart controller decides about the next atte
 
 import asyncio
 import logging
+import signal
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 
@@ -578,11 +579,20 @@ class Replica:
             log.warning("stop failed", extra={"container": self.container, "why": str(exc)})
             await self._services.clock.sleep(self._services.config.loop.pause_s)
             return  # lifecycle_core still sees a running container, and stops it again
+        self._warn_of_kill()
         try:
             # Before reporting the exit: the successor that waits for it needs the address and the network link
             await self._clean()
         finally:
             record.report()
+
+    def _warn_of_kill(self) -> None:
+        """Record an event if requests have waited for a replica that did not react to its stop signal."""
+        stop, end = self.state.assignment.service.stop, self.state.exit
+        is_killed = end is not None and (end.cause, end.signal) == ("stopped", signal.SIGKILL)
+        if is_killed and stop.signal != "SIGKILL" and stop.grace_s and self.state.assignment.allocation.yielding_since:
+            text = f"the old replica ignored {stop.signal}, and was killed after {stop.grace_s:g} s; requests waited"
+            self._record.note_event("killed", f"{text}. Try: let the app exit on that signal", "warning")
 
     async def _clean(self) -> None:
         record, name = self._record, self.container
