@@ -36,7 +36,7 @@ class DeviceState(msgspec.Struct, frozen=True, kw_only=True):
         return f"DeviceState({self.port}, {self.peers})"
 
 
-class PeerChange(msgspec.Struct, frozen=True, kw_only=True):
+class PeerChange(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The changes to one peer, which is created if it does not exist."""
 
     public_key: str

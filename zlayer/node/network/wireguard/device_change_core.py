@@ -4,8 +4,8 @@ Peers are never replaced as a whole: that would end all sessions and delay the n
 """
 
 import itertools
+from collections import Counter
 from collections.abc import Collection
-from operator import itemgetter
 from socket import AF_INET, AF_INET6, inet_pton
 
 from zlayer.errors import InvalidError
@@ -23,8 +23,11 @@ def plan_device_change(
     Raises InvalidError when two peers have the same key or share an address: WireGuard would silently give it to the
     later one.
     """
-    _check_unique(peers)
     keys = {peer.public_key for peer in peers}
+    if len(keys) < len(peers):
+        [(key, _)] = Counter(peer.public_key for peer in peers).most_common(1)
+        raise InvalidError(f"two nodes have the mesh key {key}", fix="join one of them again")
+    _check_addresses(peers)
     changes = [_change(peer, device.peers.get(peer.public_key), now) for peer in peers]
     return DeviceChange(
         private_key=private_key if private_key != device.private_key else "",
@@ -68,34 +71,22 @@ def _next_endpoint(peer: Peer, current: PeerState | None, now: float) -> str:
     return following if following != current.endpoint else ""
 
 
-def _check_unique(peers: Collection[Peer]) -> None:
-    owners: dict[str, Peer] = {}
-    ranges: list[tuple[int, int, int, str, Peer]] = []
+def _check_addresses(peers: Collection[Peer]) -> None:
+    """Does not use `ipaddress`, which takes ten times as long: this runs for every node after each change."""
+    by_family: dict[int, list[tuple[int, int, str, str]]] = {AF_INET: [], AF_INET6: []}
     for peer in peers:
-        if owners.setdefault(peer.public_key, peer) is not peer:
-            raise InvalidError(f"two nodes have the mesh key {peer.public_key}", fix="join one of them again")
-        ranges += [(*_range_of(second_prefix), second_prefix, peer) for second_prefix in peer.prefixes]
-    ranges.sort(key=itemgetter(0, 1, 2))
-    for (bits, begin, length, _, first), (other_bits, other_begin, _, second_prefix, second) in itertools.pairwise(
-        ranges
-    ):
-        if (
-            bits == other_bits and (begin ^ other_begin) >> (bits - length) == 0
-        ):  # sorted: a prefix comes directly before those inside it
-            raise InvalidError(
-                f"two nodes have the addresses {second_prefix}",
-                where=f"mesh keys {first.public_key} and {second.public_key}",
-                why="each packet goes to one of them alone",
-                fix="remove one of the nodes and join it again",
-            )
-
-
-def _range_of(prefix: str) -> tuple[int, int, int]:
-    """Return (bits of the address family, first address, prefix length).
-
-    Does not use `ipaddress`, which takes ten times as long: this runs for every node of a cluster after each change.
-    """
-    address, _, length = prefix.partition("/")
-    packed = inet_pton(AF_INET6 if ":" in address else AF_INET, address)
-    bits = 8 * len(packed)
-    return bits, int.from_bytes(packed, "big"), int(length or bits)
+        for prefix in peer.prefixes:
+            address, _, length = prefix.partition("/")
+            family, bits = (AF_INET6, 128) if ":" in address else (AF_INET, 32)
+            begin = int.from_bytes(inet_pton(family, address))
+            by_family[family].append((begin, bits - int(length or bits), prefix, peer.public_key))
+    for ranges in by_family.values():
+        ranges.sort()
+        for (begin, host_bits, _, key), (next_begin, _, prefix, next_key) in itertools.pairwise(ranges):
+            if (begin ^ next_begin) >> host_bits == 0:
+                raise InvalidError(
+                    f"two nodes have the addresses {prefix}",
+                    where=f"mesh keys {key} and {next_key}",
+                    why="each packet goes to one of them alone",
+                    fix="remove one of the nodes and join it again",
+                )

@@ -1,11 +1,10 @@
 """Configures wireguard-go's device through its socket, in the protocol of wireguard.com/xplatform."""
 
 import base64
+import binascii
 import errno
 import os
 import socket
-from collections.abc import Iterable
-from ipaddress import ip_network
 from pathlib import Path
 
 from zlayer.errors import NetworkError
@@ -73,7 +72,7 @@ def format_request(change: DeviceChange) -> str:
     for key in change.remove:
         lines += [f"public_key={_hex(key)}", "remove=true"]
     for peer in change.change:
-        lines += _peer_lines(peer)
+        _add_peer(lines, peer)
     return "\n".join(lines) + "\n\n"
 
 
@@ -88,25 +87,24 @@ def parse_dump(text: str) -> DeviceState:
     )
 
 
-def _peer_lines(peer: PeerChange) -> Iterable[str]:
+def _add_peer(lines: list[str], peer: PeerChange) -> None:
     key = f"public_key={_hex(peer.public_key)}"
     if peer.recreate:
-        yield from (key, "remove=true")
-    yield key
+        lines += (key, "remove=true")
+    lines.append(key)
     if peer.endpoint:
-        yield f"endpoint={peer.endpoint}"
+        lines.append(f"endpoint={peer.endpoint}")
     if peer.prefixes is not None:
-        yield "replace_allowed_ips=true"
-        yield from (f"allowed_ip={prefix}" for prefix in sorted(peer.prefixes))
+        lines.append("\nallowed_ip=".join(["replace_allowed_ips=true", *sorted(peer.prefixes)]))
     if peer.keepalive_s is not None:  # last, because enabling it immediately sends the first packet
-        yield f"persistent_keepalive_interval={peer.keepalive_s}"
+        lines.append(f"persistent_keepalive_interval={peer.keepalive_s}")
 
 
 def _peer_of(text: str) -> PeerState:
     fields = _fields(text)
     prefixes = (line.partition("=")[2] for line in text.splitlines() if line.startswith("allowed_ip="))
     return PeerState(
-        prefixes=frozenset(str(ip_network(prefix)) for prefix in prefixes),
+        prefixes=frozenset(prefixes),  # wireguard-go writes the canonical form (RFC 5952), as `ipaddress` does
         endpoint=fields.get("endpoint", ""),
         keepalive_s=int(fields.get("persistent_keepalive_interval", "0")),
         handshake_at=int(fields.get("last_handshake_time_sec", "0"))
@@ -119,7 +117,7 @@ def _fields(text: str) -> dict[str, str]:
 
 
 def _hex(key: str) -> str:
-    return base64.b64decode(key).hex()
+    return binascii.a2b_base64(key).hex()
 
 
 def _base64(key: str) -> str:
