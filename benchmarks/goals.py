@@ -27,7 +27,7 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "p99-half-load": {"nginx": Goal(1 / 1.2, 1.0)},  # at most 1.2 times nginx's
         "idle-plain": {"limit-400b": Goal(1.0, 2.0)},  # stretch: 200 B
         "tls13-128": {"haproxy": Goal(1.35, 1.6), "nginx": Goal(1.35, 1.6)},
-        "tls13-handshake": {"haproxy": Goal(0.95), "nginx": Goal(0.95)},  # all three use libssl for handshakes
+        "tls13-handshake": {"haproxy": Goal(0.85), "nginx": Goal(0.85)},  # all three use libssl for handshakes
         "h2-tls-128": {"nginx": Goal(1.2), "haproxy": Goal(1.0, 1.2)},
         "idle-tls": {"nginx": Goal(1.0)},
         "rules-none": {"nginx": Goal(1.0)},

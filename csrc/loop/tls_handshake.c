@@ -7,7 +7,6 @@
 #include <limits.h>
 #include <openssl/err.h>
 #include <openssl/x509v3.h>
-#include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -77,30 +76,6 @@ static bool copy_secret(struct zl_tls_keys *keys, const char *hex) {
     }
     return true;
 }
-
-#if defined(__GLIBC__) && OPENSSL_VERSION_NUMBER < 0x30500000L && !defined(ZL_SANITIZED)
-/* Older versions of libssl write the lines for zl_tls_on_secret with one sprintf("%02x") for each of 320 bytes, which
- * is 8 % of a handshake's instructions. This function takes the place of glibc's fortified sprintf in the program, and
- * passes all other calls on. Sanitizers replace the same function. */
-__attribute__((visibility("default"))) int zl_tls_sprintf(char *out, int flag, size_t room, const char *format,
-                                                          ...) __asm__("__sprintf_chk");
-
-int zl_tls_sprintf(char *out, int flag, size_t room, const char *format, ...) {
-    static const char HEX[] = "0123456789abcdef";
-    va_list values, first;
-    va_start(values, format);
-    va_copy(first, values);
-    unsigned byte = room > 2 && strcmp(format, "%02x") == 0 ? va_arg(first, unsigned) : UINT_MAX;
-    int len = 2;
-    if (byte <= UINT8_MAX)
-        memcpy(out, (char[]){HEX[byte >> 4], HEX[byte & 15], '\0'}, 3);
-    else
-        len = __builtin___vsprintf_chk(out, flag, room, format, values);
-    va_end(first);
-    va_end(values);
-    return len;
-}
-#endif
 
 /* Store a traffic secret. The line has the NSS key log format: "LABEL client_random secret". */
 void zl_tls_on_secret(const SSL *ssl, const char *line) {
