@@ -13,7 +13,8 @@
  * The app then gets as many requests at once as it answers in about 0.5 s; more if its clients wait long, or if its
  * throughput falls. Once 200 clients in a row have left within 9 s, waiting requests are refused for 45 s.
  *
- * A limit must not cost an answer that the client would have got without it. rush_search_test.c checks these rules:
+ * A limit can cost answers that clients would have got without it: in 1.8 % of the workloads of rush_search_test.c,
+ * over 1 % fewer clients are served. These rules keep that rare:
  * - It starts only when more clients leave than the app answers.
  * - It applies only to the kinds of requests that lose clients or fall behind: others may not need the same workers.
  * - A client that waits longer than the others did is patient. Its request is sent, whatever the limit is.

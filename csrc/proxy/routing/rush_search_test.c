@@ -8,7 +8,11 @@
 
 #include "proxy/routing/rush_simulation.h"
 
-#define WORKLOADS  100
+#ifdef ZL_SANITIZED
+#define WORKLOADS 100
+#else
+#define WORKLOADS 400
+#endif
 #define AFTER_S    150.0 /* of ordinary traffic, after the trouble */
 #define BYSTANDERS (GROUPS_MAX - 1)
 
@@ -141,12 +145,17 @@ static void add_harm(struct harm *harm, double value, uint64_t seed) {
     }
 }
 
+/* Is the harm above its aim in at most this share of workloads? A sample may exceed it by three standard deviations. */
+static bool is_rare(const struct harm *harm, double share) {
+    return harm->above_aim <= ceil(share * harm->count + 3 * sqrt(share * harm->count));
+}
+
 static void print_harm(const struct harm *harm) {
     printf("%s: above %g in %u of %u workloads, at worst %.1f (seed %llu)\n", harm->name, harm->aim, harm->above_aim,
            harm->count, harm->worst, (unsigned long long)harm->worst_seed);
 }
 
-ZL_TEST(shedding_harms_no_healthy_app_and_always_ends) {
+ZL_TEST(shedding_rarely_harms_and_always_ends) {
     const char *chosen = getenv("ZL_WORKLOADS");
     uint64_t count = chosen != NULL ? strtoull(chosen, NULL, 10) : WORKLOADS;
     if (chosen != NULL)
@@ -173,7 +182,8 @@ ZL_TEST(shedding_harms_no_healthy_app_and_always_ends) {
         gain += share_served(&with, false) - share_served(&without, false);
     }
     /* At most 0.5 % of the healthy apps; a small sample may contain two by chance. */
-    bool is_harmless = patient.above_aim <= fmax(2, patient.count / 200) && refusals.worst <= 60 && shed.worst <= 60;
+    bool is_harmless = patient.above_aim <= fmax(2, patient.count / 200) && refusals.worst <= 60 && shed.worst <= 60 &&
+                       is_rare(&all, 0.018) && is_rare(&shed, 0.004) && is_rare(&refusals, 0.004);
     if (chosen != NULL || !is_harmless) {
         print_harm(&patient);
         print_harm(&all);

@@ -171,6 +171,15 @@ ZL_TEST(noise_on_short_polls_and_a_second_with_only_longer_ones_are_no_rush) {
     ZL_EQ(r.stage, ZL_RUSH_WATCHING);
 }
 
+ZL_TEST(a_few_shed_requests_among_many_do_not_prolong_a_limit) {
+    for (uint32_t one_in = 5; one_in <= 50; one_in *= 10) {
+        struct zl_rush r = {.stage = ZL_RUSH_LIMITING};
+        for (uint32_t request = 0; request < 1000; request++)
+            (request % one_in == 0 ? zl_rush_note_shed : zl_rush_take_slot)(&r, ns_of(1));
+        ZL_EQ(r.needed_ns > 0, one_in == 5);
+    }
+}
+
 ZL_TEST(a_slow_report_beside_fast_pages_is_no_rush) {
     EACH_SEED(o, SHOP,
               .groups = {PAGES(.rate = 10, .to_s = 120), {.rate = 10, .to_s = 120, .work_s = 20, .timeout_s = 5}})
