@@ -6,7 +6,10 @@
  * hand last passed it. So a hit changes no list. */
 #include <sched.h>
 #include <stdlib.h>
+#include <sys/mman.h>
+#include <unistd.h>
 
+#include "base/assert.h"
 #include "base/siphash.h"
 #include "proxy/cache/table_internal.h"
 
@@ -121,11 +124,22 @@ struct zl_cache_entry *zl_cache_entry_new(struct zl_cache *cache, enum zl_cache_
 
 static size_t body_size(size_t capacity) { return sizeof(struct zl_cache_body) + capacity + OVERHEAD_BYTES; }
 
+struct zl_str zl_cache_lendable_pages(const struct zl_cache_body *body) {
+    if (body->len < ZL_CACHE_LEND_MIN_BYTES)
+        return zl_str_of(body->bytes, 0);
+    size_t page_bytes = (size_t)getpagesize(), before = -(uintptr_t)body->bytes % page_bytes;
+    return zl_str_of(body->bytes + before, (body->len - before) / page_bytes * page_bytes);
+}
+
 static void free_body(struct zl_cache *cache, struct zl_cache_body *body) {
     if (body == NULL)
         return;
     for (int coding = 0; coding < ZL_CODINGS; coding++)
         free_body(cache, atomic_load_explicit(&body->copies[coding], memory_order_acquire));
+    /* Sockets may still refer to these pages. Whatever malloc puts at their addresses must get new ones. */
+    struct zl_str lent = zl_cache_lendable_pages(body);
+    if (lent.len > 0)
+        ZL_ASSERT(madvise((void *)(uintptr_t)lent.ptr, lent.len, MADV_DONTNEED), ==, 0);
     release_bytes(cache, body_size(body->capacity));
     free(body);
 }

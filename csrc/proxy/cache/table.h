@@ -44,6 +44,11 @@ bool zl_cache_resize_body(struct zl_cache *cache, struct zl_cache_entry *e, size
 void zl_cache_add_copy(struct zl_cache *cache, struct zl_cache_entry *e, enum zl_coding coding,
                        struct zl_cache_body *copy);
 
+#define ZL_CACHE_LEND_MIN_BYTES ((size_t)192 << 10) /* a shorter body is copied faster */
+
+/* Return the part of a complete body that the kernel may still send after the body is freed: its whole pages. */
+struct zl_str zl_cache_lendable_pages(const struct zl_cache_body *body);
+
 /* --- lookups --- */
 
 struct zl_cache_query {

@@ -8,6 +8,7 @@
 #include <fcntl.h>
 #include <stdlib.h>
 #include <sys/socket.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 #include "base/assert.h"
@@ -193,4 +194,24 @@ enum zl_splice_state zl_splice_run(struct zl_thread *t, struct zl_splice *s, str
     if (s->pipe != NULL && s->bytes == 0)
         return_pipe(t, s);
     return state;
+}
+
+void zl_splice_lend(struct zl_thread *t, struct zl_splice *s, const uint8_t *bytes, size_t count) {
+    ZL_ASSERT(s->pipe, ==, NULL);
+    if ((s->pipe = take_pipe(t)) == NULL)
+        return;
+    struct iovec part = {.iov_base = (void *)(uintptr_t)bytes, .iov_len = count};
+    ssize_t lent = vmsplice(s->pipe->in_fd, &part, 1, SPLICE_F_NONBLOCK);
+    if (lent > 0)
+        s->bytes = (uint32_t)lent;
+    else
+        return_pipe(t, s);
+}
+
+bool zl_splice_send(struct zl_thread *t, struct zl_splice *s, struct zl_conn *to, uint64_t *moved) {
+    zl_conn_flush_batch(to);
+    bool is_whole = drain_pipe(t, s, to, moved);
+    if (s->bytes == 0)
+        return_pipe(t, s);
+    return is_whole;
 }

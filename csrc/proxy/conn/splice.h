@@ -71,4 +71,11 @@ enum zl_splice_state {
 enum zl_splice_state zl_splice_run(struct zl_thread *t, struct zl_splice *s, struct zl_conn *from, struct zl_conn *to,
                                    uint64_t *moved);
 
+/* Put the first of these bytes into the empty pipe without a copy, if there is a pipe. The kernel reads their pages
+ * until the receiver has them, which may be after the connection was closed. So the pages must never change. */
+void zl_splice_lend(struct zl_thread *t, struct zl_splice *s, const uint8_t *bytes, size_t count);
+
+/* Send the pipe's bytes, and add their number to *moved. Returns false if the connection is broken. */
+bool zl_splice_send(struct zl_thread *t, struct zl_splice *s, struct zl_conn *to, uint64_t *moved);
+
 #endif

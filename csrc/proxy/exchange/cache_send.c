@@ -11,6 +11,7 @@
 #include "proxy/exchange/response.h"
 #include "proxy/exchange/thread_exchanges.h"
 #include "proxy/exchange/timeouts.h"
+#include "proxy/exchange/tunnel.h"
 #include "zl/err.h"
 
 /* Bytes of the body that are copied, to be sent with the head or put into a chunk. Others are sent from the entry. */
@@ -151,6 +152,33 @@ static int send_body(struct zl_thread *t, struct zl_exchange *x, size_t room) {
     return error != ZL_OK ? error : x->frontend->send_body(t, x, out, out_bytes);
 }
 
+/* Put the next pages of a large body into the exchange's pipe. Returns false if the next bytes must be copied. */
+static bool lend_pages(struct zl_thread *t, struct zl_exchange *x) {
+    const struct zl_cache_use *use = x->cache;
+    if (use->is_filling || use->is_overflowed || x->response.is_gzip || x->response.body.kind != ZL_BODY_LENGTH)
+        return false;
+    struct zl_str pages = zl_cache_lendable_pages(body_of(use));
+    const uint8_t *next = body_of(use)->bytes + use->answer.start, *end = pages.ptr + pages.len;
+    if (next < pages.ptr || next >= end)
+        return false;
+    if (x->tunnel == NULL)
+        zl_tunnel_begin(t, x);
+    if (x->tunnel != NULL && x->tunnel->down.bytes == 0)
+        zl_splice_lend(t, &x->tunnel->down, next, smaller_of(unsent_bytes(use), (size_t)(end - next)));
+    return x->tunnel != NULL && x->tunnel->down.bytes > 0;
+}
+
+static struct zl_verdict send_pages(struct zl_thread *t, struct zl_exchange *x) {
+    struct zl_body *b = &x->response.body;
+    uint64_t moved = 0;
+    bool is_whole = zl_splice_send(t, &x->tunnel->down, x->client.conn, &moved);
+    x->cache->answer.start += moved;
+    b->bytes += moved;
+    b->left -= moved;
+    b->is_done = b->left == 0;
+    return zl_verdict(!is_whole ? ZL_NEXT_ABORT : moved > 0 ? ZL_NEXT_CONTINUE : ZL_NEXT_WAIT, 0);
+}
+
 static bool has_sent_all(const struct zl_exchange *x) {
     return x->is_background || (zl_phase_is_answered(x->phase) && x->response.body.is_done);
 }
@@ -165,6 +193,8 @@ static struct zl_verdict send_part(struct zl_thread *t, struct zl_exchange *x) {
     if (!zl_phase_is_answered(x->phase)) {
         error = send_head(t, x, room);
     } else if (unsent_bytes(use) > 0) {
+        if (lend_pages(t, x))
+            return send_pages(t, x);
         error = send_body(t, x, room);
     } else { /* the client was not told the length */
         x->response.body.is_done = true;

@@ -74,9 +74,9 @@ static bool copy_to_client(struct zl_thread *t, struct zl_exchange *x) {
     return true;
 }
 
-/* Return the client's connection if both sides are unframed and unencrypted, else NULL. */
+/* Return the client's connection if it and any backend's are unframed and unencrypted, else NULL. */
 static struct zl_conn *find_plain_client(const struct zl_exchange *x) {
-    return zl_conn_is_plain(&x->backend.conn->conn) ? x->frontend->plain_conn(x) : NULL;
+    return x->backend.conn == NULL || zl_conn_is_plain(&x->backend.conn->conn) ? x->frontend->plain_conn(x) : NULL;
 }
 
 void zl_tunnel_begin(struct zl_thread *t, struct zl_exchange *x) {

@@ -41,7 +41,7 @@ static const uint32_t ALLOWED[] = {
     __NR_epoll_pwait, __NR_epoll_ctl, __NR_ppoll, __NR_read, __NR_write, __NR_readv, __NR_writev, __NR_recvfrom,
     __NR_sendto, __NR_recvmsg, __NR_sendmsg, __NR_recvmmsg, __NR_sendmmsg, __NR_splice, __NR_accept4, __NR_connect,
     __NR_bind, __NR_shutdown, __NR_close, __NR_getsockopt, __NR_setsockopt, __NR_getsockname, __NR_getpeername,
-    __NR_pipe2, __NR_eventfd2, __NR_fcntl, __NR_pread64, __NR_pwrite64,
+    __NR_pipe2, __NR_eventfd2, __NR_fcntl, __NR_pread64, __NR_pwrite64, __NR_vmsplice,
     /* batched writes; the calls that set them up came before the filter */
     __NR_io_submit, __NR_io_getevents, __NR_io_destroy,
     /* memory, threads, time, randomness */

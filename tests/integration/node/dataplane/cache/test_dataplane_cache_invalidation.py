@@ -3,11 +3,12 @@
 import asyncio
 import contextlib
 import itertools
+import random
 from pathlib import Path
 
 import pytest
 from rig.node.dataplane.cache import EXPIRED, FRESH, cached, cached_site, result_of
-from rig.node.dataplane.proxy import Plane, backend, connected, is_sanitized, route, running_plane, until
+from rig.node.dataplane.proxy import Plane, backend, connected, is_sanitized, read_head, route, running_plane, until
 
 from zlayer.config import ProxyLimits
 from zlayer.model.edge.cache import MAX_PURGES, Cache, PurgeRecord
@@ -219,6 +220,30 @@ async def test_one_endpoint_does_not_displace_another_nor_entries_that_are_used(
             assert (await site.result(f"/{number}"), await site.result("/used")) == tuple(STORED)
         assert (await site.result(host="small.test"), await site.result("/0")) == ("hit", "stored")
         await until(lambda: 0.8 * MIB < plane.endpoint().cache_bytes + plane.endpoint("small").cache_bytes <= MIB)
+
+
+async def test_slow_clients_get_exact_bodies_while_entries_are_evicted_purged_and_handed_over(monkeypatch) -> None:
+    monkeypatch.setenv("GLIBC_TUNABLES", "glibc.malloc.mmap_max=0")  # each body gets the addresses of a former one
+    chance, slow = random.Random(1), []
+    with running_plane(threads=1) as plane:
+        plane.limits = ProxyLimits(cache_memory_mib=32)
+        async with cached_site(plane, FRESH) as site, contextlib.AsyncExitStack() as stack:
+            for number in range(90):
+                site.body = chance.randbytes(chance.randrange(200_000, MIB) if number % 30 else 7 * MIB)
+                assert await site.result(f"/{number}") == "stored"
+                first, end = chance.choice(((0, len(site.body)), (chance.randrange(9000), len(site.body) - 9000)))
+                reader, writer = await stack.enter_async_context(connected(plane.port))
+                writer.write(
+                    b"GET /%d HTTP/1.1\r\nHost: shop.test\r\nRange: bytes=%d-%d\r\n\r\n" % (number, first, end - 1)
+                )
+                assert result_of(await read_head(reader)) == "hit"
+                slow.append((reader, site.body[first:end]))
+                if number == 60:
+                    site.serve(purges=PurgeRecord().add([], [], 1.0))
+                if number == 80:
+                    await asyncio.to_thread(plane.upgrade)
+            assert [await reader.readexactly(len(body)) == body for reader, body in slow] == [True] * 90
+            assert plane.counters.thread_totals()["splice_bytes"] > 30 * MIB
 
 
 @pytest.mark.long
