@@ -49,7 +49,7 @@ class Origins(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def given_secrets(self) -> set[str]:
         """The names of the secrets whose values come from a sender's variables."""
-        templates = (one for values in (*self.files.values(), self.secrets) for one in values.values() if one)
+        templates = [*self.secrets.values(), *(one or "" for file in self.files.values() for one in file.values())]
         return {name for one in templates for source, name in find_references(one) if source == "secret"}
 
     @property
