@@ -40,7 +40,7 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "gzip-200k": {"nginx": Goal(2.0)},
         "hit-128": {"nginx-1.26": Goal(1.3, 1.8), "haproxy-3.0": Goal(1.5, 1.9), "varnish": Goal(3.0, 4.5)},
         "hit-16k": {"nginx-1.26": Goal(1.3, 1.6), "haproxy-3.0": Goal(1.2, 1.5), "varnish": Goal(2.2, 3.0)},
-        "hit-1m": {},  # nginx sends from the page cache without a copy
+        "hit-1m": {"nginx-1.26": Goal(0.85, 1.0)},  # both send without a copy
         "hit-h2-tls-128": {"nginx-1.26": Goal(2.3, 3.0)},
         "hit-h2-tls-16k": {"nginx-1.26": Goal(1.5, 2.0)},
         "hit-h2-tls-1m": {"nginx-1.26": Goal(1.0, 1.5)},
@@ -132,7 +132,7 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "addresses-2000": {"ip-batch": Goal(1.0)},  # mostly the kernel's search in a link's list of addresses
         "neighbours-5000": {"ip-batch": Goal(2.5, 4.0), "pyroute2": Goal(50.0)},
         "attach-100": {"cni-ptp": Goal(8.0)},
-        "wg-peers-1000": {},
+        "wg-peers-1000": {"wg": Goal(0.85, 1.2)},
     },
     "scheduler": {
         "place-5000-nodes": {"c1m-3750": Goal(1.0, 2.0)},

@@ -35,6 +35,10 @@ def page() -> str:
     for result in results:
         parts += [f"\n## {result.benchmark}\n", _measured_on(result), f"\n![]({_link(result)})\n", markdown_of(result)]
         parts += [f"\n{name}: {_flat(value)}.\n" for name, value in result.beside.items()]
+        for case in result.cases:
+            for name in (name for name in case.beside if name.startswith("completed")):
+                medians = {who: figure.median for who, figure in case.beside[name].items()}
+                parts.append(f"\n{case.case}, {name}: {_flat(medians)}.\n")
     return "\n".join(parts)
 
 

@@ -4,7 +4,10 @@ The flood gets only the idle time of the load generator's CPU (SCHED_IDLE, sched
 """
 
 import contextlib
+import socket
+import ssl
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
@@ -19,6 +22,10 @@ from benchmarks.proxy.peers import FLOODS, Kind, Proxy, running_proxies
 RATE = 1000.0  # requests per second of the regular clients
 WINDOW_S = 3.0
 STARVED_US = 1e6  # the latency that is reported for a proxy that leaves regular requests unanswered
+NEWCOMERS, NEWCOMER_S = 5, 0.9  # few, since they take CPU time from the measurement; and how long they wait
+COMPLETED = f"completed handshakes of {NEWCOMERS} honest new clients"
+_CLIENT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+_CLIENT.check_hostname, _CLIENT.verify_mode = False, ssl.CERT_NONE
 _ATTACKERS = ROOT / "tests/rig/node/dataplane/attackers.py"
 
 
@@ -33,20 +40,37 @@ class _Flooded(msgspec.Struct, frozen=True):
         argv = ["chrt", "--idle", "0", "taskset", "-c", str(LOAD_CPU), sys.executable, "-P", str(_ATTACKERS)]
         argv += [self.kind, str(self.proxy.flooded_port), str(WINDOW_S)]
         before_s = cpu_s(self.proxy.pids)
-        with ThreadPoolExecutor(1) as thread:
-            flood = thread.submit(output_of, argv, timeout_s=WINDOW_S + 60)
+        with ThreadPoolExecutor(1 + NEWCOMERS) as threads:
+            flood = threads.submit(output_of, argv, timeout_s=WINDOW_S + 60)
             wait_until(
                 lambda: flood.done() or cpu_s(self.proxy.pids) > before_s + 0.01,
                 "the flood",
                 self.plan.folder / "origin.log",
                 timeout_s=70,
             )
+            delays_s = [2.0 * (1 + number) / NEWCOMERS for number in range(NEWCOMERS)] * (self.kind == "handshakes")
+            newcomers = threads.map(self._shake_hands, delays_s)
             p99_us = self._measure_p99_us()
             count = int(flood.result())
         if count == 0:
             raise MeasureError(f"no flood has reached {self.name}")
         used_s = self._wait_until_idle() - before_s
-        return Sample(p99_us, {"times the quiet p99": p99_us / quiet_us, "flood/s": count / WINDOW_S, "cpu s": used_s})
+        beside = {"times the quiet p99": p99_us / quiet_us, "flood/s": count / WINDOW_S, "cpu s": used_s}
+        if took_s := sorted(newcomers):
+            beside[COMPLETED] = sum(one < NEWCOMER_S for one in took_s)
+            beside["median handshake ms"] = 1000 * took_s[NEWCOMERS // 2]
+        return Sample(p99_us, beside)
+
+    def _shake_hands(self, delay_s: float) -> float:
+        """Return how long an honest new client needs at the flooded port; at least NEWCOMER_S if it fails."""
+        time.sleep(delay_s)
+        begun_at = time.monotonic()
+        try:
+            with socket.create_connection(("127.0.0.1", self.proxy.flooded_port), NEWCOMER_S) as plain:
+                _CLIENT.wrap_socket(plain, server_hostname="www.test").close()
+        except OSError:
+            return NEWCOMER_S
+        return time.monotonic() - begun_at
 
     def _measure_p99_us(self) -> float:
         try:

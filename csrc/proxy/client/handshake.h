@@ -44,6 +44,6 @@ void zl_handshakes_run(struct zl_thread *t);
 static inline bool zl_handshakes_are_waiting(const struct zl_handshakes *h) { return h->waiting_count > 0; }
 
 /* Do more wait than a few turns can process? Then new clients should stay in the listener's queue. */
-static inline bool zl_handshakes_have_backlog(const struct zl_handshakes *h) { return h->waiting_count >= 32; }
+static inline bool zl_handshakes_have_backlog(const struct zl_handshakes *h) { return h->waiting_count >= 4; }
 
 #endif

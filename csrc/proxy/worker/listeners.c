@@ -87,6 +87,16 @@ static void dispatch_client(struct zl_thread *t, struct zl_listener *listener, i
         zl_tcp_accept(t, listener, fd, &s->routes[s->listeners[listener->index].route], &origin);
 }
 
+/* Return how many clients to accept in this turn. Clients of TLS are accepted only as fast as their handshakes run: in
+ * the kernel's queue, they cause no events that would delay the open connections. */
+static int limit_accepts(const struct zl_thread *t, const struct zl_listener *listener) {
+    bool is_behind = zl_handshakes_have_backlog(&t->clients->handshakes);
+    if (listener->kind == ZL_LISTENER_HTTP && !listener->needs_preread && !is_plain_http(t, listener))
+        return is_behind ? 1 : ACCEPTS_BEHIND;
+    bool is_flooded = t->loop.now_ns < listener->flooded_until_ns || (is_behind && !is_plain_http(t, listener));
+    return is_flooded ? ACCEPTS_BEHIND : ACCEPTS_PER_EVENT;
+}
+
 static void on_event(struct zl_loop *loop, struct zl_watch *watch, uint32_t events) {
     (void)events;
     struct zl_thread *t = zl_thread_of(loop);
@@ -95,8 +105,7 @@ static void on_event(struct zl_loop *loop, struct zl_watch *watch, uint32_t even
      * waking the loop. */
     if (t->listeners->reserve_fd == -1)
         t->listeners->reserve_fd = open_reserve_fd();
-    bool is_behind = zl_handshakes_have_backlog(&t->clients->handshakes) && !is_plain_http(t, listener);
-    int most = is_behind || t->loop.now_ns < listener->flooded_until_ns ? ACCEPTS_BEHIND : ACCEPTS_PER_EVENT;
+    int most = limit_accepts(t, listener);
     for (int i = 0; i < most; i++) {
         struct sockaddr_storage peer;
         socklen_t peer_bytes = sizeof peer;
