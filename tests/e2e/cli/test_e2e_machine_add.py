@@ -2,12 +2,15 @@
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from rig.cli.builder_node import write_project
+from rig.cli.package_proxy import PORT, package_proxy
 from rig.cli.release import OF_THIS_CHECKOUT, write_release
 from rig.cli.ssh_machines import NET, Laptop
 from rig.instance import ROOT
@@ -20,7 +23,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 
 READY = f'{NET}.1  ready. Context "prod" leads there, by ssh'
 TRIP = "starting a container, and requesting it from here ... done in N s"
-SHIP = "next: zlayer ship, in a folder with a Dockerfile"
+SHIP = "next: zlayer ship, in a folder with a Dockerfile, or with an app for Node.js, Python or Go"
 FIRST = [
     f"{NET}.1  SYSTEM, no zlayer yet",
     f"{NET}.1  installing {__version__} (0 MB) ... done in N s",
@@ -117,6 +120,31 @@ def test_a_server_behind_nat_and_a_firewall_is_tried_from_the_laptop(tmp_path: P
         settings.write_text("advertise: [home.internal]\n")
         run(server, "systemctl restart zlayer")
         assert (laptop.add(place).code, settings.read_text()) == (0, "advertise: [home.internal]\n")
+
+
+@pytest.mark.long
+def test_a_laptop_without_docker_lets_the_server_build(tmp_path: Path, laptop: Laptop) -> None:
+    with Systemd(tmp_path, is_installed=False) as server, package_proxy(laptop.space):
+        laptop.connect(server, 1, "web-1")
+        proxies = "".join(f'Acquire::{scheme}::Proxy "http://{NET}.9:{PORT}";' for scheme in ("http", "https"))
+        run(server, f"dpkg --remove --force-depends buildah; echo '{proxies}' >/etc/apt/apt.conf.d/zz-proxy")
+        (programs := tmp_path / "bin").mkdir()
+        for name in ("nsenter", "ssh", "sh"):
+            (programs / name).symlink_to(str(shutil.which(name)))
+        laptop.variables["PATH"] = str(programs)
+        add, shop = ["machine", "add", f"root@{NET}.1", "--from", str(laptop.release)], write_project(tmp_path / "shop")
+        offer, others = "become root there. [y/N]", {"slack://…? [y/N]": "n", "empty: later):": ""}
+        laptop.type_at_terminal(add, {"repository/)? [y/N]": "n", offer: "n", **others})
+        refused = " ".join(laptop.zlayer("ship", str(shop)).text.split())
+        [command] = re.findall(r"zlayer machine add (\S+ --label builder=yes)", refused)
+        assert not server.path("/usr/bin/buildah").exists()
+
+        laptop.type_at_terminal(add, {offer: "y", **others})
+        assert "builder=yes" in laptop.zlayer("node", "ls").text
+        run(server, "command -v buildah; dpkg --remove --force-depends buildah")
+        assert laptop.add(*command.split()).code == 0
+        shipped = laptop.zlayer("ship", str(shop))
+        assert (shipped.code, "with web-1" in shipped.text) == (0, True), shipped.text
 
 
 @pytest.mark.long

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from rig.cli.builder_node import DOCKERFILE, usual_weight, write_project
+from rig.cli.builder_node import DOCKERFILE, set_memory, usual_weight, write_project
 from rig.instance import Instance
 from rig.node.cgroups import cgroups_of
 
@@ -56,6 +56,7 @@ def test_a_builder_node_builds_what_it_serves(node: Instance, shop: Path) -> Non
     assert "missing" in failed.stderr
     assert "nothing was deployed" in failed.stderr
 
+    set_memory(node, 1960, 1000)  # or the build would take all available memory from other tests
     endless = 'BEGIN { s = "x"; while (length(s) < 67108864) s = s s; while (1) a[i++] = s }'
     (shop / "Dockerfile").write_text(f"{DOCKERFILE}RUN {json.dumps(['/bin/busybox', 'awk', endless])}\n")
     killed = node.zlayer("ship", str(shop), "--builder", "node-1", check=False)

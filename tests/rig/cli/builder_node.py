@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+from rig.instance import Instance
 from rig.node.cgroups import cgroups_of
 
 DOCKERFILE = """\
@@ -50,3 +51,13 @@ def usual_weight(tag: str) -> Iterator[None]:
     finally:
         is_over.set()
         thread.join()
+
+
+def set_memory(node: Instance, total_mib: int, available_mib: int) -> None:
+    """Let /proc/meminfo in the node's namespace describe a smaller machine."""
+    file = node.base / "meminfo"
+    is_new, rest = not file.exists(), Path("/proc/meminfo").read_text().split("\n", 3)[3]
+    free = f"{available_mib << 10} kB"
+    file.write_text(f"MemTotal: {total_mib << 10} kB\nMemFree: {free}\nMemAvailable: {free}\n{rest}")
+    if is_new:
+        node.inside("mount", "--bind", str(file), "/proc/meminfo")

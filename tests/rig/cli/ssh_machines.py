@@ -57,6 +57,7 @@ class Laptop:
         self.folder = folder
         self.release = release
         self.within_s = WITHIN_S  # for one command
+        self.variables: dict[str, str] = {}  # further ones of each command
         self.space = Namespaces()
         # For ssh's sockets, whose paths must be short. The laptops of all tests use the same addresses.
         self._runtime = tempfile.TemporaryDirectory(prefix="zl-laptop-", dir="/tmp")
@@ -183,7 +184,7 @@ install -m 644 {self.folder}/user.pub /etc/ssh/authorized_keys
 
     def _environment(self) -> dict[str, str]:
         own = {name: value for name, value in os.environ.items() if not name.startswith(("ZLAYER_", "SSH_"))}
-        return {**own, "XDG_CONFIG_HOME": str(self.folder), "XDG_RUNTIME_DIR": self._runtime.name}
+        return {**own, **self.variables, "XDG_CONFIG_HOME": str(self.folder), "XDG_RUNTIME_DIR": self._runtime.name}
 
     def _run(self, script: str) -> None:
         subprocess.run(self.space.enter(["sh", "-ec", script]), check=True, timeout=20)

@@ -1,6 +1,7 @@
-"""What `zlayer machine add` asks at a terminal when it has started a cluster: terms, messages and backups."""
+"""What `zlayer machine add` asks at a terminal when it has started a cluster: terms, builds, messages and backups."""
 
 import os
+import shutil
 import sys
 from collections.abc import Callable
 
@@ -10,11 +11,14 @@ import msgspec
 from zlayer.cli.monitoring import notify
 from zlayer.cli.output import printable
 from zlayer.cli.remote.machine_setup import MachineSetup
+from zlayer.cli.ship.build_core import PROGRAMS
 from zlayer.cli.storage import backup_target
 from zlayer.client.api_client import ApiClient
 from zlayer.errors import ZlayerError
+from zlayer.model.builds import LABEL, may_build
 
 TERMS = "Certificates come from Let's Encrypt. Accept its terms (https://letsencrypt.org/repository/)?"
+BUILDS = "This machine has no Docker. Let the server build images? Everyone who may deploy can then become root there."
 MESSAGES = "Get a message when something fails, at an address such as ntfys://ntfy.sh/TOPIC or slack://…?"
 BACKUPS = "Back up all data each night to (such as s3:https://HOST/BUCKET; empty: later)"
 
@@ -37,12 +41,28 @@ def ask_for_terms(setup: MachineSetup) -> None:
         )
 
 
+def offer_builds(setup: MachineSetup, cluster: ApiClient) -> None:
+    """Offer to make a new cluster's server a builder, if this machine cannot build."""
+    if _is_script() or any(map(shutil.which, PROGRAMS)) or cluster.deployments():
+        return
+    if not any(LABEL in node.labels for node in cluster.nodes()) and click.confirm(BUILDS, prompt_suffix=" "):
+        setup.label({LABEL: "yes"})
+        equip_builder(setup, {LABEL: "yes"})
+
+
+def equip_builder(setup: MachineSetup, labels: dict[str, str]) -> None:
+    """Install buildah if the labels make the node a builder. A failure is a warning: the node works without."""
+    if may_build(labels):
+        try:
+            setup.install_buildah()
+        except ZlayerError as exc:
+            click.echo(f"warning: buildah was not installed, so builds will fail: {printable(str(exc))}", err=True)
+
+
 def offer_messages_and_backups(cluster: ApiClient) -> None:
     """Offer the targets that a cluster without deployments lacks. A script is not asked, even if it has a terminal as
     its input."""
-    if not (sys.stdin.isatty() and sys.stdout.isatty()) or os.environ.get("ZLAYER_AUTO_CONFIRM"):
-        return
-    if cluster.deployments():
+    if _is_script() or cluster.deployments():
         return
     context = click.get_current_context()
     context.find_root().obj["client"] = cluster  # `connect` returns it to the commands below
@@ -58,6 +78,10 @@ def offer_messages_and_backups(cluster: ApiClient) -> None:
     for path, ask in ((notify.PATH, add_messages), (backup_target.PATH, add_backups)):
         if not cluster.get(path, list[msgspec.Raw]):
             _repeat_until_accepted(ask)
+
+
+def _is_script() -> bool:
+    return not (sys.stdin.isatty() and sys.stdout.isatty()) or bool(os.environ.get("ZLAYER_AUTO_CONFIRM"))
 
 
 def _repeat_until_accepted(ask: Callable[[], None]) -> None:

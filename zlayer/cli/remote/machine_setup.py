@@ -231,6 +231,16 @@ apt-get update # the installation may succeed although one of the sources fails
 apt-get -o DPkg::Lock::Timeout=300 install -y --no-install-recommends etcd-server
 """)
 
+    def install_buildah(self) -> None:
+        """Install the program with which a node builds images."""
+        self._shell.run("""
+if command -v buildah; then exit 0; fi
+if command -v dnf; then exec dnf install -y buildah; fi
+export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+apt-get update # the installation may succeed although one of the sources fails
+apt-get -o DPkg::Lock::Timeout=300 install -y --no-install-recommends buildah ca-certificates
+""")
+
     def share_state(self) -> None:
         """Move the server's state from a file into etcd, so that other servers can join. This cannot be undone."""
         self.install_etcd()

@@ -23,7 +23,7 @@ from zlayer.cli.remote.machine_core import (
     explain_closed_ports,
     is_older_there,
 )
-from zlayer.cli.remote.machine_questions import ask_for_terms, offer_messages_and_backups
+from zlayer.cli.remote.machine_questions import ask_for_terms, equip_builder, offer_builds, offer_messages_and_backups
 from zlayer.cli.remote.machine_setup import MachineSetup
 from zlayer.cli.remote.machine_trip import running_test_site, visit_ports
 from zlayer.cli.remote.release import ReleaseSource
@@ -78,6 +78,7 @@ def start_cluster(url: str, source: ReleaseSource, options: NodeOptions, context
             _install(setup, is_started=True)
         if options.labels:
             setup.label(options.labels)
+            equip_builder(setup, options.labels)
         with edit_contexts() as contexts:
             contexts.put(context_name, Context(hosts=(url,)))
             contexts.use(context_name)
@@ -86,8 +87,9 @@ def start_cluster(url: str, source: ReleaseSource, options: NodeOptions, context
             _try_machine(setup, cluster, _read_name(cluster, context_name))
             _say(setup, f'ready. Context "{context_name}" leads there, by ssh')
             ask_for_terms(setup)
+            offer_builds(setup, cluster)
             offer_messages_and_backups(cluster)
-    click.echo("next: zlayer ship, in a folder with a Dockerfile")
+    click.echo("next: zlayer ship, in a folder with a Dockerfile, or with an app for Node.js, Python or Go")
 
 
 def join_cluster(url: str, source: ReleaseSource, options: NodeOptions, cluster: ApiClient, context_name: str) -> None:
@@ -120,6 +122,7 @@ def join_cluster(url: str, source: ReleaseSource, options: NodeOptions, cluster:
         name = _join(setup, options, cluster)
         _await_ready(cluster, name)
         _say(setup, f"joined {context_name} as {name}")
+        equip_builder(setup, options.labels)
         _check_mesh(setup, name)
         _try_machine(setup, cluster, name)
 
@@ -209,6 +212,7 @@ def _update_member(
     if not setup.is_current:
         _install(setup, is_started=True)
         _await_ready(cluster, member.name)
+    equip_builder(setup, options.labels)
     if any(member.labels.get(label) != value for label, value in options.labels.items()):
         cluster.send("POST", node_path(member.name, "/labels"), LabelRequest(labels=dict(options.labels)), NodeDetails)
 

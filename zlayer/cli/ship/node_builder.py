@@ -41,7 +41,10 @@ def choose_builder(client: ApiClient, name: str = "") -> Builder:
         try:
             return NodeBuilder(client, client.get(f"{PATH}/builder", BuilderView).node)
         except ApiError as refusal:
-            fix = f"{exc.fix}; or let a node build: {refusal.fix}"
+            command, where = refusal.fix, client.transport.where
+            if where.startswith("ssh://") and command.endswith("builder=yes"):  # this also installs buildah
+                command = f"zlayer machine add {where} --label builder=yes"
+            fix = f"{exc.fix}; or let a node build: {command}"
             raise MissingToolError(exc.what, why=exc.why, fix=fix) from None
 
 

@@ -6,7 +6,9 @@ import msgspec
 
 from zlayer.errors import NotServedError
 
-LEAST_MEMORY_BYTES = 2 * 10**9  # a machine sold with 2 GiB has slightly less
+SMALL_NODE_BYTES = 2 * 10**9  # a machine sold with 2 GiB has slightly less than that, and is not small
+RESERVE_BYTES = 256 << 20  # for services that grow during a build, and for their file cache
+LEAST_BUILD_BYTES = 256 << 20  # for buildah and a package manager
 MAX_PROCESSES = 4096
 TIMEOUT_S = 1800.0
 MAX_WAITING = 4  # each waiting build occupies disk space with its context
@@ -23,15 +25,19 @@ class BuildLimits(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes: int
 
 
-def limits_for(cpu_millicores: int, memory_bytes: int) -> BuildLimits:
-    """Return half the CPU time and a quarter of the memory of a node. Raises NotServedError for a small node."""
-    if memory_bytes < LEAST_MEMORY_BYTES:
+def limits_for(cpu_millicores: int, memory_bytes: int, available_bytes: int = 0) -> BuildLimits:
+    """Return half the CPU time of a node, and its available memory without a reserve; unless the node is small, at
+    least a quarter of its memory. Raises NotServedError if that is too little."""
+    least_bytes = 0 if memory_bytes < SMALL_NODE_BYTES else memory_bytes // 4
+    limit_bytes = max(least_bytes, min(available_bytes, memory_bytes) - RESERVE_BYTES)
+    if limit_bytes < LEAST_BUILD_BYTES:
         raise NotServedError(
             "this node is too small to build images",
-            why=f"it has {memory_bytes / 10**9:.1f} GB of memory, and a build needs a node with 2 GB",
-            fix="zlayer node label NODE builder=yes, for a larger node",
+            why=f"{available_bytes >> 20} MiB of its memory are available, and a build beside services needs "
+            f"{(LEAST_BUILD_BYTES + RESERVE_BYTES) >> 20} MiB",
+            fix="install Docker or Podman on your machine; or, for a larger node: zlayer node label NODE builder=yes",
         )
-    return BuildLimits(cpu_millicores=max(100, cpu_millicores // 2), memory_bytes=memory_bytes // 4)
+    return BuildLimits(cpu_millicores=max(100, cpu_millicores // 2), memory_bytes=limit_bytes)
 
 
 def cores_for(siblings: Mapping[int, int]) -> tuple[int, ...]:

@@ -96,7 +96,8 @@ class NodeBuilds:
 
         Raises NotServedError, MissingToolError, ConflictError, InvalidError, BuildFailedError.
         """
-        limits = limits_for(self._cpu_millicores, self._memory_bytes)
+        if not self._turn.locked():
+            self._measure_limits()  # refuses before the context is sent
         if shutil.which("buildah") is None:
             raise MissingToolError("the builder node has no buildah", fix="on that node: apt-get install -y buildah")
         if self._accepted > MAX_WAITING:
@@ -108,7 +109,7 @@ class NodeBuilds:
             await self._receive_context(frames, folder)
             is_busy = self._turn.locked()
             yield encode_frame(FrameKind.OUTPUT, b"waiting for another build on this node\n" if is_busy else b"")
-            async with self._turn, contextlib.aclosing(self._run_build(folder, limits)) as outputs:
+            async with self._turn, contextlib.aclosing(self._run_build(folder, self._measure_limits())) as outputs:
                 async for output in outputs:
                     yield encode_frame(FrameKind.OUTPUT, output)
             image = await in_thread(_read_image, folder / IMAGE_FOLDER, folder / _DETAILS_FILE)
@@ -124,6 +125,10 @@ class NodeBuilds:
         finally:
             self._accepted -= 1
             await in_thread(remove_tree, folder)
+
+    def _measure_limits(self) -> BuildLimits:
+        available_kib = Path("/proc/meminfo").read_text().partition("MemAvailable:")[2].split()[0]
+        return limits_for(self._cpu_millicores, self._memory_bytes, int(available_kib) << 10)
 
     @property
     def _work_folder(self) -> Path:
@@ -257,8 +262,8 @@ class _Place(msgspec.Struct, frozen=True):
         if self.group.has_exceeded_memory():
             raise BuildFailedError(
                 "the build was killed: it needed too much memory",
-                why=f"a build gets a quarter of its node's memory, here {self.limits.memory_bytes >> 20} MiB",
-                fix="let it run fewer compilers at once, or use a larger builder node",
+                why=f"a build gets the memory that its node can spare, here {self.limits.memory_bytes >> 20} MiB",
+                fix="install Docker or Podman on your machine and build there, or use a larger builder node",
             )
 
 

@@ -85,3 +85,13 @@ def test_a_damaged_stream_is_refused() -> None:
 
     with pytest.raises(InvalidError):
         asyncio.run(read())
+
+
+@pytest.mark.parametrize(("total", "available", "limit"), [(1960, 1500, 1244), (1960, 300, 490), (960, 600, 344)])
+def test_a_build_gets_the_available_memory_without_a_reserve(total: int, available: int, limit: int) -> None:
+    assert limits_for(1000, total << 20, available << 20).memory_bytes == limit << 20
+
+
+def test_a_small_node_refuses_a_build_that_would_take_its_reserve() -> None:
+    with pytest.raises(NotServedError, match="too small"):
+        limits_for(1000, 1800 << 20, 500 << 20)
