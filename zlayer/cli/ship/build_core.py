@@ -69,6 +69,11 @@ def needs_store(output: bytes) -> bool:
     return driver is None or (driver[1] == b"docker" and _SNAPSHOTTER_LABEL not in output)
 
 
+def is_legacy_builder(output: bytes, buildkit_variable: str) -> bool:
+    """Return whether `docker build` runs without BuildKit. `output`: that of INSPECT_BUILDER."""
+    return _DRIVER.search(output) is None or (needs_store(output) and buildkit_variable.lower() in ("0", "false"))
+
+
 def can_write_layout(output: bytes) -> bool:
     """Return whether docker uses the containerd image store, whose BuildKit is new enough to write LAYOUT. `output`:
     that of INSPECT_BUILDER."""

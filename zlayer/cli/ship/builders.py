@@ -1,5 +1,6 @@
 """Builds an image with a program of this machine."""
 
+import os
 import shutil
 import sys
 import tempfile
@@ -35,6 +36,7 @@ from zlayer.cli.ship.build_core import (
     can_write_layout,
     export_command,
     find_pushed_digest,
+    is_legacy_builder,
     needs_store,
 )
 from zlayer.cli.ship.known_layers import KnownLayers
@@ -122,6 +124,14 @@ class ProgramBuilder:
 
     def build(self, order: BuildOrder, line: StatusLine, opened: ExitStack) -> BuiltImage:
         """Build one image, which exists until `opened` is closed. Raises BuildFailedError."""
+        docker, variable = self._docker_builder, os.environ.get("DOCKER_BUILDKIT", "")
+        is_legacy = docker is not None and is_legacy_builder(docker, variable)
+        if is_legacy and order.file.read_bytes().startswith(b"# Written by zlayer "):
+            raise MissingToolError(
+                "docker would copy .env and other private files into the image",
+                why=f"without BuildKit, it does not read {order.file.name}.dockerignore",
+                fix="install the package docker-buildx(-plugin), and unset DOCKER_BUILDKIT",
+            )
         images = {platform: self._build_for(platform, order, line, opened) for platform in order.platforms}
         return join_built(images)
 

@@ -35,6 +35,7 @@ class Source(msgspec.Struct, frozen=True, dict=True):
     branch: str = ""  # of a preview
     deployed: Deployed | None = None  # None: it was not read yet
     files: Mapping[Path, str] = {}  # the texts that `zlayer ship` writes into the project
+    is_guessed: bool = False  # `files` stay after a failed build, so that the user can correct them
     # Of a compose project:
     own_text: str = ""  # the short file at `path`. `text` has the converted services, too
     compose_files: tuple[str, ...] = ()

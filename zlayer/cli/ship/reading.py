@@ -31,6 +31,7 @@ KINDS = (
     KindRow("deployment", FILE),
     KindRow("compose", "compose.yaml"),
     KindRow("dockerfile", "Dockerfile", needs_ship=True),
+    KindRow("app", "package.json, requirements.txt, pyproject.toml, go.mod", needs_ship=True),
     KindRow("site", "index.html", needs_ship=True),
 )
 
@@ -85,9 +86,12 @@ def read_file(
 
 
 def _refuse_folder(folder: Path) -> NotFoundError:
-    from zlayer.cli.ship.kinds.site import INDEX, find_output  # slow to import
+    from zlayer.cli.ship.kinds.app import MARKERS  # slow to import
+    from zlayer.cli.ship.kinds.site import INDEX, find_output
 
     fix = f"write a Dockerfile there, or name the folder that has one. For files without {INDEX}, write "
+    if apps := sorted({str(file.parent) for name in MARKERS for file in folder.glob(f"[!.]*/{name}")}):
+        fix = f"name the folder of an app ({', '.join(apps[:10])}): zlayer ship {apps[0]}. Or {fix}"
     output = find_output(folder)
     return NotFoundError(
         "there is nothing to ship",

@@ -31,7 +31,7 @@ from zlayer.cli.ship.report import ShipReport
 from zlayer.cli.spec.convert_steps import describe_rights, first_steps
 from zlayer.client.api_client import ApiClient
 from zlayer.convert import service_name
-from zlayer.errors import InvalidError
+from zlayer.errors import BuildFailedError, InvalidError
 from zlayer.model.api import DeploymentDetails
 from zlayer.model.edge.address_hosts import url_host
 from zlayer.model.previews import PREVIEW
@@ -111,7 +111,9 @@ def ship(
     FILE is a deployment file, a compose file, a Dockerfile or a folder. Without FILE, it is the first of zlayer.yaml,
     compose.yaml, Dockerfile and index.html here. From the last three, zlayer.yaml is written; --host and --port are
     for that. A compose file is read again each time. A folder with index.html becomes a static site, and needs no
-    builder.
+    builder. An app for Node.js, Python or Go needs none of these files: zlayer.Dockerfile and zlayer.yaml are written
+    once, with its workers, databases and volumes, and stay if the build fails. --yes gives it the values of .env,
+    except the addresses of existing databases.
 
     \b
     Examples:
@@ -265,7 +267,13 @@ def _written_files(source: Source) -> Iterator[None]:
                 undo.callback(path.unlink, missing_ok=True)
             else:
                 undo.callback(write_atomically, path, before, mode=mode)
-        yield
+        try:
+            yield
+        except BuildFailedError:
+            if source.is_guessed and source.files:
+                undo.pop_all()
+                click.echo(f"wrote {', '.join(path.name for path in source.files)}, which you can edit", err=True)
+            raise
         undo.pop_all()
 
 
@@ -291,7 +299,7 @@ def _first_steps(source: Source, *, allows_machine: bool = False) -> str:
 
 def _print_dry_run(source: Source, *, builds_images: bool) -> bool:
     """Print the new deployment file, and what would be stored and built. Return whether the node can plan it."""
-    for path, text in source.files.items() if source.made_from is not None else ():
+    for path, text in source.files.items() if source.made_from is not None or source.is_guessed else ():
         click.echo(f"would write {path}:\n{text}")
     if source.secrets:
         click.echo(f"would store the secrets {', '.join(source.secrets)}")

@@ -34,11 +34,18 @@ def read(reading: Reading) -> Source | NewProject | None:
     if not (file := project / FILE).exists():
         static, endpoint = describe_site(site, project), describe_endpoint(reading) | {"expose": "public"}
         return NewProject(folder=project, services={SERVICE: {"static": static, "endpoints": [endpoint]}})
-    text = read_text(file)
-    if read_compose(text, str(file)) is None and has_site(Source(file, text).parse(), project, site):
-        return Source(file, text, environment=reading.environment, branch=reading.branch)
+    if is_published(site):
+        return Source(file, read_text(file), environment=reading.environment, branch=reading.branch)
     fix = f"add a service with `static: {os.path.relpath(site, project)}` to it, then: zlayer ship {file}"
     raise InvalidError(f"{file} exists already, and does not publish {site}", fix=fix)
+
+
+def is_published(site: Path) -> bool:
+    """Return whether the site's project has a deployment file that publishes it. Raises ZlayerError."""
+    if not (file := find_project(site) / FILE).exists():
+        return False
+    text = read_text(file)
+    return read_compose(text, str(file)) is None and has_site(Source(file, text).parse(), file.parent, site)
 
 
 def find_project(site: Path) -> Path:

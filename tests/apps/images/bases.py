@@ -1,0 +1,57 @@
+"""Stand-ins for the official images on which `zlayer ship` builds apps without a Dockerfile.
+
+They trust this machine's certificates, so a written Dockerfile needs no line for tests. As in the originals, only the
+image of Node.js has a user 1000. Unlike the originals, they all have curl, and no C headers of their language.
+"""
+
+import hashlib
+from dataclasses import replace
+from pathlib import Path
+
+from apps.images.catalog import IMAGES, Image
+from apps.images.layers import Layer, cache_folder
+from apps.images.programs import BASE
+from apps.images.publish import write_to_registry
+
+BUNDLE = Path("/etc/ssl/certs/ca-certificates.crt")
+TRUSTING = dict.fromkeys(("SSL_CERT_FILE", "PIP_CERT", "REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS"), str(BUNDLE))
+NODE_USER = Layer("node-user", (BASE,), script="groupadd -g 1000 node; useradd -m -u 1000 -g node node")
+
+
+class _Trust(Layer):
+    """A layer whose files are outside of the checkout."""
+
+    @property
+    def key(self) -> str:
+        return "trust-" + hashlib.sha256(BUNDLE.read_bytes()).hexdigest()[:16]
+
+
+def write_base(storage: Path, name: str) -> None:
+    """Add an image such as node:24-slim, or one of the catalog, to the storage of a docker-registry."""
+    program, version = name.removesuffix("-slim").split(":")
+    layers = {
+        "node": (Layer("node", conda=(f"nodejs={version}",)), NODE_USER),
+        "python": (Layer("python", conda=(f"python={version}", "pip")),),
+        "golang": (Layer("go", conda=(f"go-nocgo={version}",)),),
+        "debian": (),
+    }
+    if program in layers:
+        image = Image((BASE, *layers[program], _make_trust()), env={"LANG": "C.UTF-8", **TRUSTING})
+    else:
+        image = IMAGES[name]
+    if program == "postgres":  # the original's postgresql-common depends on ssl-cert
+        certificate = Layer("ssl-cert", image.layers, debian=("ssl-cert",), script="usermod -aG ssl-cert postgres")
+        image = replace(image, layers=(*image.layers, certificate))
+    IMAGES[own := f"{name}-base"] = image
+    try:
+        write_to_registry(storage, own, tag=name.partition(":")[2])
+    finally:
+        del IMAGES[own]
+
+
+def _make_trust() -> Layer:
+    folder = cache_folder() / _Trust("trust").key
+    if not (copy := folder / BUNDLE.relative_to("/")).exists():
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        copy.write_bytes(BUNDLE.read_bytes())
+    return _Trust("trust", files=str(folder))

@@ -1,0 +1,2 @@
+echo one >index.html; echo mkdocs >requirements.txt; echo "module site" >go.mod
+zlayer ship; see page /; see ls

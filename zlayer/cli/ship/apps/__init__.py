@@ -1,0 +1,1 @@
+"""Apps without a Dockerfile: their files, the first ship, and the checks of later ones."""

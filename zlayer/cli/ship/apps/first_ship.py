@@ -1,0 +1,90 @@
+"""The first ship of an app without a Dockerfile: prints the findings, asks for consent, and makes the files."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from zlayer import __version__
+from zlayer.cli.public_address import host_from_here
+from zlayer.cli.ship.address_site import add_address_site
+from zlayer.cli.ship.apps.folder import FIRST_WORDS, IGNORE_FILE, SETTINGS_FILE, AppFolder
+from zlayer.cli.ship.deployed import Deployed, read_deployed
+from zlayer.cli.ship.deployment_file import FILE, Source
+from zlayer.cli.ship.kinds.kind import Reading
+from zlayer.cli.ship.new_project import describe_endpoint
+from zlayer.client.api_client import ApiClient, ApiError
+from zlayer.convert import deployment_name
+from zlayer.convert.apps.detect import describe_app, detect_app
+from zlayer.convert.apps.project import OWN_HOST, OWN_URL, App
+from zlayer.convert.apps.variables import PUBLIC, Values
+from zlayer.convert.apps.writing import DOCKERFILE, write_deployment, write_dockerfile
+from zlayer.errors import InvalidError
+from zlayer.model.api import NodeView
+from zlayer.model.edge.address_hosts import url_host
+
+
+def read_new_app(reading: Reading) -> Source:
+    """Return the app with the files to write. Raises ZlayerError."""
+    folder, client, dialog = AppFolder(reading.file.parent.resolve()), reading.client, reading.dialog
+    if reading.file.name not in folder.project.names:
+        raise InvalidError(f"git ignores {reading.file}, so the image would lack it", fix=f"git init {folder.path}")
+    name, (local, files) = deployment_name(folder.path.name), folder.read_variables()
+    deployed = Deployed() if client is None else read_deployed(client, name, "", "")
+
+    def may_copy(names: list[str]) -> bool:
+        public = ", ".join(filter(PUBLIC.fullmatch, names))
+        if public and not (dialog.yes or dialog.can_ask or dialog.is_plan):
+            fix = f"add --yes, which gives the app {', '.join(names)}; or move {files} away"
+            raise InvalidError(f"the build needs your consent to take {public} from {files}", fix=fix)
+        return dialog.agrees(f"Store {', '.join(names)} from {files} on the server?")
+
+    def may_connect(names: list[str]) -> bool:  # --yes is no answer to this question
+        question = "Let the new app, its workers and its migrations change that database?"
+        return dialog.can_ask and dialog.agrees(f"{', '.join(names)} in {files} names an existing database. {question}")
+
+    app, secrets = detect_app(
+        folder.project, reading.file.name, Values(name, local, deployed.view.secrets, may_copy, may_connect)
+    )
+    app.port = reading.find_port([app.port])
+    endpoints, remarks = [describe_endpoint(reading) | {"expose": "public"}], tuple(describe_app(app))
+    remarks += add_address_site(client, endpoints) if client is not None else ()
+    if "host" not in endpoints[-1] and {OWN_URL, OWN_HOST} & {*app.env.values(), *app.args.values()}:
+        endpoints[0]["host"] = _find_address(client)
+    path, text = folder.path / FILE, write_deployment(app, name, endpoints)
+    written = {path: text, **make_missing_files(folder, app)}
+    if folder.path / DOCKERFILE not in written:
+        remarks += (f"kept      {DOCKERFILE}: delete it to have it written again",)
+    return add_secrets(
+        Source(path, text, reading.file, remarks, deployed=deployed, files=written, is_guessed=True), secrets
+    )
+
+
+def make_missing_files(folder: AppFolder, app: App) -> dict[Path, str]:
+    """Return the texts of the files for the build, except those that exist."""
+    inputs = " ".join(f"{key}={value}" for key, value in folder.describe_inputs().items())
+    texts = {
+        DOCKERFILE: write_dockerfile(app, f"{FIRST_WORDS}{__version__} for {inputs}"),
+        IGNORE_FILE: folder.write_ignore_file(app.build_secrets.values()),
+        SETTINGS_FILE: app.settings,
+    }
+    return {folder.path / name: text for name, text in texts.items() if text and not (folder.path / name).exists()}
+
+
+def add_secrets(source: Source, secrets: Mapping[str, str]) -> Source:
+    """Return the source with secrets that its deploy stores. Raises InvalidError if the caller may not store them."""
+    if secrets and source.deployed and source.deployed.keeps_origins and not source.deployed.view.may_store_secrets:
+        fix = "ship once with a key of the role operator and without --deployment"
+        raise InvalidError(f"this key may not store the secrets {', '.join(secrets)}", fix=fix)
+    return replace(source, secrets=secrets, with_passwords=lambda: source)
+
+
+def _find_address(client: ApiClient | None) -> str:
+    """Return the server's address, from which ${URL:web} is made."""
+    with suppress(ApiError):  # the caller's role does not include the node
+        if client is not None:
+            reached = host_from_here(client.transport.where) if client.is_remote else ""
+            if address := reached or client.get("/api/v1/node", NodeView).public_host:
+                return url_host(address)
+    raise InvalidError("the app needs its own address, and the server's is unknown", fix="zlayer ship --host NAME")

@@ -1,0 +1,168 @@
+"""The files of an app, and what is known about the app so far."""
+
+import json
+import re
+import tomllib
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, TypeVar
+
+import msgspec
+
+from zlayer.config import SpecLimits
+from zlayer.errors import InvalidError
+from zlayer.spec import Located, read_located
+
+T = TypeVar("T")
+
+WEB, RELEASE = "web", "release"
+OWN_URL, OWN_HOST = "${URL:web}", "${HOST:web}"
+DATA = "/data"  # the volume for SQLite
+COPY = "COPY --chown=1000:1000"
+MAX_FILE_CHARS = 1 << 20
+_MAX_CODE_CHARS = 8 << 20
+_MAX_LINE_CHARS = 500  # longer lines are generated, and would make searches slow
+_NOT_CODE = re.compile(
+    r"(^|/)(\.|(_*tests?_*|e2e|cypress|docs|examples?|static|staticfiles|vendor)/|test_|conftest|zlayer_|playwright\.)"
+    r"|^cypress\.|^public/|[._](test|spec|min)\."
+)
+_PLAIN = re.compile(r"[\w@./][\w@./+-]{0,200}")
+
+
+class App(msgspec.Struct):
+    """The findings. The dictionaries keep the order in which they are printed and written."""
+
+    title: str = ""  # such as "Django on Python 3.13 (.python-version)"
+    packages: set[str] = set()
+    base: str = ""  # the official image
+    lock: str = ""  # the file that pins the packages
+    stage: list[str] = []  # lines of the Dockerfile: an earlier stage,
+    setup: list[str] = []  # those that run as root,
+    install: list[str] = []  # and those before the source is copied
+    build: list[str] = []  # shell commands after that
+    is_bundled: bool = False  # the build may compile variables into its output
+    port: int = 8000
+    site: str = ""  # the output folder of a static site
+    static: dict[str, object] = {}  # further fields of its `static`
+    processes: dict[str, str] = {}  # shell commands by service, and RELEASE
+    origins: dict[str, str] = {}  # the file or package behind each process, database and volume
+    schedules: dict[str, str] = {}
+    env: dict[str, str] = {}  # as in the deployment file
+    wanted: set[str] = set()  # variables that the project declares without a value
+    args: dict[str, str] = {}
+    build_secrets: dict[str, str] = {}
+    stand_ins: dict[str, str] = {}  # variables of the build
+    unset: list[str] = []
+    declined: set[str] = set()  # those of them that have a value in .env
+    databases: dict[str, dict[str, object]] = {}
+    volumes: list[str] = []  # absolute paths
+    links: dict[str, str] = {}  # SQLite files among the code, each with its target
+    has_sqlite: bool = False
+    media: tuple[str, str] | None = None  # URL path and folder of public uploads
+    settings: str = ""  # the text of Django's settings module
+    warnings: list[str] = []
+
+    def add_process(self, name: str, command: str, origin: str) -> None:
+        """Add a process, unless an earlier source has declared it."""
+        if command.strip() and name not in self.processes:
+            self.processes[name], self.origins[name] = command.strip(), origin
+
+    def drop_development_server(self) -> None:
+        """Forget the declared command of `web`."""
+        self.warnings.append(f"`{self.processes.pop(WEB)}` ({self.origins[WEB]}) is not used: it is for development")
+
+
+class Project:
+    """The files that git does not ignore. All methods raise InvalidError with the name of a broken file."""
+
+    def __init__(self, names: Sequence[str], read: Callable[[str], str], find_year: Callable[[str], int]) -> None:
+        """`read` returns a file's start, with more than MAX_FILE_CHARS if it has them; nothing for a missing file.
+        `find_year` returns the year of a file's last commit, or 0."""
+        self.names = dict.fromkeys(sorted(names, key=lambda name: (name.count("/"), name)))
+        self.read_start, self.find_year = read, find_year
+        self.code: dict[str, str] = {}
+
+    def select(self, *names: str) -> list[str]:
+        """Return those of the files that exist."""
+        return [name for name in names if name in self.names]
+
+    def match(self, pattern: str) -> list[str]:
+        """Return the paths in which the expression occurs, the topmost first."""
+        return list(filter(re.compile(pattern).search, self.names))
+
+    def read(self, name: str) -> str:
+        """Return a whole text file; nothing if it is missing."""
+        text = self.read_start(name)
+        if len(text) > MAX_FILE_CHARS:
+            raise InvalidError(f"{name} is too large", why="it has more than 1 MiB", fix="check its content")
+        if "\0" in text:
+            raise InvalidError(f"{name} is not a text file", fix="save it as UTF-8")
+        return text
+
+    def decode(self, name: str, shape: type[T]) -> T:
+        """Return a file in JSON, TOML or YAML. A missing file counts as empty, and null as a missing key."""
+        text = self.read(name) if name in self.names else ""
+        try:
+            if name.endswith(".yaml"):
+                plain = _unwrap(read_located(text, source=name, limits=SpecLimits())) or {}
+            elif name.endswith(".json") and name in self.names:
+                plain = json.loads(text, object_hook=lambda pairs: {k: v for k, v in pairs.items() if v is not None})
+                msgspec.json.encode(plain)  # refuses half of a surrogate pair, which no file can store
+            else:
+                plain = tomllib.loads(text)
+            return msgspec.convert(plain, shape, strict=False)
+        except (ValueError, RecursionError, msgspec.ValidationError) as exc:
+            raise InvalidError(f"{name} cannot be read", why=str(exc)[:300], fix="correct the file") from exc
+
+    def load_code(self, pattern: str, app: App) -> None:
+        """Read the source files for `search`, without tests and lines of comments."""
+        chars = 0
+        for name in (name for name in self.match(pattern) if not _NOT_CODE.search(name)):
+            if chars > _MAX_CODE_CHARS:
+                app.warnings.append(f"the code is large: {name} and deeper files were not searched for data it writes")
+                return
+            lines = (line for line in self.read_start(name).split("\n") if 0 < len(line.rstrip()) < _MAX_LINE_CHARS)
+            self.code[name] = "\n".join(line for line in lines if not line.lstrip().startswith(("#", "//", "* ")))
+            chars += len(self.code[name])
+
+    def search(self, pattern: str, files: str = "") -> Iterator[tuple[str, re.Match[str]]]:
+        """Yield each match in the code with its file. `files`: an expression for their paths."""
+        compiled = re.compile(pattern, re.MULTILINE)
+        for name in filter(re.compile(files).search, self.code):
+            yield from ((name, match) for match in compiled.finditer(self.code[name]))
+
+    def locate(self, pattern: str, files: str = "") -> str:
+        """Return the first file of the code with a match, or nothing."""
+        return next((name for name, _ in self.search(pattern, files)), "")
+
+    def find(self, pattern: str, files: str = "") -> str:
+        """Return the first group of the first match in the code, or nothing."""
+        return next((match[1] for _, match in self.search(pattern, files)), "")
+
+    def with_scripts(self, command: str) -> str:
+        """Return a command with the lines of the shell scripts that it names."""
+        scripts = self.select(*(word.removeprefix("./") for word in command.split() if word.endswith(".sh")))
+        return "\n".join([command, *(re.sub(r"(?m)^[ \t]*#.*", "", self.read(name)) for name in scripts)])
+
+
+def find(pattern: str, text: str) -> str:
+    """Return the first group of the first match, or nothing."""
+    return match[1] if (match := re.search(pattern, text, re.MULTILINE)) else ""
+
+
+def check_plain(text: str, origin: str) -> str:
+    """Return a path or name that needs no quotes in a Dockerfile or shell. Raises InvalidError for others."""
+    if not _PLAIN.fullmatch(text) or ".." in text.split("/"):
+        fix = "use only letters, digits and . _ - / in it, or write a Dockerfile"
+        raise InvalidError(f"{text[:80]!r} cannot be written into a Dockerfile", where=origin, fix=fix)
+    return text
+
+
+def generate_secret(variable: str) -> str:
+    """Return the value in `env` for which the server generates a secret."""
+    return "$R:" + variable.lower().replace("_", "-").strip("-")
+
+
+def _unwrap(node: Located) -> Any:
+    if isinstance(node.value, dict):
+        return {key: _unwrap(inner) for key, inner in node.value.items() if inner.value is not None}
+    return [*map(_unwrap, node.value)] if isinstance(node.value, list) else node.value
