@@ -102,6 +102,8 @@ GOALS: dict[str, dict[str, dict[str, Goal]]] = {
         "change-go-line-bytes": {"registry": Goal(1.2, 3)},
         **{f"change-{name}": {"registry": Goal(1.5, 3)} for name in ("npm-package", "pip-again")},
         **{f"change-{name}": {} for name in ("pip-package", "next-line", "go-line")},
+        **{f"change-{name}-app": {"registry": Goal(0, 2)} for name in ("express", "django", "next")},
+        **{f"change-{name}-app-bytes": {} for name in ("express", "django", "next")},
     },
     "lifecycle-docker": {
         f"stack-{case}": {"compose": Goal(1.0, 2.0), "swarm": Goal(1.0, 2.0)}

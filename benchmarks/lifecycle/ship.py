@@ -274,7 +274,7 @@ class Client:
         while not self._is_over.wait(PAUSE_S):
             body = self._get()
             self.failed += body is None
-            if body == self._version and not self.is_live.is_set():
+            if body is not None and self._version in body and not self.is_live.is_set():
                 self.live_at = time.monotonic()
                 self.is_live.set()
 
