@@ -15,12 +15,14 @@ import time
 from pathlib import Path
 from types import FrameType
 
+import msgspec
+
 from benchmarks.chart import chart_of
 from benchmarks.checkouts import Checkouts
 from benchmarks.curve import curve_of
 from benchmarks.goals import GOALS
 from benchmarks.machine import commit_id, machine_facts
-from benchmarks.page import PAGE, page
+from benchmarks.page import PAGE, page, renew_cases
 from benchmarks.plan import RESULTS, ROOT, SCRATCH, Bench, MeasureError, Notes, Plan
 from benchmarks.results import CaseResult, Result, case_result, result_of, write_result
 from benchmarks.rounds import run_case
@@ -56,7 +58,9 @@ def main() -> int:
         return 1
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-    out = options.out or (RESULTS if _is_whole(options) else SCRATCH)
+    out = options.out.resolve() if options.out else RESULTS if _is_whole(options) else SCRATCH
+    if options.is_subset and out == RESULTS and (published := out / f"{options.name}.json").exists():
+        result = renew_cases(msgspec.json.decode(published.read_bytes(), type=Result), result)
     path = write_result(out, result)
     if result.cases and not options.alone:
         path.with_suffix(".svg").write_text(CHARTS.get(options.name, chart_of)(result))
@@ -106,7 +110,11 @@ def _options() -> argparse.Namespace:
     )
     parser.add_argument("--together", action="store_true", help="with --earlier: load both builds at the same time")
     parser.add_argument("--alone", action="store_true", help="measure only zlayer")
-    parser.add_argument("--out", type=Path, help="folder of the results [benchmarks/results for a whole run]")
+    parser.add_argument(
+        "--out",
+        type=Path,
+        help="folder of the results [benchmarks/results for a whole run]; there, --case renews only its case",
+    )
     options = parser.parse_args()
     unknown = set(options.case) - set(GOALS[options.name])
     if unknown:

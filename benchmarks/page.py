@@ -42,6 +42,13 @@ def page() -> str:
     return "\n".join(parts)
 
 
+def renew_cases(published: Result, new: Result) -> Result:
+    """Return the published result with the cases of `new`, each with a line about its run."""
+    cases = {case.case: case for case in (*published.cases, *new.cases)}
+    runs = {f"{case.case}, from a later run": _measured_on(new).partition(", load")[0] for case in new.cases}
+    return msgspec.structs.replace(published, cases=[*cases.values()], beside=published.beside | new.beside | runs)
+
+
 def _measured_on(result: Result) -> str:
     machine = result.machine
     versions = ", ".join(f"{name} {version.removeprefix(f'{name} ')}" for name, version in machine.versions.items())

@@ -12,7 +12,7 @@ from benchmarks.curve import curve_of
 from benchmarks.glance import Row, glance_of
 from benchmarks.goals import GOALS, LIMITS, NOT_SERVED
 from benchmarks.machine import Machine
-from benchmarks.page import PAGE, page
+from benchmarks.page import PAGE, page, renew_cases
 from benchmarks.plan import Sample
 from benchmarks.results import Result, case_result, encode_result, result_of, write_result
 from benchmarks.table import table_of
@@ -175,3 +175,12 @@ def test_the_page_begins_with_ten_measured_rows() -> None:
     rows = [line for line in lines if line.startswith("|")][2:]
     assert (title, len(rows)) == ("At a glance", 10)
     assert [row for row in rows if "not measured" in row] == []
+
+
+def test_a_renewed_case_keeps_the_others_and_names_its_run():
+    def case(name, cost):
+        return case_result("proxy", name, "cpu_us/request", rounds([cost] * 3, nginx=[2.0] * 3))
+
+    result = renew_cases(run_of(case("hit-1m", 4.0), case("hit-128", 3.0)), run_of(case("hit-1m", 1.0)))
+    assert [(one.case, one.zlayer.median) for one in result.cases] == [("hit-1m", 1.0), ("hit-128", 3.0)]
+    assert "commit" in result.beside["hit-1m, from a later run"]
