@@ -8,20 +8,20 @@ from rig.cluster import cluster_of
 from rig.data.postgres import START, write_postgres_image
 from rig.instance import Instance
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
 
 HOME = "/var/lib/postgresql"
-NO_WAIT = "select current_setting('synchronous_standby_names') = ''"
+COMMIT = "with new as (insert into orders values (0) returning n) select count(*) = 1 from new"
 
 
 def commit(node: Instance, service: str = "shop/db") -> None:
     node.zlayer("exec", service, "--", "psql", "-c", "insert into orders values (1)", timeout_s=30)
 
 
-@pytest.mark.parametrize("method", ["auto", "files"])
+@pytest.mark.parametrize("method", [pytest.param("auto", marks=pytest.mark.long), "files"])
 def test_each_copy_accepts_a_commit(tmp_path: Path, method: str) -> None:
     key, target = tmp_path / "recovery.key", tmp_path / "offsite"
-    backup = {"continuous": {"every": "10s"}, "proof": {"query": NO_WAIT}} if method == "auto" else {}
+    backup = {"continuous": {"every": "10s"}, "proof": {"query": COMMIT}} if method == "auto" else {}
     db = {
         "image": {"name": write_postgres_image(tmp_path / "image")},
         "command": {"entrypoint": ["sh", "-c", START.replace("/data", HOME)]},
