@@ -16,8 +16,8 @@ COMPOSE = f"""\
 services:
   front: {{image: {IMAGE}, command: nginx -c /conf, volumes: ["./front.conf:/conf:ro"], depends_on: [web]}}
   web: {{image: {IMAGE}, command: "sh -c 'sleep 2; exec nginx -c /conf'", volumes: ["./web.conf:/conf:ro"%s]}}
-  worker: {{image: {IMAGE}, command: sleep 9999, stop_signal: SIGKILL, volumes: ["./web.conf:/conf:ro"]}}
-volumes: {{data: }}
+  worker: {{image: {IMAGE}, command: sleep 9999, stop_signal: SIGKILL, volumes: ["./web.conf:/conf:ro", "out:/out"]}}
+volumes: {{data: , out: }}
 """
 FILE = """\
 compose: compose.yaml
@@ -94,3 +94,16 @@ def test_an_old_event_stream_delays_no_update_and_a_kill_is_named(node: Instance
         time.sleep(drain_s)
         assert "ignored SIGHUP, and was killed after 1 s" in ship(shop, "return 200 two")
     assert "open requests did not finish" not in shop.type("events", "shop").stdout
+
+
+@pytest.mark.long
+def test_a_worker_keeps_its_image_and_an_undo_names_the_files_of_a_job(node: Instance, tmp_path: Path) -> None:
+    shop, other = start(node, tmp_path), "127.0.0.1:3675/zlayer/web:v1"
+    job = "  assets: {rtype: job, image: {name: '%s'}, command: {entrypoint: [echo]}, volumes: [{name: s, target: /s}]}"
+    for image in (IMAGE, other):
+        shop.write({"zlayer.yaml": FILE + job % image})
+        ship(shop, "return 200 one")
+    assert "zlayer job run shop/assets" in shop.type("rollout", "undo", "shop").stderr
+    shop.write({"compose.yaml": (COMPOSE % "").replace(f"{IMAGE}, command: sleep", f"{other}, entrypoint: sleep")})
+    assert f"worker keeps {other}" in ship(shop, "return 500", code=1)
+    assert node.get("/") == (200, b"one")

@@ -100,7 +100,19 @@ async def undo_revision(
         details,
         is_changed=admitted.is_changed or bool(upgrades),
         upgrades=upgrades,
-        warnings=describe_as_warnings(losses) + _describe_former_secrets(before, admitted.record.spec),
+        warnings=describe_as_warnings(losses)
+        + _describe_former_secrets(before, admitted.record.spec)
+        + _describe_job_files(before, admitted.record.spec),
+    )
+
+
+def _describe_job_files(before: Deployment, after: Deployment) -> tuple[str, ...]:
+    """Return a warning for each job that fills a volume, as with static files. A rollback runs no job."""
+    return tuple(
+        f"the files that {name} has written stay. To write the earlier ones: zlayer job run {after.name}/{name} --wait"
+        for name, job in after.services.items()
+        if job.rtype == "job" and job.image != before.services.get(name, job).image
+        if any(volume.name and not volume.read_only for volume in job.volumes)
     )
 
 

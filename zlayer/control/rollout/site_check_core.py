@@ -29,14 +29,17 @@ def list_changed(spec: Deployment, good: Deployment) -> list[Service]:
 
 def list_fronts(spec: Deployment, changed: Sequence[Service], views: Views) -> list[Service]:
     """Return the services whose URLs judge a change of other servers."""
-    servers = (one for one in changed if one.endpoints or find_ports(views.get(one.name, ())))
-    judged = {one.name for one in servers if one.health.first_request is not False}
+    judged = {one.name for one in _list_servers(changed, views) if one.health.first_request is not False}
     return [
         service
         for service in spec.services.values()
         if service.like_docker and service.health.first_request and judged - {service.name}
         if any(endpoint.is_public and endpoint.is_http for endpoint in service.endpoints)
     ]
+
+
+def _list_servers(services: Sequence[Service], views: Views) -> list[Service]:
+    return [one for one in services if one.endpoints or find_ports(views.get(one.name, ()))]
 
 
 def find_address(service: Service, views: Views) -> str:
@@ -84,9 +87,9 @@ def tolerated_s(answer: Answer, front: Service, changed: Sequence[Service]) -> f
 def describe_failure(
     check: SiteCheck, answer: Answer, deployment: str, front: str, changed: Sequence[Service], views: Views
 ) -> SiteCheck:
-    """Return the failed check. A service that has started with a writable volume may have converted its data."""
+    """Return the failed check. A rollback keeps each service with data, so it does not help if a server has some."""
     names = [service.name for service in changed]
-    writers = ", ".join(one.name for one in changed if has_data(one, views.get(one.name, ())))
+    writers = ", ".join(one.name for one in _list_servers(changed, views) if has_data(one, views.get(one.name, ())))
     text = f"{deployment}/{front}: {answer.text}, but {check.before} before the update of {', '.join(names)}"
     text += f". Nothing is rolled back, because {writers} may have changed data in a volume" * bool(writers)
     may_roll_back = not writers and all(service.update.auto_rollback for service in changed)
