@@ -2,6 +2,7 @@ import pytest
 
 from zlayer.control.secrets.secrets_core import specs_in_use, unused_versions, users_of, with_version, with_versions
 from zlayer.errors import SecretRefusedError
+from zlayer.model.allocation import Allocation
 from zlayer.model.deployment import Deployment, FileSpec, ImageSpec, Service
 from zlayer.model.records import DeploymentRecord, RevisionRecord
 from zlayer.model.security.secrets import SecretRecord
@@ -95,6 +96,15 @@ def test_a_secret_is_in_use_as_long_as_a_roll_back_may_need_it() -> None:
 
     assert users(is_good=False) == {"db": ("Shop/web",)}
     assert users(is_good=True) == {}
+
+
+@pytest.mark.parametrize(("unchanged", "users"), [("cache", {}), ("web", {"db": ("Shop/web",)})])
+def test_a_replica_of_an_earlier_revision_uses_only_its_own_secrets(unchanged, users) -> None:
+    specs = {1: deployment(service(), service("cache", env={})), 2: deployment(service("cache", env={}))}
+    record = DeploymentRecord(spec=specs[2], revision=2, created_at=1.0, updated_at=1.0)
+    kept = {number: RevisionRecord(spec=specs[number], revision=number, created_at=1.0, good=True) for number in specs}
+    replica = Allocation(id="a", deployment="Shop", service=unchanged, replica=1, revision=1, workload="w")
+    assert users_of(specs_in_use([record], {"shop": kept}, [replica])) == users
 
 
 def test_versions_that_a_revision_names_are_kept() -> None:

@@ -195,17 +195,19 @@ def specs_in_use(
 ) -> Iterator[Deployment]:
     """Yield the specs that containers may be created from now or after a roll-back. `revisions`: by deployment's key.
     `allocations`: those that may start."""
-    running: dict[str, set[int]] = {}
+    running: dict[tuple[str, int], set[str]] = {}
     for allocation in allocations:
-        running.setdefault(allocation.deployment.lower(), set()).add(allocation.revision)
+        running.setdefault((allocation.deployment.lower(), allocation.revision), set()).add(allocation.service)
     for record in deployments:
         yield record.spec
         kept = revisions.get(record.spec.key, {})
         current, good = kept.get(record.revision), last_good(record, kept)
-        numbers = running.get(record.spec.key, set()) - {record.revision}
         if good is not None and (current is None or not current.good):
-            numbers.add(good.revision)
-        yield from (kept[number].spec for number in sorted(numbers) if number in kept)
+            yield good.spec
+        for number, revision in kept.items():  # an unchanged database keeps its first revision for good
+            if names := running.get((record.spec.key, number)):
+                services = {name: one for name, one in revision.spec.services.items() if name in names}
+                yield msgspec.structs.replace(revision.spec, services=services)
 
 
 def users_of(specs: Iterable[Deployment]) -> dict[str, tuple[str, ...]]:
