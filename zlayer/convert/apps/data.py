@@ -65,6 +65,7 @@ _UPLOADS = (
 )
 _TAKES_FILES = r"multer|formidable|busboy|fileupload|multipart|request\.files|UploadFile|FileField|FormFile|writeFile"
 _BESIDE_SOURCE = re.compile(r"(?i)__dirname|__file__|import\.meta|base_?dir|root_path")
+_CONTENT = r"\w\.(?!db|sqlite|md)\w+$"
 _CODE_FILE = r"\.(py|go|[cm]?[jt]sx?|prisma|sql|css|html)$"
 
 
@@ -100,6 +101,8 @@ def add_volume(project: Project, app: App, path: str, origin: str) -> None:
     if not _is_kept(app, path):
         app.volumes = [*(other for other in app.volumes if not other.startswith(f"{path}/")), path]
         app.origins[path] = origin
+        if _has_code(project, path, _CONTENT):
+            app.warnings.append(f"the volume for {path} starts with your files there; later ships do not update them")
 
 
 def find_data(project: Project, app: App, names: Collection[str], examples: Mapping[str, str]) -> None:
@@ -151,7 +154,7 @@ def _find_sqlite(project: Project, app: App, variables: Mapping[str, str]) -> No
             continue
         app.has_sqlite, path = True, _resolve(file, literal)
         base, folder = posixpath.basename(path), posixpath.dirname(path)
-        if not _has_code(project, folder) and not folder.startswith("/tmp"):  # noqa: S108 - a path in the container
+        if not _has_code(project, folder, _CONTENT) and not folder.startswith("/tmp"):  # noqa: S108 - a path in the container
             add_volume(project, app, folder, file)
         elif path.startswith("/app/") and not _is_kept(app, path):
             # Libraries differ in the folder at which a bare name starts, so each candidate gets a link
@@ -173,6 +176,8 @@ def _find_uploads(project: Project, app: App, examples: Mapping[str, str]) -> No
         for name in filter(re.compile(r"UPLOADS?_(FOLDER|DIR|PATH)").fullmatch, examples):
             add_volume(project, app, app.env.setdefault(name, "/app/uploads"), name)
         for file, line in project.search(r"^.*(?:upload|UPLOAD|dest|cb\(null).*"):
+            if "upload" not in line[0].lower() and "multer" not in project.code[file]:
+                continue  # build tools have a `dest`, too
             named, assigned = (re.search(pattern, line[0]) for pattern in _UPLOADS)
             is_path = re.search(r"(?i)join\(|resolve\(|path\b|dir|folder|dest|save\(|\.mv\(|open\(|write", line[0])
             if match := assigned or (
@@ -206,5 +211,5 @@ def _is_kept(app: App, path: str) -> bool:
     return any(f"{path}/".startswith(f"{volume}/") for volume in app.volumes)
 
 
-def _has_code(project: Project, folder: str) -> bool:
-    return folder in ("/", "/app") or bool(project.match(rf"^{re.escape(folder.removeprefix('/app/'))}/.*{_CODE_FILE}"))
+def _has_code(project: Project, folder: str, files: str = _CODE_FILE) -> bool:
+    return folder in ("/", "/app") or bool(project.match(rf"^{re.escape(folder.removeprefix('/app/'))}/.*{files}"))

@@ -85,6 +85,11 @@ def read_django(project: Project, app: App) -> str | None:
         app.build.append(f"python {manage} collectstatic --noinput")
     key = project.find(r"""^ *SECRET_KEY *= *[\w.]+[(\[]\s*["']([A-Z][A-Z_]+)["']""") or "SECRET_KEY"
     app.env |= {"ZLAYER_URL": OWN_URL, key: generate_secret(key)}
+    if file := project.locate(r"""["']HOST["']: *["'](?!127\.)[\w-]+\.""") * bool(
+        project.locate("DATABASE_ROUTERS|\\.using\\(")
+    ):
+        why = "only the database `default` is replaced by a new one"
+        raise InvalidError(f"{file} has the address of an existing database", why=why, fix="read it from a variable")
     database, media = _add_database(project, app), _add_media(project, app, root)
     app.settings = _SETTINGS.format(module=module, key=key, database=database, media=media)
     return root

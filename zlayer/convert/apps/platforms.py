@@ -3,7 +3,7 @@
 import re
 import shlex
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -46,7 +46,7 @@ class _Service(msgspec.Struct, rename="camel"):
     """A service or group of variables of Render, or `deploy` of Railway."""
 
     name: str = ""
-    type: str = WEB
+    type: Literal["web", "worker", "pserv", "cron", "redis", "keyvalue", "workflow"] = "web"
     root_dir: str = "."
     start_command: str = ""
     pre_deploy_command: str | list[str] = ""
@@ -71,11 +71,15 @@ class _Railway(msgspec.Struct):
     deploy: dict[str, Any] = {}
 
 
+class _Mount(msgspec.Struct):
+    destination: str
+
+
 class _Fly(msgspec.Struct):
     env: dict[str, _Scalar] = {}
     processes: dict[str, str] = {}
     deploy: dict[str, Any] = {}
-    mounts: dict[str, Any] | list[dict[str, Any]] = []
+    mounts: _Mount | list[_Mount] = []
     http_service: dict[str, Any] = {}
     build: Any = None
     statics: Any = None
@@ -103,6 +107,8 @@ def _declare(app: App, name: str, command: str, file: str) -> None:
     name = service_name(name)
     if len(command) > _MAX_COMMAND_CHARS:
         raise InvalidError(f"the command of {name} in {file} is too long", fix="move it into a script")
+    if hidden := re.search(r"[\0\x1b\xa0]", command):
+        raise InvalidError(f"the command of {name} in {file} has the character {hidden[0]!r}", fix="type it again")
     if command and app.processes.get(name, command.strip()) != command.strip():
         _name_unused(app, file, [f"the command of {name}, which {app.origins[name]} has already"])
     app.add_process(name, command, file)
@@ -204,5 +210,5 @@ def _read_fly(project: Project, app: App, file: str = "fly.toml") -> None:
     for name, value in fly.env.items():
         _add_variable(app, name, value, file)
     for mount in fly.mounts if isinstance(fly.mounts, list) else [fly.mounts]:
-        add_volume(project, app, str(mount.get("destination", "")), file)
+        add_volume(project, app, mount.destination, file)
     _name_unused(app, file, (key for key in ("build", "statics", "services") if getattr(fly, key)))

@@ -61,9 +61,11 @@ def read_python(project: Project, app: App) -> None:
     for name, command in app.processes.items():
         app.processes[name] = re.sub(r"\b(?:poetry|pipenv|uv) run (?!-)| --reload(?!\S)", "", command)
     declared = project.with_scripts(app.processes.get(WEB, ""))
-    script = project.code.get(find(r"python[\d.]* (?:-u )?(?:\./)?(\S+\.py)", declared), "")
+    module = find(r"python[\d.]* (?:-[um] )*(?:\./)?(\S+)", declared).removesuffix(".py").replace(".", "/")
+    script = project.code.get(f"{module}.py") or project.code.get(f"{module}/__main__.py", "")
+    has_werkzeug = any(name.startswith(("flask", "dash", "werkzeug")) for name in app.packages)
     if _DEVELOPMENT.search(declared) or (
-        "flask" in app.packages and re.search(r"(?<!uvicorn)(?<!asyncio)\.run\(", script)
+        has_werkzeug and re.search(r"(?<!uvicorn)(?<!asyncio)\.run(_server)?\(", script)
     ):
         app.drop_development_server()
     title, root = ("Django", root) if (root := read_django(project, app)) is not None else _find_server(project, app)

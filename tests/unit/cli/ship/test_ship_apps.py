@@ -93,6 +93,12 @@ FINDINGS = [
         {"pyproject.toml": "", "uv.lock": "", "src/api/main.py": "from api import x\napp = FastAPI()"},
         "uvicorn api.main:app",
     ),
+    (
+        FLASK | {"requirements.txt": "flask-login", "Procfile": "web: python -m app"},
+        "`python -m app` (Procfile) is not",
+    ),
+    (HELLO | {"a.js": "sqlite('data/a.db')", "data/prices.csv": ""}, "ln -sf /data/a.db /app/data/a.db"),
+    (DJANGO | {"media/default.png": ""}, "later ships do not update them"),
     (GO, "PORT=9000"),
 ]
 
@@ -105,6 +111,10 @@ def test_a_finding_is_printed_or_written(shop: Path, files: dict[str, str], expe
 REFUSALS = [
     (node(), "web: COMMAND"),
     (VITE | {"composer.json": "{}"}, "dockerfile-laravel"),
+    (HELLO | {"render.yaml": "services: [{type: Web, startCommand: a}]"}, "render.yaml cannot be read"),
+    (HELLO | {"Procfile": "web: node\xa0a.js"}, "has the character"),
+    (HELLO | {"fly.toml": "[mounts]"}, "destination"),
+    (DJANGO | {"more.py": "DATABASE_ROUTERS = []\nOTHER = {'HOST': 'db.invalid'}"}, "more.py has the address"),
     ({"Gemfile": ""}, "dockerfile-rails"),
     ({"api/go.mod": ""}, "name the folder of an app"),
     ({"package.json": package(workspaces=["*"]), "a/package.json": "{}", "b/package.json": "{}"}, "a, b"),
@@ -163,6 +173,11 @@ def test_only_the_first_web_service_is_public_and_all_get_the_volumes(shop: Path
     assert [volume.target for one in (web, flower, report) for volume in one.volumes] == ["/var/data"] * 3
     assert (report.env["SALT"], report.env["STORE"][:13]) == ("$S:shop/salt", "postgresql://")
     assert "warning: no effect in render.yaml: buildCommand" in source.remarks
+
+
+def test_the_output_folder_of_a_build_tool_gets_no_volume(shop: Path) -> None:
+    files = {"next.config.js": "pwa({dest: 'public'})", "form.js": "multipart"}
+    assert read(shop, NEXT | files).parse().services["web"].volumes == ()
 
 
 def test_without_consent_the_app_gets_no_local_value(shop: Path) -> None:
