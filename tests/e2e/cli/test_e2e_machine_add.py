@@ -123,10 +123,13 @@ def test_a_server_behind_nat_and_a_firewall_is_tried_from_the_laptop(tmp_path: P
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1200)
 def test_a_laptop_without_docker_lets_the_server_build(tmp_path: Path, laptop: Laptop) -> None:
+    laptop.within_s = 400  # apt reads its lists
     with Systemd(tmp_path, is_installed=False) as server, package_proxy(laptop.space):
         laptop.connect(server, 1, "web-1")
         proxies = "".join(f'Acquire::{scheme}::Proxy "http://{NET}.9:{PORT}";' for scheme in ("http", "https"))
+        run(server, "rm -f /var/lib/man-db/auto-update")  # its index of all manuals would take minutes
         run(server, f"dpkg --remove --force-depends buildah; echo '{proxies}' >/etc/apt/apt.conf.d/zz-proxy")
         (programs := tmp_path / "bin").mkdir()
         for name in ("nsenter", "ssh", "sh"):

@@ -215,13 +215,13 @@ def test_a_build_that_compiles_a_stand_in_secret_fails(server: AppServer, tmp_pa
 
 @pytest.mark.long
 def test_a_small_node_gives_a_build_only_what_is_available(tmp_path: Path) -> None:
-    greedy = package(scripts={"build": "node -e 'Buffer.alloc(600e6, 1)'", "start": "node server.js"})
     with app_server((960, 700)) as small:
         small.add_images("node:22-slim")
         folder, ship = write_app(tmp_path / "hello", HELLO), ("ship", "--builder", small.node.name)
         small.type(folder, "node", "label", small.node.name, "builder=yes")
         small.type(folder, *ship)
-        output = small.type(write_app(tmp_path / "greedy", HELLO | {"package.json": greedy}), *ship, code=1)
+        edit(folder / "zlayer.Dockerfile", "ENV HOST", "RUN node -e 'Buffer.alloc(600e6, 1)'\nENV HOST")
+        output = small.type(folder, *ship, code=1)
         assert ("here 444 MiB" in output, "install Docker" in output) == (True, True)
         set_memory(small.node, 960, 400)
         assert "400 MiB of its memory are available" in small.type(folder, *ship, code=1)
