@@ -1,6 +1,7 @@
 """The API that a command uses: an option selects it, else a variable, else the context in use, else this machine's
 node."""
 
+import os
 from pathlib import Path
 from typing import TypeVar
 
@@ -34,6 +35,15 @@ def pinned_options() -> list[str]:
     """Return options that select the current command's API, also after `zlayer ctx use` has chosen another."""
     name, value = _selected_option(click.get_current_context().find_root()) or ("context", read_contexts().current)
     return [f"--{name}={value}"]
+
+
+def find_context_name() -> str:
+    """Return the name of the context that `connect()` uses; empty if it uses none."""
+    selected = _selected_option(click.get_current_context().find_root())
+    if not connect().is_remote or (selected is None and os.environ.get("ZLAYER_SERVER", "").strip()):
+        return ""
+    option, value = selected or ("context", read_contexts_file().current)
+    return value if option == "context" else ""
 
 
 def read_response(raw: bytes, type_: type[T]) -> T:

@@ -25,13 +25,15 @@ _GROUP_OR_OTHERS = stat.S_IRWXG | stat.S_IRWXO
 class Context(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One remote node or cluster, and the credentials for it."""
 
-    hosts: tuple[str, ...]  # https://ADDRESS:PORT, of which the fastest is used; or a single ssh://… or unix://…
+    # https://ADDRESS:PORT, of which the fastest is used; or ssh://…, which are tried in turn; or a single unix://…
+    hosts: tuple[str, ...]
     ca: str = ""  # PEM
     token: str = ""
     expires_at: float | None = None  # Unix seconds, of the token; None: never, or unknown
     is_signed_in: bool = False  # the token is that of a person who signed in with an identity provider
     refresh_token: str = ""  # renews that token; empty: sign in again
     provider: str = ""  # with which the person signed in
+    last_host: str = ""  # the ssh://… that answered when another one did not; it is tried first
 
     def __repr__(self) -> str:
         return f"Context({', '.join(self.hosts)})"  # without the token
@@ -167,6 +169,12 @@ def store_authority(name: str, before_pem: str, authority_pem: str) -> None:
     with contextlib.suppress(ConfigError, NotFoundError), edit_contexts() as contexts:
         if (context := contexts.get(name)).ca == before_pem:
             contexts.put(name, msgspec.structs.replace(context, ca=authority_pem))
+
+
+def store_last_host(name: str, url: str) -> None:
+    """Let later commands try this server first. Raises nothing: without the note, they only take longer."""
+    with contextlib.suppress(ConfigError, NotFoundError), edit_contexts() as contexts:
+        contexts.put(name, msgspec.structs.replace(contexts.get(name), last_host=url))
 
 
 def check_name(name: str) -> None:

@@ -14,14 +14,14 @@ import subprocess
 import tempfile
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import IO
 from urllib.parse import unquote, urlsplit
 
 from zlayer import DEFAULT_SOCKET
 from zlayer.client.ssh_login import LOGIN_TIMEOUT_S, Login, Logins, SshAddress, end_process, last_message
 from zlayer.client.transport import CONNECT_TIMEOUT_S, user_header
-from zlayer.errors import ConfigError, ZlayerError
+from zlayer.errors import ConfigError, TimedOutError, UnreachableError, ZlayerError
 
 # An earlier command's login must answer in this time. It never does after a laptop slept or changed its network.
 KEPT_ANSWER_S = 2.0
@@ -71,6 +71,7 @@ class SshTransport:
         self._login: Login | None = None
         self._stderr: IO[bytes] | None = None
         self._is_forwarded = True
+        self.is_reached = True  # False: ssh logged in, but the last connection did not reach the node
         self._commands: list[subprocess.Popen[bytes]] = []  # that run in the login
 
     def open(self, timeout_s: float | None) -> socket.socket:
@@ -81,6 +82,7 @@ class SshTransport:
         """Connect, and send requests that may arrive twice. Finds or starts a login at the first call, and again when
         that has ended, for example after a laptop slept."""
         with self._lock:
+            self.is_reached = True
             if self._login is not None and not self._login.hold():
                 self._login.release()  # if another command has ended the login, running relays continue
                 self._login = None
@@ -89,7 +91,7 @@ class SshTransport:
             elif self._is_forwarded:
                 sock = _connect(self._login.api_path, requests)
             else:
-                sock, _ = self._start_relay(self._login, requests, LOGIN_TIMEOUT_S)
+                sock, self.is_reached = self._start_relay(self._login, requests, LOGIN_TIMEOUT_S)
         sock.settimeout(timeout_s)
         return sock
 
@@ -143,8 +145,8 @@ class SshTransport:
             sock.close()
         self._is_forwarded = False
         started_at = time.monotonic()
-        sock, is_ready = self._start_relay(login, requests, LOGIN_TIMEOUT_S)
-        if is_ready:
+        sock, self.is_reached = self._start_relay(login, requests, LOGIN_TIMEOUT_S)
+        if self.is_reached:
             login.note_relay(time.monotonic() - started_at)
         return sock
 
@@ -183,6 +185,56 @@ class SshTransport:
             near.close()
             raise
         return near, output.endswith(_READY)
+
+
+class SshServers:
+    """The API of the first of a cluster's servers that can be reached. It repeats no request that was sent."""
+
+    host = "localhost"
+    is_remote = True
+
+    def __init__(self, urls: Sequence[str], on_change: Callable[[str], None] = lambda _: None) -> None:
+        """`on_change` gets the URL of a server that replaces another one. Raises ConfigError."""
+        self._servers = {url: SshTransport(url) for url in urls}
+        self._on_change = on_change
+        self.where = urls[0]
+
+    def open(self, timeout_s: float | None) -> socket.socket:
+        """Connect through ssh."""
+        return self.open_with(b"", timeout_s)
+
+    def open_with(self, requests: bytes, timeout_s: float | None) -> socket.socket:
+        """As `SshTransport.open_with`. Stays with one server while it answers: it has this command's sessions."""
+        reasons = []
+        for url in sorted(self._servers, key=lambda url: url != self.where):
+            server = self._servers[url]
+            try:
+                sock = server.open_with(requests, timeout_s)
+            except (OSError, UnreachableError, TimedOutError) as exc:
+                reasons.append(f"{url}: {getattr(exc, 'why', '') or exc}")
+                continue
+            if server.is_reached:
+                if url != self.where:
+                    self.where = url
+                    self._on_change(url)
+                return sock
+            sock.close()
+            reasons.append(f"{url}: {server.advice()}")
+        fix = f"try it by hand: ssh {parse_ssh_url(self.where).destination}"
+        raise UnreachableError("no server of the cluster answers", why="; ".join(reasons), fix=fix)
+
+    def headers(self) -> dict[str, str]:
+        """As `SshTransport.headers`."""
+        return self._servers[self.where].headers()
+
+    def advice(self) -> str:
+        """Return the advice for the server in use."""
+        return self._servers[self.where].advice()
+
+    def close(self) -> None:
+        """Close the transports of all servers."""
+        for server in self._servers.values():
+            server.close()
 
 
 def end_logins(url: str) -> None:

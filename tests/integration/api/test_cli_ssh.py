@@ -159,3 +159,20 @@ async def test_a_host_with_another_key_gets_no_request(tmp_path: Path, sshd: Ssh
         with sshd.replaced():
             done = await zlayer(sshd, api, "status")
     assert (done.code, "ssh cannot log in" in done.err, "verification failed" in done.err) == (1, True, True), done
+
+
+async def test_a_context_turns_to_the_next_server_and_stays_there(tmp_path: Path, sshd: Sshd) -> None:
+    async with serving(tmp_path, controllers=False) as api:
+
+        async def run(*argv: str) -> Ended:
+            return await zlayer(sshd, api, program=("-m", "zlayer", *argv))
+
+        dead = [f"ssh://{NAME}:9", f"ssh://{NAME}{tmp_path}/stopped.sock"]  # no sshd; no zlayer
+        assert (await run("ctx", "add", "prod", *dead, f"ssh://{NAME}{api.socket}")).code == 0
+        assert (await run("get", "deployments")).code == 0
+        before = sshd.sessions()
+        assert ((await run("get", "deployments")).code, sshd.sessions()) == (0, before)
+        failed = await run("--host", ",".join(dead), "get", "deployments")
+        assert (failed.code, [f"{url}: " in failed.err for url in dead]) == (1, [True, True]), failed
+        assert "mixes kinds" in (await run("ctx", "add", "mixed", dead[0], "https://127.0.0.1:9")).err
+        assert (await run("ctx", "rm", "prod")).code == 0

@@ -16,7 +16,7 @@ from zlayer.cli.output import Rows, format_local_time, names_of, output_option, 
 from zlayer.cli.parameters import DURATION
 from zlayer.cli.public_address import api_places_from_here
 from zlayer.cli.remote.access import deployment_option, describe_rights, role_option
-from zlayer.client.address import read_authority, transport_to
+from zlayer.client.address import read_authority, split_urls, transport_to
 from zlayer.client.api_client import ApiClient, ApiError
 from zlayer.client.contexts import LOCAL, Context, Contexts, check_name, edit_contexts
 from zlayer.client.invitation import Invitation, fetch_authority, is_invitation, read_invitation, write_invitation
@@ -75,11 +75,13 @@ def add(name: str, source: tuple[str, ...], ca: str | None, is_used: bool, provi
     INVITATION is what `zlayer ctx invite` prints on the node; `-` reads it from standard input. URL is
     ssh://[USER@]HOST if you may log in there, or https://ADDRESS[:PORT] with --ca and a token in ZLAYER_TOKEN.
     Without a token you sign in through a browser, if the cluster has a provider for that (`zlayer sign-in`).
+    With the URLs of several servers of one cluster, commands use one that answers.
 
     \b
     Examples:
       zlayer ctx add prod zlc13Qp8b…
       zlayer ctx add lab ssh://root@lab.example
+      zlayer ctx add prod ssh://root@web-1 ssh://root@web-2 ssh://root@web-3
       zlayer ctx add ci https://192.0.2.10 --ca ca.pem
     """
     check_name(name)
@@ -250,10 +252,9 @@ def _parse_source(source: str, ca: str) -> Context:
             hosts=hosts, ca=fetch_authority(invitation), token=invitation.token, expires_at=invitation.expires_at
         )
     if source.partition("://")[0] in ("ssh", "unix"):
-        return Context(hosts=(source,))
-    return Context(
-        hosts=(api_url(*parse_api_url(source)),), ca=read_authority(ca), token=os.environ.get("ZLAYER_TOKEN", "")
-    )
+        return Context(hosts=split_urls(source))
+    hosts = tuple(api_url(*parse_api_url(url)) for url in split_urls(source))
+    return Context(hosts=hosts, ca=read_authority(ca), token=os.environ.get("ZLAYER_TOKEN", ""))
 
 
 def _must_sign_in(context: Context) -> bool:
