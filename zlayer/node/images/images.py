@@ -342,8 +342,10 @@ class Images:
         record = await self.find(name)
         if digest and (record is None or record.resolved != digest):
             record = await self.find(reference)
-        is_given = record is not None and (is_only_here or record.is_sent)
-        return ServerImage(digest=record.resolved, peer=address) if record is not None and is_given else None
+        if record is None:
+            return await self._peers.find_shipped(parsed)
+        is_given = is_only_here or record.is_sent
+        return ServerImage(digest=record.resolved, peer=address) if is_given else None
 
     async def is_only_on_this_machine(self, reference: str) -> bool:
         """Whether the image is in a folder of this machine, or in a registry that only this machine can reach.

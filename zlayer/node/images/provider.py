@@ -142,7 +142,7 @@ class ImageProvider:
             return remote
         if self._find_on_other_servers is not None and await is_on_other_machine(pinned):
             return await self._find_on_other_servers(exact_name(pinned), policy)
-        return None
+        return await self._peers.find_shipped(pinned)
 
     async def _approve(self, reference: Reference, key: str, credential: Login) -> None:
         """Check a stored image against the current image policy. Raises SignatureMissingError if the policy refuses

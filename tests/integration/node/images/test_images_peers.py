@@ -367,3 +367,17 @@ async def test_an_address_in_use_or_malformed_is_a_config_error(nodes: list[Path
         for address in (f"127.0.0.1:{port}", "127.0.0.1:x", "nowhere"):
             with pytest.raises(ConfigError, match="--peer-listen"):
                 await two.serve_peers(address)
+
+
+async def test_a_busy_server_gets_time_to_provide_a_shipped_image(
+    nodes: list[Paths], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transport, "NODE_TIMEOUT_S", 1e-6)
+    name = "zlayer.local/shop/web:1"
+    async with image_store(nodes[0]) as first, image_store(nodes[1]) as second:
+        address = f"127.0.0.1:{await first.serve_peers('127.0.0.1:0', serves_uploads=True)}"
+        second.set_servers(["127.0.0.1:1", address])
+        digest = await upload(first, name, tmp_path / "image")
+        for_worker = await second.find_for_node(f"{name}@{digest}", "if_not_present", "127.0.0.1:2")
+        assert for_worker == ServerImage(digest=digest, peer=address)
+        assert (await second.ensure(name, digest=digest)).digest == digest

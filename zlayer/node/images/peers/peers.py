@@ -7,15 +7,20 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from zlayer.base.aio import cancel_and_wait
 from zlayer.config import ImageLimits
 from zlayer.model.image import ServerImage, UploadedImage
 from zlayer.node.images.registry.transport import UPLOADED_PATH, Transport
 from zlayer.node.images.shared_tasks import in_thread
 from zlayer.node.images.storage.content import ContentStore
 from zlayer.node.images.storage.references import ReferenceIndex
+from zlayer.spec import Reference
+from zlayer.spec.reference import BUILT_REGISTRY
 
 if TYPE_CHECKING:
     from zlayer.node.images.peers.server import PeerServer
+
+BUSY_SERVER_S = 15.0
 
 
 class Peers:
@@ -82,6 +87,25 @@ class Peers:
         servers, path = self.servers, f"/v2/given/manifests/{digest}"
         responses = await asyncio.gather(*(self._transport.query_node(server, path) for server in servers))
         return [server for server, response in zip(servers, responses, strict=True) if response]
+
+    async def find_shipped(self, pinned: Reference) -> ServerImage | None:
+        """Return the first other server with an image of `zlayer ship`. Such an image has no other source, so a server
+        that was too slow for `newer_upload` gets more time."""
+        if pinned.registry != BUILT_REGISTRY or (digest := pinned.digest) is None:
+            return None
+
+        async def ask(server: str) -> ServerImage | None:
+            response = await self._transport.query_node(server, f"/v2/given/manifests/{digest}", BUSY_SERVER_S)
+            return ServerImage(digest=digest, peer=server) if response else None
+
+        questions = [asyncio.create_task(ask(server), name="image of another server") for server in self.servers]
+        try:
+            for question in asyncio.as_completed(questions):
+                if (found := await question) is not None:
+                    return found
+            return None
+        finally:
+            await cancel_and_wait(*questions)
 
     async def last_upload(self, key: str) -> UploadedImage | None:
         """Return the last image that users uploaded under this name, here or to another server; None: there is none,

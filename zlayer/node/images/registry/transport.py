@@ -127,11 +127,13 @@ class Transport:
         first = self._hosts_at((address,))
         return (*(host for host in self._peers if host not in first), *first)
 
-    async def query_node(self, address: str, path: str, **query: str) -> bytes:
+    async def query_node(self, address: str, path: str, timeout_s: float | None = None, /, **query: str) -> bytes:
         """Return a short response of the node at `host:port`; empty: it has none, or is unreachable."""
         url = URL(f"http://{address}{path}").with_query(query)
         try:
-            async with self._get_session().get(url, timeout=aiohttp.ClientTimeout(total=NODE_TIMEOUT_S)) as response:
+            async with self._get_session().get(
+                url, timeout=aiohttp.ClientTimeout(total=timeout_s or NODE_TIMEOUT_S)
+            ) as response:
                 self._timed_out.pop(address, None)
                 return await read_whole(response, MAX_NODE_RESPONSE_BYTES) if response.ok else b""
         except TimeoutError:
