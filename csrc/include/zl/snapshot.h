@@ -31,6 +31,8 @@
 #define ZL_CACHE_VERSION 1u
 /* Version of ZL_ENDPOINT_NO_BUFFERING and _NO_SHEDDING. Builds without them refuse a snapshot that has one. */
 #define ZL_SWITCHES_VERSION 1u
+/* Version of ZL_LISTENER_UNREADY. Builds without it refuse a snapshot that has it. */
+#define ZL_UNREADY_VERSION 1u
 
 /* Limits for input from outside. The sizes are about ten times the needs of the largest planned node. */
 #define ZL_SNAPSHOT_MAX_BYTES        (UINT64_C(64) << 20) /* a supervisor maps two snapshots while it replaces one */
@@ -137,6 +139,7 @@ enum {
     ZL_LISTENER_FREEBIND = 1, /* IP_FREEBIND: the address may not exist yet (a service's virtual address) */
     ZL_LISTENER_TLS = 2,      /* HTTP only: every connection starts with a ClientHello */
     ZL_LISTENER_PROXY_IN = 8, /* connections from `prefixes` start with a PROXY protocol header; others are closed */
+    ZL_LISTENER_UNREADY = 32, /* /.zlayer/ready fails, so that load balancers avoid this node */
 };
 
 /* struct: '<16sHBBIIIIIIIII8x' = 64 bytes. Unique by family, address, port, and whether it is UDP.

@@ -54,10 +54,16 @@ struct sender {
 /* For health checks of load balancers: answered on the node's own addresses for any host, before routes and redirects.
  * A node that shuts down accepts no connections, which tells a load balancer as well. */
 static const struct zl_str HEALTH_PATH = ZL_STR_INIT("/.zlayer/health");
+static const struct zl_str READY_PATH = ZL_STR_INIT("/.zlayer/ready");
 
 static bool is_public_listener(const struct zl_thread *t, const struct zl_client *c) {
     return t->routing == NULL || c->listener->index == ZL_LISTENER_NONE ||
            (t->routing->snapshot.listeners[c->listener->index].flags & ZL_LISTENER_FREEBIND) == 0;
+}
+
+static bool wants_visitors(const struct zl_thread *t, const struct zl_client *c) {
+    return t->routing != NULL && c->listener->index != ZL_LISTENER_NONE &&
+           (t->routing->snapshot.listeners[c->listener->index].flags & ZL_LISTENER_UNREADY) == 0;
 }
 
 /* --- describe the request --- */
@@ -467,6 +473,10 @@ void zl_exchange_route_request(struct zl_thread *t, struct zl_exchange *x, struc
     }
     if (zl_str_eq(r->path, HEALTH_PATH) && is_public_listener(t, c)) {
         zl_exchange_reply(t, x, ZL_REPLY_HEALTHY);
+        return;
+    }
+    if (zl_str_eq(r->path, READY_PATH) && is_public_listener(t, c)) {
+        zl_exchange_reply(t, x, wants_visitors(t, c) ? ZL_REPLY_HEALTHY : ZL_REPLY_UNREADY);
         return;
     }
     const struct zl_snapshot_route *route = NULL;

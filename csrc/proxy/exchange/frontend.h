@@ -43,6 +43,7 @@ enum zl_reply {
     ZL_REPLY_HOLD_TIMEOUT,
     ZL_REPLY_ASLEEP,  /* 200 for a monitoring probe, which does not wake a sleeping service */
     ZL_REPLY_HEALTHY, /* 200 for a load balancer that checks this node */
+    ZL_REPLY_UNREADY, /* 503 for that load balancer */
     ZL_REPLY_FORBIDDEN,
     ZL_REPLY_UNAUTHORIZED,
     ZL_REPLY_AUTH_DOWN, /* the auth service that must let the request pass does not respond */

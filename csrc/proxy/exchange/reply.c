@@ -78,6 +78,7 @@ static const struct zl_reply_text ANSWERS[] = {
     [ZL_REPLY_AUTH_DOWN] =
         {502, "Bad Gateway",
          "{\"error\":\"auth-unreachable\",\"message\":\"The service that checks logins does not respond.\"}\n", ""},
+    [ZL_REPLY_UNREADY] = {503, "Service Unavailable", "{\"status\":\"not-ready\"}\n", "Cache-Control: no-store\r\n"},
     [ZL_REPLY_HEALTHY] = {200, "OK", "{\"status\":\"ok\"}\n", "Cache-Control: no-store\r\n"},
 };
 
@@ -113,6 +114,7 @@ enum zl_reason zl_reply_reason(enum zl_reply refusal) {
     case ZL_REPLY_MISDIRECTED:      return ZL_REASON_FORBIDDEN;
     case ZL_REPLY_ASLEEP:
     case ZL_REPLY_HEALTHY:
+    case ZL_REPLY_UNREADY:
     case ZL_REPLY_CUSTOM:           return ZL_REASON_NONE; /* a successful response */
     case ZL_REPLY_NO_ROUTE:         return ZL_REASON_NO_ROUTE;
     case ZL_REPLY_BODY_TOO_LARGE:   return ZL_REASON_BODY_TOO_LARGE;

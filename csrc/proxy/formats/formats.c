@@ -27,16 +27,18 @@ static const struct format {
     {"long-rules", ZL_LONG_RULES_VERSION},
     {"cache", ZL_CACHE_VERSION},
     {"switches", ZL_SWITCHES_VERSION},
+    {"unready", ZL_UNREADY_VERSION},
 };
 enum {
     COUNT = sizeof FORMATS / sizeof *FORMATS,
-    NAMES = COUNT - 7,
+    NAMES = COUNT - 8,
     HIDDEN,
     RULES,
     BACKENDS,
     LONG_RULES,
     CACHE,
-    SWITCHES
+    SWITCHES,
+    UNREADY
 };
 
 int zl_formats_text(char *out, size_t capacity) {
@@ -68,6 +70,13 @@ static bool has_switches(const struct zl_snapshot *s) {
     return false;
 }
 
+static bool is_unready(const struct zl_snapshot *s) {
+    for (uint32_t i = 0; i < zl_snapshot_count(s, ZL_SECTION_LISTENERS); i++)
+        if ((s->listeners[i].flags & ZL_LISTENER_UNREADY) != 0)
+            return true;
+    return false;
+}
+
 const char *zl_formats_find_unsupported(const char *text, const struct zl_snapshot *served) {
     bool needs_names = served != NULL && !zl_snapshot_suits_first_release(served);
     bool needs_hidden = served != NULL && zl_snapshot_has_hidden_paths(served);
@@ -76,10 +85,11 @@ const char *zl_formats_find_unsupported(const char *text, const struct zl_snapsh
     bool needs_long_rules = served != NULL && zl_snapshot_has_long_rules(served);
     bool needs_cache = served != NULL && zl_snapshot_find_cache(served) != NULL;
     bool needs_switches = served != NULL && has_switches(served);
+    bool needs_unready = served != NULL && is_unready(served);
     for (int i = 0; i < COUNT; i++)
         if ((i != SWITCHES || needs_switches) && (i != CACHE || needs_cache) && (i != LONG_RULES || needs_long_rules) &&
             (i != BACKENDS || needs_backends) && (i != NAMES || needs_names) && (i != HIDDEN || needs_hidden) &&
-            (i != RULES || needs_rules) && !supports_format(text, &FORMATS[i]))
+            (i != RULES || needs_rules) && (i != UNREADY || needs_unready) && !supports_format(text, &FORMATS[i]))
             return FORMATS[i].name;
     return NULL;
 }

@@ -68,8 +68,9 @@ enum zl_link_traits {
     ZL_LINK_CONFINED = 2, /* in STATE: the worker's system calls are filtered */
     /* libssl carries the TLS records, because the worker was started with --tls-records libssl */
     ZL_LINK_TLS_LIBSSL = 4,
-    ZL_LINK_TLS_REFUSED = 8, /* libssl carries the TLS records, because our own record layer failed its self-test */
-    ZL_LINK_SWITCHES = 16,   /* reads snapshots with ZL_SWITCHES_VERSION */
+    ZL_LINK_TLS_REFUSED = 8,    /* libssl carries the TLS records, because our own record layer failed its self-test */
+    ZL_LINK_SWITCHES = 16,      /* reads snapshots with ZL_SWITCHES_VERSION */
+    ZL_LINK_READS_UNREADY = 32, /* the same for ZL_UNREADY_VERSION */
 };
 
 enum {

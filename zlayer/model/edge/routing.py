@@ -155,6 +155,7 @@ class Routing(msgspec.Struct, frozen=True, kw_only=True):
     unreached: tuple[str, ...] = ()  # virtual addresses that no container of the node can reach; added by the agent
     # replicas of this node to which the data plane may connect from a client's address; added by the agent
     transparent: frozenset[AllocationId] = frozenset()
+    is_ready: bool = True  # False: `/.zlayer/ready` fails; set by the agent
 
 
 class LeftOut(msgspec.Struct, frozen=True, kw_only=True):

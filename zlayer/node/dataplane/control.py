@@ -74,6 +74,11 @@ class Reply(msgspec.Struct, frozen=True):
         return bool(self.worker_flags & layout.CONTROL_WORKER_SWITCHES)
 
     @property
+    def reads_unready(self) -> bool:
+        """Whether supervisor and worker read snapshots that let `/.zlayer/ready` fail."""
+        return bool(self.worker_flags & layout.CONTROL_WORKER_READS_UNREADY)
+
+    @property
     def has_own_records(self) -> bool:
         """Whether the worker itself encrypts TLS 1.3 records; otherwise libssl does."""
         is_refused = bool(self.worker_flags & layout.CONTROL_WORKER_TLS_REFUSED)

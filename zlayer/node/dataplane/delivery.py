@@ -68,6 +68,7 @@ class Delivery:
         self._takes_names = True  # whether the running data plane accepts a snapshot with DNS names
         self._takes_details = True  # the same for what `without_backend_details` removes
         self._takes_switches = True  # the same for `without_switches`
+        self._reads_unready = True  # the same for `Routing.is_ready`
         self._sent: object = None  # what is served, as `_content` returns it; None: unknown
         self.applied: RoutingApplied | None = None
         self.allocation_slots: dict[AllocationId, list[int]] = {}
@@ -79,9 +80,10 @@ class Delivery:
         """Set what the next call delivers."""
         self.routing, self._certificates, self._names = routing, certificates, names
 
-    def reset(self, *, is_first: bool, takes_switches: bool = True) -> None:
+    def reset(self, *, is_first: bool, takes_switches: bool = True, reads_unready: bool = True) -> None:
         """Forget what is served, because another supervisor runs. `is_first`: it is the first release's."""
         self._takes_switches = takes_switches
+        self._reads_unready = reads_unready
         self._sent = None
         self._is_first = is_first
         self._takes_names = self._takes_details = not is_first
@@ -156,7 +158,7 @@ class Delivery:
         return layout.SNAPSHOT_MAX_LISTENERS - 2 * len(self._names.listen)
 
     def _content(self, routing: Routing) -> object:
-        return routing.listeners, routing.transparent, self._certificates, self._names
+        return routing.listeners, routing.transparent, routing.is_ready, self._certificates, self._names
 
     async def _send_with_details(self, routing: Routing, counters: Counters) -> Reply:
         """Send the snapshot; without details of backends if the data plane is too old for them."""
@@ -234,6 +236,8 @@ class Delivery:
             routing = without_backend_details(routing)
         if not self._takes_switches:
             routing = without_switches(routing)
+        if not self._reads_unready:
+            routing = msgspec.structs.replace(routing, is_ready=True)
         if self._is_first:  # which refuses fields that it does not know
             routing, local_range = for_first_release(routing), ""
         backends, endpoints = backends_by_key(routing), endpoints_by_key(routing)

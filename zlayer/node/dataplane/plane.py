@@ -410,7 +410,7 @@ class DataPlane:
         self._reply, self._descriptor = reply, descriptor
         self._counters = Counters(descriptor)
         is_first = reply.tls_records == 0  # only the first release's does not report this
-        self._delivery.reset(is_first=is_first, takes_switches=reply.takes_switches)
+        self._delivery.reset(is_first=is_first, takes_switches=reply.takes_switches, reads_unready=reply.reads_unready)
         await asyncio.to_thread(self.watcher.attach, self._folder)
         if self._buffer_folder is not None:
             await asyncio.to_thread(buffer_files.offer_folder, self._folder, self._buffer_folder)

@@ -113,6 +113,7 @@ class _Writer:
         backends = backends_by_key(routing)
         self._local_allocations = _find_local(backends.values(), local_range)
         self._transparent = routing.transparent
+        self._public_flags = 0 if routing.is_ready else layout.LISTENER_UNREADY
         self._backend_index = self._add_backends(backends, backend_slots)
         self._prefixes: dict[tuple[str, ...], tuple[int, int]] = {}
         self._hosts: dict[object, tuple[Listener, tuple[int, int, int, int]]] = {}
@@ -247,7 +248,7 @@ class _Writer:
             (route,) = listener.routes
             only_route, counts = self._add_route(route, is_tcp=listener.kind == "tcp"), (0, 0, 0, 0)
         address, family = _address(listener.address)
-        flags = layout.LISTENER_FREEBIND if listener.internal else 0
+        flags = layout.LISTENER_FREEBIND if listener.internal else self._public_flags
         flags |= layout.LISTENER_TLS if listener.tls else 0
         flags |= layout.LISTENER_PROXY_IN if listener.proxy_in else 0
         kind, certificate = _KINDS[listener.kind], layout.SNAPSHOT_NONE

@@ -692,6 +692,16 @@ async def test_a_load_balancer_can_check_the_health_of_the_data_plane(plane: Pla
     assert [request.target for request in up.requests] == ["/.zlayer/health"]
 
 
+async def test_only_the_readiness_check_fails_on_a_node_that_wants_no_visitors(plane: Plane) -> None:
+    async with http_backend() as up:
+        for is_ready, status in ((True, 200), (False, 503), (True, 200)):
+            plane.apply(msgspec.structs.replace(routing(plane.port, route(backend(up.port))), is_ready=is_ready))
+            requests = (
+                b"GET %b HTTP/1.1\r\nHost: a\r\n\r\n" % path for path in (b"/.zlayer/ready", b"/.zlayer/health", b"/")
+            )
+            assert [(await ask(plane.port, request)).status for request in requests] == [status, 200, 200]
+
+
 async def test_timeouts_end_requests(plane: Plane) -> None:
     silence = asyncio.Event()
 
