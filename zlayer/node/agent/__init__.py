@@ -7,6 +7,7 @@ from zlayer.node.agent.data.client_commands_core import open_prompt, print_dump,
 from zlayer.node.agent.data.dumps_core import count_keys, describe_table, find_method
 from zlayer.node.agent.data.node_data import NodeData, fetch_state, list_snapshots
 from zlayer.node.agent.data.node_upgrades import NodeUpgrades
+from zlayer.node.agent.data.restic import lock_as
 from zlayer.node.agent.data.restic_core import WRONG_PASSWORD
 from zlayer.node.agent.data.snapshots_core import Snapshot, select_visible
 from zlayer.node.agent.data.target_images import TargetImages
@@ -45,6 +46,7 @@ __all__ = [
     "find_unknown_volumes",
     "list_formers",
     "list_snapshots",
+    "lock_as",
     "open_prompt",
     "print_dump",
     "print_login",

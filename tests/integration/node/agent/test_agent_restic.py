@@ -204,3 +204,19 @@ async def test_a_sparse_file_is_restored_with_its_holes(tmp_path: Path) -> None:
     assert restored.stat().st_blocks * 512 < 9 << 20  # restic's last part of a file has up to 8 MiB
     assert restored.stat().st_mtime_ns == file.stat().st_mtime_ns
     assert hash(restored.read_bytes()) == hash(file.read_bytes())
+
+
+@pytest.mark.root
+async def test_only_its_own_node_takes_a_lock_for_stale(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(restic_module, "_as_node", [])
+    restic, locks = Restic(repository(str(tmp_path / "shop")), tmp_path / "cache"), tmp_path / "shop" / "locks"
+    restic_module.lock_as("first")
+    await restic.prepare(may_create=True)
+    async with restic.save("a.dump", ()) as saving:
+        await saving.write(bytes(4 << 20))  # more than the pipe takes, so restic has its lock
+        os.kill(saving._child.pid, signal.SIGKILL)  # on another machine, its PID would not exist either
+        await saving._child.wait()
+    for node, left in (("second", 1), ("first", 0)):
+        restic_module.lock_as(node)
+        await restic.prepare()
+        assert len(list(locks.iterdir())) == left

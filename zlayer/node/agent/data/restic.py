@@ -6,11 +6,14 @@ Address, password and credentials are in its environment, because arguments can 
 import asyncio
 import contextlib
 import fcntl
+import hashlib
 import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
+import sys
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from pathlib import Path
@@ -83,6 +86,25 @@ _STORED = re.compile(r"\(([\d.]+) ([KMGT]?i?B) +stored\)")  # missing before res
 
 # By address. Two tasks that replace a password at the same time would remove each other's keys
 _replacing: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+_as_node: list[str] = []  # precedes restic's command, see `lock_as`
+# Not every distribution has hostname(1). Python ignores SIGPIPE, and restic would inherit that.
+_SET_HOST = (
+    "import _signal, _socket, os, sys; _socket.sethostname(sys.argv[1]); "
+    "_signal.signal(_signal.SIGPIPE, _signal.SIG_DFL); os.execvp(sys.argv[2], sys.argv[2:])"
+)
+
+
+def lock_as(node: str) -> None:
+    """Let each restic of this process run in a UTS namespace, with the node's ID in its host name.
+
+    restic removes a lock with its own host name if the PID does not exist, so two machines of one name would prune each
+    other's running backups. The machine's ID distinguishes a restored server from its original.
+    """
+    machine = socket.gethostname().encode()
+    with contextlib.suppress(OSError):
+        machine += Path("/etc/machine-id").read_bytes()
+    name = f"{node[:50]}-{hashlib.sha256(machine).hexdigest()[:8]}"
+    _as_node[:] = ("unshare", "--uts", sys.executable, "-I", "-S", "-c", _SET_HOST, name)
 
 
 class Stored(msgspec.Struct, frozen=True):
@@ -302,7 +324,7 @@ class ResticProcess:
             if self._has_output:
                 self._output, stdout = _create_pipe(stack, is_read=True)
             self._child = Child(
-                (*PREFIX, *self._argv),
+                (*PREFIX, *_as_node, *self._argv),
                 stdin=stdin,
                 stdout=stdout,
                 stderr=self._text,
