@@ -58,6 +58,7 @@ class AddressChecks:
         self._config = config
         self._changed: Wakeup = cache.changed(tables.deployments)
         self._checks: dict[str, tuple[bool, ...]] = {}  # the last checks of each address, oldest first
+        self._resting: set[str] = set()  # addresses of drained nodes, until they answer after `undrain`
         self._report = AddressReport(at=0.0, answers={})
 
     async def turn(self) -> None:
@@ -69,6 +70,14 @@ class AddressChecks:
         nodes = self._cache.snapshot(self._tables.nodes).values()
         addresses = choose_addresses({record.value.id: record.value.mesh_hosts for record in nodes})
         await self._check(tuple(addresses))
+        drained = {record.value.id for record in nodes if record.value.is_drained}
+        for address in self._resting & self._checks.keys():  # a planned reboot does not count against the address
+            self._checks[address] = self._checks[address][-1:] * CHECKS
+        self._resting = {
+            address
+            for address, checks in self._checks.items()
+            if addresses[address] in drained or (address in self._resting and not checks[-1])
+        }
         answers = {address: is_answering(checks) for address, checks in self._checks.items()}
         now = self._clock.now()
         if answers != self._report.answers or now - self._report.at >= REPORT_EVERY_S:

@@ -63,7 +63,9 @@ class HostRecords:
         self._is_due = Wakeup()
         self._written: object = None  # what the records follow from, besides the served addresses
         self._changed = cache.changed(tables.deployments)
-        self._reported = cache.changed(tables.dns_reports, tables.dns_hosts, tables.deployments, tables.secrets)
+        self._reported = cache.changed(
+            tables.dns_reports, tables.dns_hosts, tables.deployments, tables.secrets, tables.nodes
+        )
 
     async def follow(self) -> None:
         """Decide which addresses are served, every 5 s and after a new report, host or zone."""
@@ -75,11 +77,13 @@ class HostRecords:
         now = self._clock.now()
         owners = await self._owners()
         answers = merge_answers(self._reports(now), owners)
+        drained = {address for address, node in owners.items() if self._is_drained(node)}
+        unready = {address for address, node in owners.items() if self._is_unready(node)}
         is_first = not self._states
         for version, separator in ((4, "."), (6, ":")):
             of_version = {address: answer for address, answer in answers.items() if separator in address}
             before = self._states.get(version) or self._stored_state(separator)
-            state = self._states[version] = follow_health(before, of_version, now)
+            state = self._states[version] = follow_health(before, of_version, now, drained, unready)
             if state.served != before.served and not is_first:
                 self._is_due.notify()
                 await self._record_changes(before.served, state.served, owners)
@@ -87,6 +91,14 @@ class HostRecords:
         if is_first or self._written != self._inputs() or any(record.value.is_due for record in records):
             self._is_due.notify()
         await self._reported.wait(STEP_S)
+
+    def _is_drained(self, node: str) -> bool:
+        record = self._cache.find(self._tables.nodes, node).value
+        return record is not None and record.is_drained
+
+    def _is_unready(self, node: str) -> bool:
+        stats = self._cache.find(self._tables.stats, node).value
+        return (node,) in self._cache.snapshot(self._tables.outages) if stats is None else stats.is_arriving
 
     def _inputs(self) -> tuple[frozenset[str], tuple[str, ...]]:
         """Return the hosts with `dns: auto`, and the known zones."""
@@ -163,12 +175,13 @@ class HostRecords:
                 changes, delegations = await self._plan_changes(zone, domain, hosts, wanted)
                 failures = await zone.change(changes) if changes else {}
                 left = await _read_after_failure(zone, sorted(failures))
+                ttls_s = await _read_ttls(zone, changes)
         except (ZlayerError, DnsError, TimeoutError) as exc:
             text = str(exc) or f"{domain} could not be changed within {CHANGE_TIMEOUT_S:.0f} s"
             return all([await self._store(host, error=text) for host in hosts])
         changed = {change.name for change in changes}
         for host in sorted(changed - failures.keys()):
-            await self._store(host, addresses=tuple(sorted(wanted)), found=wanted)
+            await self._store(host, addresses=tuple(sorted(wanted)), found=wanted, ttl_s=ttls_s.get(host))
             log.info("DNS records changed", extra={"host": host, "addresses": sorted(wanted)})
         for host, text in failures.items():
             await self._store(host, found=left.get(host), error=text)
@@ -214,15 +227,18 @@ class HostRecords:
         others: tuple[str, ...] = (),
         error: str = "",
         is_finished: bool = True,
+        ttl_s: float | None = None,
     ) -> bool:
         """Store the state of a host. Return whether it is good.
 
         `found`: the host's records in the zone, if they were read. `is_finished` False: changes follow, so the last
-        error and an operator's request stay.
+        error and an operator's request stay. `ttl_s`: of the records, if it was read.
         """
         before = self._stored(host)
         addresses = before.addresses if addresses is None else addresses
         present = before.present if found is None else found
+        now = self._clock.now()
+        cached = {**before.cached_until, **dict.fromkeys(before.present, now + max(ttl_s or 0.0, before.ttl_s))}
         record = DnsHostRecord(
             host=host,
             addresses=addresses,
@@ -231,6 +247,8 @@ class HostRecords:
             error=error if is_finished else before.error,
             is_due=before.is_due and not is_finished,
             epoch=before.epoch,
+            ttl_s=ttl_s or before.ttl_s,
+            cached_until={address: at for address, at in cached.items() if address not in present and at > now},
         )
         if record != before:
             await self._cache.write(self._tables, (), (self._tables.dns_hosts.op_put(host, record),))
@@ -243,6 +261,8 @@ class HostRecords:
     async def _record_changes(self, before: frozenset[str], served: frozenset[str], owners: Mapping[str, str]) -> None:
         for address in sorted(before ^ served):
             kind, text = ("dns-added", "answers") if address in served else ("dns-removed", "does not answer")
+            if address not in served and self._is_drained(owners.get(address, "")):
+                text = "is drained"
             await self._record_event(kind, f"{address} ({self._name(owners.get(address))}) {text}")
 
     def _name(self, node: str | None) -> str:
@@ -273,6 +293,16 @@ async def _find_delegations(zone: Zone, hosts: Sequence[str]) -> Mapping[str, st
                 if text := await zone.explain_delegation(host):
                     delegations[host] = text
     return delegations
+
+
+async def _read_ttls(zone: Zone, changes: Sequence[RecordChange]) -> Mapping[str, float]:
+    """Return the TTL of the changed hosts, as far as the name servers answer. A provider may have raised it."""
+    ttls_s: dict[str, float] = {}
+    with contextlib.suppress(DnsError, TimeoutError):
+        async with asyncio.timeout(DELEGATION_TIMEOUT_S):
+            for host, kind in sorted({(change.name, change.kind) for change in changes}):
+                ttls_s[host] = max(await zone.read_ttl(host, kind), ttls_s.get(host, 0.0))
+    return ttls_s
 
 
 async def _read_after_failure(zone: Zone, hosts: Sequence[str]) -> Mapping[str, frozenset[str]]:

@@ -17,7 +17,7 @@ from zlayer.control.dns_zones.provider_messages import (
     Reply,
     Request,
 )
-from zlayer.control.dns_zones.queries import PORT, explain_delegation, read_first_answer, read_texts
+from zlayer.control.dns_zones.queries import PORT, explain_delegation, query, read_first_answer, read_texts
 from zlayer.errors import NotFoundError, ProcessFailedError
 from zlayer.model.edge.dns_zones import HostedZone, ProviderView, RecordChange
 
@@ -52,6 +52,13 @@ class ProviderZone:
         servers = await self._find_name_servers()
         values = await asyncio.gather(*(read_texts(addresses, name) for addresses in servers.values()))
         return dict(zip(servers, values, strict=True))
+
+    async def read_ttl(self, name: str, kind: str) -> int:
+        """Return the TTL of a name's records in seconds, from the first name server that answers; 0: not known."""
+        for address in (address for own in (await self._find_name_servers()).values() for address in own):
+            with contextlib.suppress(DnsError):
+                return max((record.ttl for record in await query(address, PORT, name, kind)), default=0)
+        return 0
 
     async def read_cname(self, name: str) -> str:
         """Return the target of a name's CNAME record, from the first name server that answers; empty: it has none."""

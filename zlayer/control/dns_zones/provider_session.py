@@ -12,9 +12,8 @@ from lexicon._private.discovery import load_provider_module
 from lexicon.config import ConfigResolver
 
 from zlayer.control.dns_zones.records_core import HOST_KINDS, normalize_value
-from zlayer.model.edge.dns_zones import HostedZone, RecordChange, RecordKind
+from zlayer.model.edge.dns_zones import TTL_S, HostedZone, RecordChange, RecordKind
 
-TTL_S = 60
 _GANDI_MIN_TTL_S = 300
 # Providers that call the zone's own name @ while dns-lexicon sends an empty name.
 _WITH_AT_SIGN = {"azure", "digitalocean", "gandi", "godaddy", "hetzner", "namecheap", "netcup", "transip"}

@@ -5,7 +5,7 @@ which also removes a node that is up and down every few seconds. It returns afte
 """
 
 import ipaddress
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from typing import TypeAlias
 
 import msgspec
@@ -39,6 +39,7 @@ class AddressHistory(msgspec.Struct, frozen=True):
 
     good_since: float | None = None  # None: it does not answer
     returns: int = 0  # how often it was served again after a removal
+    was_drained: bool = False  # its absence was planned, so it returns without a wait
 
 
 class ServedAddresses(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,16 +50,27 @@ class ServedAddresses(msgspec.Struct, frozen=True, kw_only=True):
     removed_at: float = float("-inf")
 
 
-def follow_health(state: ServedAddresses, answers: Answers, now: float) -> ServedAddresses:
-    """Return the next state. `answers` has the addresses of all nodes.
+def follow_health(
+    state: ServedAddresses,
+    answers: Answers,
+    now: float,
+    drained: Set[str] = frozenset(),
+    unready: Set[str] = frozenset(),
+) -> ServedAddresses:
+    """Return the next state. `answers` has the addresses of all nodes; `unready` those of silent and arriving nodes.
 
-    At most one address is removed per minute, and only while another one answers: so the last record stays, and all
-    records stay when every node is down or the checks themselves do not work. The address of a node that has left the
-    cluster is removed at once.
+    At most one failing address is removed per minute, and only while another one answers: so the last record stays, and
+    all records stay when every node is down or the checks themselves do not work. The address of a node that has left
+    the cluster is removed at once. So is that of a drained node, unless it is the last good one.
     """
     served = frozenset(state.served & answers.keys())
+    alive = frozenset(address for address, answer in answers.items() if answer is not False)
+    good = alive - drained - unready
     if not served:  # the first round, or all nodes were replaced
-        served = frozenset(address for address, answer in answers.items() if answer is not False) or frozenset(answers)
+        served = good or alive or frozenset(answers)
+    elif not served & (alive - drained):
+        substitutes = good if good or served & alive else alive - unready
+        served |= {address for address in substitutes if answers[address]}
     histories = {}
     for address, answer in answers.items():
         history = state.histories.get(address, AddressHistory())
@@ -67,9 +79,14 @@ def follow_health(state: ServedAddresses, answers: Answers, now: float) -> Serve
             good_since = now if history.good_since is None else history.good_since
         returns = history.returns
         wait_s = RETURN_S * 2 ** min(returns, MAX_DOUBLINGS)
-        if address not in served and good_since is not None and now - good_since >= wait_s:
+        if address in good and history.was_drained:
+            served |= {address}
+        elif address in good - served and good_since is not None and now - good_since >= wait_s:
             served, returns = served | {address}, returns + 1
-        histories[address] = AddressHistory(good_since, returns)
+        was_drained = address in drained or (history.was_drained and address not in served)
+        histories[address] = AddressHistory(good_since, returns, was_drained)
+    if served & good:
+        served -= drained
     removed_at = state.removed_at
     failing = sorted(address for address in served if answers[address] is False)
     if failing and now - removed_at >= REMOVAL_PAUSE_S and any(answers[address] for address in served):

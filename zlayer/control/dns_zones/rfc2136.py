@@ -14,9 +14,8 @@ from zlayer.control.dns_zones import records_core
 from zlayer.control.dns_zones.errors import DnsError
 from zlayer.control.dns_zones.queries import exchange, explain_delegation, query, read_texts, read_values
 from zlayer.control.dns_zones.records_core import HOST_KINDS, explain_missed_change, format_host_record, wildcards_above
-from zlayer.model.edge.dns_zones import DnsZone, RecordChange
+from zlayer.model.edge.dns_zones import TTL_S, DnsZone, RecordChange
 
-TTL_S = 60
 _FUDGE_S = 300  # how far the clocks may differ (RFC 8945 §10)
 _TSIG, _NONE, _ANY = 250, 254, 255
 _DATA = {"TXT": TXT, "A": A, "AAAA": AAAA, "CNAME": CNAME}
@@ -72,6 +71,10 @@ class Rfc2136:
             is_ambiguous = answers[host] and any(answers[host] <= answers[name] for name in wildcards[host])
             records[host] = answers[host] if not is_ambiguous or await self._is_in_use(host) else frozenset()
         return records
+
+    async def read_ttl(self, name: str, kind: str) -> int:
+        """Return the TTL of a name's records in seconds; 0: it has none."""
+        return max((record.ttl for record in await query(self._zone.server, self._zone.port, name, kind)), default=0)
 
     async def _is_in_use(self, name: str) -> bool:
         """Return whether a name has records. Unlike a query, a prerequisite matches no wildcard (§1.1.3, §2.4.4)."""

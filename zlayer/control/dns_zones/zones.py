@@ -57,6 +57,9 @@ class Zone(Protocol):
     async def explain_delegation(self, name: str) -> str:
         """Return which zone below this one contains a name, as a message; empty: none does."""
 
+    async def read_ttl(self, name: str, kind: str) -> int:
+        """Return the TTL of a name's records in seconds; 0: not known."""
+
     async def read_cname(self, name: str) -> str:
         """Return the target of a name's CNAME record; empty: it has none."""
 

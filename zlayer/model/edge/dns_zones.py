@@ -12,6 +12,7 @@ from typing import Literal, TypeAlias
 import msgspec
 
 SECRET_PREFIX = "zlayer/dns/"  # noqa: S105  # a name, not a value
+TTL_S = 60  # of the records that zlayer writes
 ALGORITHMS = ("hmac-sha256", "hmac-sha384", "hmac-sha512")
 UNUSED = "no endpoint with `dns: auto` has this host any more, so its records stay as they are"  # a host's `error`
 RecordKind: TypeAlias = Literal["TXT", "A", "AAAA", "CNAME"]
@@ -78,6 +79,8 @@ class DnsHostRecord(msgspec.Struct, frozen=True, kw_only=True):
     is_due: bool = False  # an operator has let zlayer change `others`, and that is not finished
     epoch: int = 0  # of the cluster; after a restore, `addresses` may belong to the cluster that was backed up
     missing: tuple[str, ...] = ()  # the addresses that the zone does not have yet
+    ttl_s: float = TTL_S  # as the name servers reported it at the last change
+    cached_until: dict[str, float] = {}  # removed addresses, with the end of their TTL in Unix seconds
 
     @property
     def present(self) -> tuple[str, ...]:

@@ -134,3 +134,29 @@ def test_private_addresses_are_for_clusters_without_public_ones() -> None:
 )
 def test_only_own_records_are_changed(wanted: str, found: str, written: str, plan: RecordPlan) -> None:
     assert plan_records(wanted, found, written) == plan
+
+
+def test_a_drained_address_leaves_at_once_and_returns_at_once() -> None:
+    state, up = ServedAddresses(served=frozenset("ab")), {"a": True, "b": True}
+    for now in range(0, 40, 10):  # planned absences do not prolong the wait
+        state = follow_health(state, up, now, drained={"a"})
+        assert state.served == {"b"}
+        state = follow_health(state, up | {"a": False}, now + 1)
+        state = follow_health(state, up, now + 2, unready={"a"})
+        assert state.served == {"b"}
+        state = follow_health(state, up, now + 3)
+        assert state.served == {"a", "b"}
+
+
+def test_the_last_good_address_stays_although_it_is_drained() -> None:
+    state = ServedAddresses(served=frozenset("ab"))
+    assert follow_health(state, {"a": True, "b": False}, 0.0, drained={"a"}).served == {"a"}
+    assert "a" in follow_health(state, {"a": True, "b": True}, 0.0, drained={"a"}, unready={"b"}).served
+    assert follow_health(state, {"a": True, "b": True}, 0.0, drained={"a", "b"}).served == {"a", "b"}
+
+
+def test_a_waiting_address_returns_at_once_if_no_listed_one_serves() -> None:
+    state = ServedAddresses(served=frozenset("a"))
+    assert follow_health(state, {"a": False, "b": True}, 0.0).served == {"b"}
+    assert follow_health(state, {"a": True, "b": True}, 0.0, drained={"a"}).served == {"b"}
+    assert follow_health(state, {"a": False, "b": True}, 0.0, drained={"b"}).served == {"b"}
