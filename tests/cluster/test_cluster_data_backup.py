@@ -73,20 +73,31 @@ def test_a_database_on_a_worker_is_backed_up_and_restored_there(tmp_path: Path) 
 
 
 @pytest.mark.timeout(900)
-def test_the_database_of_a_worker_that_is_lost_for_good_is_restored_on_the_server(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_released", [False, True])
+def test_the_database_of_a_worker_that_is_lost_for_good_is_restored_on_the_server(
+    tmp_path: Path, is_released: bool
+) -> None:
     with database_on_a_worker(tmp_path) as cluster:
         server, worker = cluster.machines
         sql(cluster, "insert into orders values (7)")
         server.zlayer("backup", "create", "shop/db")
         worker.stop_server()
         worker.uninstall()
+        server.wait(lambda: server.node_states()["node-2"] != "ready", "the end of its lease")
+        silent = server.zlayer("restore", "--all", check=False)
+        assert silent.returncode == 1
+        assert all(choice in silent.stderr for choice in ("zlayer node confirm", "zlayer node rm node-2 --force"))
         server.zlayer("node", "rm", "node-2", "--force", "--yes")
-        server.zlayer("node", "label", "node-1", "disk=ssd")
         skipped = server.zlayer("restore", "--all", check=False)
-        assert (skipped.returncode, "zlayer volume release shop/data" in skipped.stderr) == (1, True)
-        server.zlayer("volume", "release", "shop/data", "--yes")
-        server.wait(lambda: sql(cluster, "select 1") == "1", "the empty database", 120)
-        server.zlayer("restore", "shop/db", "--yes", timeout_s=300)
+        assert (skipped.returncode, "lacks label disk=ssd" in skipped.stderr) == (1, True), skipped
+        server.zlayer("node", "label", "node-1", "disk=ssd")
+        if is_released:
+            server.zlayer("volume", "release", "shop/data", "--yes")
+            server.wait(lambda: sql(cluster, "select 1") == "1", "the empty database", 120)
+            server.zlayer("restore", "shop/db", "--yes", timeout_s=300)
+        else:
+            server.zlayer("restore", "--all", timeout_s=300)
+            assert server.zlayer("events", "shop/db").stdout.count("on node-1: ") == 1  # no start without the data
         server.wait(lambda: sql(cluster, "select n from orders") == "7", "the restored row", 60)
 
 

@@ -148,6 +148,22 @@ async def remove_data_backups(
 
 
 @post(
+    "/api/v1/deployments/{name:str}/services/{service:str}/restore/prepare",
+    status_code=204,
+    tags=["Backups"],
+    responses=problems(400, 404, 409),
+    opt={"role": "admin"},
+)
+async def prepare_restore(name: FromPath[str], service: FromPath[str], deps: Deps, request: Caller) -> None:
+    """Bind a service's volumes whose node was removed to another node, and keep their services stopped until a restore.
+
+    409 if a standby on a remaining node has the data, or no node can take the service.
+    """
+    await deps.data.volumes.rebind_lost(name, service)
+    log_write(request, "prepare-restore", name, service=service)
+
+
+@post(
     "/api/v1/data-backups/{name:str}/refresh",
     status_code=200,
     tags=["Backups"],
@@ -365,6 +381,7 @@ DATA_ROUTES: tuple[Any, ...] = (
     find_changes,
     create_data_backup,
     remove_data_backups,
+    prepare_restore,
     refresh_data_backups,
     verify_data_backup,
     restore_data,

@@ -144,7 +144,7 @@ def _verify(client: ApiClient, name: str, request: ProofRequest) -> None:
     is_flag=True,
     help="Also restore files into host folders that have some. Replaced files move to a subfolder.",
 )
-@click.option("--all", "is_all", is_flag=True, help="Every service that `zlayer backup restore` left without its data.")
+@click.option("--all", "is_all", is_flag=True, help="Every service whose data was on a lost server or a removed node.")
 @click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask.")
 def restore(
     name: str | None,

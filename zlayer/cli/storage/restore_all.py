@@ -1,9 +1,9 @@
-"""`zlayer restore --all`: restores and starts the services that `zlayer backup restore` left without their data."""
+"""`zlayer restore --all`: restores and starts the services whose data was on a lost server or a removed node."""
 
 import contextlib
 import itertools
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from graphlib import TopologicalSorter
 from http import HTTPStatus
 from urllib.parse import quote
@@ -38,12 +38,12 @@ SILENT_STATES = ("unknown", "lost", "gone")
 
 def restore_all(client: ApiClient) -> bool:
     """Restore the newest backup or moment of each service that waits for its data. Return whether all are ready."""
-    waiting, previews = {}, set()
+    previews = {listed.name for listed in client.deployments() if listed.environment == PREVIEW}
+    inherited, refused = _prepare_lost(client, previews)
+    waiting = {}
     for listed in client.deployments():
-        if listed.environment == PREVIEW:
-            previews.add(listed.name)
         try:
-            names = find_waiting(client, listed.name)
+            names = [name for name in find_waiting(client, listed.name) if f"{listed.name}/{name}" not in refused]
         except ApiError as exc:
             if exc.status != HTTPStatus.NOT_FOUND:
                 raise
@@ -54,15 +54,8 @@ def restore_all(client: ApiClient) -> bool:
             fix = f"zlayer down {listed.name}, and then: zlayer ship --preview"
             click.echo(f"{listed.name} is a preview, and has no backups. To make it again: {fix}", err=True)
     known = {f"{deployment}/{name}" for deployment, names in waiting.items() for name in names}
-    failed = 0
-    for view in client.get("/api/v1/volumes", list[VolumeView]):
-        for name in set(view.services) - known if view.problem == NODE_REMOVED else ():
-            if name.partition("/")[0] in previews:
-                continue
-            failed += 1
-            fix = f"zlayer volume release {view.name}, and when the service runs: zlayer restore {name}"
-            click.echo(f"{name} is not restored: the node of its volume was removed. Type: {fix}", err=True)
-    if not waiting and not failed:
+    failed = len(refused)
+    if not (waiting or inherited or failed):
         click.echo("no service waits for its data")
     started = {
         f"{deployment}/{name}": data
@@ -70,6 +63,7 @@ def restore_all(client: ApiClient) -> bool:
         for name, data in _restore_deployment(client, deployment, names)
     }
     failed += len(known) - len(started)
+    started |= {name: "the data of its standby" for name in inherited if name not in known}
     started_at = time.monotonic()
     for name, data in started.items():  # only now: a service may need one that was restored after it
         if problem := _wait_until_ready(client, name, started_at):
@@ -81,6 +75,57 @@ def restore_all(client: ApiClient) -> bool:
             click.echo(f"{name} runs with {data}")
     _print_other_data(client)
     return not failed
+
+
+def _prepare_lost(client: ApiClient, previews: Container[str]) -> tuple[list[str], list[str]]:
+    """Let the services of removed nodes' volumes wait for their data. Return those whose standby has taken over,
+    and those that cannot be restored now; print why."""
+    silent = {node.name for node in client.nodes() if node.state in SILENT_STATES}
+    copies = {one.runs_as for one in read_standbys(client)}
+    volumes = {
+        name: view
+        for view in client.get("/api/v1/volumes", list[VolumeView])
+        if view.problem == NODE_REMOVED or view.node in silent
+        for name in view.services
+        if name not in copies and name.partition("/")[0] not in previews
+    }
+    inherited, refused = [], []
+    for name, view in sorted(volumes.items()):
+        try:
+            if view.node in silent:
+                raise ConflictError(
+                    f"it is not restored: its volume is on {view.node}, which does not report, but may still serve",
+                    fix=f"start the machine, and type there if it asks for that: {CONFIRM}; if it is lost "
+                    f"for good: zlayer node rm {view.node} --force. Then repeat this",
+                )
+            if _await_takeover(client, name, view.name, silent):
+                inherited.append(name)
+            else:
+                deployment, _, service = name.partition("/")
+                client.raw("POST", service_path(deployment, service, "/restore/prepare"), body={})
+        except (ApiError, ConflictError) as exc:
+            refused.append(name)
+            if isinstance(exc, ApiError) and exc.status == HTTPStatus.NOT_FOUND:  # the server has an earlier release
+                fix = f"zlayer volume release {view.name}, and when the service runs: zlayer restore {name}"
+                click.echo(f"{name} is not restored: the node of its volume was removed. Type: {fix}", err=True)
+            else:
+                click.echo(f"{name}: {exc}", err=True)
+    return inherited, refused
+
+
+def _await_takeover(client: ApiClient, name: str, volume: str, silent: Container[str]) -> bool:
+    """Wait while a standby may replace a volume of a removed node, and return whether it has."""
+    deadline = time.monotonic() + TAKEOVER_S
+    while standby := next((one for one in read_standbys(client) if one.service == name and not one.volumes), None):
+        if any(
+            one.name == volume and one.problem != NODE_REMOVED
+            for one in client.get("/api/v1/volumes", list[VolumeView])
+        ):
+            return True
+        if standby.state in ("waiting", "building") or standby.node in silent or time.monotonic() > deadline:
+            break
+        time.sleep(1.0)
+    return False
 
 
 def _print_other_data(client: ApiClient) -> None:

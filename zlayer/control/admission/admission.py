@@ -444,10 +444,13 @@ class Admission:
         """
         await self._change(f"node {node}", lambda stored: operator_actions.give_up_node(stored, node))
 
-    async def drain_node(self, node: NodeId, *, drained: bool) -> None:
+    async def drain_node(self, node: NodeId, *, drained: bool, is_forced: bool = False) -> None:
         """Drain a node: its replicas move to other nodes and it gets no new ones. `drained` False: it takes replicas
         again.
 
         Raises NotFoundError.
         """
-        await self._change(f"node {node}", lambda stored: operator_actions.drain_node(stored, node, drained=drained))
+        await self._change(
+            f"node {node}",
+            lambda stored: operator_actions.drain_node(stored, node, drained=drained, is_forced=is_forced),
+        )

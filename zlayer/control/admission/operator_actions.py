@@ -21,7 +21,8 @@ from zlayer.model.name_lists import first_names
 from zlayer.model.node import OutageRecord
 from zlayer.model.records import Decision, DeploymentRecord, PauseRecord, RolloutRecord, ScaleRecord, decided
 from zlayer.model.storage.data import WITHOUT_DATA
-from zlayer.store import Operation, absent, check_unclaimed, service_key, unchanged, views_of
+from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
+from zlayer.store import Operation, Record, absent, check_unclaimed, replica_views, service_key, unchanged, views_of
 
 START = "zlayer start"  # the reason that a started service records
 
@@ -308,8 +309,15 @@ def _change_rollouts(
     )
 
 
-def drain_node(stored: StoredState, node: NodeId, *, drained: bool) -> Change[None]:
-    """Drain a node, so that its replicas move to other nodes, or let it take replicas again. Raises NotFoundError."""
+def waiting_scale(former: ScaleRecord | None, now: float) -> ScaleRecord:
+    """Scale a service to 0 like `zlayer stop`, so that `zlayer start` restores its number of replicas."""
+    count = (former.wanted or former.stopped) if former is not None else 0
+    return ScaleRecord(wanted=0, by="operator", reason=WITHOUT_DATA, at=now, stopped=count)
+
+
+def drain_node(stored: StoredState, node: NodeId, *, drained: bool, is_forced: bool = False) -> Change[None]:
+    """Drain a node, so that its replicas move to other nodes, or let it take replicas again. Raises NotFoundError,
+    and unless `is_forced`, ConflictError while a database is on its way there: it could not start."""
     stored_node = stored.find(stored.tables.nodes, node)
     if stored_node.value is None:
         raise NotFoundError(f"there is no node {node}", fix="zlayer get node")
@@ -318,6 +326,12 @@ def drain_node(stored: StoredState, node: NodeId, *, drained: bool) -> Change[No
     )
     if changed == stored_node.value:
         return Change(answer=None)
+    standbys = stored.cache.snapshot(stored.tables.standbys).values() if drained and not is_forced else ()
+    if arriving := next((one for one in standbys if _is_arriving(stored, one, node)), None):
+        raise ConflictError(
+            f"{stored_node.value.name} is not drained: {'/'.join(arriving.key)} is taking over there",
+            fix="repeat this when the database runs; to leave it stopped: --force",
+        )
     kind = "node-drained" if drained else "node-undrained"
     text = "its replicas move to other nodes, and it gets no new ones" if drained else "it takes replicas again"
     why = f"{stored_node.value.name}: {text}"
@@ -327,6 +341,19 @@ def drain_node(stored: StoredState, node: NodeId, *, drained: bool) -> Change[No
         writes=[stored.tables.nodes.op_put(node, changed)],
         decisions=[Decision(at=stored.now, kind=kind, deployment="", message=why)],
     )
+
+
+def _is_arriving(stored: StoredState, standby: Record[StandbyRecord], node: NodeId) -> bool:
+    """Return whether a standby on the node takes over, or has done so and its service has no replica there yet."""
+    if standby.value.state in TAKING_OVER:
+        return standby.value.node == node
+    moves = (one.value for one in stored.cache.snapshot(stored.tables.volume_moves).values())
+    started = {
+        name.lower() for move in moves if (move.target, move.state) == (node, "starting") for name in move.services
+    }
+    views = replica_views(stored.cache, stored.tables).get((standby.key[0], standby.key[1]), ())
+    is_placed = any(view.allocation.node == node and view.allocation.desired != "stopped" for view in views)
+    return "/".join(standby.key).lower() in started and not is_placed
 
 
 def give_up_node(stored: StoredState, node: NodeId) -> Change[None]:

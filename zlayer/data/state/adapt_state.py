@@ -13,11 +13,11 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.base.mounts import find_mount, read_mounts
 from zlayer.config import Config
+from zlayer.control.admission.operator_actions import waiting_scale
 from zlayer.data.backups.data_core import unprotected_services
 from zlayer.data.databases.major_upgrades_core import READER
 from zlayer.data.state.rehearsal import leave_production
 from zlayer.data.state.succession import Succession
-from zlayer.data.volumes.lost_data import waiting_scale
 from zlayer.model.allocation import Allocation, AllocationStatus, ExitRecord
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.ids import AllocationId, NodeId

@@ -14,12 +14,6 @@ from zlayer.model.storage.volumes import VolumeKey
 from zlayer.store import Operation, Tables, WatchCache, service_key
 
 
-def waiting_scale(former: ScaleRecord | None, now: float) -> ScaleRecord:
-    """Scale a service to 0 like `zlayer stop`, so that `zlayer start` restores its number of replicas."""
-    count = (former.wanted or former.stopped) if former is not None else 0
-    return ScaleRecord(wanted=0, by="operator", reason=WITHOUT_DATA, at=now, stopped=count)
-
-
 def is_waiting(cache: WatchCache, tables: Tables, deployment: str, service: str) -> bool:
     """Return whether the service stays stopped until it has its data."""
     scale = cache.find(tables.scale, *service_key(deployment, service)).value

@@ -10,7 +10,8 @@ from collections.abc import Collection, Set
 import msgspec
 
 from zlayer.base.clock import Clock
-from zlayer.data.volumes.lost_data import find_users, waiting_scale
+from zlayer.control.admission.operator_actions import waiting_scale
+from zlayer.data.volumes.lost_data import find_users
 from zlayer.errors import ConflictError, NotServedError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import MeasureVolumes, ShiftFormer, SurveyVolumes

@@ -9,6 +9,7 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.data.volumes.removed_nodes import RemovedVolumes
 from zlayer.data.volumes.running_services import RunningServices
 from zlayer.data.volumes.volume_views import VolumeViews
 from zlayer.errors import ConflictError, NotFoundError, StoreError, TimedOutError
@@ -309,6 +310,10 @@ class Volumes(VolumeViews):
             decision = Decision(at=self._clock.now(), kind="volume", deployment=key[0], message=event)
             writes.append(self._tables.op_put_decision(decision))
         await self._cache.write(self._tables, (unchanged(volumes.store_key(key), revision),), writes)
+
+    async def rebind_lost(self, deployment: str, service: str) -> None:
+        """See `RemovedVolumes.rebind`."""
+        await RemovedVolumes(self._tables, self._cache, self._clock, self._config, deployment).rebind(service)
 
     async def release(self, name: str) -> VolumeView:
         """Unbind a volume from its node: the next replica that uses it may go to any node.
