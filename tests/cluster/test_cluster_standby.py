@@ -260,3 +260,19 @@ def test_a_standby_takes_over_from_one_of_several_servers(tmp_path: Path) -> Non
         assert not Path(f"/proc/{replica['pid']}").exists()
         lost.start()
         server.wait(lambda: standby(cluster)["node"] == lost.name, "the new standby", 90)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_only_a_forced_drain_stops_a_database_whose_standby_is_not_ready(tmp_path: Path) -> None:
+    with database_with_standby(tmp_path, 3) as cluster:
+        server = cluster.server
+        server.wait(lambda: standby_state(cluster) == "streaming", "the standby", 60)
+        home = server.replicas("shop/db")[0]["node"]
+        next(worker for worker in cluster.workers if worker.name != home).unplug()
+        server.wait(lambda: standby_state(cluster) == "interrupted", "the standby's absence", 60)
+        late = server.zlayer("node", "drain", home, "--yes", "--timeout", "5s", check=False)
+        assert (late.returncode, "its standby cannot take over yet" in late.stderr) == (124, True), late
+        assert sql(cluster, "insert into orders values (1) returning n") == "1"
+        server.zlayer("node", "drain", home, "--force")
+        assert sql(cluster, "select 1") == "failed"

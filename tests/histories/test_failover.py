@@ -43,7 +43,7 @@ def in_world(layout: str = "two workers", *, is_synchronous: bool = True):
     return decorate
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(12), 18, 78])
 def test_a_random_history_keeps_the_promises(seed: int) -> None:
     run(make_history(seed))
 
@@ -170,3 +170,67 @@ async def test_a_takeover_suggests_no_copy_from_before_it(world, roles) -> None:
         fixes.add((await world.read_standby())["fix"])
     assert [fix for fix in fixes if "--former" in fix] == []
     assert "zlayer why shop/db" in fixes
+
+
+async def await_primary(world, name: str) -> None:
+    deadline = world.now() + 300
+    while [machine.name for machine, *_ in world.list_databases()] != [name]:
+        assert world.now() < deadline, f"the database does not reach {name}"
+        await asyncio.sleep(0.5)
+
+
+@in_world("three servers")
+async def test_a_second_drain_waits_for_the_next_standby(world, roles) -> None:
+    begun_at = world.now()
+    await world.drain(roles["primary"])
+    await await_primary(world, roles["standby"])
+    assert (await world.read_standby())["state"] != "streaming"
+    await world.drain(roles["standby"])
+    await await_primary(world, roles["spare"])
+    await asyncio.sleep(30)
+    assert longest_pause_s(world.acks, roles["spare"], begun_at, world.now()) < 15
+    assert not (await settle(world))[1]
+
+
+@in_world("three servers")
+async def test_a_drain_replaces_a_standby_on_a_drained_node(world, roles) -> None:
+    begun_at = world.now()
+    await world.drain(roles["standby"])
+    await asyncio.sleep(30)
+    await world.drain(roles["primary"])
+    await await_primary(world, roles["spare"])
+    assert longest_pause_s(world.acks, roles["spare"], begun_at, world.now()) < 15
+
+
+@in_world("two machines")
+async def test_a_drain_stops_a_database_that_no_other_node_could_take(world, roles) -> None:
+    await world.drain(roles["standby"])
+    await world.drain(roles["primary"])
+    await asyncio.sleep(30)
+    assert not list(world.list_databases())
+
+
+@in_world("three servers")
+async def test_the_prediction_for_three_healthy_servers_promises_an_end_of_each_outage(world, roles) -> None:
+    said = {role: await world.predict(roles[role]) for role in ("primary", "standby", "spare")}
+    assert all(one["down_s"] is not None and not one["may_lose_commits"] for own in said.values() for one in own)
+    assert [[one["text"] for one in own if one["subject"] == "shop/db"] for own in said.values()] == [
+        ["shop/db fails over in about 20 s, and loses no commit"],
+        ["shop/db continues without its standby; commits pause for up to 25 s"],
+        [],
+    ]
+    await world.power_off(roles["spare"])
+    assert all(one["down_s"] is None for one in await world.predict(roles["primary"]))
+
+
+@in_world("three servers")
+async def test_a_drain_of_the_standby_during_its_takeover_stops_no_database(world, roles) -> None:
+    begun_at = world.now()
+    await world.drain(roles["primary"])
+    while (await world.read_standby())["state"] != "switching":
+        await world.cache.changed(world.tables.standbys).wait()
+    for _ in range(100):  # as the command does after a refusal
+        await world.drain(roles["standby"])
+        await asyncio.sleep(0.2)
+    await await_primary(world, roles["spare"])
+    assert longest_pause_s(world.acks, roles["spare"], begun_at, world.now()) < 15

@@ -18,8 +18,8 @@ from rig.waiting import DEADLINE_S, wait_until
 from zlayer.config import StoreLimits
 from zlayer.control.members.command_core import MemberFiles, build_command, initial_member
 from zlayer.control.members.credentials import client_tls, make_authority, renew_certificate, write_authority
-from zlayer.control.members.versions_core import EtcdProgram, read_version
 from zlayer.model.cluster import MemberRecord
+from zlayer.model.etcd_versions_core import EtcdProgram, read_version
 from zlayer.model.ids import NodeId
 from zlayer.store.etcd import EtcdClient, EtcdStore, create_store
 from zlayer.store.etcd import messages_pb2 as pb

@@ -32,7 +32,7 @@ from zlayer.model.orders import NodeOrders, Upstream
 from zlayer.model.security.certificates import NodeCertificates, SealedCertificates
 from zlayer.model.security.registry_secrets import SealedCredential
 from zlayer.model.security.secrets import SealedSecret
-from zlayer.node.agent import Agent, NodeData, NodeEvents
+from zlayer.node.agent import Agent, NodeData, NodeEvents, lock_as
 from zlayer.node.builds import NodeBuilds
 from zlayer.node.dataplane import DataPlane, DataPlaneCollector, Event, WorkerChecks
 from zlayer.node.history import HistoryRecorder
@@ -104,6 +104,7 @@ def build_node(
     async def make_room(need_bytes: int) -> None:
         await agent.image_collector.make_room(need_bytes)
 
+    lock_as(record.id)
     guard = DiskGuard(paths.data, make_room)
     images = Images(
         paths,
@@ -155,6 +156,7 @@ def build_node(
         note_orders=note_orders,
         unreached_nodes=mesh.unreached,
     )
+    agent.stats.is_arriving = lambda: mesh.is_arriving
     history = HistoryRecorder(paths.history, dataplane, clock, agent.stats.latest_usage, agent.machine.read_average)
     dataplane.watcher.subscribe(lambda event: _handle_event(event, agent, dataplane, note_missing, wake_replica))
     traces = None
@@ -279,6 +281,7 @@ def run_node(node: Node, group: asyncio.TaskGroup, shutdown: Shutdown) -> None:
         "neighbours": node.mesh.follow,
         "spare space": lambda: _take_spare_space(node),
         "mesh": node.mesh.repair,
+        "arrival": lambda: node.mesh.arrive(node.agent.note_arrival),
         "mesh sizes": node.mesh.measure,
     }
     if node.traces is not None:

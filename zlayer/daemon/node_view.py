@@ -8,7 +8,7 @@ from zlayer.base.disk_space import describe_full_disk
 from zlayer.base.firewall_ports import describe_closed_ports
 from zlayer.daemon.node import Node
 from zlayer.model.api import NodeView
-from zlayer.model.node import NodeCheck
+from zlayer.model.node import ARRIVING, NodeCheck
 from zlayer.model.platform import this_platform
 from zlayer.model.problems import DOWNTIME
 
@@ -16,7 +16,7 @@ UNSTORED_S = 30.0  # how long a server fails to store its own reports before tha
 LEAST_DOWNTIME_S = 120.0  # a planned reboot takes less
 DOWNTIME_SHOWN_S = 900.0
 # Servers find these themselves, in more detail: by the reports' other fields, or once for the whole cluster
-_NOT_REPORTED = ("disk", "listeners", "backups", "notifications", "server")
+_NOT_REPORTED = ("disk", "listeners", "backups", "notifications", "server", "arrival")
 
 
 def view_of(node: Node, *, first: Mapping[str, str], certificates: str) -> NodeView:
@@ -25,6 +25,8 @@ def view_of(node: Node, *, first: Mapping[str, str], certificates: str) -> NodeV
     agent = node.agent
     applied = agent.applied
     checks = {**first, "agent": "ok" if applied is not None else "no orders were applied yet"}
+    if node.mesh.is_arriving:
+        checks["arrival"] = ARRIVING
     is_ready = all(check == "ok" for check in checks.values()) and not agent.routing_problem
     if agent.routing_problem:
         checks["routing"] = agent.routing_problem

@@ -248,6 +248,13 @@ class JoinRoute(msgspec.Struct, frozen=True, array_like=True):
     is_in_main_table: bool
 
 
+SERVER_PORTS = (JOIN_PORT, LINK_PORT, STORE_PORT, PEER_PORT)
+OPEN_SERVER_PORTS = (
+    f"open {', '.join(f'{port}/tcp' for port in SERVER_PORTS)} and {MESH_PORT}/udp between the servers, or give them a "
+    "private network; then repeat the command"
+)
+
+
 class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A request to join the cluster, with data about the machine."""
 
@@ -268,6 +275,8 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     former_pem: str = ""  # certificate of the machine as a former node; the request then uses the same key
     etcd: str = ""  # for a server: version of the installed etcd
     routes: tuple[JoinRoute, ...] = ()  # of other programs, which may take the cluster's addresses
+    # for a server: the token's hosts, best first, and whether the machine reaches all ports of a server there
+    reached: dict[str, bool] = {}
 
     def __repr__(self) -> str:
         return f"JoinRequest({self.name!r})"

@@ -1,13 +1,16 @@
 """Bodies of the API about the cluster: join tokens and nodes."""
 
+from collections.abc import Sequence
 from typing import Literal
 
 import msgspec
 
+from zlayer.errors import ConflictError
 from zlayer.model.editions import FIRST, Editions
 from zlayer.model.machine import MachineUsage
 
 TOKEN_LIFE_S = 86400.0
+_SHOWN_VOLUMES = 5
 
 NodeRole = Literal["server", "worker"]
 
@@ -53,9 +56,9 @@ NodeState = Literal["joined", "ready", "behind", "unknown", "lost", "gone"]
 class NodeSummary(msgspec.Struct, frozen=True, kw_only=True):
     """A node of the cluster, as its servers see it.
 
-    joined: it has never connected. behind: its proxy does not apply the newest routing. unknown: it does not report.
-    lost: it has not reported for so long that its replicas are replaced. gone: after even longer, so it has certainly
-    stopped its singletons.
+    joined: it has never connected. behind: its proxy does not apply the newest routing, or it has just started and
+    does not reach all other nodes yet. unknown: it does not report. lost: it has not reported for so long that its
+    replicas are replaced. gone: after even longer, so it has certainly stopped its singletons.
     """
 
     name: str
@@ -89,6 +92,41 @@ class NodeDetails(msgspec.Struct, frozen=True, kw_only=True):
     volumes: tuple[str, ...] = ()  # volumes whose data is on the node
     # problems of the node's proxy: ports in use by other programs, endpoints that are not served
     problems: tuple[str, ...] = ()
+    switching: tuple[str, ...] = ()  # databases that a drain hands over to their standbys, as DEPLOYMENT/SERVICE
+    only_volumes: tuple[str, ...] = ()  # the `volumes` whose data no standby or primary on another node can continue
+
+
+def check_no_only_data(node: str, volumes: Sequence[str]) -> None:
+    """Raise ConflictError if the removal of a node would give up these volumes."""
+    if volumes:
+        more = len(volumes) - _SHOWN_VOLUMES
+        raise ConflictError(
+            f"node {node} has the only data of {len(volumes)} volumes",
+            why=", ".join(volumes[:_SHOWN_VOLUMES]) + (f" and {more} more" if more > 0 else ""),
+            fix=f"zlayer volume move {volumes[0]} NODE; or give it up: zlayer volume release {volumes[0]}; "
+            "or decide later, with --force",
+        )
+
+
+DependentKind = Literal["quorum", "service", "room", "volume", "standby", "image", "host"]
+
+
+class Dependent(msgspec.Struct, frozen=True, kw_only=True):
+    """Something that suffers if one node fails."""
+
+    kind: DependentKind
+    subject: str  # DEPLOYMENT/SERVICE, or the name of a volume or host; empty for the quorum
+    text: str
+    fix: str = ""
+    down_s: float | None = None  # the longest expected interruption; None: until the node returns
+    may_lose_commits: bool = False
+    is_leaving: bool = False  # zlayer is about to end this dependency
+    left_s: float = 0.0  # of a host: the rest of its removed record's TTL
+
+    @property
+    def line(self) -> str:
+        """The text with its remedy."""
+        return f"{self.text}. Try: {self.fix}" if self.fix else self.text
 
 
 class LeaderMove(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,3 +162,4 @@ class ClusterView(msgspec.Struct, frozen=True, kw_only=True):
     authority_until: float = 0.0
     # which servers lack uploaded images; then the loss of a server can stop a service, whatever `may_fail` says
     missing_images: str = ""
+    dependents: dict[str, tuple[Dependent, ...]] = {}  # by the name of each node that reports; only on request

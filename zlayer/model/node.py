@@ -1,5 +1,6 @@
 """Records about nodes: properties (`nodes/N`), outages (`outages/N`) and measurements (`stats/N`)."""
 
+from collections.abc import Container, Iterable
 from typing import Literal
 
 import msgspec
@@ -15,6 +16,7 @@ from zlayer.model.editions import Editions
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.machine import MachineUsage
 
+ARRIVING = "it has just started, and does not reach all other nodes yet"
 ARCHITECTURE_LABEL = "zlayer.arch"  # set by the node: its processor as named in image indexes, for example arm64
 
 
@@ -60,6 +62,21 @@ def describe_mismatch(node: NodeRecord, placement: Placement) -> str:
         if label != value:
             return f"lacks label {name}={value}" + (f": its {name} is {label}" if label is not None else "")
     return ""
+
+
+def list_standby_nodes(
+    service: Service, home: NodeId, nodes: Iterable[NodeRecord], gone: Container[NodeId]
+) -> list[NodeRecord]:
+    """Return the nodes to which a database on `home` could switch over, once its standby runs there. While there is
+    one, a drain does not stop the database. `gone`: the nodes that an operator has declared lost."""
+    if service.standby is None or not service.standby.is_streaming:
+        return []
+    return [
+        node
+        for node in nodes
+        if node.id != home and node.id not in gone and not (node.is_drained or node.is_cordoned or node.service)
+        if not describe_mismatch(node, service.placement)
+    ]
 
 
 class OutageRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -138,6 +155,7 @@ class NodeStats(msgspec.Struct, frozen=True, kw_only=True):
     checks: tuple[NodeCheck, ...] = ()  # only those that fail
     failing: tuple[FailingEndpoint, ...] | None = ()  # None: the node has not watched the requests for long enough
     failing_paths: tuple[FailingPath, ...] = ()
+    is_arriving: bool = False  # the machine has just started or joined, and does not reach all other nodes yet
 
     @property
     def shown(self) -> str:

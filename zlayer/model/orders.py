@@ -60,6 +60,8 @@ class NodeOrders(msgspec.Struct, frozen=True, kw_only=True):
     # earlier release sent the orders.
     declared: tuple[tuple[str, str], ...] | None = None
     versions: tuple[DeploymentVersion, ...] = ()
+    drained: tuple[NodeId, ...] = ()
+    silent: tuple[NodeId, ...] = ()  # nodes that do not report
 
 
 class Upstream(Protocol):

@@ -268,3 +268,13 @@ def test_a_link_for_other_machines_is_read_only(instance: Instance) -> None:
     assert ask(f"{place}/ui/") == "200"
     assert ask(f"{place}/api/v1/deployments") == "200"
     assert ask("-X", "POST", f"{place}/api/v1/node/drain") == "403"
+
+
+async def test_the_nodes_page_shows_what_a_failure_would_do(shared: Instance, tmp_path: Path) -> None:
+    shared.deploy(deployment("shop", files=service("web:v1", volumes=[{"name": "up", "target": "/up"}])))
+    with linked(shared) as link:
+        async with browsing(tmp_path) as browser:
+            await browser.resize(*SIZES[0])
+            await open_page(browser, link, "#/nodes")
+            await browser.until("document.body.innerText.includes('shop/files is down until the node returns')")
+            assert await browser.run("document.documentElement.scrollWidth <= innerWidth")

@@ -247,3 +247,32 @@ def test_the_source_replaces_another_build_only_when_it_compiles(tmp_path: Path,
         assert re.search(r"web-1 +ready", laptop.zlayer("node", "ls").text)
         again = laptop.add(place)
         assert (again.code, "installing" in again.text) == (0, False), again.text
+
+
+@pytest.mark.long
+def test_a_further_server_is_checked_first_and_then_known_to_the_laptop(tmp_path: Path, laptop: Laptop) -> None:
+    place = f"ubuntu@{NET}.2"
+    with Systemd(tmp_path, is_installed=False) as first, Systemd(tmp_path, is_installed=False) as second:
+        laptop.connect(first, 1, "web-1")
+        laptop.connect(second, 2, "web-2")
+        run(second, "useradd -m -p '*' ubuntu; echo 'ubuntu ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ubuntu")
+        run(first, "mkdir -p /etc/zlayer; echo 'api_listen: 0.0.0.0' >/etc/zlayer/config.yaml")
+        assert laptop.add(f"root@{NET}.1").code == 0
+        for server in (first, second):
+            run(server, f"nft '{CLOSED.replace('3669 reject', '3673 drop')}'")
+            assert "does not reach the other server at 3673/tcp" in laptop.add(place, "--server", answer="y").text
+            run(server, "nft delete table inet closed")
+        run(first, "printf '#!/bin/sh\\necho etcd Version: 3.9.0' >/usr/local/bin/etcd; chmod +x /usr/local/bin/etcd")
+        assert "use the same distribution" in laptop.add(place, "--server", answer="y").text
+        run(first, "rm /usr/local/bin/etcd")
+        assert "does not share its state" in laptop.zlayer("cluster", "status").text
+
+        done = laptop.add(place, "--server", answer="y")
+        assert done.code == 0, done.text
+        assert laptop.add(f"root@{NET}.1").code == 0
+        assert f"{NET}.2:3669" in laptop.zlayer("ctx", "invite").text
+        run(first, "systemctl stop zlayer")
+        assert json.loads(laptop.zlayer("get", "node", "-o", "json").text)["node"] == "web-2"
+        run(first, "systemctl start zlayer")
+        done = laptop.zlayer("node", "rm", "web-2", "--yes")
+        assert (done.code, place in laptop.zlayer("ctx", "ls").text) == (0, False), done.text

@@ -168,6 +168,9 @@ class RealWorld(World):
     async def read_standby(self) -> dict[str, Any]:
         return next(iter(self._get("standbys")), {})
 
+    async def predict(self, name: str) -> list[dict[str, Any]] | None:
+        return (self._get("cluster?dependents=true") or {}).get("dependents", {}).get(name)
+
     async def find_roles(self) -> dict[str, str]:
         if self._is_drained:
             self._is_drained = None in [self.type("node", "undrain", name) for name in self.names]

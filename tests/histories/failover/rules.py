@@ -3,6 +3,7 @@
 import abc
 import asyncio
 import dataclasses
+import itertools
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -13,6 +14,7 @@ from zlayer.config import NodeLimits
 
 THAW_S = 2.0  # a singleton or an asynchronous primary may run so long after its frozen machine continues
 SETTLE_S = 600.0
+UNNOTICED_S = 10.0  # a pause of this length is no interruption
 LOSSES = ("power_off", "isolate", "freeze")
 FAULTS = (*LOSSES, "reboot", "cut_pair", "kill_control", "restart_control")
 
@@ -60,6 +62,10 @@ class World(abc.ABC):
         """Return the standby as the API shows it; nothing if no server answers."""
 
     @abc.abstractmethod
+    async def predict(self, name: str) -> list[dict[str, Any]] | None:
+        """Return what `zlayer cluster status` says would happen if the machine failed; None: it does not list it."""
+
+    @abc.abstractmethod
     async def find_roles(self) -> dict[str, str]:
         """Return the machines of `primary` and `leader`; nothing while a node, a rollout or a command is not ready."""
 
@@ -83,6 +89,8 @@ class Episode:
     begun_at: float
     step_ends: list[float] = dataclasses.field(default_factory=list)
     standby_nodes: set[str] = dataclasses.field(default_factory=set)  # after each step
+    # By the number of a step that loses a machine: the time, and what `cluster status` said
+    predictions: dict[int, tuple[float, list[dict[str, Any]]]] = dataclasses.field(default_factory=dict)
     lost: set[int] = dataclasses.field(default_factory=set)
     after: "Episode | None" = None  # the healthy cluster at the end
 
@@ -145,7 +153,7 @@ def check_healthy_pair(world: World, episode: Episode) -> Iterator[str]:
             break
         until = ended_at
     servers = {ack.server for ack in world.acks if episode.begun_at < ack.at < until}
-    if (pause_s := longest_pause_s(world.acks, primary, episode.begun_at, until)) > 10 or len(servers) > 1:
+    if (pause_s := longest_pause_s(world.acks, primary, episode.begun_at, until)) > UNNOTICED_S or len(servers) > 1:
         yield f"a healthy primary stops accepting writes: for {pause_s:.0f} s"
 
 
@@ -179,7 +187,35 @@ def check_reasons(world: World, episode: Episode) -> Iterator[str]:
         yield "the database stays on a full disk"
 
 
-CHECKS = (check_one_at_a_time, check_healthy_pair, check_deadlines, check_rows, check_reasons)
+def check_predictions(world: World, episode: Episode) -> Iterator[str]:
+    """The loss of one machine is never worse than `cluster status` has said just before."""
+    for number, (at, dependents) in episode.predictions.items():
+        name, span = episode.roles[episode.steps[number].role], (at, episode.step_ends[number])
+        said = {one["subject"]: one for one in dependents}
+        returns = episode.steps[number].action == "reboot"
+        beats = [beat._replace(client="") for beat in world.beats if returns or beat.client != name]
+        pauses_s = {
+            "shop/db": max(longest_pause_s(world.acks, client, *span) for client in {*world.names} - {name}),
+            "shop/one": longest_pause_s(beats, "", *span),
+        }
+        for service, pause_s in pauses_s.items():
+            predicted = said.get(service, {"down_s": 0.0, "text": "nothing stops"})
+            if predicted["down_s"] is not None and pause_s > max(predicted["down_s"], UNNOTICED_S):
+                yield f"{service} is down for {pause_s:.0f} s without {name}, but predicted was: {predicted['text']}"
+        is_cause = all(step.action in ("repair", "deploy", "rotate") for step in episode.steps[number + 1 :])
+        is_cause &= number == min(episode.predictions) and not episode.has("restore", "reset_system")
+        if episode.lost and is_cause and not said.get("shop/db", {}).get("may_lose_commits"):
+            yield f"rows are lost without {name}, which was not predicted"
+
+
+def is_single_loss(steps: tuple[Step, ...]) -> bool:
+    """Return whether the last step loses a machine while all others and their links work."""
+    since_repair = itertools.takewhile(lambda step: step.action != "repair", reversed(steps[:-1]))
+    lasting = (*LOSSES, "cut_pair", "kill_control", "fill_disk")
+    return steps[-1].action in (*LOSSES, "reboot") and not any(step.action in lasting for step in since_repair)
+
+
+CHECKS = (check_one_at_a_time, check_healthy_pair, check_deadlines, check_rows, check_reasons, check_predictions)
 
 
 async def settle(world: World, limit_s: float = SETTLE_S) -> tuple[Episode, set[int]]:
@@ -218,9 +254,14 @@ async def play(world: World, history: History, log: list[str]) -> None:
     for episode.steps in history.episodes:
         log.append(f"{world.now():.0f}: {episode.roles}")
         episode.standby_nodes = {episode.roles["standby"]}
-        for step in episode.steps:
+        for number, step in enumerate(episode.steps):
             names = [episode.roles[role] for role in (step.role, step.other)][: 1 + (step.action == "cut_pair")]
             log.append(f"{world.now():.0f}: {step.action} {' '.join(names)}")
+            if is_single_loss(episode.steps[: number + 1]) and (said := await world.predict(names[0])) is not None:
+                episode.predictions[number] = world.now(), said
+                log.append(f"{world.now():.0f}:   predicted: {[one['text'] for one in said]}")
+            if number == 0 and step.action in LOSSES and not episode.predictions:
+                raise ViolationError("a healthy cluster makes no prediction")
             await getattr(world, step.action)(*names)
             await asyncio.sleep(step.pause * world.limits.gone_s)
             episode.step_ends.append(world.now())

@@ -26,6 +26,8 @@ from histories.simulated_server import CONFIG, DATA, Server, Style
 from histories.virtual_time import START, VirtualClock, VirtualLoop
 from zlayer.config import SpecLimits
 from zlayer.control.dispatch import StoreUpstream
+from zlayer.control.members.view import SINGLE_SERVER, view_of
+from zlayer.control.members.voters_core import Member
 from zlayer.data import Standbys
 from zlayer.data.standby.standby_commits import CommitsStep
 from zlayer.errors import ZlayerError
@@ -295,6 +297,14 @@ class SimulatedWorld(World):
 
     async def read_standby(self) -> dict[str, Any]:
         return msgspec.to_builtins(self.server.standbys.list()[0]) if self.server else {}
+
+    async def predict(self, name: str) -> list[dict[str, Any]] | None:
+        if self.server is None:
+            return None
+        machines = enumerate(self.machines.values())
+        members = [Member(id=number, node=one.name, answers=self._reaches_store(one)) for number, one in machines]
+        view = SINGLE_SERVER if self.servers == 1 else view_of(members, str)
+        return msgspec.to_builtins(await self.server._cluster.list_dependents(view)).get(name)
 
     async def find_roles(self) -> dict[str, str]:
         for name in self.names:

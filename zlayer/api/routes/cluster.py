@@ -1,7 +1,9 @@
 """Routes for the cluster as a whole: its servers, and the names of everything in it."""
 
+import contextlib
 from typing import Any
 
+import msgspec
 from litestar import Request, get, post
 from litestar.params import FromQuery
 
@@ -9,14 +11,22 @@ from zlayer.api.auth.authorization import visible_to
 from zlayer.api.auth.callers import log_write
 from zlayer.api.deps import Deps
 from zlayer.api.problems import problems
+from zlayer.errors import StoreUnavailableError
 from zlayer.model.api import KnownNames
 from zlayer.model.cluster_api import ClusterView, LeaderMove
 
 
-@get("/api/v1/cluster", tags=["Cluster"], responses=problems(), opt={"role": "reader"})
-async def read_cluster(deps: Deps) -> ClusterView:
-    """Read where the cluster's state is, which servers have it, and how many of them may fail."""
-    return await deps.cluster()
+@get("/api/v1/cluster", tags=["Cluster"], responses=problems(400), opt={"role": "reader"})
+async def read_cluster(deps: Deps, dependents: FromQuery[bool] = False) -> ClusterView:
+    """Read where the cluster's state is, which servers have it, and how many of them may fail.
+
+    With `dependents`, the response also lists for each node what would happen if it failed.
+    """
+    view = await deps.cluster()
+    if dependents and view.may_fail >= 0:
+        with contextlib.suppress(StoreUnavailableError):  # the servers' state matters most during an outage
+            return msgspec.structs.replace(view, dependents=await deps.cluster_nodes.list_dependents(view))
+    return view
 
 
 @post(

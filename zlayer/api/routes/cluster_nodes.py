@@ -38,10 +38,10 @@ class NodeRoutes(Controller):
     ) -> NodeDetails:
         """Move a node's replicas to other nodes and place no new ones there until `undrain`.
 
-        A replica serves until its successor is ready; with `force` it is stopped at once. The node is empty when
-        `replicas` is.
+        A replica serves until its successor or standby is ready; with `force` it is stopped at once. The node is empty
+        when `replicas` is. Without `force`, 409 for the seconds in which a standby on the node takes over.
         """
-        details = await _drain(deps, request, node, drained=True)
+        details = await _drain(deps, request, node, drained=True, is_forced=force)
         if not force:
             return details
         await deps.node_changes.drain_replicas(NodeId(details.node.id))
@@ -88,15 +88,18 @@ class NodeRoutes(Controller):
     async def remove(self, node: FromPath[str], deps: Deps, request: Caller, force: FromQuery[bool] = False) -> None:
         """Remove a node from the cluster, which then refuses its connections.
 
-        409 for a server and for a node that runs replicas. Without `force`, also 409 for a node that does not report or
-        has the only copy of a volume.
+        A server has lost its vote when the response arrives. 409 for the only server and for a node that runs replicas.
+        Without `force`, also 409 for a node that does not report, has the only copy of a volume, or is needed for the
+        servers' majority.
         """
         record = await deps.cluster_nodes.remove(node, is_forced=force)
         log_write(request, "remove node", "", node=record.name, forced=force)
 
 
-async def _drain(deps: ServerDeps, request: Caller, name: str, *, drained: bool) -> NodeDetails:
+async def _drain(
+    deps: ServerDeps, request: Caller, name: str, *, drained: bool, is_forced: bool = False
+) -> NodeDetails:
     record = deps.cluster_nodes.find(name)
-    await deps.admission.drain_node(record.id, drained=drained)
+    await deps.admission.drain_node(record.id, drained=drained, is_forced=is_forced)
     log_write(request, "drain node" if drained else "undrain node", "", node=record.name)
     return deps.cluster_nodes.get(record.id)

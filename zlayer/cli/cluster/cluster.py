@@ -12,6 +12,7 @@ from zlayer.cli.connection import connect, read_response
 from zlayer.cli.families import see_also
 from zlayer.cli.node.unit import Unit, stopped_unit
 from zlayer.cli.output import Rows, format_table, names_of, output_option, print_for_programs
+from zlayer.cli.remote.known_servers import warn_of_unknown_servers
 from zlayer.cli.settings.installed import folder_options, installed_config
 from zlayer.model.cluster_api import ClusterView, LeaderMove
 
@@ -31,17 +32,20 @@ def cluster() -> None:
 @cluster.command()
 @output_option
 def status(output: str) -> int:
-    """Show the servers, and how many more may fail. Exits 1 when one does not answer.
+    """Show the servers, how many more may fail, and what would happen if a node failed.
+
+    Exits 1 when a server does not answer.
 
     \b
     Example:
       zlayer cluster status
     """
-    raw = connect().raw("GET", "/api/v1/cluster")
+    raw = connect().raw("GET", "/api/v1/cluster", query={"dependents": True})
     cluster = read_response(raw, ClusterView)
     if not print_for_programs(raw, output, lambda: names_of(cluster.servers)):
         if cluster.store == "sqlite":
             click.echo("one server, which does not share its state: zlayer cluster init lets others join")
+            _print_dependents(cluster)
             return 0
         click.echo(format_table(*_servers_table(cluster)))
         spare = cluster.may_fail
@@ -53,7 +57,19 @@ def status(output: str) -> int:
             click.echo(cluster.message)
         if cluster.authority:
             click.echo(f"the servers' authority: {cluster.authority}")
+        _print_dependents(cluster)
+        warn_of_unknown_servers(len(cluster.servers))
     return int(any(server.state == "silent" for server in cluster.servers))
+
+
+def _print_dependents(cluster: ClusterView) -> None:
+    rows = [
+        ("" if number else node, line)
+        for node, dependents in cluster.dependents.items()
+        for number, line in enumerate([one.line for one in dependents] or ["nothing stops"])
+    ]
+    if rows:
+        click.echo(f"\n{format_table(('IF THIS FAILS', 'THEN'), rows)}")
 
 
 def _servers_table(cluster: ClusterView) -> Rows:

@@ -16,12 +16,14 @@ from zlayer.cli.output import printable
 from zlayer.client.api_client import ApiClient, ApiError, node_path, service_path
 from zlayer.errors import ConflictError, TimedOutError
 from zlayer.model.api import ReplicaView, ServiceDetails
-from zlayer.model.cluster_api import NodeDetails
+from zlayer.model.cluster_api import ClusterView, Dependent, NodeDetails
 from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volumes import VolumeView
 
 POLL_S = 0.2  # pause between requests for the node's state, which has no watch stream
 PRINT_S = 1.0  # pause between requests for the state of the remaining replicas
+LEAVING_S = 30.0  # time for the removal of a DNS record, or the copy of an image
+MAX_TTL_S = 120.0  # a longer TTL is not awaited
 _WAITING = "waits for its turn"
 UNREACHABLE = ("lost", "gone")  # states of a node that cannot drain, because it does not report
 
@@ -38,17 +40,21 @@ def drain(client: ApiClient, name: str, timeout_s: float, *, yes: bool, is_force
     switching = _find_standbys(client, stuck)
     for service, other in switching.items():
         click.echo(printable(f"{service}: its standby on {other} takes over; open connections end"), err=True)
-    stuck = {replica: why for replica, why in stuck.items() if replica.rpartition("/")[0] not in switching}
+    waiting = [] if is_forced else [service for service in details.switching if service not in switching]
+    for service in waiting:
+        click.echo(printable(f"{service}: serves until its standby is ready to take over"), err=True)
+    databases = [*switching, *waiting]
+    stuck = {replica: why for replica, why in stuck.items() if replica.rpartition("/")[0] not in databases}
     for replica, why in stuck.items():
         text = f"{replica}: stops now; {why} (back after `zlayer node undrain {name}`)"
         click.echo(printable(text), err=True)
     if not yes and sys.stdin.isatty() and (stopped_services := _services_without_replica(client, stuck, name)):
         confirm(f"Drain {name}? Until it is undrained, nothing serves {', '.join(stopped_services)}.", yes=False)
-    query: dict[str, object] = {"force": True} if is_forced else {}
-    details = read_response(client.raw("POST", node_path(name, "/drain"), body={}, query=query), NodeDetails)
     deadline, moves = time.monotonic() + timeout_s, _DrainProgress(client, name, stuck)
+    details = _begin_drain(client, name, timeout_s or LEAVING_S, is_forced=is_forced)
+    databases += [service for service in details.switching if service not in databases and not is_forced]
     while timeout_s and details.node.state not in UNREACHABLE:
-        unready = _services_without_replica(client, (f"{service}/1" for service in switching), name)
+        unready = _services_without_replica(client, (f"{service}/1" for service in databases), name)
         if not details.replicas and not unready:
             break
         if not details.node.is_drained:
@@ -56,6 +62,8 @@ def drain(client: ApiClient, name: str, timeout_s: float, *, yes: bool, is_force
         moves.show(details)
         if time.monotonic() > deadline and not details.replicas:
             raise TimedOutError(f"{unready[0]} does not serve after {timeout_s:g} s", fix=f"zlayer why {unready[0]}")
+        if time.monotonic() > deadline and details.switching and not is_forced:
+            raise _unswitched(client, name, details.switching[0], timeout_s)
         if time.monotonic() > deadline:
             raise TimedOutError(
                 f"{len(details.replicas)} replicas are left on {name} after {timeout_s:g} s",
@@ -72,6 +80,63 @@ def drain(client: ApiClient, name: str, timeout_s: float, *, yes: bool, is_force
     if timeout_s:
         moves.show(details, is_last=True)
     return details.node.state not in UNREACHABLE
+
+
+def _begin_drain(client: ApiClient, name: str, timeout_s: float, *, is_forced: bool) -> NodeDetails:
+    """Mark the node as drained. The server refuses that while a standby takes over there."""
+    deadline = time.monotonic() + timeout_s
+    query: dict[str, object] = {"force": True} if is_forced else {}
+    while True:
+        try:
+            return read_response(client.raw("POST", node_path(name, "/drain"), body={}, query=query), NodeDetails)
+        except ApiError as exc:
+            if exc.status != HTTPStatus.CONFLICT or time.monotonic() > deadline:
+                raise
+        time.sleep(PRINT_S)
+
+
+def await_departure(client: ApiClient, name: str, deadline: float, *, needs_images: bool = False) -> None:
+    """Wait until visitors and images have left a drained node, and print what still depends on it.
+
+    `deadline` is monotonic; a TTL that ends later is not awaited. With `needs_images`, raises ConflictError if no other
+    server gets an image.
+    """
+    leaving_until = min(deadline, time.monotonic() + LEAVING_S)
+    while True:
+        dependents = read_dependents(client, name)
+        images = [one for one in dependents if one.kind == "image" and needs_images]
+        if not any(one.is_leaving for one in dependents) or time.monotonic() >= (deadline if images else leaving_until):
+            break
+        time.sleep(PRINT_S)
+    if images:
+        raise ConflictError(
+            f"only {name} has the image of {images[0].subject}", fix="repeat this later; or give it up, with --force"
+        )
+    for dependent in dependents:
+        if not dependent.left_s and dependent.kind in ("quorum", "host", "image") and len(client.nodes()) > 1:
+            click.echo(printable(f"warning: while {name} is off, {dependent.line}"), err=True)
+    if left_s := max((one.left_s for one in dependents), default=0.0):
+        is_awaited = left_s <= min(MAX_TTL_S, deadline - time.monotonic())
+        end = f"the TTL ends at {time.strftime('%H:%M:%S', time.localtime(time.time() + left_s))}, in {left_s:.0f} s"
+        advice = "waiting" if is_awaited else "keep the machine running until then"
+        click.echo(f"the address of {name} has left DNS; {end}: {advice}", err=True)
+        time.sleep(left_s if is_awaited else 0.0)
+
+
+def read_dependents(client: ApiClient, name: str) -> Sequence[Dependent]:
+    """Return what suffers if the node is switched off now. Earlier releases list nothing."""
+    raw = client.raw("GET", "/api/v1/cluster", query={"dependents": True})
+    return read_response(raw, ClusterView).dependents.get(name, ())
+
+
+def _unswitched(client: ApiClient, name: str, service: str, timeout_s: float) -> TimedOutError:
+    standby = next((one for one in client.get("/api/v1/standbys", list[StandbyView]) if one.service == service), None)
+    state = "; ".join(filter(None, (standby.state, standby.problem))) if standby is not None else "waiting"
+    return TimedOutError(
+        f"{service} still runs on {name} after {timeout_s:g} s",
+        why=f"its standby cannot take over yet: {state}",
+        fix=f"repeat this to wait longer; to cancel: zlayer node undrain {name}; to stop the database: --force",
+    )
 
 
 def _undrained(name: str, switching: Sequence[str]) -> ConflictError:

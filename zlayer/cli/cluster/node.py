@@ -8,7 +8,7 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from zlayer.cli.cluster.draining import POLL_S
+from zlayer.cli.cluster.draining import POLL_S, await_departure, read_dependents
 from zlayer.cli.cluster.draining import drain as drain_node
 from zlayer.cli.confirm import confirm
 from zlayer.cli.connection import connect
@@ -16,13 +16,16 @@ from zlayer.cli.families import see_also
 from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response, printable, slashed_name
 from zlayer.cli.parameters import DURATION
+from zlayer.cli.remote.known_servers import forget_server
 from zlayer.cli.settings.installed import installed_config
 from zlayer.cli.status.standbys import describe_takeovers
 from zlayer.cli.tables import nodes_table
 from zlayer.client.api_client import node_path
 from zlayer.errors import TimedOutError
 from zlayer.model.api import LabelRequest, NodeView
-from zlayer.model.cluster_api import NodeDetails, NodeSummary
+from zlayer.model.cluster_api import NodeDetails, NodeSummary, check_no_only_data
+
+REMOVAL_TIMEOUT_S = 90.0  # the response waits until a server has lost its vote
 
 
 @click.group(cls=AliasGroup, epilog=see_also("node"))
@@ -70,11 +73,11 @@ def describe(name: str, output: str) -> None:
 
 @node.command()
 @click.argument("name", required=False)
-@click.option("--wait/--no-wait", default=True, show_default=True, help="Wait until no container is left.")
+@click.option("--wait/--no-wait", default=True, show_default=True, help="Wait until containers and visitors have left.")
 @click.option(
     "--timeout", type=DURATION, default="5m", show_default=True, help="Exit 124 if containers are left by then."
 )
-@click.option("--force", is_flag=True, help="Stop the replicas now, also those without a ready successor.")
+@click.option("--force", is_flag=True, help="Stop the replicas now, also without a ready successor or standby.")
 @click.option(
     "-y",
     "--yes",
@@ -87,6 +90,9 @@ def drain(name: str | None, wait: bool, timeout: float, force: bool, yes: bool) 
 
     Each replica serves until its successor is ready. A replica whose data is on the node, or that no other node can
     run, stops until `undrain`. Deployments are not changed, and the node stays drained when it restarts.
+
+    A PostgreSQL with a standby serves until that takes over. With `dns: auto`, the node's address leaves the records,
+    and the command waits for their TTL if that ends within two minutes and --timeout.
 
     \b
     Examples:
@@ -102,6 +108,14 @@ def drain(name: str | None, wait: bool, timeout: float, force: bool, yes: bool) 
         if time.monotonic() > deadline:
             raise TimedOutError(f"{left} containers are left on {own_name} after {timeout:g} s", fix="zlayer status")
         time.sleep(POLL_S)
+    if is_empty:
+        shown_name = client.get(node_path(node_name), NodeDetails).node.name
+        if wait and timeout:
+            await_departure(client, shown_name, deadline)
+        elif any(one.kind == "host" and (one.is_leaving or one.left_s) for one in read_dependents(client, shown_name)):
+            click.echo(
+                f"the address of {shown_name} leaves DNS; for the end of the TTL: zlayer cluster status", err=True
+            )
     state = "does not report. Other nodes replace its replicas where they can."
     if is_empty:
         state = "is drained" if wait else "is being drained"
@@ -202,7 +216,8 @@ def _show_standbys(node: str) -> None:
 def remove(name: str, force: bool, timeout: float, yes: bool) -> None:
     """Remove the node NAME from the cluster: drain it first, then refuse its connections.
 
-    If the node does not report, switch the machine off and use --force: it may still run containers.
+    When the command returns, you can switch the machine off. If the node does not report, switch it off first and use
+    --force: it may still run containers.
 
     \b
     Examples:
@@ -210,12 +225,21 @@ def remove(name: str, force: bool, timeout: float, yes: bool) -> None:
       zlayer node rm web-3 --force
     """
     client = connect()
-    node = client.get(node_path(name), NodeDetails).node
+    details = client.get(node_path(name), NodeDetails)
+    node = details.node
     _show_standbys(node.name)
     confirm(f"Remove node {node.name!r} with {node.replicas} replicas from the cluster?", yes=yes)
-    if node.state in ("ready", "behind") and node.role == "worker":
-        drain_node(client, name, timeout, yes=True)
-    client.raw("DELETE", node_path(name), query={"force": force})
+    deadline = time.monotonic() + timeout
+    has_other_server = any(other.role == "server" and other.id != node.id for other in client.nodes())
+    if node.state in ("ready", "behind") and has_other_server:
+        if not force:  # before the drain stops the services of these volumes
+            check_no_only_data(node.name, details.only_volumes)
+        if drain_node(client, name, timeout, yes=True):
+            await_departure(client, node.name, deadline, needs_images=not force)
+    is_answering = client.get("/api/v1/node", NodeView).node == node.name
+    client.raw("DELETE", node_path(name), query={"force": force}, timeout_s=REMOVAL_TIMEOUT_S)
+    if node.role == "server":
+        forget_server(details.addresses, client.transport.where if is_answering else "")
     click.echo(f"{node.name} removed; to remove zlayer from the machine, run there: zlayer uninstall")
 
 

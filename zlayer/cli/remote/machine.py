@@ -98,14 +98,14 @@ def add(
     ports = {name: port for name, port in (("http_port", http_port), ("https_port", https_port)) if port is not None}
     options = NodeOptions(name=name, labels=dict(map(_parse_label, labels)), is_server=is_server, ports=ports)
     source = ReleaseSource(folder)
-    context_name, cluster = _choose_cluster(url, context, is_new=is_new)
+    context_name, cluster = _choose_cluster(url, context, is_new=is_new, is_server=is_server)
     if cluster is None:
         start_cluster(url, source, options, context_name)
     else:
         join_cluster(url, source, options, cluster, context_name)
 
 
-def _choose_cluster(url: str, option: str, *, is_new: bool) -> tuple[str, ApiClient | None]:
+def _choose_cluster(url: str, option: str, *, is_new: bool, is_server: bool = False) -> tuple[str, ApiClient | None]:
     """Return the name of the context, and the API of the cluster that the machine joins; None if it starts one, or did.
 
     `option`: the context that the user named. Raises InvalidError, ConflictError, NotFoundError.
@@ -113,7 +113,7 @@ def _choose_cluster(url: str, option: str, *, is_new: bool) -> tuple[str, ApiCli
     if option:
         check_name(option)
     contexts = read_contexts()
-    own_name = next((name for name in contexts.names if contexts.get(name).hosts == (url,)), "")
+    own_name = next((name for name in contexts.names if contexts.get(name).hosts[:1] == (url,)), "")
     if is_new:
         free_names = (FIRST_CONTEXT, *(f"{FIRST_CONTEXT}-{number}" for number in range(2, len(contexts.names) + 3)))
         name = option or own_name or next(name for name in free_names if name not in contexts.names)
@@ -127,7 +127,7 @@ def _choose_cluster(url: str, option: str, *, is_new: bool) -> tuple[str, ApiCli
     name = option or selected.get("context") or contexts.current
     if option and not contexts.names:
         return option, None
-    if name == own_name and not selected.get("host"):
+    if name == own_name and not selected.get("host") and not (is_server and len(contexts.get(name).hosts) > 1):
         return name, None
     if option:
         if option not in contexts.names:

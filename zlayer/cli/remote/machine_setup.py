@@ -7,6 +7,7 @@ that still continues there.
 import base64
 import contextlib
 import json
+import re
 import shlex
 from collections.abc import Mapping, Sequence
 from typing import TypeVar
@@ -137,6 +138,7 @@ class MachineSetup:
         self._program = next((f"{folder}/bin/zlayer" for folder in folders if folder), PROGRAM)
         if not is_started:
             self._shell.run(f"{_LOCK}{shlex.quote(self._program)} setup --yes 9>&-")
+        self.machine = msgspec.structs.replace(self.machine, version=self.version, archive=self.archive.sha256)
 
     def allow_user(self) -> None:
         """Let the login's user open the node's socket. The node gives the socket to the group when it starts."""
@@ -240,6 +242,32 @@ export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
 apt-get update # the installation may succeed although one of the sources fails
 apt-get -o DPkg::Lock::Timeout=300 install -y --no-install-recommends buildah ca-certificates
 """)
+
+    def read_etcd_version(self) -> str:
+        """Return the version of the machine's etcd, or of the one that `install_etcd` would add; empty: not known."""
+        output = self._shell.run("""export LC_ALL=C PATH=/usr/local/bin:$PATH
+etcd --version 2>/dev/null || { apt-get update >/dev/null; apt-cache policy etcd-server; } 2>/dev/null || true
+""")
+        found = re.search(r"(?:etcd Version|Candidate): (?:\d+:)?(\d+\.\d+\.\d+)", output)
+        return found[1] if found else ""
+
+    def list_link_addresses(self) -> list[str]:
+        """Return the addresses of the machine's links, without bridges of containers. Needs no zlayer there."""
+        output = self._shell.run("ip -o address show scope global || true")
+        return re.findall(r"^\d+: (?!docker|br-|zl)\S+ +inet6? ([0-9a-f.:]+)", output, re.MULTILINE)
+
+    def find_filtered(self, hosts: Sequence[str], ports: Sequence[int]) -> dict[str, list[int]]:
+        """Return for each host the TCP ports from which no packet returns. Needs no zlayer on the machine, and no
+        program that listens."""
+        output = self._shell.run(f"""command -v bash timeout >/dev/null || exit 0
+passes() {{ # below sshd, bash would first read ~/.bashrc
+  said=$(LC_ALL=C timeout 4 bash --norc -c ': <"/dev/tcp/$0/$1"' "$1" "$2" 2>&1) || echo "$said" | grep -q refused
+}}
+for host in {shlex.join(hosts)}; do for port in {" ".join(map(str, ports))}; do
+  (passes "$host" $port || passes "$host" $port || echo "zl:filtered=$host $port") &
+done; done; wait
+""").splitlines()
+        return {host: [port for port in ports if f"zl:filtered={host} {port}" in output] for host in hosts}
 
     def share_state(self) -> None:
         """Move the server's state from a file into etcd, so that other servers can join. This cannot be undone."""

@@ -13,6 +13,7 @@ from zlayer.cli.cluster.token import TOKEN_TIMEOUT_S
 from zlayer.cli.cluster.upgrade_core import advise, release_key
 from zlayer.cli.output import printable
 from zlayer.cli.public_address import host_from_here
+from zlayer.cli.remote.known_servers import add_servers
 from zlayer.cli.remote.machine_core import (
     UPGRADE_CLIENT,
     Visit,
@@ -29,12 +30,14 @@ from zlayer.cli.remote.machine_trip import running_test_site, visit_ports
 from zlayer.cli.remote.release import ReleaseSource
 from zlayer.client.address import transport_to
 from zlayer.client.api_client import ApiClient, ApiError, node_path
-from zlayer.client.contexts import Context, edit_contexts
+from zlayer.client.contexts import Context, edit_contexts, read_contexts
 from zlayer.client.ssh_transport import end_logins
+from zlayer.client.transport import api_url
 from zlayer.errors import ConflictError, DeployFailedError, InvalidError, TimedOutError, UnreachableError, ZlayerError
 from zlayer.model.api import LabelRequest, NodeView, SettingView
-from zlayer.model.cluster import JOIN_PORT, LINK_PORT, MESH_PORT
+from zlayer.model.cluster import JOIN_PORT, LINK_PORT, MESH_PORT, OPEN_SERVER_PORTS, SERVER_PORTS
 from zlayer.model.cluster_api import ClusterView, NewToken, NodeDetails, NodeSummary, TokenRequest
+from zlayer.model.etcd_versions_core import check_joining_version
 
 PORTS = {"http_port": 80, "https_port": 443}
 TOKEN_LIFE_S = 900.0
@@ -65,6 +68,13 @@ def start_cluster(url: str, source: ReleaseSource, options: NodeOptions, context
                 f"the machine is {node.node}, a worker of another cluster",
                 fix="add one of that cluster's servers, which `zlayer status` names there",
             )
+        known = read_contexts()
+        hosts = known.get(context_name).hosts if context_name in known.names else (url,)
+        if node is None and len(hosts) > 1:
+            raise ConflictError(
+                f"no node runs on the machine, and {context_name} has other servers",
+                fix="add --server to let it join them; or start its node there: systemctl start zlayer",
+            )
         if node is not None:
             _check_name(node.node, options)
         if node is not None and is_older:
@@ -80,7 +90,7 @@ def start_cluster(url: str, source: ReleaseSource, options: NodeOptions, context
             setup.label(options.labels)
             equip_builder(setup, options.labels)
         with edit_contexts() as contexts:
-            contexts.put(context_name, Context(hosts=(url,)))
+            contexts.put(context_name, Context(hosts=hosts))
             contexts.use(context_name)
         end_logins(url)  # only a new login has the user's new group, and shows that later commands can log in
         with closing(ApiClient(transport_to((url,), "", ""))) as cluster:
@@ -109,12 +119,16 @@ def join_cluster(url: str, source: ReleaseSource, options: NodeOptions, cluster:
         if member is not None:
             _update_member(setup, options, cluster, member, is_older=is_older)
             _try_machine(setup, cluster, member.name)
+            if member.role == "server":
+                _remember_server(setup, cluster, member.name, context_name)
             _say(setup, f"is {member.name} in {context_name}")
             return
         _check_servers(nodes, setup.version)
         if options.is_server:
             _prepare_server(setup, cluster, nodes)
-            setup.write_settings({name: settings[name].value for name in settings if _is_of_authority(settings[name])})
+            setup.write_settings(
+                {name: settings[name].value for name in settings if _is_for_all_servers(settings[name])}
+            )
         if not setup.is_current:
             _install(setup, is_started=False)
         if options.is_server:
@@ -125,6 +139,22 @@ def join_cluster(url: str, source: ReleaseSource, options: NodeOptions, cluster:
         equip_builder(setup, options.labels)
         _check_mesh(setup, name)
         _try_machine(setup, cluster, name)
+        if options.is_server:
+            _remember_server(setup, cluster, name, context_name)
+
+
+def _remember_server(setup: MachineSetup, cluster: ApiClient, name: str, context_name: str) -> None:
+    """Let the context lead to this server, too."""
+    if context_name not in read_contexts().names:
+        return
+    if cluster.transport.where.startswith("ssh://"):
+        if setup.machine.user != "root":
+            setup.allow_user()
+            _await_ready(cluster, name)
+        add_servers(context_name, [setup.url])
+    elif cluster.is_remote and (listen := str(setup.read_settings()["api_listen"].value or "")):
+        hosts = filter(None, (host_from_here(setup.url).strip("[]"), *setup.read_addresses()))
+        add_servers(context_name, [api_url(host, int(listen.rpartition(":")[2])) for host in hosts])
 
 
 def _read_name(cluster: ApiClient, context_name: str) -> str:
@@ -189,7 +219,7 @@ def _join(setup: MachineSetup, options: NodeOptions, cluster: ApiClient) -> str:
     request = TokenRequest(ttl_s=TOKEN_LIFE_S, is_server=options.is_server)
     token = cluster.send("POST", "/api/v1/tokens", request, NewToken, timeout_s=TOKEN_TIMEOUT_S)
     try:
-        _check_ports(setup, token)
+        _check_ports(setup, token, is_server=options.is_server)
         return setup.join(token.token, name=options.name, labels=options.labels, is_server=options.is_server)
     except BaseException:
         with suppress(ZlayerError):
@@ -227,28 +257,56 @@ def _install(setup: MachineSetup, *, is_started: bool) -> None:
 
 
 def _prepare_server(setup: MachineSetup, cluster: ApiClient, nodes: Sequence[NodeSummary]) -> None:
-    """Let the cluster's only server share its state if it does not yet.
-
-    Raises ConflictError without a terminal, at which the user can agree.
+    """Check that the machine can become a server. Then let the cluster's only server share its state, if it does not
+    yet. Raises UnreachableError, JoinRefusedError, and ConflictError without a terminal, at which the user can agree.
     """
-    if cluster.get("/api/v1/cluster", ClusterView).store == "sqlite":
-        server = next((node.name for node in nodes if node.role == "server"), "the server")
-        url = cluster.transport.where
-        if not url.startswith("ssh://") or not sys.stdin.isatty():
-            raise ConflictError(
-                "no other server can join yet",
-                why=f"{server} keeps the cluster's state in a local file",
-                fix=f"on {server}, as root: apt-get install -y etcd-server && zlayer cluster init",
-            )
+    view, url = cluster.get("/api/v1/cluster", ClusterView), cluster.transport.where
+    server = next((node.name for node in nodes if node.role == "server"), "the server")
+    if view.store == "sqlite" and not (url.startswith("ssh://") and sys.stdin.isatty()):
+        raise ConflictError(
+            "no other server can join yet",
+            why=f"{server} keeps the cluster's state in a local file",
+            fix=f"on {server}, as root: apt-get install -y etcd-server && zlayer cluster init",
+        )
+    if len(view.servers) > 1:  # these members keep their addresses
+        for member in view.servers:
+            _check_way(setup, [member.host] if member.state != "silent" else [])
+    else:
+        token = cluster.send(
+            "POST", "/api/v1/tokens", TokenRequest(ttl_s=TOKEN_LIFE_S), NewToken, timeout_s=TOKEN_TIMEOUT_S
+        )
+        cluster.raw("DELETE", f"/api/v1/tokens/{token.id}")  # only its addresses are needed
+        _check_way(setup, [place.rpartition(":")[0].strip("[]") for place in token.servers])
+    if not (setup.is_current or setup.is_compiled):  # an archive may bring its own etcd
+        _install(setup, is_started=False)
+    if view.store != "sqlite":
+        check_joining_version([member.version for member in view.servers], setup.read_etcd_version())
+        return
+    with setup.of_other(url) as first:
+        check_joining_version([first.read_etcd_version()], setup.read_etcd_version())
+        _check_way(first, [*setup.list_link_addresses(), *filter(None, [host_from_here(setup.url).strip("[]")])])
         question = f"{server} keeps the state in a file. Move it into etcd, which servers share? This cannot be undone."
         click.confirm(question, abort=True, prompt_suffix=" ")
-        with setup.of_other(url) as first, _progress(first, "moving the state into etcd"):
+        with _progress(first, "moving the state into etcd"):
             first.share_state()
 
 
-def _is_of_authority(setting: SettingView) -> bool:
-    """Return whether the setting is about certificates: any server may order them, so all need the same. Files are not
-    copied."""
+def _check_way(setup: MachineSetup, hosts: Sequence[str]) -> None:
+    """Raise UnreachableError unless all ports of a server pass to one of these addresses of another machine."""
+    if closed := min(setup.find_filtered(hosts, SERVER_PORTS).values(), key=len, default=None):
+        raise UnreachableError(
+            f"{setup.host} does not reach the other server at {' and '.join(f'{port}/tcp' for port in closed)}",
+            where=", ".join(dict.fromkeys(hosts)),
+            why="usually the provider's firewall is closed",
+            fix=OPEN_SERVER_PORTS,
+        )
+
+
+def _is_for_all_servers(setting: SettingView) -> bool:
+    """Return whether a new server gets the setting: any server may order certificates, and answer laptops and CI jobs.
+    Files and the first server's addresses are not copied."""
+    if setting.name == "api_listen":
+        return str(setting.value).startswith(("0.0.0.0:", "[::]:"))
     is_file = setting.name in ("acme_ca_bundle", "acme_eab_file")
     return setting.name.startswith("acme_") and not is_file and bool(setting.origin)
 
@@ -282,7 +340,7 @@ def _check_turn(cluster: ApiClient, name: str, version: str) -> None:
         )
 
 
-def _check_ports(setup: MachineSetup, token: NewToken) -> None:
+def _check_ports(setup: MachineSetup, token: NewToken, *, is_server: bool) -> None:
     """Raise UnreachableError when the machine reaches no server at one of the cluster's TCP ports."""
     hosts = [server.rpartition(":")[0] for server in token.servers]
     closed = setup.closed_ports([f"{host}:{port}" for host in hosts for port in (JOIN_PORT, LINK_PORT)])
@@ -292,7 +350,7 @@ def _check_ports(setup: MachineSetup, token: NewToken) -> None:
             f"the machine does not reach the cluster at {' and '.join(f'{port}/tcp' for port in closed)}",
             where=", ".join(hosts),
             why="usually the provider's firewall is closed",
-            fix=f"open {ports} between the machines, and repeat this command",
+            fix=OPEN_SERVER_PORTS if is_server else f"open {ports} between the machines, and repeat this command",
         )
 
 

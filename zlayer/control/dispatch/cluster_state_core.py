@@ -13,6 +13,7 @@ from zlayer.model.deployment import Service
 from zlayer.model.edge.cache import PurgeRecord
 from zlayer.model.edge.http_rules import ForwardAuth
 from zlayer.model.editions import FIRST_EDITION, EditionRecord
+from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeRecord
 from zlayer.model.records import (
     CanaryRecord,
@@ -59,6 +60,7 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     identity: ClusterIdentity | None = None
     settings: ClusterSettings | None = None
     nodes: tuple[NodeRecord, ...] = ()
+    silent: tuple[NodeId, ...] = ()  # nodes that do not report
     edition: EditionRecord = FIRST_EDITION
 
 

@@ -242,6 +242,9 @@ class StoreUpstream:
             identity=cache.find(tables.identity, CLUSTER).value,
             settings=cache.find(tables.settings, CLUSTER).value,
             nodes=tuple(record.value for record in cache.snapshot(tables.nodes).values()),
+            silent=tuple(
+                NodeId(key[0]) for key, one in cache.snapshot(tables.outages).items() if one.value.state != "behind"
+            ),
             edition=cache.find(tables.edition, CLUSTER).value or FIRST_EDITION,
         )
 

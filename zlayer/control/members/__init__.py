@@ -16,6 +16,7 @@ from zlayer.control.members.local_member import (
     with_host,
 )
 from zlayer.control.members.process import find_program
+from zlayer.control.members.reach import find_paths
 from zlayer.control.members.view import SINGLE_SERVER, cluster_view
 
 __all__ = [
@@ -24,6 +25,7 @@ __all__ = [
     "MemberAuthority",
     "accept_invitation",
     "cluster_view",
+    "find_paths",
     "find_program",
     "finish_store_change",
     "follow_address",

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from zlayer.config import StoreLimits
-from zlayer.control.members.versions_core import EtcdProgram
 from zlayer.model.cluster import MemberRecord
+from zlayer.model.etcd_versions_core import EtcdProgram
 
 QUOTA_BYTES = 2 << 30  # etcd refuses writes beyond this size; a thousand services need about ten MiB
 REQUEST_BYTES = 4 << 20  # a transaction as large as StoreLimits allows, including its overhead

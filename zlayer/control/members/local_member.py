@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import msgspec
@@ -144,7 +144,9 @@ def follow_authority(
     return MemberAuthority(store, tables, sealer, clock, limits)
 
 
-async def invite_server(store: Store, host: str, etcd: str) -> MemberInvitation:
+async def invite_server(
+    store: Store, host: str, etcd: str, reached: Mapping[str, bool] | None = None
+) -> MemberInvitation:
     """Prepare the store for a new member at this address, with this version of etcd.
 
     Raises JoinRefusedError, ConflictError, StoreError.
@@ -152,7 +154,7 @@ async def invite_server(store: Store, host: str, etcd: str) -> MemberInvitation:
     from zlayer.control.members.store import MemberStore  # imported here because gRPC takes 10 MB of memory
 
     assert isinstance(store, MemberStore)  # noqa: S101  # join tokens for servers exist only with a store in etcd
-    return await store.invite_server(host, etcd)
+    return await store.invite_server(host, etcd, reached)
 
 
 def accept_invitation(paths: Paths, enrolment: Enrolment, host: str) -> None:

@@ -16,7 +16,9 @@ from zlayer.base.files import make_folder, write_atomically
 from zlayer.base.process import run
 from zlayer.config import StoreLimits
 from zlayer.control.members.command_core import MemberFiles, build_command
-from zlayer.control.members.versions_core import (
+from zlayer.errors import HostError, MissingToolError, ProcessFailedError, StoreCorruptError
+from zlayer.model.cluster import MemberRecord
+from zlayer.model.etcd_versions_core import (
     EtcdProgram,
     Version,
     check_data,
@@ -24,8 +26,6 @@ from zlayer.control.members.versions_core import (
     parse_version,
     read_version,
 )
-from zlayer.errors import HostError, MissingToolError, ProcessFailedError, StoreCorruptError
-from zlayer.model.cluster import MemberRecord
 from zlayer.model.platform import this_platform
 
 log = logging.getLogger(__name__)

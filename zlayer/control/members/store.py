@@ -4,7 +4,7 @@ do."""
 import asyncio
 import contextlib
 import logging
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from urllib.parse import urlsplit
 
@@ -13,17 +13,21 @@ import msgspec
 from zlayer.base.aio import supervise
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.control.members.address import MemberAddress
 from zlayer.control.members.command_core import MemberFiles, member_url, quota_option, snapshot_option
 from zlayer.control.members.credentials import client_tls, renew_certificate
-from zlayer.control.members.local_member import write_member
+from zlayer.control.members.local_member import with_host, write_member
 from zlayer.control.members.process import MemberProcess, check_filled, find_program, last_version
+from zlayer.control.members.reach import choose_own_host
 from zlayer.control.members.restarts import restart_in_turn
 from zlayer.control.members.upkeep import Upkeep, add_member, list_members
-from zlayer.control.members.voters_core import Member
-from zlayer.errors import ForbiddenError, HostError, StoreUnavailableError
+from zlayer.control.members.voters_core import Member, can_leave
+from zlayer.errors import ConflictError, ForbiddenError, HostError, StoreError, StoreUnavailableError
 from zlayer.model.cluster import PEER_PORT, MemberInvitation, MemberRecord
+from zlayer.model.etcd_versions_core import check_joining_version
 from zlayer.model.fencing_core import can_be_outvoted
 from zlayer.model.ids import NodeId
+from zlayer.model.node import NodeRecord
 from zlayer.store import Tables
 from zlayer.store.etcd import EtcdStore, check_not_replaced
 from zlayer.store.etcd import messages_pb2 as pb
@@ -34,6 +38,7 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_S = 5.0  # interval for checking the list of members
 BUSY_INTERVAL_S = 0.5  # interval while members are being added or removed
 RESTART_S = 60.0
+REMOVAL_S = 25.0
 SETTLED_S = 3.0  # if etcd exits sooner than this after a start, the pauses between restarts increase
 
 
@@ -131,9 +136,17 @@ class MemberStore(EtcdStore):
             else:
                 return
 
-    async def invite_server(self, host: str, etcd: str = "") -> MemberInvitation:
-        """Prepare the store for another server's member. `etcd` is its version. Raises JoinRefusedError, ConflictError,
-        StoreError."""
+    async def invite_server(
+        self, host: str, etcd: str = "", reached: Mapping[str, bool] | None = None
+    ) -> MemberInvitation:
+        """Prepare the store for another server's member. `etcd` is its version; `reached`: see `JoinRequest`. Raises
+        JoinRefusedError, ConflictError, StoreError."""
+        if reached:
+            members = await self.members()
+            check_joining_version([member.version for member in members], etcd)
+            own = await choose_own_host(members, self.record.host, host, reached)
+            if own != self.record.host:  # the move must end, also if the machine stops waiting
+                await asyncio.shield(MemberAddress(self, partial(with_host, host=own)).move())
         names = {record.value.id: record.value.name for record in (await Tables(self).nodes.list()).items}
         peer_url = member_url(host, PEER_PORT)
         began_with = await add_member(self.client, peer_url, etcd, lambda node: names.get(NodeId(node), node))
@@ -143,6 +156,31 @@ class MemberStore(EtcdStore):
             authority_pem=self.files.authority.read_text(),
             authority_key_pem=self.files.authority_key.read_text(),
         )
+
+    @contextlib.asynccontextmanager
+    async def removing(self, node: NodeRecord, *, is_forced: bool) -> AsyncIterator[None]:
+        """Wait after the block, which deletes a server's node, until `Upkeep` has removed its member. Raises
+        ConflictError before the block if the other servers would have no majority, and after it if the member stays."""
+        is_possible = can_leave(await self.members(), node.id)
+        if not (is_possible or is_forced):
+            raise ConflictError(
+                f"node {node.name} cannot be removed now",
+                why="too few other servers answer",
+                fix="start or remove the silent servers first: zlayer cluster status",
+            )
+        yield
+        deadline = self._clock.now() + REMOVAL_S
+        while is_possible and not self._refused:  # refused: this server was the removed one
+            with contextlib.suppress(StoreError):
+                listed = (await self.client.call(MEMBERS, pb.MemberListRequest())).members
+                if all(member.name != node.id for member in listed):
+                    return
+            if self._clock.now() > deadline:
+                raise ConflictError(
+                    f"node {node.name} is removed, but still has its vote",
+                    fix="keep the machine running until `zlayer cluster status` no longer lists it",
+                )
+            await self._clock.sleep(BUSY_INTERVAL_S)
 
     async def _restart_when_exited(self) -> None:
         await self._process.ended()
@@ -210,7 +248,7 @@ class MemberStore(EtcdStore):
         )
         self._voters = sum(not member.is_learner for member in listed)
         is_voter = not next(member.is_learner for member in listed if f"{member.id:x}" == record.id)
-        record = msgspec.structs.replace(record, others=others, is_voter=is_voter)
+        record = msgspec.structs.replace(self.record, id=record.id, others=others, is_voter=is_voter)
         if record != self.record:
             await asyncio.to_thread(write_member, self.files.record, record)
             self.record = record

@@ -11,7 +11,6 @@ from urllib.parse import urlsplit
 import msgspec
 
 from zlayer.control.members.command_core import QUOTA_BYTES
-from zlayer.control.members.versions_core import find_required_version, parse_version, show_version
 from zlayer.control.members.voters_core import (
     Member,
     Step,
@@ -20,7 +19,8 @@ from zlayer.control.members.voters_core import (
     find_unclaimed,
     next_step,
 )
-from zlayer.errors import ConflictError, InvalidError, JoinRefusedError, StoreError, StoreUnavailableError
+from zlayer.errors import ConflictError, InvalidError, StoreError, StoreUnavailableError
+from zlayer.model.etcd_versions_core import check_joining_version
 from zlayer.store import LEADER, Tables
 from zlayer.store.etcd import EtcdClient, EtcdStore
 from zlayer.store.etcd import messages_pb2 as pb
@@ -196,7 +196,7 @@ async def add_member(
     ConflictError while another server joins or a voter is absent, StoreError.
     """
     deadline = asyncio.get_running_loop().time() + ADD_S
-    _check_version(await list_members(client), etcd)
+    check_joining_version([member.version for member in await list_members(client)], etcd)
     while True:
         members: Sequence[Member] = ()
         try:
@@ -216,19 +216,6 @@ async def add_member(
                     exc, [name_of(member.node) for member in _voters(members) if not member.answers]
                 ) from exc
             await asyncio.sleep(0.5)
-
-
-def _check_version(members: Sequence[Member], etcd: str) -> None:
-    """Raise JoinRefusedError for a version of etcd that would not start together with the others."""
-    joining = parse_version(etcd)
-    versions = [version for member in members if (version := parse_version(member.version)) is not None]
-    needed = "" if joining is None else find_required_version(versions, joining)
-    if needed:
-        raise JoinRefusedError(
-            f"the servers of this cluster run etcd {show_version(min(versions))}, this machine has {etcd}",
-            why="they cannot work together",
-            fix=f"install etcd {needed} in /usr/local/bin on this machine, and run the command again",
-        )
 
 
 def _join_refused_error(exc: InvalidError | StoreError, silent: Sequence[str]) -> ConflictError:

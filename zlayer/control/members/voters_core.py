@@ -46,7 +46,8 @@ def next_step(members: Sequence[Member], nodes: Collection[str], *, is_asked: bo
             return Step(do="remove", member=member.id, why=f"its node {member.node} was removed")
     learner = next((member for member in members if member.is_learner and member.answers), None)
     voters = sum(not member.is_learner for member in members)
-    if learner is not None and voters < MOST_VOTERS and (voters % 2 == 0 or is_asked):
+    is_needed = is_asked or any(member.node and member.node not in nodes for member in members)  # replaces that voter
+    if learner is not None and voters < MOST_VOTERS and (voters % 2 == 0 or is_needed):
         return Step(do="promote", member=learner.id, why=f"afterwards, {voters + 1} servers vote")
     return None
 
@@ -63,6 +64,12 @@ def can_be_removed(members: Sequence[Member], leaving: Member) -> bool:
     """Whether the remaining members would still have a majority."""
     remaining = [member for member in members if member.id != leaving.id and not member.is_learner]
     return leaving.is_learner or sum(member.answers for member in remaining) > len(remaining) // 2
+
+
+def can_leave(members: Sequence[Member], node: str) -> bool:
+    """Whether `next_step` would remove the node's member, if necessary after it has promoted a learner."""
+    promoted = [msgspec.structs.replace(one, is_learner=one.is_learner and not one.answers) for one in members]
+    return all(can_be_removed(promoted, member) for member in members if member.node == node)
 
 
 def count_spare_servers(members: Sequence[Member]) -> int:

@@ -1,11 +1,15 @@
 """Lists, cordons and removes the nodes of the cluster."""
 
-from collections.abc import Callable, Sequence
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
+from functools import partial
 
 import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.config import Config
+from zlayer.control.admission.operator_actions import waiting_scale
 from zlayer.control.changes import Change, ChangeWriter, StoredState
 from zlayer.control.nodes.cluster_nodes_core import (
     ObservedNode,
@@ -14,14 +18,29 @@ from zlayer.control.nodes.cluster_nodes_core import (
     find_node,
     summarize_node,
 )
+from zlayer.control.nodes.dependents import HostLookups, list_hosts, read_facts
+from zlayer.control.nodes.dependents_core import list_dependents
+from zlayer.control.rollout.deployment_snapshot import awaits_switchover
 from zlayer.model.allocation import AllocationView
 from zlayer.model.cluster import ClusterSettings, JoinsRecord
-from zlayer.model.cluster_api import NodeDetails, NodeSummary
+from zlayer.model.cluster_api import ClusterView, Dependent, NodeDetails, NodeSummary
 from zlayer.model.editions import FIRST_EDITION
 from zlayer.model.node import NodeRecord
 from zlayer.model.records import Decision
-from zlayer.model.storage.volumes import volume_name
-from zlayer.store import CLUSTER, LEADER, Tables, WatchCache, views_of
+from zlayer.model.storage.host_folders import saved_folders
+from zlayer.model.storage.standbys import TAKING_OVER
+from zlayer.model.storage.volumes import bound_volumes, volume_name
+from zlayer.store import (
+    CLUSTER,
+    LEADER,
+    Operation,
+    Tables,
+    WatchCache,
+    allocation_spec,
+    replica_views,
+    service_key,
+    views_of,
+)
 
 
 class ClusterNodes:
@@ -37,6 +56,8 @@ class ClusterNodes:
     ) -> None:
         """`range_of`: returns the address range of a node's containers."""
         self._range_of = range_of
+        self._lookups = HostLookups()
+        self._store = tables.store
         self._changes = ChangeWriter(tables, cache, clock, config)
 
     def list(self) -> Sequence[NodeSummary]:
@@ -52,6 +73,18 @@ class ClusterNodes:
         settings = stored.find(stored.tables.settings, CLUSTER).value
         return describe_node(_read_node(stored, record), self._range_of(settings, record.slice) if settings else "")
 
+    async def list_dependents(self, servers: ClusterView) -> dict[str, tuple[Dependent, ...]]:
+        """Return what suffers if a node fails, by the name of each node that reports."""
+        stored = self._changes.read()
+        nodes, names = _all_nodes(stored), {host for host, is_auto in list_hosts(stored).items() if not is_auto}
+        addresses = {host for node in nodes for host in node.mesh_hosts}
+        resolved = await self._lookups.resolve([*addresses, *names]) if names and len(nodes) > 1 else {}
+        facts, found = read_facts(self._changes.read(), servers, resolved), {}
+        for node in sorted(facts.nodes.values(), key=lambda node: (node.role, node.name)):
+            found[node.name] = list_dependents(facts, node.id)
+            await asyncio.sleep(0)  # a large cluster must not delay the nodes' reports
+        return found
+
     def find(self, name: str) -> NodeRecord:
         """Return the record of a node. Raises NotFoundError."""
         return find_node(_all_nodes(self._changes.read()), name)
@@ -65,11 +98,14 @@ class ClusterNodes:
         """Remove a node from the cluster: it cannot connect any more, and its replicas are replaced.
 
         Raises NotFoundError, and ConflictError for the only server, for a node that runs replicas, and, unless
-        `is_forced`, for one that does not report or has the only data of a volume.
+        `is_forced`, for one that does not report or has the only data of a volume. A server has lost its vote
+        on return; raises as `MemberStore.removing`.
         """
-        return await self._changes.change(
-            f"node {name}", lambda stored: _remove_node(stored, name, is_forced=is_forced)
-        )
+        decide = partial(_remove_node, name=name, is_forced=is_forced)
+        record = decide(self._changes.read()).answer
+        removing = getattr(self._store, "removing", None)  # importing MemberStore would load gRPC
+        async with removing(record, is_forced=is_forced) if removing and record.role == "server" else nullcontext():
+            return await self._changes.change(f"node {name}", decide)
 
 
 def _cordon_node(stored: StoredState, name: str) -> Change[None]:
@@ -101,9 +137,30 @@ def _remove_node(stored: StoredState, name: str, *, is_forced: bool) -> Change[N
             tables.node_keys.op_delete(record.id),
             tables.server_keys.op_delete(record.id),
             tables.stats.op_delete(record.id),
+            *_await_folders(stored, node),
         ],
         decisions=[Decision(at=stored.now, kind="node-removed", deployment="", message=why, level="warning")],
     )
+
+
+def _await_folders(stored: StoredState, node: ObservedNode) -> Iterator[Operation]:
+    """Keep services stopped whose bind mounts were lost together with the cluster. No record ties them to the node, so
+    they would start elsewhere with empty folders."""
+    cache, tables = stored.cache, stored.tables
+    lineage = stored.find(tables.lineage, CLUSTER).value
+    if (
+        lineage is None
+        or node.record.started_at >= lineage.writers[-1].since
+        or not cache.snapshot(tables.data_targets)
+    ):
+        return
+    for key, one in {
+        service_key(view.allocation.deployment, view.allocation.service): view for view in node.replicas
+    }.items():
+        spec, views = allocation_spec(cache, tables, one.allocation), replica_views(cache, tables).get(key, ())
+        nodes = {view.allocation.node for view in views if view.allocation.desired != "stopped"}
+        if spec is not None and saved_folders(spec) and nodes - {None} == {node.record.id}:
+            yield tables.scale.op_put(key, waiting_scale(stored.find(tables.scale, *key).value, stored.now))
 
 
 def _all_nodes(stored: StoredState) -> list[NodeRecord]:
@@ -118,17 +175,40 @@ def _read_node(stored: StoredState, record: NodeRecord) -> ObservedNode:
         stored.find(tables.leader, LEADER).value,
         [node for node in _all_nodes(stored) if node.role == "server"],
     )
+    replicas = [view for view in views if view.allocation.node == record.id and not _has_stopped(view)]
+    switching = [view.allocation for view in replicas if awaits_switchover(stored.cache, tables, view)]
     return ObservedNode(
         record=record,
         leads=leader is not None and leader.holder == record.id and len(servers) > 1,
         stats=stored.find(tables.stats, record.id).value,
         outage=stored.find(tables.outages, record.id).value,
-        replicas=[view for view in views if view.allocation.node == record.id and not _has_stopped(view)],
+        replicas=replicas,
+        switching=sorted({f"{one.deployment}/{one.service}" for one in switching}),
+        switching_volumes={
+            volume_name(key)
+            for one in switching
+            if (spec := allocation_spec(stored.cache, tables, one)) is not None
+            for key in bound_volumes(spec, one.deployment, one.replica, stored.cache.snapshot(tables.volumes))
+        },
+        spare_volumes=set(_list_spare_volumes(stored)),
         volumes=sorted(volume_name(key) for key, volume in volumes if volume.value.node == record.id),
         unreached=_unreachable_nodes(stored, record),
         edition=stored.find(tables.edition, CLUSTER).value or FIRST_EDITION,
         is_only_server=sum(node.role == "server" for node in _all_nodes(stored)) < 2,
     )
+
+
+def _list_spare_volumes(stored: StoredState) -> Iterator[str]:
+    """Yield the volumes of the standbys whose database is ready, so that they can be built again."""
+    cache, tables = stored.cache, stored.tables
+    copies = {
+        standby.value.copy.lower()
+        for key, standby in cache.snapshot(tables.standbys).items()
+        if not (standby.value.is_only_copy or standby.value.survivor or standby.value.state in TAKING_OVER)
+        for view in replica_views(cache, tables).get((key[0], key[1]), ())
+        if view.status is not None and view.status.is_ready and view.silent_since is None
+    }
+    return (volume_name(key) for key in cache.snapshot(tables.volumes) if key[0] in copies)
 
 
 def _unreachable_nodes(stored: StoredState, record: NodeRecord) -> list[str]:

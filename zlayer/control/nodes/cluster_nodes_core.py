@@ -1,15 +1,15 @@
 """Describes nodes for the API and decides whether a node may be removed. Pure."""
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 
 import msgspec
 
 from zlayer.errors import ConflictError, NotFoundError
 from zlayer.model.allocation import AllocationView
 from zlayer.model.cluster import MESH_PORT
-from zlayer.model.cluster_api import NodeDetails, NodeState, NodeSummary
+from zlayer.model.cluster_api import NodeDetails, NodeState, NodeSummary, check_no_only_data
 from zlayer.model.editions import FIRST_EDITION, EditionRecord, find_edition_conflict
-from zlayer.model.node import NodeRecord, NodeStats, OutageRecord
+from zlayer.model.node import ARRIVING, NodeRecord, NodeStats, OutageRecord
 
 _MESSAGES = {
     "joined": "the node has joined but not started: run `zlayer serve` on it",
@@ -34,6 +34,9 @@ class ObservedNode(msgspec.Struct, frozen=True, kw_only=True):
     outage: OutageRecord | None = None
     replicas: Sequence[AllocationView] = ()  # replicas that are to run there
     volumes: Sequence[str] = ()
+    spare_volumes: Set[str] = frozenset()  # of standbys that can be built again
+    switching: Sequence[str] = ()  # see `NodeDetails`
+    switching_volumes: Set[str] = frozenset()
     leads: bool = False  # the node is the leader
     unreached: Sequence[str] = ()  # names of nodes that report, but do not answer this node in the mesh
     is_only_server: bool = True  # relevant for servers only
@@ -56,7 +59,7 @@ def summarize_node(node: ObservedNode) -> NodeSummary:
     if outage is not None:
         state = outage.state
     elif node.stats is not None:
-        state = "ready"
+        state = "behind" if node.stats.is_arriving else "ready"
     else:
         state = "unknown" if record.started_at else "joined"
     return NodeSummary(
@@ -77,6 +80,7 @@ def summarize_node(node: ObservedNode) -> NodeSummary:
         service=record.service,
         message=find_edition_conflict(record.editions, node.edition)
         or next(iter(_machine_problems(node.stats)), "")
+        or (ARRIVING if node.stats is not None and node.stats.is_arriving else "")
         or _MESSAGES.get(state, "").format(name=record.name)
         or describe_unreached(node.unreached),
         editions=record.editions,
@@ -123,6 +127,8 @@ def describe_node(node: ObservedNode, container_range: str) -> NodeDetails:
         replicas=tuple(_replica_names(node)),
         volumes=tuple(node.volumes),
         problems=tuple(problems),
+        switching=tuple(node.switching),
+        only_volumes=tuple(sorted({*node.volumes} - node.spare_volumes - node.switching_volumes)),
     )
 
 
@@ -149,13 +155,8 @@ def check_removable(node: ObservedNode, *, is_forced: bool) -> None:
             why="its replicas may still run, and would then run twice",
             fix=f"switch it off, then: zlayer node rm {name} --force",
         )
-    if node.volumes and not is_forced:
-        raise ConflictError(
-            f"node {name} has the only data of {len(node.volumes)} volumes",
-            why=_join_names(node.volumes),
-            fix=f"zlayer volume move {node.volumes[0]} NODE; or give it up: zlayer volume release {node.volumes[0]}; "
-            "or decide later, with --force",
-        )
+    if not is_forced:
+        check_no_only_data(name, [volume for volume in node.volumes if volume not in node.spare_volumes])
 
 
 def _replica_names(node: ObservedNode) -> list[str]:

@@ -4,7 +4,7 @@ addresses, and its sealing key is stored."""
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import msgspec
 
@@ -51,6 +51,8 @@ from zlayer.store import CLUSTER, Tables, WatchCache
 
 log = logging.getLogger(__name__)
 
+CACHE_S = 15.0
+
 
 class Enrolments:
     """Admits machines. After a crash between two steps, a machine that asks again gets its answer."""
@@ -67,12 +69,13 @@ class Enrolments:
         authority: Callable[[], Awaitable[Authority]],
         servers: Callable[[], Awaitable[Sequence[str]]],
         subnet_numbers: Callable[[ClusterSettings], Sequence[int]],
-        invite: Callable[[str, str], Awaitable[MemberInvitation]],
+        invite: Callable[[str, str, Mapping[str, bool]], Awaitable[MemberInvitation]],
     ) -> None:
         """`servers`: address:port of the node links, in order of preference. `subnet_numbers`: those that
         nodes may have. `invite`: adds a server at that address as a member of the store."""
         self._changes = ChangeWriter(tables, cache, clock, config)
         self._tables = tables
+        self._cache = cache
         self._sealer = sealer
         self._clock = clock
         self._limits: CertificateLimits = config.certificates
@@ -102,7 +105,9 @@ class Enrolments:
         # Check first: the store refuses another member while one is starting. A node record written before that would
         # remain without a member, and keep the store from removing a dead member.
         decide(self._changes.read())
-        member = await self._invite(request.host, request.etcd) if request.is_server else None
+        member = await self._invite(request.host, request.etcd, request.reached) if request.is_server else None
+        if member is not None:  # a sole member restarts when it gets another address
+            await asyncio.wait_for(self._await_cache(), CACHE_S)
         node = await self._changes.change(f"node {request.name}", decide)
         stored = self._changes.read()
         cluster = stored.find(self._tables.identity, CLUSTER).value
@@ -124,6 +129,11 @@ class Enrolments:
             role=node.role,
             member=member,
         )
+
+    async def _await_cache(self) -> None:
+        changed = self._cache.changed()
+        while self._cache.is_stale:
+            await changed.wait(1.0)
 
     async def renew(self, node: NodeId, request_pem: str) -> str:
         """Return a new certificate for a worker, and note its key for `readmit`. Raises InvalidError, SealError."""

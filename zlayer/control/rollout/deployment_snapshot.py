@@ -9,6 +9,7 @@ import msgspec
 from zlayer.control.nodes.node_reports import NodeReports
 from zlayer.model.allocation import AllocationView
 from zlayer.model.ids import NodeId
+from zlayer.model.node import list_standby_nodes
 from zlayer.model.records import DeploymentRecord, RevisionRecord, RolloutRecord, ScaleRecord
 from zlayer.model.storage.volumes import VolumeKey, image_volume_key
 from zlayer.store import Record, Tables, WatchCache, replica_views, run_views
@@ -28,6 +29,7 @@ class DeploymentSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     drained: frozenset[NodeId]  # nodes that replicas have to leave
     # The node of data in volumes that only images declare and that have no record yet
     unrecorded_volumes: Mapping[VolumeKey, NodeId]
+    switching: frozenset[str] = frozenset()  # databases that leave a drained node only by a switchover
     stats: NodeReports = NodeReports()
     base: int = 0  # the cache's revision, which new allocation ids contain
 
@@ -49,6 +51,7 @@ class DeploymentSnapshot(msgspec.Struct, frozen=True, kw_only=True):
             self.rollouts.get(name),
             self.views.get(name),
             self.drained,
+            name in self.switching,
             self.stats.liveness,
         )
         return (self.record, self.revisions, *parts)
@@ -108,6 +111,11 @@ def _build_snapshots(
             views=replicas,
             runs=runs.get(name, {}),
             drained=drained,
+            switching=frozenset(
+                service
+                for service, own in (replicas.items() if drained else ())
+                if any(view.allocation.node in drained and awaits_switchover(cache, tables, view) for view in own)
+            ),
             unrecorded_volumes={
                 volume: node for volume, node in _image_volumes(record.value, replicas).items() if volume not in volumes
             },
@@ -115,6 +123,18 @@ def _build_snapshots(
         previous = before.get(name) if before is not None else None
         snapshots[name] = previous if previous is not None and previous == snapshot else snapshot
     return snapshots
+
+
+def awaits_switchover(cache: WatchCache, tables: Tables, view: AllocationView) -> bool:
+    """Return whether the replica is a database that keeps serving during a drain, until its standby takes over."""
+    allocation = view.allocation
+    record = cache.find(tables.deployments, allocation.deployment.lower()).value
+    spec = record.spec.services.get(allocation.service) if record is not None else None
+    if spec is None or spec.standby is None or allocation.node is None or allocation.run:
+        return False
+    gone = {NodeId(key[0]) for key, outage in cache.snapshot(tables.outages).items() if outage.value.is_confirmed}
+    nodes = (node.value for node in cache.snapshot(tables.nodes).values())
+    return bool(list_standby_nodes(spec, allocation.node, nodes, gone))
 
 
 def _by_deployment(

@@ -10,7 +10,7 @@ from zlayer.control.scheduler.placement_core import requested_resources, takes_p
 from zlayer.model.allocation import Allocation
 from zlayer.model.editions import FIRST_EDITION, EditionRecord, find_edition_conflict
 from zlayer.model.ids import NodeId
-from zlayer.model.node import NodeRecord
+from zlayer.model.node import ARRIVING, NodeRecord
 from zlayer.model.records import DeploymentRecord
 from zlayer.store import CLUSTER, Record, Tables, WatchCache, allocation_spec
 
@@ -24,7 +24,7 @@ class Occupancy:
         self._tables = tables
         self._cache = cache
         self._index = NodeIndex(limits)
-        self._nodes: dict[_Key, tuple[NodeRecord, bool, str]] = {}  # record, is_alive, full_disk
+        self._nodes: dict[_Key, tuple[NodeRecord, bool, str, bool]] = {}  # the arguments of `_put_node`
         self._applied_node_change = self._applied_report_change = 0  # the last changes that `_nodes` includes
         self._edition: EditionRecord = FIRST_EDITION
         self._allocations: dict[_Key, Record[Allocation]] = {}
@@ -63,8 +63,8 @@ class Occupancy:
         record = self._cache.snapshot(self._tables.deployments).get((allocation.deployment.lower(),))
         return record is not None and bool(record.value.spec.branch)
 
-    def _put_node(self, record: NodeRecord, is_alive: bool, full_disk: str) -> None:
-        blocked_reason = find_edition_conflict(record.editions, self._edition)
+    def _put_node(self, record: NodeRecord, is_alive: bool, full_disk: str, is_arriving: bool) -> None:
+        blocked_reason = find_edition_conflict(record.editions, self._edition) or (ARRIVING if is_arriving else "")
         self._index.put_node(record, is_alive=is_alive, blocked_reason=blocked_reason, full_disk=full_disk)
 
     def _update_nodes(self) -> None:
@@ -83,7 +83,8 @@ class Occupancy:
                     del self._nodes[key]
                     self._index.remove_node(known[0].id)
                 continue
-            node = record.value, reported is not None, reported.value.full_disk if reported is not None else ""
+            findings = (reported.value.full_disk, reported.value.is_arriving) if reported is not None else ("", False)
+            node = record.value, reported is not None, *findings
             if known is None or known[0] is not node[0] or known[1:] != node[1:]:
                 self._nodes[key] = node
                 self._put_node(*node)

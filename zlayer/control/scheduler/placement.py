@@ -93,6 +93,9 @@ class Scheduler:
             return
         decisions = self.decide()
         self._has_waiting = any(decision.result.node is None for decision in decisions)
+        if self._has_waiting and any(node.is_arriving for node in read_reports(self._cache, self._tables)):
+            # That node may take them within seconds, and a drain stops a replica whose successor has no node
+            decisions = [decision for decision in decisions if decision.result.node is not None]
         updates = ((decision, self._updated_allocation(decision)) for decision in decisions)
         due = deque((decision, updated) for decision, updated in updates if updated != decision.allocation.value)
         while due:

@@ -8,7 +8,7 @@ import asyncio
 import logging
 import socket
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -19,7 +19,7 @@ from zlayer.base.files import make_folder, remove_quietly, remove_tree, write_at
 from zlayer.base.formats import FileFormat
 from zlayer.base.paths import Paths
 from zlayer.config import Config
-from zlayer.control.members import accept_invitation, find_program, read_member, stop_member
+from zlayer.control.members import accept_invitation, find_paths, find_program, read_member, stop_member
 from zlayer.daemon.addresses import advertised
 from zlayer.daemon.cluster.join_client import ask_to_join
 from zlayer.daemon.installation.address_ranges import read_other_routes, with_known_ranges
@@ -70,7 +70,9 @@ async def join_cluster(
         if known is None or known.cluster != token.cluster:
             _check_no_server(paths)
             await _check_free(config, paths, known)
-        host, etcd = await _own_member(config) if is_server else ("", "")
+        ways = await find_paths(token.servers) if is_server else {}
+        host, etcd = await _own_member(config, ways.values()) if is_server else ("", "")
+        token = msgspec.structs.replace(token, servers=tuple(sorted(token.servers, key=lambda one: not ways.get(one))))
         former = known if known is not None and known.cluster == token.cluster else None
         pending = _pending(paths, token, former)
         request = JoinRequest(
@@ -90,6 +92,7 @@ async def join_cluster(
             former_pem=former.certificate_pem if former is not None else "",
             etcd=etcd,
             routes=await _own_routes(config, paths),
+            reached={server.rpartition(":")[0].strip("[]"): bool(own) for server, own in ways.items()},
         )
         answer = await asyncio.to_thread(ask_to_join, token, request)
         enrolment = msgspec.structs.replace(answer, key_pem=pending.key_pem)
@@ -113,14 +116,14 @@ async def join_cluster(
         lock.release()
 
 
-async def _own_member(config: Config) -> tuple[str, str]:
-    """Return where the other servers can reach this one, and its version of etcd. Raises MissingToolError,
-    HostError."""
+async def _own_member(config: Config, sources: Iterable[str]) -> tuple[str, str]:
+    """Return where the other servers can reach this one, and its version of etcd. `sources`: its addresses on the ways
+    to them. Raises MissingToolError, HostError."""
     program = await find_program()
     hosts = await asyncio.to_thread(advertised, config)
     if not hosts:
         raise HostError("the other servers could not reach this one", fix="name its address: --advertise ADDRESS")
-    return hosts[0], program.version_text
+    return next((one for one in sources if one in hosts), hosts[0]), program.version_text
 
 
 async def _own_routes(config: Config, paths: Paths) -> tuple[JoinRoute, ...]:

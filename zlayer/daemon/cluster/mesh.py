@@ -2,6 +2,7 @@
 no mesh."""
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 
@@ -21,6 +22,8 @@ from zlayer.node.network import Mesh, mesh_address, next_addresses
 log = logging.getLogger(__name__)
 
 MAX_IMAGE_PEERS = 8
+ARRIVAL_S = 20.0  # longest wait for the other nodes; WireGuard repeats a handshake every 5 s
+PING_PAUSE_S = 0.2
 RESOLVE_EVERY_S = 60.0  # the host behind a name may get a new address every day
 
 
@@ -38,6 +41,9 @@ class NodeMesh:
         self._applied: tuple[MeshPeer, ...] = ()
         self._changed = Wakeup()
         self._is_applied = asyncio.Event()
+        self._awaited: tuple[MeshPeer, ...] = ()  # the peers that report
+        self._has_orders = asyncio.Event()
+        self.is_arriving = (paths.enrolment.exists() or paths.mesh_state.exists()) and not mesh.has_link
         self.close = mesh.close
         self.measure = mesh.measure
         self.wait_for_endpoints = mesh.wait_for_endpoints
@@ -52,10 +58,28 @@ class NodeMesh:
 
     def note(self, orders: NodeOrders) -> None:
         """Read the mesh's peers and the servers from new orders."""
+        self._awaited = tuple(peer for peer in orders.peers if peer.node not in orders.silent)
+        self._has_orders.set()
         servers = frozenset(place.rpartition(":")[0] for place in orders.servers)
         if (orders.peers, servers) != (self._peers, self._servers):
             self._peers, self._servers = orders.peers, servers
             self._changed.notify()
+
+    async def arrive(self, on_arrival: Callable[[], None]) -> None:
+        """End `is_arriving` when all nodes that report answer in the mesh, or after a bounded wait. Runs until it is
+        cancelled."""
+        if self.is_arriving:
+            with contextlib.suppress(OSError):  # includes TimeoutError
+                await asyncio.wait_for(self._has_orders.wait(), ARRIVAL_S)
+                async with asyncio.timeout(ARRIVAL_S):
+                    while self._awaited:
+                        await self._is_applied.wait()
+                        if await self._mesh.reaches(self._awaited):
+                            break
+                        await asyncio.sleep(PING_PAUSE_S)
+            self.is_arriving = False
+            on_arrival()
+        await asyncio.Event().wait()
 
     async def follow(self) -> None:
         """Wait for changed peers, then update the mesh. Raises as `Mesh.apply`."""

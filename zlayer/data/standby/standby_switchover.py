@@ -103,7 +103,10 @@ class Switchover(StandbyRecords):
                 async with asyncio.timeout(COMMAND_S):
                     await self._nodes.ask(primary.node, HoldChanges(allocation=primary.id, most_s=0.0))
         text = f"the standby on {self._name_of(self._record.node)} takes over: {self._name_of(node)} is drained"
-        guards = (self._tables.nodes.compare(self._cache.find(self._tables.nodes, node)),)
+        if not self._can_switch_over(node):  # a node was drained or undrained meanwhile
+            return
+        nodes = self._tables.nodes
+        guards = [nodes.compare(self._cache.find(nodes, one)) for one in (node, self._record.node) if one]
         if await self._begin_takeover(home, node, guards, self._event(text, "info"), switchover="stopping") and primary:
             with contextlib.suppress(ZlayerError, TimeoutError):  # its stop signal was first
                 await run_command(self._nodes, primary, shut_down_command(), {}, COMMAND_S)

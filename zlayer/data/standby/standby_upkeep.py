@@ -153,6 +153,9 @@ class Upkeep(StandbyRecords):
         """Return why the standby is built on another node; empty: it stays."""
         free, node = self._list_free_nodes(home), copy.allocation.node or self._record.node
         outage = self._cache.find(self._tables.outages, node or "").value
+        own, other = (self._cache.find(self._tables.nodes, one or "").value for one in (home, node))
+        if free and own and own.is_drained and other and (other.is_drained or other.is_cordoned):
+            return f"{own.name} is drained, and {other.name} accepts no database"
         if free and outage is not None and outage.state in ("lost", "gone"):
             is_due = outage.is_confirmed or self._now() > outage.since + MOVE_AFTER * self._parts.limits.lost_s
             return f"{self._name_of(node)} stays lost" if is_due else ""

@@ -23,7 +23,7 @@ from zlayer.model.allocation import Allocation, AllocationStatus, Assignment, Ph
 from zlayer.model.deployment import Service
 from zlayer.model.edge.cache import AskedPurge
 from zlayer.model.edge.routing import RoutingApplied
-from zlayer.model.fencing_core import has_fence
+from zlayer.model.fencing_core import has_fence, has_streaming_standby
 from zlayer.model.ids import AllocationId, ContainerId, NodeId, container_id
 from zlayer.model.image import NeededImage, services_by_image
 from zlayer.model.machine_grants import with_grants
@@ -155,6 +155,7 @@ class Agent:
             config.policy,
         )
         self._routing.is_rehearsal = config.is_rehearsal
+        self._routing.can_serve = self._can_serve
         self._stats.has_direct = self._routing.connections.has_open
         self._repair = NetworkRepair(network, self._replicas, events, clock, config.network)
         self._services = NodeServices(
@@ -259,6 +260,19 @@ class Agent:
     def is_fenced(self, service: Service, allocation: AllocationId | None = None) -> bool:
         """Whether the service must not run here now, because another node may start it soon."""
         return self._fence.is_closed(service, allocation)
+
+    def _can_serve(self) -> bool:
+        """Return False while the node arrives, or has fenced a database: its apps may not reach the successor."""
+        assignments = (replica.state.assignment for replica in self._replicas.values())
+        databases = (one for one in assignments if has_streaming_standby(one.service))
+        return not self._stats.is_arriving() and not any(
+            one.allocation.desired == "running" and self.is_fenced(one.service, one.allocation.id) for one in databases
+        )
+
+    def note_arrival(self) -> None:
+        """Tell the servers and load balancers at once that the node reaches the other nodes."""
+        self._stats.send_now()
+        self._routing.update_policy_soon()
 
     def awaits_orders(self, service: Service) -> bool:
         """Whether the service must not start before the first orders: its standby may have taken over meanwhile. That

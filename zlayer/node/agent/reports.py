@@ -121,6 +121,7 @@ class StatsReporter:
         self.draining: frozenset[AllocationId] = frozenset()
         self.yielding: dict[AllocationId, float] = {}  # those of `draining` that a successor waits for: `stop.drain`
         self.has_direct: Callable[[AllocationId], bool] = lambda _: False  # has it connections past the proxy?
+        self.is_arriving: Callable[[], bool] = lambda: False
         self.read_checks: Callable[[], tuple[NodeCheck, ...]] = tuple  # the node's checks that fail
         self.read_failing: Callable[[], tuple[FailingEndpoint, ...] | None] = tuple
         self.read_failing_paths: Callable[[], tuple[FailingPath, ...]] = tuple
@@ -163,6 +164,7 @@ class StatsReporter:
                     left_out=left_out,
                     traffic=self._traffic_at(now),
                     unreached=self._unreached(),
+                    is_arriving=self.is_arriving(),
                 )
             )
             if self._fence is not None:

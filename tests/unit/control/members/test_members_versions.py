@@ -2,7 +2,8 @@
 
 import pytest
 
-from zlayer.control.members.versions_core import (
+from zlayer.errors import HostError
+from zlayer.model.etcd_versions_core import (
     EtcdProgram,
     Version,
     check_data,
@@ -11,7 +12,6 @@ from zlayer.control.members.versions_core import (
     parse_version,
     read_version,
 )
-from zlayer.errors import HostError
 
 
 def test_a_version_is_read_from_what_etcd_prints() -> None:

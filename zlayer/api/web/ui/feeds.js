@@ -13,6 +13,7 @@ const plain = (key, every_s, ...parts) => ({ key, every_s, read: () => get(path(
 
 export const NODE = plain("node", 5, "node");
 export const NODES = plain("nodes", 5, "nodes");
+export const CLUSTER = { key: "cluster", every_s: 10, read: () => get(path("cluster"), { dependents: true }) };
 export const CERTIFICATES = plain("certificates", 30, "certificates");
 export const JOBS = plain("jobs", 5, "jobs");
 export const CRONS = plain("crons", 15, "cron");

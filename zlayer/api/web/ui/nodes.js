@@ -1,22 +1,24 @@
-// All nodes with their use of CPU, memory and disk, and the certificates.
+// All nodes with their use of CPU, memory and disk, what depends on each, and the certificates.
 
 import { certificateTable } from "./certificates.js";
 import { h } from "./dom.js";
-import { CERTIFICATES, NODES } from "./feeds.js";
+import { CERTIFICATES, CLUSTER, NODES } from "./feeds.js";
 import { bytes } from "./format.js";
 import { errorNotice, heading, link, loading, section, state, table } from "./parts.js";
 
 const cores = (millicores) => (millicores / 1000).toFixed(1);
 
 export const title = () => "Nodes";
-export const feeds = () => [NODES, CERTIFICATES];
+export const feeds = () => [NODES, CLUSTER, CERTIFICATES];
 
 export function view(live) {
   const found = live.value("nodes");
   const refusal = live.error("nodes");
+  const dependents = Object.entries(live.value("cluster")?.dependents ?? {});
   return [
     heading("Nodes"),
     refusal ? errorNotice(refusal) : found ? nodeTable(found) : loading(),
+    dependents.length > 0 && section("If a node fails", dependentTable(dependents)),
     section("Certificates", certificateTable(live)),
   ];
 }
@@ -36,6 +38,15 @@ function nodeTable(found) {
     { name: "Version", kind: "more", cell: (one) => one.version },
   ];
   return table("Nodes", columns, found, (one) => one.id);
+}
+
+function dependentTable(dependents) {
+  const line = (one) => h("li", { key: `${one.kind} ${one.subject}` }, one.fix ? `${one.text}. Try: ${one.fix}` : one.text);
+  const columns = [
+    { name: "If this fails", cell: ([name]) => name },
+    { name: "Then", kind: "text", cell: ([, own]) => (own.length ? h("ul", { class: "plain" }, own.map(line)) : "nothing stops") },
+  ];
+  return table("Consequences of a failure", columns, dependents, ([name]) => name);
 }
 
 // A used amount with its total and a meter; `–` is unknown.

@@ -103,7 +103,9 @@ class NodeRouting:
         self._direct: tuple[DirectPath, ...] | None = None
         self._published: dict[PublishedPort, AllocationId] | None = None
         self._behind_vpn: frozenset[AllocationId] = frozenset()
-        self._conditions: tuple[frozenset[AllocationId], bool] | None = None  # `_read_conditions`, as applied
+        self._conditions: tuple[frozenset[AllocationId], bool, bool] | None = None  # `_read_conditions`, as applied
+        self._is_drained = False
+        self.can_serve: Callable[[], bool] = lambda: True  # False: visitors should use other nodes
         self.connections = DirectConnections(network, clock)
         self.applied: RoutingApplied | None = None
         self.problem = ""  # why the newest routing is not applied; it is retried
@@ -121,6 +123,7 @@ class NodeRouting:
             name for item in orders.assignments if item.allocation.desired != "stopped" for name in item.networks
         }
         self._named = orders.names
+        self._is_drained = self._node in orders.drained
         self._routing = msgspec.structs.replace(
             use_loopback(orders.routing, orders.assignments),
             unreached=unreachable_addresses(orders.services, networks),
@@ -240,7 +243,7 @@ class NodeRouting:
         names = self._dns.names(self._named, self._attached())
         machine = machine_listeners(self._dns.address, self._machine_ports())
         is_applied = self.applied is not None and routing.revision == self.applied.revision
-        conditions = transparent, may_forward = self._read_conditions()
+        conditions = transparent, may_forward, is_ready = self._read_conditions()
         is_same = (names, machine, conditions) == (self._names, self._machine, self._conditions)
         if is_applied and is_same and not self._lacks_logins() and not self._is_resend_due:
             return
@@ -253,7 +256,7 @@ class NodeRouting:
         try:
             complete = await self._ports.translate(routing, self._network.private_ports)
             complete = msgspec.structs.replace(
-                complete, listeners=(*complete.listeners, *machine), transparent=transparent
+                complete, listeners=(*complete.listeners, *machine), transparent=transparent, is_ready=is_ready
             )
             certificates = self._unseal(self._certificates)
             if self._gate is not None:
@@ -277,11 +280,12 @@ class NodeRouting:
         self._on_applied(self.applied.revision)
         self._note_routed_replicas(routing)
 
-    def _read_conditions(self) -> tuple[frozenset[AllocationId], bool]:
-        """Return the replicas that can see their public clients' addresses, and whether the machine's firewall lets
-        containers connect to each other."""
+    def _read_conditions(self) -> tuple[frozenset[AllocationId], bool, bool]:
+        """Return the replicas that can see their public clients' addresses, whether the machine's firewall lets
+        containers connect to each other, and whether the node should get visitors."""
         replicas = (self._published or {}).values() if self._network.keeps_client_addresses else ()
-        return frozenset(replicas) - self._behind_vpn, not self._network.firewall_problem
+        is_ready = not self._is_drained and self.can_serve()
+        return frozenset(replicas) - self._behind_vpn, not self._network.firewall_problem, is_ready
 
     def _resend(self) -> None:
         self._is_resend_due = True

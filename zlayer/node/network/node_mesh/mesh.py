@@ -39,6 +39,7 @@ SLOW = "this build of wireguard-go handles one packet at a time: about 0.4 Gbit/
 FASTER = "install a wireguard-go from 2025 or later in /usr/local/bin, or use a kernel with WireGuard"
 _FIRST_PAUSE_S = 1.0  # before the next address of a node that does not answer is tried; doubles each time
 _ANSWER_GRACE_S = 15.0  # time for newly added nodes to answer before they count as unreachable
+_PING_BYTES = 64
 MESH = FileFormat(MeshState)
 
 
@@ -146,6 +147,17 @@ class Mesh:
             self._path_mtus = sizes
             self._woken.notify()
 
+    @property
+    def has_link(self) -> bool:
+        """Whether the mesh's link exists. It outlives this process, but not a reboot."""
+        return any(name == self._link for _, name in socket.if_nameindex())
+
+    async def reaches(self, peers: Sequence[MeshPeer]) -> bool:
+        """Return whether all these nodes answer a ping through the mesh. Raises OSError."""
+        addresses = tuple(mesh_core.mesh_addresses(mesh_core.plan_mesh(self._config, peers)).values())
+        answers = await in_thread(path_mtu.measure, addresses, _PING_BYTES, self._config.mesh_echo_s)
+        return len(answers) == len(addresses)
+
     async def wait_for_endpoints(self) -> dict[NodeId, str]:
         """Wait until other nodes may be reached at new endpoints; return the endpoint by node.
 
@@ -207,7 +219,7 @@ class Mesh:
 
         key = load_private_key(self._key_path)
         make_folder(self._state_path.parent)
-        if self._is_daemon_lost and any(name == self._link for _, name in socket.if_nameindex()):
+        if self._is_daemon_lost and self.has_link:
             # Link and routes exist: restart the packet flow before checking the rest.
             self._daemon.start()
             device = self._daemon.device

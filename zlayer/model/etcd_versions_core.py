@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection
 from typing import NamedTuple, TypeAlias
 
-from zlayer.errors import HostError
+from zlayer.errors import HostError, JoinRefusedError
 
 Version: TypeAlias = tuple[int, int, int]
 
@@ -106,3 +106,16 @@ def find_required_version(members: Collection[Version], joining: Version) -> str
     if joining[:2] >= oldest[:2] and not step_between(oldest, joining):
         return ""
     return f"{oldest[0]}.{oldest[1]}"
+
+
+def check_joining_version(members: Collection[str], etcd: str) -> None:
+    """Raise JoinRefusedError for a version of etcd that would not start together with the members' versions. An empty
+    version is not known."""
+    joining, versions = parse_version(etcd), list(filter(None, map(parse_version, members)))
+    if joining is not None and (needed := find_required_version(versions, joining)):
+        raise JoinRefusedError(
+            f"the servers of this cluster run etcd {show_version(min(versions))}, this machine has {etcd}",
+            why="they cannot work together",
+            fix=f"use the same distribution on all servers; or install etcd {needed} in /usr/local/bin "
+            "on this machine, from https://github.com/etcd-io/etcd/releases, and run the command again",
+        )
