@@ -26,6 +26,12 @@ def test_a_preview_without_its_data_is_no_failure(capsys: pytest.CaptureFixture[
     assert "zlayer ship --preview" in capsys.readouterr().err
 
 
+def test_a_worker_without_volumes_that_follows_the_former_state_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+    worker = SimpleNamespace(name="n2", state="behind")
+    assert restore_all(SimpleNamespace(deployments=list, get=lambda *_: [], nodes=lambda: [worker]))
+    assert "type there: zlayer node confirm" in capsys.readouterr().err
+
+
 def test_no_backup_replaces_what_a_silent_standby_has(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -141,6 +141,9 @@ def _print_other_data(client: ApiClient) -> None:
         click.echo(
             f"warning: the volumes on {name} were not checked. Type there: {CONFIRM}; then repeat this", err=True
         )
+    for name in sorted({node.name for node in client.nodes() if node.state == "behind"} - unchecked):
+        text = f"{name} does not follow this state yet, so requests may hang. If `zlayer status` there asks for it"
+        click.echo(f"warning: {text}, type there: {CONFIRM}", err=True)
 
 
 def _await_standby(client: ApiClient, deployment: str, service: str) -> bool:
