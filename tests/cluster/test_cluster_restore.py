@@ -253,7 +253,8 @@ def test_data_that_has_moved_to_a_worker_outlasts_the_server(tmp_path: Path, sou
         assert restored.returncode == 0, restored.stderr
         new.start()
         cluster.server = new
-        new.zlayer("restore", "--all", "--yes")
+        is_on_silent_worker = source == "target"  # the earlier state does not know the move
+        assert new.zlayer("restore", "--all", "--yes", check=False).returncode == is_on_silent_worker
         worker.stop_server()
         worker.join_with(cluster.token())
         confirm(worker)
