@@ -29,6 +29,7 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 _REMEMBERED_CHANGES = 4096  # changes remembered per table, for readers that process only what has changed
+_MIN_REMEMBERED = 256  # a small table remembers fewer, because reading all its records is cheap
 Unreadable: TypeAlias = RecordUnreadableError | FormatTooNewError
 
 
@@ -97,6 +98,8 @@ class _Table(Generic[T]):
         self.changes += 1
         key = self._records.parts(kv.key)
         self._log.append((self.changes, key))
+        if len(self._log) > _MIN_REMEMBERED + 4 * len(self._items):
+            self._log.popleft()
         self.newest = kv.mod_revision
         self.unreadable.pop(key, None)
         self._items.pop(key, None)

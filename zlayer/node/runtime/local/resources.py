@@ -19,7 +19,7 @@ from zlayer.node.runtime.linux.inotify import Inotify
 from zlayer.node.runtime.local.observation import ObservationContext
 from zlayer.node.runtime.oci.command_line import is_crun
 
-BUNDLES = 1024  # cached bundles
+BUNDLES = 320  # cached bundles, of about 4 KiB each; a node has addresses for 253 containers
 
 
 class LocalResources:
