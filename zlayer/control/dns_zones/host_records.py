@@ -238,7 +238,8 @@ class HostRecords:
         addresses = before.addresses if addresses is None else addresses
         present = before.present if found is None else found
         now = self._clock.now()
-        cached = {**before.cached_until, **dict.fromkeys(before.present, now + max(ttl_s or 0.0, before.ttl_s))}
+        of_nodes = (one for one in before.present if any(one in state.histories for state in self._states.values()))
+        cached = {**before.cached_until, **dict.fromkeys(of_nodes, now + max(ttl_s or 0.0, before.ttl_s))}
         record = DnsHostRecord(
             host=host,
             addresses=addresses,
