@@ -96,6 +96,7 @@ def write_deployment(app: App, name: str, endpoints: Sequence[Mapping[str, objec
         command = to_flow_style({"args": _split(app.processes[other])})
         services[other] = ["image: *image", f"command: {command}", *_write_process(app, other), "env: *env"]
         services[other] += ["volumes: *volumes"] * bool(app.volumes)
+        services[other] += ["backup: {}"] * (bool(app.volumes) and other not in app.schedules)
         if app.has_sqlite and first not in app.schedules and other not in app.schedules:
             services[other].append(f"depends: [{{service: {quote_text(first)}}}]  # which migrates")
     if app.media:

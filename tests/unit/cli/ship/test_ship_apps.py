@@ -171,6 +171,7 @@ def test_only_the_first_web_service_is_public_and_all_get_the_volumes(shop: Path
     web, flower, report = (source.parse().services[name] for name in ("web", "flower", "report"))
     assert (len(web.endpoints), flower.endpoints, report.rtype) == (1, (), "cron")
     assert [volume.target for one in (web, flower, report) for volume in one.volumes] == ["/var/data"] * 3
+    assert None not in (web.backup, flower.backup)  # or each deploy would warn
     assert (report.env["SALT"], report.env["STORE"][:13]) == ("$S:shop/salt", "postgresql://")
     assert "warning: no effect in render.yaml: buildCommand" in source.remarks
 
