@@ -194,7 +194,7 @@ class AppCase(ChangeCase):
         with both_projects(folder) as (own, peer), contextlib.ExitStack() as opened:
             laptop, hub = own.docker, Path(opened.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
             hub.chmod(0o755)
-            write_base(hub / "hub", base)
+            write_base(hub / "hub", base, is_gzip=True)
             opened.enter_context(serving_hub(hub / "hub", laptop.space.enter([])))
             opened.enter_context(package_proxy(laptop.space))
             use_proxy(laptop, ADDRESS)
@@ -255,6 +255,7 @@ class BytesCase:
         """Run one round of the ChangeCase, unless it has run."""
         link_mb = self._timed.link_mb
         if len(link_mb) < (1 if plan.is_alone else 2):
+            shutil.rmtree(plan.folder / self._timed.name, ignore_errors=True)  # of a failed run
             run_case(self._timed, msgspec.structs.replace(plan, rounds=1))
         yield [Measured(name, partial(Sample, link_mb[name])) for name in ("zlayer", "registry") if name in link_mb]
 

@@ -26,7 +26,7 @@ class _Trust(Layer):
         return "trust-" + hashlib.sha256(BUNDLE.read_bytes()).hexdigest()[:16]
 
 
-def write_base(storage: Path, name: str) -> None:
+def write_base(storage: Path, name: str, *, is_gzip: bool = False) -> None:
     """Add an image such as node:24-slim, or one of the catalog, to the storage of a docker-registry."""
     program, version = name.removesuffix("-slim").split(":")
     layers = {
@@ -44,7 +44,7 @@ def write_base(storage: Path, name: str) -> None:
         image = replace(image, layers=(*image.layers, certificate))
     IMAGES[own := f"{name}-base"] = image
     try:
-        write_to_registry(storage, own, tag=name.partition(":")[2])
+        write_to_registry(storage, own, tag=name.partition(":")[2], is_gzip=is_gzip)
     finally:
         del IMAGES[own]
 

@@ -5,11 +5,12 @@ import json
 import os
 import platform
 import shutil
+import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
 from apps.images.catalog import IMAGES
-from apps.images.layers import PATH, build
+from apps.images.layers import PATH, Blob, build
 
 MEDIA_TYPE = "application/vnd.oci.image"
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -22,11 +23,12 @@ class Built(NamedTuple):
     blobs: dict[str, bytes | Path]
 
 
-def build_image(name: str, variant: str = "") -> Built:
+def build_image(name: str, variant: str = "", *, is_gzip: bool = False) -> Built:
     """Build the layers that the cache lacks. Each `variant` is another image with the same files, like a new release:
     its variable IMAGE_VARIANT differs."""
     image = IMAGES[name]
-    layers = [build(layer) for layer in image.layers]
+    layers = [_as_gzip(build(layer)) if is_gzip else build(layer) for layer in image.layers]
+    kind = f"layer.v1.tar+{'gzip' if is_gzip else 'zstd'}"
     env = {"PATH": PATH, **image.env, **({"IMAGE_VARIANT": variant} if variant else {})}
     process = {
         "Entrypoint": image.entrypoint,
@@ -51,7 +53,7 @@ def build_image(name: str, variant: str = "") -> Built:
         schemaVersion=2,
         mediaType=f"{MEDIA_TYPE}.manifest.v1+json",
         config=_descriptor("config.v1+json", _digest(config), len(config)),
-        layers=[_descriptor("layer.v1.tar+zstd", layer.digest, layer.path.stat().st_size) for layer in layers],
+        layers=[_descriptor(kind, layer.digest, layer.path.stat().st_size) for layer in layers],
     )
     blobs = {layer.digest: layer.path for layer in layers}
     return Built(manifest, {**blobs, _digest(config): config, _digest(manifest): manifest})
@@ -70,10 +72,10 @@ def write_layout(folder: Path, names: list[str]) -> None:
     (folder / "index.json").write_bytes(_encode(schemaVersion=2, manifests=manifests))
 
 
-def write_to_registry(storage: Path, name: str, variant: str = "", tag: str = "") -> None:
+def write_to_registry(storage: Path, name: str, variant: str = "", tag: str = "", *, is_gzip: bool = False) -> None:
     """Add an image to the storage of a docker-registry, which may be running, under its path in the original
     registry. `tag` replaces that of the name."""
-    built = build_image(name, variant)
+    built = build_image(name, variant, is_gzip=is_gzip)
     path, own_tag = name.split(":")
     first, _, rest = path.partition("/")
     root = storage / "docker/registry/v2"
@@ -86,6 +88,14 @@ def write_to_registry(storage: Path, name: str, variant: str = "", tag: str = ""
     link = repository / "_manifests/tags" / (tag or own_tag) / "current/link"
     link.unlink(missing_ok=True)
     _store(link, _digest(built.manifest).encode())
+
+
+def _as_gzip(blob: Blob) -> Blob:
+    """Docker pushes an image with zstd layers under a media type that it cannot pull."""
+    if not (path := blob.path.with_suffix(".gz")).exists():
+        script = 'set -o pipefail; zstd -dc "$0" | gzip -1 >"$1.$$" && mv "$1.$$" "$1"'
+        subprocess.run(["bash", "-c", script, blob.path, path], check=True, timeout=600)
+    return Blob(path, _digest(path.read_bytes()), blob.diff_id)
 
 
 def _store(path: Path, content: bytes | Path) -> None:
