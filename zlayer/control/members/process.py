@@ -13,6 +13,7 @@ import signal
 from pathlib import Path
 
 from zlayer.base.files import make_folder, write_atomically
+from zlayer.base.pids import open_pid
 from zlayer.base.process import run
 from zlayer.config import StoreLimits
 from zlayer.control.members.command_core import MemberFiles, build_command
@@ -155,7 +156,7 @@ class MemberProcess:
         if pid <= 0:
             return None
         try:
-            descriptor = os.pidfd_open(pid)
+            descriptor = open_pid(pid)
         except ProcessLookupError:
             return None
         if f"--data-dir={self._files.data}".encode() in self._read_argv(pid):

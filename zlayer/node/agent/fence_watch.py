@@ -40,7 +40,7 @@ def watch(path: Path) -> None:
 def kill(pid: int, start_ticks: int) -> None:
     """Kill the container whose first process is `pid`: the kernel then kills the others (pid_namespaces(7)). Does
     nothing when the pid was reused by another process."""
-    with contextlib.suppress(ProcessLookupError, FileNotFoundError):
+    with contextlib.suppress(OSError):  # also EINVAL: the number is a thread's by now
         process = os.pidfd_open(pid)
         try:
             stat = Path(f"/proc/{pid}/stat").read_bytes()

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from zlayer.base.files import make_folder
 from zlayer.base.paths import PROGRAMS_FOLDER
+from zlayer.base.pids import open_pid
 from zlayer.config import MIB, ProxyLimits
 from zlayer.errors import DataPlaneError, MissingToolError
 from zlayer.node.dataplane import control, layout
@@ -134,7 +135,7 @@ def open_pidfd(pid: int, start_ticks: int) -> int | None:
     if pid <= 0:
         return None
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = open_pid(pid)
     except ProcessLookupError:
         return None
     try:

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from zlayer.base.pids import open_pid
 from zlayer.errors import ConflictError, RuntimeFailedError
 from zlayer.node.runtime.cgroups.cgroup_limits import writes_v1, writes_v2
 from zlayer.node.runtime.cgroups.statistics import FILES, CgroupStatistics, add_processes
@@ -332,7 +333,7 @@ async def _kill_members(folder: Path, pids: list[int]) -> None:
     try:
         for pid in pids:
             with contextlib.suppress(ProcessLookupError):
-                descriptors.append((pid, os.pidfd_open(pid)))
+                descriptors.append((pid, open_pid(pid)))
         still = set(processes_below(folder))
         ending = []
         for pid, descriptor in descriptors:

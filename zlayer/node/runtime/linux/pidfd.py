@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from zlayer.base.files import read_small_file
+from zlayer.base.pids import open_pid
 
 
 class ProcessRef(msgspec.Struct, frozen=True):
@@ -68,7 +69,7 @@ def find_process(pid: int) -> ProcessRef | None:
 def open_process(ref: ProcessRef) -> int | None:
     """Return a pidfd of this process, which the caller closes; None if it has exited, even if its pid was reused."""
     try:
-        descriptor = os.pidfd_open(ref.pid)
+        descriptor = open_pid(ref.pid)
     except ProcessLookupError:
         return None
     if start_ticks(ref.pid) != ref.start_ticks:  # checked after opening: a pidfd always refers to the same process

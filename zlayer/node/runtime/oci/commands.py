@@ -14,6 +14,7 @@ from collections.abc import Mapping
 
 from zlayer.base.files import write_atomically
 from zlayer.base.oom_scores import with_score
+from zlayer.base.pids import open_pid
 from zlayer.base.process import Child, stop_process_group
 from zlayer.errors import RuntimeFailedError
 from zlayer.node.runtime.bundle.apparmor import AppArmor
@@ -189,7 +190,7 @@ class _OciCommand(Command):
                 await changed.wait()
                 changed.clear()
         try:
-            descriptor = os.pidfd_open(pid)
+            descriptor = open_pid(pid)
         except ProcessLookupError:
             descriptor = -1
         if descriptor >= 0:
