@@ -21,6 +21,7 @@ from rig.next_release import next_release
 from rig.observability.receivers import WebReceiver
 
 from zlayer.config import NodeLimits
+from zlayer.model.cluster import PEER_PORT, STORE_PORT
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -74,6 +75,26 @@ def test_a_synchronous_standby_takes_over_with_every_row() -> None:
 def test_an_asynchronous_database_keeps_the_promises(layout: str, step: Step) -> None:
     violation, log = run_on_nodes(History(layout, False, ((step,),)))
     assert not violation, "\n".join((violation, *log))
+
+
+@pytest.mark.long
+def test_a_leader_that_is_cut_from_a_healthy_database_passes_the_lead() -> None:
+    with real_world(History("three servers", True, ()), NodeLimits()) as world:
+        roles = asyncio.run(settle(world))[0].roles
+        primary, standby, spare = (world.machines[roles[role]] for role in ("primary", "standby", "spare"))
+        for step in (world.kill_control, world.repair):  # only the standby's node can lead meanwhile
+            for machine in (primary, spare):
+                asyncio.run(step(machine.name))
+            standby.wait(lambda: asyncio.run(world.find_roles()).get("leader") == standby.name, "the leader", 60)
+        asyncio.run(settle(world))
+        rules = f"tcp dport {{ {STORE_PORT}, {PEER_PORT} }} accept; tcp sport {{ {STORE_PORT}, {PEER_PORT} }} accept"
+        for one, other in ((primary, standby), (standby, primary)):  # a cut of etcd, too, often causes an election
+            chain = f"type filter hook input priority -10; {rules}; ip saddr {other.address} drop;"
+            one.inside("nft", f"table ip zt {{ chain cut {{ {chain} }}; }}")
+        cut_at, server = time.monotonic(), world.acks[-1].server
+        spare.wait(lambda: world.acks[-1].sent_at > cut_at, "writes", 60)
+        assert world.acks[-1].server == server
+        assert f"{spare.name} leads now" in spare.zlayer("events", "shop").stdout
 
 
 @pytest.mark.long

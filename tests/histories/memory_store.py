@@ -82,6 +82,10 @@ class MemoryStore:
     def watch(self, prefix: str, *, from_revision: int) -> HubWatch:
         return HubWatch(self._records.hub, prefix, from_revision)
 
+    async def lease_grant(self, ttl_s: float) -> int:
+        """No record expires here."""
+        return 0
+
     async def revision(self) -> int:
         return self._records.hub.published
 

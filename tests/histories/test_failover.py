@@ -68,6 +68,16 @@ async def test_a_standby_whose_node_stays_lost_is_built_elsewhere(world, roles) 
     assert await world.count_kept_copies() == 0
 
 
+@in_world("three servers")
+async def test_a_leader_that_is_cut_from_a_healthy_database_does_not_take_it(world, roles) -> None:
+    await world.name_leader(roles["standby"])
+    await asyncio.sleep(30)
+    await world.cut_pair(roles["primary"], roles["standby"])
+    await asyncio.sleep(45)
+    assert (await world.read_standby())["failover"] == ""
+    assert {ack.client for ack in world.acks if ack.at > world.now() - 5} == {roles["primary"], roles["spare"]}
+
+
 @in_world()
 async def test_a_lost_standby_is_kept_while_the_primary_is_down(world, roles) -> None:
     await world.fill_disk(roles["primary"])

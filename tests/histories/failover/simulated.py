@@ -33,11 +33,12 @@ from zlayer.data.standby.standby_commits import CommitsStep
 from zlayer.errors import ZlayerError
 from zlayer.model.allocation import Allocation, AllocationStatus
 from zlayer.model.editions import KNOWN, EditionRecord
+from zlayer.model.election import LeaderRecord
 from zlayer.model.node import NodeRecord, NodeStats
 from zlayer.model.security.secrets import SecretRequest
 from zlayer.model.storage.data import TargetRequest
 from zlayer.spec import parse
-from zlayer.store import CLUSTER, Tables, WatchCache, allocation_spec
+from zlayer.store import CLUSTER, LEADER, Tables, WatchCache, allocation_spec
 
 TICK_S = 1.0
 ELECTION_S = 3.0
@@ -117,18 +118,23 @@ class SimulatedWorld(World):
     async def _elect(self) -> None:
         servers = [self.machines[name] for name in self.names[: self.servers]]
         able = [one.name for one in servers if one.fence and self._reaches_store(one)]
-        if self._leader in able:
+        named = (await self.tables.leader.get(LEADER)).value
+        if self._leader in able and named.holder == self._leader:
             self._led_at = self.now()
         elif server := self.server:
             self.server, self._leader = None, ""
             await server.kill()
         elif able and self.now() > self._led_at + ELECTION_S:
-            self._leader = self._chance.choice(able)
+            self._leader = named.holder if named and named.holder in able else self._chance.choice(able)
+            await self.name_leader(self._leader)
             self.server = Server(self._records, self.cache, self.machines, Style("files", False), [])
         for machine in self.machines.values():
             machine.is_cut = not (
                 self._leader and machine.fence and self._is_linked(machine, self.machines[self._leader])
             )
+
+    async def name_leader(self, name: str) -> None:
+        await self.tables.leader.put(LEADER, LeaderRecord(holder=name, since=self.now()))
 
     async def _act_as_former_leader(self) -> None:
         """Deliver old commands again, and decide on outdated records. The store refuses the writes."""

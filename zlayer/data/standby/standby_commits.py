@@ -82,7 +82,7 @@ class CommitsStep(StandbyRecords):
             return None
         except ZlayerError:  # the node answers, but PostgreSQL starts or stops
             output = ""
-        memory.unanswered_since = None
+        memory.unanswered_since, memory.has_answered = None, True
         return msgspec.json.decode(output, type=Commits) if output else None
 
     async def _end(self, primary: AllocationStatus, commits: Commits, why: str) -> None:

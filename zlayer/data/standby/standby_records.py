@@ -34,6 +34,7 @@ class Observations(msgspec.Struct, kw_only=True):
     barrier_for: tuple[str, AllocationStatus] | None = None  # a period without one, and the primary
     barrier_wanted: Wakeup = msgspec.field(default_factory=Wakeup)
     unanswered_since: float | None = None  # the database's node does not answer the leader
+    has_answered: bool = False  # that node has answered this leader
     unreached_since: float | None = None  # the database does not answer the standby
     probed: Wakeup = msgspec.field(default_factory=Wakeup)  # notified after each probe
     received: int = -1  # the standby's position at its last probe

@@ -12,17 +12,19 @@ from zlayer.data.standby.standby_takeover import Takeover
 from zlayer.data.standby.standby_upkeep import Upkeep
 from zlayer.data.standby.steps_core import Action, CopyState, Facts, Step, next_step
 from zlayer.model.allocation import STATE_UNWRITTEN
+from zlayer.model.election import LeaderRecord
 from zlayer.model.fencing_core import Stopped, find_deadlines, has_stopped
 from zlayer.model.ids import NodeId
 from zlayer.model.node import OutageRecord
 from zlayer.model.storage.standbys import TAKING_OVER
 from zlayer.model.storage.volumes import TAKEOVER, VolumeRecord
-from zlayer.store import Record, allocation_spec, find_operation, revision_key
+from zlayer.store import LEADER, Record, allocation_spec, find_operation, revision_key
 
 CHECK_S = 10.0  # pause between two checks of a standby
 BUSY_S = 2.0  # the same while it is built, or its primary fails
 TAKEOVER_S = 0.25  # the same during a takeover; changes of the records end each pause
 PROBE_S = 1.0
+OFFER_S = 3.0  # a server that is named as the leader has so long to take the role
 SUSPECT_S = 2.0  # the standby starts to probe when the leader has waited so long for the database's node
 FRESH_S = 10.0  # an older probe proves nothing about the present
 
@@ -58,6 +60,7 @@ class StandbyStep(Takeover):
             "remove": lambda: self._remove(node),
             "inherit": lambda: self._inherit(home, node),
             "switch over": lambda: self._begin_switchover(home, node),
+            "pass the lead": lambda: self._pass_lead(node, step.why),
             "take over": lambda: self._take_over(home, node, facts, step.why),
             "lock again": lambda: self._lock_again(home, node),
             "await shutdown": lambda: self._await_shutdown(home, node),
@@ -65,6 +68,21 @@ class StandbyStep(Takeover):
             "switch": lambda: self._switch(home, node),
         }
         await actions[step.action]()
+
+    def _find_next_leader(self, home: NodeId) -> NodeId | None:
+        """Return another server that reports; best a third one, which may reach both sides."""
+        leader = self._cache.find(self._tables.leader, LEADER).value
+        nodes = (one.value for one in self._cache.snapshot(self._tables.nodes).values())
+        servers = {one.id for one in nodes if one.role == "server" and self._reports(one.id)}
+        others = servers - {leader.holder, self._record.node} if leader is not None else set()
+        return min(others, key=lambda one: (one == home, one), default=None)
+
+    async def _pass_lead(self, home: NodeId, why: str) -> None:
+        """Name another server in the leader's record, which it then takes over (store/election.py)."""
+        if (other := self._find_next_leader(home)) is not None:
+            lease = await self._tables.store.lease_grant(OFFER_S)
+            offer = self._tables.leader.op_put(LEADER, LeaderRecord(holder=other, since=self._now()), lease=lease)
+            await self._write(self._record, offer, self._event(f"{self._name_of(other)} leads now: {why}", "warning"))
 
     async def _remove(self, home: NodeId) -> None:
         can_move = bool(self._find_ready(home) and self._list_free_nodes(home))
@@ -100,6 +118,7 @@ class StandbyStep(Takeover):
             is_moving=operation is not None and operation.kind == "move",
             can_switch_over=self._can_switch_over(node),
             unanswered_s=now - (memory.unanswered_since or now),
+            may_pass_lead=memory.has_answered and self._find_next_leader(node) is not None,
             unreached_s=memory.unreached_s if is_probed else 0.0,
             received=memory.received,
             quiet_s=memory.probed_at - memory.received_since if is_probed else 0.0,

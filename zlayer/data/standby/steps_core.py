@@ -29,6 +29,7 @@ Action = Literal[
     "remove",
     "inherit",
     "switch over",
+    "pass the lead",
     "take over",
     "lock again",
     "await shutdown",
@@ -64,6 +65,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     is_moving: bool = False  # that operation keeps the data; each takeover ends with such a move
     can_switch_over: bool = False
     unanswered_s: float = 0.0  # for so long, the database's node has not answered the leader
+    may_pass_lead: bool = False  # another server could lead, and this leader did reach the database before
     unreached_s: float = 0.0  # for so long, the database has not answered the standby
     received: int = 0  # the standby's position
     quiet_s: float = 0.0  # for so long, the standby has received nothing
@@ -117,9 +119,10 @@ def _without_primary(record: StandbyRecord, facts: Facts, limits: NodeLimits) ->
         return None
     if facts.machine_fault and facts.faulty_s >= limits.lost_s:
         return Step("take over", f"{facts.home} cannot run the database: {facts.machine_fault}")
-    # The node reports through another server. Its commits wait, and the leader cannot end that.
+    # The node reports through another server. Its commits wait, and only a leader that reaches it can end that.
     if facts.unanswered_s >= 2 * limits.lease_s and facts.unreached_s >= UNREACHED_S:
-        return Step("take over", f"neither the leader nor the standby reaches {facts.home}")
+        why = f"neither the leader nor the standby reaches {facts.home}"
+        return Step("pass the lead" if facts.may_pass_lead else "take over", why)
     return None
 
 
