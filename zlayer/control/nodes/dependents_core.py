@@ -17,6 +17,7 @@ from zlayer.model.fencing_core import has_fence, is_fenced_on
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeRecord
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
+from zlayer.model.workload import fingerprint
 
 START_S = 25.0  # an election, and the start of a replacement
 FAILOVER_S = 30.0  # with a synchronous standby
@@ -190,7 +191,13 @@ class _Failure:
             why = "it is leaving its node" if is_serving else "it is not ready"
             return _describe(service, f"may be down until the node returns: {why}", "zlayer status", may_lose=True)
         if is_home:
-            return self._judge_failover(service, standby)
+            outcome = self._judge_failover(service, standby)
+            if outcome.down_s and any(
+                view.allocation.workload != fingerprint(service.spec) for view in service.replicas
+            ):
+                text = f"{outcome.text}; it stays down for longer if its present update fails"
+                return msgspec.structs.replace(outcome, text=text, down_s=None)
+            return outcome
         is_streaming = standby.state == "streaming" and standby.node in self._others and service.is_standby_running
         if not self._has_quorum and not is_streaming:
             if standby.waiting_volume:
