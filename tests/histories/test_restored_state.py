@@ -7,8 +7,9 @@ from collections.abc import Awaitable, Callable
 from histories.simulated import SimulatedWorld
 from histories.simulated_server import DATA
 from histories.virtual_time import VirtualLoop
+from zlayer.control.admission.operator_actions import waiting_scale
 from zlayer.data.state.adapt_state import mark_survivors
-from zlayer.data.volumes.lost_data import is_waiting, waiting_scale
+from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.model.storage.former_data import MAY_BE_NEWER, former_id
 from zlayer.model.storage.volumes import FormerView
 
