@@ -340,6 +340,18 @@ def test_a_moment_comes_from_the_second_target_when_the_first_is_gone(shop: Shop
     assert shop.sql(COUNT) == "3000"
 
 
+def test_a_moment_needs_no_dump_of_a_removed_target(shop: Shop) -> None:
+    shop.add_target()
+    shop.node.deploy(shop.file())
+    shop.node.zlayer("backup", "create", "shop/db")
+    shop.node.zlayer("backup", "target", "rm", "offsite", "--yes")
+    shop.add_target("far")
+    shop.sql(ORDERS)
+    shop.wait_until_uploaded("far", timeout_s=180)
+    shop.restore("--at", "now")
+    assert shop.sql(COUNT) == "3000"
+
+
 def test_the_newest_moment_is_proven_at_once_and_a_failed_proof_is_a_problem(shop: Shop) -> None:
     node, proof = shop.node, {"every": "weekly", "query": "select count(*) > 0 from orders"}
     shop.add_target()

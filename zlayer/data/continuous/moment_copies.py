@@ -60,7 +60,9 @@ class MomentCopies:
         content = msgspec.structs.replace(content, spec=msgspec.structs.replace(content.spec, name=service))
         # The other targets may be lost
         backups = sorted(self.backups.list(deployment, owner), key=lambda one: one.target != covering.target)
-        backup = describe_moment(deployment, content.spec, covering, backups)
+        backup = describe_moment(
+            deployment, content.spec, covering, backups, {one.name for one in self.backups.targets.list()}
+        )
         return Source(target=target, covering=covering, content=content, backup=backup)
 
     async def replay(self, source: Source, copy: Deployment, folder: str, *, is_copy: bool = True) -> float:

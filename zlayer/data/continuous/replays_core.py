@@ -1,6 +1,6 @@
 """Defines the containers in which changes are replayed, and describes a moment as a backup. Pure."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from pathlib import PurePosixPath
 
 import msgspec
@@ -60,10 +60,10 @@ def find_data_folder(name: str, content: BaseContent, spec: Service, server: Ser
 
 
 def describe_moment(
-    deployment: str, spec: Service, covering: Covering, newest_first: Sequence[DataBackup]
+    deployment: str, spec: Service, covering: Covering, newest_first: Sequence[DataBackup], targets: Container[str]
 ) -> DataBackup:
     """Return a moment as a dump without parts to load. Its other files are those of the last backup before it; that
-    backup's target replaces the moment's."""
+    backup's target replaces the moment's. `targets`: those that exist."""
     at = covering.span.until if covering.at is None else covering.at
     mount = find_database_mount(spec)
     volume = mount.name or "" if mount is not None else ""
@@ -71,6 +71,8 @@ def describe_moment(
     files: tuple[DataPart, ...] = ()
     if last is not None:
         files = tuple(part for part in last.parts if part.name != volume) if last.method in FILE_METHODS else last.files
+        if last.target not in targets:  # the base has the settings, too
+            files = tuple(part for part in files if not part.is_settings)
     return DataBackup(
         id=format_utc(at),
         deployment=deployment,
