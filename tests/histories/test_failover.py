@@ -2,6 +2,7 @@
 
 import asyncio
 
+import msgspec
 import pytest
 from rig.data.row_client import longest_pause_s
 
@@ -43,7 +44,7 @@ def in_world(layout: str = "two workers", *, is_synchronous: bool = True):
     return decorate
 
 
-@pytest.mark.parametrize("seed", [*range(12), 18, 78, 235])
+@pytest.mark.parametrize("seed", [*range(12), 18, 78, 235, 1531])
 def test_a_random_history_keeps_the_promises(seed: int) -> None:
     run(make_history(seed))
 
@@ -76,6 +77,16 @@ async def test_a_leader_that_is_cut_from_a_healthy_database_does_not_take_it(wor
     await asyncio.sleep(45)
     assert (await world.read_standby())["failover"] == ""
     assert {ack.client for ack in world.acks if ack.at > world.now() - 5} == {roles["primary"], roles["spare"]}
+
+
+@in_world("three servers")
+async def test_a_standby_outlasts_a_moment_with_two_voters(world, roles) -> None:
+    node = (await world.tables.nodes.get(roles["standby"])).value
+    for seconds, role in ((20, "standby"), (120, "spare")):
+        await world.tables.nodes.put(node.id, msgspec.structs.replace(node, is_fenced=False))
+        await asyncio.sleep(seconds)
+        await world.tables.nodes.put(node.id, node)
+        assert (await settle(world))[0].roles["standby"] == roles[role]
 
 
 @in_world()

@@ -211,6 +211,8 @@ def check_predictions(world: World, episode: Episode) -> Iterator[str]:
 def is_single_loss(steps: tuple[Step, ...]) -> bool:
     """Return whether the last step loses a machine while all others and their links work."""
     since_repair = itertools.takewhile(lambda step: step.action != "repair", reversed(steps[:-1]))
+    if any(step.action == "reboot" and not step.pause for step in steps[-2:-1]):
+        return False  # that machine has not started yet
     lasting = (*LOSSES, "cut_pair", "kill_control", "fill_disk")
     return steps[-1].action in (*LOSSES, "reboot") and not any(step.action in lasting for step in since_repair)
 

@@ -89,17 +89,20 @@ def follow_stall(before: Stall | None, commits: Commits, now: float) -> Stall | 
 
 
 def next_step(
-    record: StandbyRecord, commits: Commits, *, obstacle: str, stalled_s: float, barrier: int | None
+    record: StandbyRecord, commits: Commits, *, obstacle: str, stalled_s: float, barrier: int | None, earlier: int = 0
 ) -> tuple[Step, str]:
     """Return the step after an answer of the primary, and why commits have one copy.
 
     `obstacle`: why commits must not wait, by the records. `barrier`: the output of BARRIER_COMMAND in this period.
+    `earlier`: the primary's position at the check before. On a slow link, even a few bytes would delay commits.
     """
     obstacle = obstacle or _find_obstacle(commits, stalled_s)
     if not record.period:
         if commits.own_names:
             return "end", obstacle
-        is_near = commits.flushed is not None and commits.position - commits.flushed < CAUGHT_UP_BYTES
+        is_near = commits.flushed is not None and commits.flushed >= max(
+            earlier, commits.position - CAUGHT_UP_BYTES + 1
+        )
         return "begin" if is_near and not obstacle and record.state == "streaming" else "wait", obstacle
     wanted = names_of(record.period)
     if obstacle or not commits.names == commits.saved_names == wanted:

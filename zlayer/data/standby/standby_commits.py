@@ -52,7 +52,9 @@ class CommitsStep(StandbyRecords):
             obstacle="the database's volume is being changed" if is_replaced else self._find_obstacle(),
             stalled_s=self._now() - memory.stall.since if memory.stall is not None else 0.0,
             barrier=memory.barriers.get(record.period),
+            earlier=min(memory.position or commits.position, commits.position),
         )
+        memory.position = commits.position
         match step:
             case "begin":
                 period = secrets.token_hex(8)

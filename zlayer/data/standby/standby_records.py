@@ -30,6 +30,7 @@ class Observations(msgspec.Struct, kw_only=True):
     again."""
 
     stall: Stall | None = None
+    position: int = 0  # of the primary, at the last check of its commits
     barriers: dict[str, int] = {}  # by period, see commits_core.py
     barrier_for: tuple[str, AllocationStatus] | None = None  # a period without one, and the primary
     barrier_wanted: Wakeup = msgspec.field(default_factory=Wakeup)
@@ -42,6 +43,7 @@ class Observations(msgspec.Struct, kw_only=True):
     probed_at: float = 0.0  # the start of that probe
     unreached_s: float = 0.0
     faulty_since: float | None = None  # the database's machine cannot run it
+    misplaced_since: float | None = None  # the store needs the standby's node
     replay_stall: Stall | None = None
     follow_at: dict[int, int] = {}  # by revision: a position of the primary after its start with that revision
     promoted_at: float | None = None

@@ -160,7 +160,10 @@ class Upkeep(StandbyRecords):
             is_due = outage.is_confirmed or self._now() > outage.since + MOVE_AFTER * self._parts.limits.lost_s
             return f"{self._name_of(node)} stays lost" if is_due else ""
         is_misplaced = self._wants_synchronous and self._is_indispensable(node) and any(map(has_fence, free))
-        return "it can be synchronous on another node" if is_misplaced else ""
+        since = self._memory.misplaced_since = (self._memory.misplaced_since or self._now()) if is_misplaced else None
+        # While a third server joins, the cluster has two voters for some seconds
+        is_lasting = since is not None and self._now() > since + 2 * self._parts.limits.lost_s
+        return "it can be synchronous on another node" if is_lasting else ""
 
     async def _watch_stopped(
         self, home: NodeId, copy: AllocationView, primary: AllocationStatus, replication: Replication
