@@ -170,7 +170,7 @@ class _Absent:
     async def check_logins(self, asked: object) -> None:
         """Let a deploy pass: admission refuses one that names a secret."""
 
-    async def stage(self, spec: object, values: object, _: object) -> Any:
+    async def stage(self, spec: object, values: object, *_: object) -> Any:
         """Let a deploy without values of secrets pass."""
         return self(spec) if values else ({}, ())
 

@@ -32,7 +32,7 @@ from zlayer.control.admission.senders import Submission
 from zlayer.errors import ForbiddenError, InvalidError
 from zlayer.model.api import DeployRequest
 from zlayer.model.deployment import Deployment
-from zlayer.model.origins import Origins, short_hash
+from zlayer.model.origins import Origins, OriginsView, short_hash
 from zlayer.model.plan import Loss, SecretChange
 from zlayer.spec import parse, require_served, use_built_images, use_sent_files
 
@@ -99,7 +99,7 @@ async def check_deploy(
     consents = {
         one: short_hash(caller_hash(request), one) for one in (*(data.origins or Origins()).consents, *conflicts)
     }
-    before = deps.admission.describe_origins(spec)[0]
+    before = deps.admission.describe_origins(spec)[0] if conflicts or data.origins else OriginsView()
     warnings += tuple(conflicts.pop(image).line for image in [*conflicts] if consents[image] in before.consents)
     await deps.secrets.check_logins(spec)
     await deps.certificates.zones.check_auto_hosts(spec)

@@ -26,6 +26,7 @@ OTHER_VARIABLES = frozenset(
         "ZLAYER_SERVER",
         "ZLAYER_ID_TOKEN",
         "ZLAYER_DEPLOYMENT",
+        "ZLAYER_URL",  # in the containers of a Django app
         "ZLAYER_DEBUG",
         "ZLAYER_BY_AGENT",
         "ZLAYER_AUTO_CONFIRM",
