@@ -211,7 +211,8 @@ def find_stray_data(status: ClusterStatus, _now: float) -> Iterator[Finding]:
                 summary=f"{node} has other data of volume {volume}, which may be newer",
                 cause="it is that of its standby"
                 if former.why == STRAY_STANDBY
-                else "a restored state lacks the moves and takeovers since its backup",
+                else "a restored state lacks the moves and takeovers since its backup; the data of a node that was "
+                "removed and has joined again is older",
                 command=f"to use it: {former.command(node)}; to delete it: {deleting}",
                 deployment=former.volume[0],
                 since=former.at,
