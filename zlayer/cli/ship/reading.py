@@ -92,10 +92,10 @@ def _refuse_folder(folder: Path) -> NotFoundError:
     fix = f"write a Dockerfile there, or name the folder that has one. For files without {INDEX}, write "
     if apps := sorted({str(file.parent) for name in MARKERS for file in folder.glob(f"[!.]*/{name}")}):
         fix = f"name the folder of an app ({', '.join(apps[:10])}): zlayer ship {apps[0]}. Or {fix}"
-    output = find_output(folder)
+    output, (*files, app, last) = find_output(folder), (row.usual_file for row in KINDS)
     return NotFoundError(
         "there is nothing to ship",
         where=str(folder.absolute()),
-        why=f"the folder has none of {', '.join(row.usual_file for row in KINDS[:-1])} and {KINDS[-1].usual_file}",
+        why=f"the folder has none of {', '.join(files)} and {last}, nor {app}",
         fix=f"for the static site: zlayer ship {output}" if output else f"{fix}`static: FOLDER` in {FILE}",
     )
