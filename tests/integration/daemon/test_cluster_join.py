@@ -310,7 +310,7 @@ async def test_a_server_that_joins_again_repeats_the_steps_of_a_ca_rotation(clus
 async def test_a_server_refused_by_the_store_leaves_no_node_record(
     cluster: JoinableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def refuse(host: str, etcd: str) -> None:
+    async def refuse(host: str, etcd: str, reached: object) -> None:
         assert (host, etcd[:2]) == ("127.0.0.1", "3.")
         raise ConflictError("no other server can join now")
 
