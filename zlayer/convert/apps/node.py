@@ -188,7 +188,7 @@ def _install(project: Project, app: App, package: _Package, *, needs_source: boo
         package.scripts.get("preinstall", "only-allow")
     )
     needs_source |= bool(hooks) and major < 16  # its npm has no `pkg`
-    if hooks and not needs_source:  # they run when the source is there
+    if hooks and not needs_source:  # the install hooks run later, after the source is copied
         command = f"npm pkg delete {' '.join(f'scripts.{name}' for name in hooks)} && {command}"
         for_git = re.compile(r"[^&;]*(husky|git-hooks|lefthook|git config)[^&;]*")
         app.build += [

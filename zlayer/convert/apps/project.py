@@ -36,8 +36,8 @@ class App(msgspec.Struct):
     base: str = ""  # the official image
     lock: str = ""  # the file that pins the packages
     stage: list[str] = []  # lines of the Dockerfile: an earlier stage,
-    setup: list[str] = []  # those that run as root,
-    install: list[str] = []  # and those before the source is copied
+    setup: list[str] = []  # Dockerfile lines that run as root
+    install: list[str] = []  # Dockerfile lines that run before the source is copied
     build: list[str] = []  # shell commands after that
     is_bundled: bool = False  # the build may compile variables into its output
     port: int = 8000
@@ -52,7 +52,7 @@ class App(msgspec.Struct):
     build_secrets: dict[str, str] = {}
     stand_ins: dict[str, str] = {}  # variables of the build
     unset: list[str] = []
-    declined: set[str] = set()  # those of them that have a value in .env
+    declined: set[str] = set()  # the unset variables that have a value in .env
     databases: dict[str, dict[str, object]] = {}
     volumes: list[str] = []  # absolute paths
     links: dict[str, str] = {}  # SQLite files among the code, each with its target
