@@ -35,10 +35,10 @@ class App(msgspec.Struct):
     packages: set[str] = set()
     base: str = ""  # the official image
     lock: str = ""  # the file that pins the packages
-    stage: list[str] = []  # lines of the Dockerfile: an earlier stage,
+    stage: list[str] = []  # Dockerfile lines of an earlier stage
     setup: list[str] = []  # Dockerfile lines that run as root
     install: list[str] = []  # Dockerfile lines that run before the source is copied
-    build: list[str] = []  # shell commands after that
+    build: list[str] = []  # shell commands that run after the source is copied
     is_bundled: bool = False  # the build may compile variables into its output
     port: int = 8000
     site: str = ""  # the output folder of a static site
