@@ -242,7 +242,8 @@ async def test_a_server_of_an_older_release_is_distinguished_from_a_failing_one(
     async with two_servers(tmp_path) as pair:
         await pair.second.link.close()
         shown = pair.second.shown
-        older = grpc.server(ThreadPoolExecutor(1))  # a server without calls between servers
+        # A server without calls between servers. Like every release, it accepts any number of pings
+        older = grpc.server(ThreadPoolExecutor(1), options=[("grpc.http2.max_ping_strikes", 0)])
         credentials = grpc.ssl_server_credentials([(shown.key, shown.chain)], shown.authority, True)
         pair.ports[pair.second.node] = older.add_secure_port("127.0.0.1:0", credentials)
         older.start()
