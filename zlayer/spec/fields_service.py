@@ -387,7 +387,7 @@ VOLUME = Table(
             "true: several replicas may write to it at the same time, also during an update. Never for a database.",
         ),
         Field(
-            "backup", Flag(), "false: the host folder stays out of backups, and restores leave it alone. Only for host."
+            "backup", Flag(), "false: the bind mount stays out of backups, and restores leave it alone. Only for host."
         ),
     ),
     hints=hints.VOLUME,

@@ -36,7 +36,7 @@ def target() -> None:
     "--all/--no-all",
     "has_all",
     default=None,
-    help="Back up each night every service with a volume or host folder whose file names no targets.",
+    help="Back up each night every service with a volume or bind mount whose file names no targets.",
 )
 @click.option(
     "--images/--no-images",

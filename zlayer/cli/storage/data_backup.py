@@ -142,7 +142,7 @@ def _verify(client: ApiClient, name: str, request: ProofRequest) -> None:
 @click.option(
     "--overwrite-folders",
     is_flag=True,
-    help="Also restore files into host folders that have some. Replaced files move to a subfolder.",
+    help="Also restore files into bind mounts that have some. Replaced files move to a subfolder.",
 )
 @click.option("--all", "is_all", is_flag=True, help="Every service whose data was on a lost server or a removed node.")
 @click.option("-y", "--yes", is_flag=True, envvar="ZLAYER_AUTO_CONFIRM", help="Do not ask.")
@@ -163,7 +163,7 @@ def restore(
 
     The data is restored while the service runs, which is then stopped for seconds. The former data is kept for 7 days.
     With --beside, a database becomes the new deployment NAME-restored, and files become volumes of that name. With the
-    number of a replica that has its own volumes, only these are replaced. Host folders get files only if they are
+    number of a replica that has its own volumes, only these are replaced. Bind mounts get files only if they are
     missing or empty, or if they hold all data of the backup and no other deployment mounts them.
 
     \b
