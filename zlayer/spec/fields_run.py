@@ -345,7 +345,8 @@ DEPENDENCY = Table(
             "on_timeout",
             _ON_FAILURE,
             "What happens after the timeout, or immediately if the other service was stopped manually. fail: roll the "
-            "revision back; warn, continue: start this service anyway. A frozen service counts as stopped.",
+            "revision back, immediately if the other service cannot start; warn, continue: start this service anyway. "
+            "A frozen service counts as stopped.",
         ),
     ),
     convert_value=translate.dependency,

@@ -85,6 +85,14 @@ def test_a_dependency_that_never_becomes_ready_rolls_back_the_revision(shared: I
     assert shared.get("/env?name=N")[1] == b"1\n"
 
 
+def test_a_first_deploy_fails_with_the_init_step_for_which_a_chain_waits(shared: Instance) -> None:
+    waiting = {name: database(depends=[{"service": on}]) for name, on in (("worker", "web"), ("clock", "worker"))}
+    web = service(init={"steps": [step("migrate", "run", command=["false"])]})
+    done = shared.deploy(deployment("shop", web=web, **waiting), check=False)
+    assert (done.returncode, "init step migrate" in done.stderr.partition("why:")[2]) == (1, True), done.stderr
+    shared.deploy(deployment("shop", web=service(), **waiting))
+
+
 def test_a_stopped_dependency_is_named_immediately(shared: Instance) -> None:
     shared.deploy(deployment("shop", web=service(env={"N": "1"}), db=database()))
     shared.zlayer("stop", "shop/db")

@@ -100,6 +100,15 @@ def test_after_the_timeout_on_timeout_decides(on_timeout: str, state: str, is_wa
     assert "db was not healthy within 300 s: shop.db.1: runs, but its health is starting" in late.why
 
 
+def test_a_failed_dependency_ends_the_wait_unless_it_may_still_become_healthy() -> None:
+    late, blocked = (
+        msgspec.structs.replace(world(view), failed=frozenset({"db"}))
+        for view in (replica(health="starting"), replica(health="unknown", desired="prepared"))
+    )
+    gates = (gate(late), gate(blocked), gate(blocked, on_timeout="warn"))
+    assert [one.state for one in gates] == ["waiting", "failed", "waiting"]
+
+
 def test_a_failed_gate_opens_when_the_condition_is_met_later() -> None:
     assert gate(world(replica()), NOW + 5000.0).is_open
 

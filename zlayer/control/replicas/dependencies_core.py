@@ -2,8 +2,8 @@
 
 A dependency is judged by its current declaration: while an update replaces it, dependent services wait for the new
 replicas. Its `timeout` starts when the dependency may start itself, so timeouts in a chain add up. A sleeping
-dependency counts as met, since a request wakes it. One that an operator stopped or froze fails at once, since waiting
-does not help. A failed gate still opens as soon as the condition is met, without another deploy.
+dependency counts as met, since a request wakes it. One that cannot start, or that an operator stopped or froze, fails
+at once. A failed gate still opens as soon as the condition is met, without another deploy.
 """
 
 from collections.abc import Mapping, Sequence
@@ -14,6 +14,7 @@ import msgspec
 
 from zlayer.control.jobs.job_status_core import JobProgress
 from zlayer.control.replicas.readiness_core import is_due, is_healthy, is_ready, why_not_ready
+from zlayer.control.replicas.restart_core import is_given_up
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import AdaptiveScale, Dependency, Service
 from zlayer.model.ids import replica_name
@@ -61,6 +62,7 @@ class Dependencies(msgspec.Struct, frozen=True, kw_only=True):
     jobs: Mapping[str, JobProgress] = {}
     stats: tuple[NodeStats, ...] = ()
     is_known: bool = True
+    failed: frozenset[str] = frozenset()  # services whose rollout to the current revision has failed
 
 
 def target_of(deployment: str, spec: Service, scale: ScaleRecord | None, views: Sequence[AllocationView]) -> Target:
@@ -178,6 +180,8 @@ def _gate_of_service(dependency: Dependency, dependencies: Dependencies, waiting
         return Gate(why=f"{name} has completed")
     if _is_met(condition, target, dependencies.stats):
         return Gate(why=f"{name} {_HAS[condition]}")
+    if dependency.on_timeout == "fail" and name in dependencies.failed and not _is_trying(target):
+        return Gate(state="failed", why=f"{name} has failed: {_describe_unready(target, dependencies.stats)}")
     started_at = _started_at(target)
     if started_at is None:  # the dependency waits for its own dependencies
         return Gate(state="waiting", why=f"waits until {name} {_HAS[condition]}")
@@ -233,6 +237,15 @@ def _is_met(condition: str, target: Target, stats: Sequence[NodeStats]) -> bool:
 def _is_running(view: AllocationView) -> bool:
     status = view.status
     return status is not None and status.phase == "running" and status.attempt == view.allocation.attempt
+
+
+def _is_trying(target: Target) -> bool:
+    """Return whether a replica runs, or a restart may succeed."""
+    for view in target.views:
+        is_lasting = view.status is not None and view.status.exit is not None and not view.status.exit.temporary
+        if not (view.allocation.desired == "prepared" or is_lasting or is_given_up(view, target.spec)):
+            return True
+    return False
 
 
 def _may_sleep(target: Target) -> bool:

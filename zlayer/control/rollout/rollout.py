@@ -167,6 +167,8 @@ class RolloutController:
         rollouts = {name: rollout.value for name, rollout in snapshot.rollouts.items()}
         jobs = progress_of_jobs(self._cache, self._tables, record)
         dependencies = dependencies_of(record, scales, snapshot.views, snapshot.stats, self._started_at, jobs)
+        failed = (name for name, one in rollouts.items() if (one.state, one.revision) == ("failed", record.revision))
+        dependencies = msgspec.structs.replace(dependencies, failed=frozenset(failed))
         missing = services_without_image(record, scales, rollouts, snapshot.views)
         startups = read_startups(snapshot, self._clock.now())
         order = {} if record.deleting else plan_order(record.spec.services)
