@@ -188,8 +188,10 @@ def _find_uploads(project: Project, app: App, examples: Mapping[str, str]) -> No
                     continue  # a URL, or a file's name
                 if assigned or not _has_code(project, path):
                     add_volume(project, app, path, file)
-    writes = r"""writeFile|appendFile|WriteFile|lowdb|nedb|TinyDB|\bopen\(.*, *["'][wa]b?["']|\.save\(.*path"""
-    if not {*app.volumes} - {DATA} and (file := project.locate(writes, r"^(?!scripts/|.*(config\.|/commands/))")):
+    writes = r"lowdb|nedb|json-server|TinyDB|writeFile.*JSON\.stringify|\b(json|pickle)\.dump\(|shelve\.open"
+    if not {*app.volumes} - {DATA}:  # otherwise these calls probably store the uploads
+        writes += r"""|[wW]riteFile|appendFile|\bopen\(.*, *["'][wa]b?["']|\.save\(.*path"""
+    if file := project.locate(writes, r"^(?!scripts/|.*(config\.|/commands/))"):
         app.warnings.append(f"{file} writes files, which each ship deletes. Try: add their folder to `volumes`")
 
 

@@ -58,6 +58,10 @@ if "DATABASE_URL" in os.environ:
 _SQLITE = """\
 if "sqlite" not in (DATABASES.get("default", {}).get("ENGINE") or ""):
     DATABASES["default"] = {"ENGINE": "django.db.backends.sqlite3"}"""
+_JWT = """
+# The project's settings have copied their own SECRET_KEY, which may be in git
+_own("SIMPLE_JWT", {})["SIGNING_KEY"] = SECRET_KEY
+"""
 _READS_URL = r"DATABASE_URL|dj_database_url|env\.(dj_)?db|django_(on_)?heroku"
 
 
@@ -92,6 +96,7 @@ def read_django(project: Project, app: App) -> str | None:
         raise InvalidError(f"{file} has the address of an existing database", why=why, fix="read it from a variable")
     database, media = _add_database(project, app), _add_media(project, app, root)
     app.settings = _SETTINGS.format(module=module, key=key, database=database, media=media)
+    app.settings += _JWT * bool(project.locate(r"""["']SIGNING_KEY["']: *(settings\.)?SECRET_KEY"""))
     return root
 
 

@@ -38,6 +38,7 @@ def read_go(project: Project, app: App) -> None:
     app.setup = ["COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/", "RUN useradd -m -u 1000 app"]
     app.install = [f"{COPY} . ./", "COPY --from=build /out/ /usr/local/bin/"]
     app.env |= {"GIN_MODE": "release"} if "gin-gonic/gin" in app.packages else {}
+    app.build += ["touch .env"] * ("joho/godotenv" in app.packages)  # its examples exit without that file
     for process, command in app.processes.items():  # each platform has its own path for the program
         if command.split()[0].removeprefix("./") not in project.match(r"\.sh$"):
             app.processes[process] = re.sub(r"^(go run \S+|(\./|/app/|bin/)\S+)", name, command)

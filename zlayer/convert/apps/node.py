@@ -88,6 +88,10 @@ class _Package(msgspec.Struct, rename="camel"):
     package_manager: str = ""
     workspaces: Any = None
 
+    def find_engine(self, name: str) -> str:
+        """Return the range of a program's versions, or nothing."""
+        return self.engines.get(name, "") if isinstance(self.engines, dict) else ""
+
     def expand(self, command: str) -> str:
         """Return a command and the scripts that it runs, each on a line."""
         lines, left = [command], dict(self.scripts)
@@ -124,6 +128,9 @@ def read_node(project: Project, app: App) -> None:
             f"rm -rf node_modules/.cache{' .next/cache' * ('next' in app.packages)}",
         ]
         app.is_bundled = True
+    if re.search(r"\bnpm (.* )?(ci|i|install)\b|\byarn (install|&&)", package.expand("\n".join(app.build))):
+        # With NODE_ENV=production, the script's own installation would leave out the bundler
+        app.build.insert(0, "export npm_config_include=dev YARN_PRODUCTION=false")
     if step := _MIGRATES.search(package.expand("\n".join(app.build))):
         raise InvalidError(
             f"the build script in {FILE} migrates the database: {step[0]}",
@@ -143,7 +150,7 @@ def read_node(project: Project, app: App) -> None:
 def _find_major(project: Project, app: App, package: _Package) -> tuple[str, str]:
     wishes = {name: find(r"^[ \t]*([^#\s]+)", project.read(name)) for name in (".nvmrc", ".node-version")}
     wishes["NODE_VERSION"] = app.env.pop("NODE_VERSION", "")
-    wishes[f"engines of {FILE}"] = package.engines.get("node", "") if isinstance(package.engines, dict) else ""
+    wishes[f"engines of {FILE}"] = package.find_engine("node")
     app.wanted.discard("NODE_VERSION")
     origin = next((name for name, wish in wishes.items() if wish), "the default")
     wish = wishes.get(origin, "")
@@ -160,8 +167,11 @@ def _choose_tool(project: Project, app: App, package: _Package) -> tuple[str, st
     if len(locks) > 1:
         app.warnings.append(f"there are {' and '.join(locks)}; {app.lock} counts")
     manager, start = manager or _LOCKS.get(app.lock, "npm"), project.read_start(app.lock)[:1000]
+    # pnpm 9 and 10 share a format, but 10 (of 2025) does not compile native modules unasked
+    majors = ("9", "10") if manager == "pnpm" and app.lock and 0 < project.find_year(app.lock) < 2025 else ("10", "9")
+    pnpm = choose_version(package.find_engine("pnpm"), majors, f"engines of {FILE}")
     by_format = {
-        "pnpm": {"5": "7", "6": "8"}.get(find(r"lockfileVersion: ['\"]?(\d)", start), "10"),
+        "pnpm": {"5": "7", "6": "8"}.get(find(r"lockfileVersion: ['\"]?(\d)", start), pnpm),
         "yarn": {"": "1", "4": "2", "5": "3", "6": "3"}.get(find(r"^__metadata:\s+version: (\d+)", start), "4"),
     }
     return manager, check_plain(version.lstrip("^~") or by_format.get(manager, "1"), FILE)
@@ -174,7 +184,11 @@ def _install(project: Project, app: App, package: _Package, *, needs_source: boo
     variables = " NEXT_TELEMETRY_DISABLED=1" * ("next" in app.packages)
     if manager == "npm":
         command = f"npm {'ci' if app.lock else 'install'} --no-audit --no-fund"
-    elif manager == "yarn" and version.split(".")[0] != "1":
+        # The lock files of npm 6 lack peer dependencies, which `npm ci` now demands
+        command += " --legacy-peer-deps" * ('"lockfileVersion": 1' in project.read_start(app.lock)[:1000])
+    elif manager == "yarn" and version.split(".")[0] == "1":
+        command += " --ignore-engines"  # the image has the newest release of its major version
+    elif manager == "yarn":
         tool, command = "@yarnpkg/cli-dist", command.replace("frozen-lockfile", "immutable")
         variables += " YARN_NODE_LINKER=node-modules"
     app.setup += [f"RUN npm install --global --force {tool}@{version} && rm -rf ~/.npm"] * (manager != "npm")
@@ -273,7 +287,9 @@ def _describe_server(project: Project, app: App, package: _Package) -> None:
     listening = project.code.get(project.locate(_LISTENS), "")
     literal = find(r"(?:\.listen\(\s*(?:\{\s*port: *)?|\b(?:port|PORT)(?:: number)? *= *)(\d{2,5})\b", listening)
     app.port = int(find(r"(?:--port[ =]|-[pl] |\bPORT=)(\d{2,5})\b", commands) or literal or 3000)
-    app.build += ["touch .env"] * bool(re.search(r"--env-file[= ]\.env\b", commands))
+    every = package.expand("\n".join(app.processes.values()))
+    if re.search(r"--env-file[= ]\.env\b|env-cmd", every) or project.locate(r"loadEnvFile\("):
+        app.build.append("touch .env")  # these readers fail without the file
     for name in (name for name in _VARIABLES if name in app.packages and WEB in app.processes):
         app.env |= _VARIABLES[name]
     for name, files, command in _MIGRATIONS:

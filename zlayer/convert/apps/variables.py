@@ -37,6 +37,9 @@ _DATABASE_NAME = re.compile(
     r"(?i)(?:^|_)(DATABASE|DB|PG|POSTGRES|MYSQL|MONGO|ATLAS|REDIS|KV|BROKER|SUPABASE|TURSO)\w*"
     r"(URL|URI|HOST|HOSTNAME|SERVER|DSN|STRING)$"
 )
+_CONFIGURATION = (
+    r"^(Procfile|alembic\.ini|(config/)?(ormconfig|config|database|default|production)\.(json|ya?ml|toml|ini))$"
+)
 # Apps test these to choose their settings for production
 _PLATFORM = {"RENDER": "true", "DYNO": "web.1"}
 _HOSTS = re.compile(r"(DJANGO_)?ALLOWED_HOSTS|RENDER_EXTERNAL_HOSTNAME|RAILWAY_PUBLIC_DOMAIN")
@@ -205,9 +208,14 @@ def _check_databases(project: Project, app: App, deployment: str) -> None:
             fix=f"zlayer secret set {name_secret(deployment, lacking[0])} --grant {deployment}",
         )
     in_url = rf"""{_DATABASE_URL}[^\s"'@{{$<]+@[\w-]+\.[\w.-]+"""
-    in_options = r"""\bhost["']? *[:=] *["'][\w-]+\.[\w.-]+["'][^})]{0,200}\b(database|dbname)["']? *[:=]"""
-    for file, match in project.search(f"{in_url}|{in_options}"):
-        is_replaced = any(name in project.code[file] for name in addresses)
+    host, database = r"""\bhost["']? *[:=] *["'][\w-]+\.[\w.-]+["']""", r"""\b(?:database|dbname)["']? *[:=]"""
+    pattern = re.compile(rf"{in_url}|{host}[^}})]{{0,200}}{database}|{database}[^{{}})]{{0,200}}{host}")
+    texts = {
+        name: re.sub(r"(?m)^ *[#;].*|^.{500,}", "", project.read_start(name)) for name in project.match(_CONFIGURATION)
+    }
+    for file, match in ((file, one) for file, text in (texts | project.code).items() for one in pattern.finditer(text)):
+        other = "${URL:db" if match[1] in ("redis", "amqp") else "${URL:redis"
+        is_replaced = any(name in project.code.get(file, "") for name in addresses if other not in app.env[name])
         is_replaced |= bool(app.settings) and "settings" in file and match[1] in ("postgres", "mysql")
         if not is_replaced and not _LOCAL.search(match[0]) and "example." not in match[0]:
             raise InvalidError(

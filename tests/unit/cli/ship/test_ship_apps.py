@@ -100,6 +100,14 @@ FINDINGS = [
     (HELLO | {"a.js": "sqlite('data/a.db')", "data/prices.csv": ""}, "ln -sf /data/a.db /app/data/a.db"),
     (DJANGO | {"media/default.png": ""}, "later ships do not update them"),
     (GO, "PORT=9000"),
+    (GO | {"go.mod": "module a\nrequire github.com/joho/godotenv v1.5.1"}, "RUN touch .env"),
+    (HELLO | {"Procfile": "worker: node --env-file=.env w.js"}, "touch .env"),
+    (HELLO | {"yarn.lock": ""}, "--ignore-engines"),
+    (HELLO | {"package-lock.json": '{"lockfileVersion": 1}'}, "--legacy-peer-deps"),
+    (HELLO | {"package.json": package(engines={"pnpm": "^9"}), "pnpm-lock.yaml": "lockfileVersion: '9.0'"}, "pnpm@9"),
+    (node(start="node a", build="cd client && npm ci && npm run build"), "npm_config_include=dev"),
+    (HELLO | {"a.js": "multer({dest: 'files/'})", "b.js": "writeFileSync(a, JSON.stringify(b))"}, "b.js writes files"),
+    (DJANGO | {"more.py": "SIMPLE_JWT = {'SIGNING_KEY': SECRET_KEY}"}, '["SIGNING_KEY"] = SECRET_KEY'),
 ]
 
 
@@ -122,6 +130,10 @@ REFUSALS = [
     (node(build="npm run db", db="prisma migrate deploy"), "migrates the database"),
     (node("mongoose", start="node a") | {"a.js": "process.env.MONGODB_URI"}, "secret set shop.MONGODB_URI"),
     (HELLO | {"a.js": f"connect('{REMOTE}')"}, "a.js has the address of an existing database"),
+    (FLASK | {"alembic.ini": f"sqlalchemy.url = {REMOTE}"}, "alembic.ini has the address"),
+    (HELLO | {"Procfile": f"release: DATABASE_URL={REMOTE} node m.js"}, "Procfile has the address"),
+    (HELLO | {"config/config.json": '{"database": "a", "host": "db.invalid"}'}, "config.json has the address"),
+    (node("redis", start="node b") | {"b.js": f"process.env.REDIS_URL; connect('{REMOTE}')"}, "b.js has the address"),
     (HELLO | {"fly.toml": '[mounts]\ndestination = "/app"'}, "among its code"),
     (VITE | {".env": "VITE_API=x"}, "add --yes"),
     (FLASK | {"app.py": "app = FastAPI(debug=True)"}, "debugger"),
