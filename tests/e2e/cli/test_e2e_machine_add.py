@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 READY = f'{NET}.1  ready. Context "prod" leads there, by ssh'
 TRIP = "starting a container, and requesting it from here ... done in N s"
 SHIP = "next: zlayer ship, in a folder with a Dockerfile, or with an app for Node.js, Python or Go"
+OFFER = "become root there. [y/N]"
 FIRST = [
     f"{NET}.1  SYSTEM, no zlayer yet",
     f"{NET}.1  installing {__version__} (0 MB) ... done in N s",
@@ -122,31 +123,49 @@ def test_a_server_behind_nat_and_a_firewall_is_tried_from_the_laptop(tmp_path: P
         assert (laptop.add(place).code, settings.read_text()) == (0, "advertise: [home.internal]\n")
 
 
+def decline_builds(tmp_path: Path, laptop: Laptop) -> list[str]:
+    """Add the first server from a laptop without a builder. Return the arguments that the refusal of `ship` names."""
+    (programs := tmp_path / "bin").mkdir()
+    for name in ("nsenter", "ssh", "sh"):
+        (programs / name).symlink_to(str(shutil.which(name)))
+    laptop.variables["PATH"] = str(programs)
+    add_at_terminal(laptop, {"repository/)? [y/N]": "n", OFFER: "n"})
+    refused = " ".join(laptop.zlayer("ship", str(write_project(tmp_path / "shop"))).text.split())
+    [command] = re.findall(r"zlayer machine add (\S+ --label builder=yes)", refused)
+    return str(command).split()
+
+
+def add_at_terminal(laptop: Laptop, answers: dict[str, str]) -> None:
+    add = ["machine", "add", f"root@{NET}.1", "--from", str(laptop.release)]
+    laptop.type_at_terminal(add, answers | {"slack://…? [y/N]": "n", "empty: later):": ""})
+
+
+def test_a_laptop_without_docker_lets_the_server_build(tmp_path: Path, laptop: Laptop) -> None:
+    with Systemd(tmp_path, is_installed=False) as server:
+        laptop.connect(server, 1, "web-1")
+        decline_builds(tmp_path, laptop)
+        add_at_terminal(laptop, {OFFER: "y"})
+        shipped = laptop.zlayer("ship", str(tmp_path / "shop"))
+        assert (shipped.code, "with web-1" in shipped.text) == (0, True), shipped.text
+
+
 @pytest.mark.long
 @pytest.mark.timeout(1200)
-def test_a_laptop_without_docker_lets_the_server_build(tmp_path: Path, laptop: Laptop) -> None:
+def test_the_offer_and_the_advised_command_install_buildah(tmp_path: Path, laptop: Laptop) -> None:
     laptop.within_s = 400  # apt reads its lists
     with Systemd(tmp_path, is_installed=False) as server, package_proxy(laptop.space):
         laptop.connect(server, 1, "web-1")
         proxies = "".join(f'Acquire::{scheme}::Proxy "http://{NET}.9:{PORT}";' for scheme in ("http", "https"))
         run(server, "rm -f /var/lib/man-db/auto-update")  # its index of all manuals would take minutes
         run(server, f"dpkg --remove --force-depends buildah; echo '{proxies}' >/etc/apt/apt.conf.d/zz-proxy")
-        (programs := tmp_path / "bin").mkdir()
-        for name in ("nsenter", "ssh", "sh"):
-            (programs / name).symlink_to(str(shutil.which(name)))
-        laptop.variables["PATH"] = str(programs)
-        add, shop = ["machine", "add", f"root@{NET}.1", "--from", str(laptop.release)], write_project(tmp_path / "shop")
-        offer, others = "become root there. [y/N]", {"slack://…? [y/N]": "n", "empty: later):": ""}
-        laptop.type_at_terminal(add, {"repository/)? [y/N]": "n", offer: "n", **others})
-        refused = " ".join(laptop.zlayer("ship", str(shop)).text.split())
-        [command] = re.findall(r"zlayer machine add (\S+ --label builder=yes)", refused)
+        advised = decline_builds(tmp_path, laptop)
         assert not server.path("/usr/bin/buildah").exists()
 
-        laptop.type_at_terminal(add, {offer: "y", **others})
+        add_at_terminal(laptop, {OFFER: "y"})
         assert "builder=yes" in laptop.zlayer("node", "ls").text
         run(server, "command -v buildah; dpkg --remove --force-depends buildah")
-        assert laptop.add(*command.split()).code == 0
-        shipped = laptop.zlayer("ship", str(shop))
+        assert laptop.add(*advised).code == 0
+        shipped = laptop.zlayer("ship", str(tmp_path / "shop"))
         assert (shipped.code, "with web-1" in shipped.text) == (0, True), shipped.text
 
 
