@@ -1,7 +1,7 @@
 """Stand-ins for the official images on which `zlayer ship` builds apps without a Dockerfile.
 
 They trust this machine's certificates, so a written Dockerfile needs no line for tests. As in the originals, only the
-image of Node.js has a user 1000. Unlike the originals, they all have curl, and no C headers of their language.
+image of Node.js has a user 1000. Unlike the originals, they all have curl, and Node.js has no C headers.
 """
 
 import hashlib
@@ -18,6 +18,12 @@ TRUSTING = dict.fromkeys(("SSL_CERT_FILE", "PIP_CERT", "REQUESTS_CA_BUNDLE", "NO
 NODE_USER = Layer("node-user", (BASE,), script="groupadd -g 1000 node; useradd -m -u 1000 -g node node")
 
 
+class _WithHeaders(Layer):
+    """A layer on which packages such as psycopg2 compile."""
+
+    has_headers = True
+
+
 class _Trust(Layer):
     """A layer whose files are outside of the checkout."""
 
@@ -31,7 +37,7 @@ def write_base(storage: Path, name: str, *, is_gzip: bool = False) -> None:
     program, version = name.removesuffix("-slim").split(":")
     layers = {
         "node": (Layer("node", conda=(f"nodejs={version}",)), NODE_USER),
-        "python": (Layer("python", conda=(f"python={version}", "pip")),),
+        "python": (_WithHeaders("python", conda=(f"python={version}", "pip")),),
         "golang": (Layer("go", conda=(f"go-nocgo={version}",)),),
         "debian": (),
     }

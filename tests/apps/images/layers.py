@@ -17,7 +17,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import IO, NamedTuple
+from typing import IO, ClassVar, NamedTuple
 
 FILES = Path(__file__).parent / "files"
 DEBIAN_RELEASE = "bookworm"
@@ -56,6 +56,7 @@ class Layer:
     files: str = ""  # a folder in files/, which is copied to /
     before: str = ""  # shell commands, before Debian's packages are installed
     script: str = ""  # shell commands, run last
+    has_headers: ClassVar[bool] = False  # keep the C headers of conda-forge's packages
 
     @property
     def key(self) -> str:
@@ -201,7 +202,7 @@ class _Build:
             *("create", "-y", "-q", "--override-channels", "-c", "conda-forge", "--root-prefix", self.work / "mamba"),
             *("--prefix", self.target, "--relocate-prefix", self.layer.prefix, *self.layer.conda),
         )
-        for name in ("include", "conda-meta", "man", "share/man", "share/doc"):
+        for name in ("conda-meta", "man", "share/man", "share/doc", *["include"] * (not self.layer.has_headers)):
             shutil.rmtree(self.target / name, ignore_errors=True)
         for path in self.target.rglob("*.a"):
             path.unlink()
