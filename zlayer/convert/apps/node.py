@@ -190,6 +190,7 @@ def _install(project: Project, app: App, package: _Package, *, needs_source: boo
         command += " --ignore-engines"  # the image has the newest release of its major version
     elif manager == "yarn":
         tool, command = "@yarnpkg/cli-dist", command.replace("frozen-lockfile", "immutable")
+        command = f"env ${{https_proxy:+YARN_HTTPS_PROXY=$https_proxy}} {command}"  # Yarn reads only its own variable
         variables += " YARN_NODE_LINKER=node-modules"
     app.setup += [f"RUN npm install --global --force {tool}@{version} && rm -rf ~/.npm"] * (manager != "npm")
     skipped = {"husky": "HUSKY=0 ", "cypress": "CYPRESS_INSTALL_BINARY=0 "}

@@ -76,6 +76,7 @@ FINDINGS = [
     (node() | {"index.js": "const port = 5000\napp.listen(port)"}, "port: 5000"),
     (HELLO | {"pnpm-lock.yaml": "lockfileVersion: '6.0'"}, "pnpm@8"),
     (HELLO | {"yarn.lock": "__metadata:\n  version: 8"}, "cli-dist@4"),
+    (HELLO | {"yarn.lock": "__metadata:\n  version: 6"}, "YARN_HTTPS_PROXY=$https_proxy"),
     (HELLO | {"bun.lock": "{}"}, "bun install --frozen-lockfile"),
     (HELLO | {"railway.json": '{"deploy": {"preDeployCommand": ["node m.js"]}}'}, "release: [node, m.js]"),
     (HELLO | {"fly.toml": '[mounts]\ndestination = "/store"'}, "a volume for /store (fly.toml)"),
