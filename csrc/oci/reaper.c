@@ -27,7 +27,8 @@
 
 #include "oci/reaper.h"
 
-#define SWEEP_S             1 /* after this time zlayer kills the whole control group */
+#define SWEEP_S             1  /* children that this process cannot kill are then left to zlayer */
+#define MAX_SWEEPS          60 /* on a busy machine, a killed process may need many seconds to exit */
 #define SIZE_WAIT_MS        1000
 #define EXIT_NOT_FOUND      127 /* the same exit codes as a shell's */
 #define EXIT_NOT_EXECUTABLE 126
@@ -71,8 +72,9 @@ static int exec_with_old_signals(char *const *argv) {
     return exec_program(argv);
 }
 
-/* Send SIGKILL to every child. The kernel then makes their children ours, and reports each exit by SIGCHLD. */
-static void kill_children(void) {
+/* Send SIGKILL to every child. The kernel then makes their children ours, and reports each exit by SIGCHLD.
+ * Returns whether a child got the signal. */
+static bool kill_children(void) {
     char text[4096];
     int fd = open("/proc/thread-self/children", O_RDONLY | O_CLOEXEC);
     ssize_t len = fd == -1 ? -1 : read(fd, text, sizeof text - 1);
@@ -81,35 +83,39 @@ static void kill_children(void) {
         len--; /* drop a number that was cut off; the next call reads it */
     text[len > 0 ? len : 0] = '\0';
     char *at = text;
+    bool has_killed = false;
     for (long pid; (pid = strtol(at, &at, 10)) > 0;)
-        kill((pid_t)pid, SIGKILL);
+        has_killed |= kill((pid_t)pid, SIGKILL) == 0;
+    return has_killed;
 }
 
 static int code_of(int status) { return WIFSIGNALED(status) ? 128 + WTERMSIG(status) : WEXITSTATUS(status); }
 
-/* Reap children. Returns the command's exit code when no child is left, or when SWEEP_S has passed. */
+/* Reap children. Returns the command's exit code when no child is left, when the remaining ones cannot be killed, or
+ * after MAX_SWEEPS. With SIGTERM, zlayer kills the control group, which includes the processes of other users. */
 static int reap_children(pid_t command, const sigset_t *waited) {
-    int code = 128 + SIGKILL;
-    for (bool is_ending = false;;) {
+    int code = 128 + SIGKILL, sweeps = 0;
+    for (bool has_exited = false, is_terminated = false;;) {
         int number = sigwaitinfo(waited, NULL), status;
-        if (number == SIGALRM)
-            return code;
-        bool ends = number == SIGTERM;
+        is_terminated |= number == SIGTERM;
         pid_t pid;
         while ((pid = waitpid(-1, &status, WNOHANG)) > 0) {
             if (pid == command) {
                 code = code_of(status);
-                ends = true;
+                has_exited = true;
             }
         }
         if (pid == -1 && errno == ECHILD)
             return code;
-        if (ends && !is_ending) {
-            is_ending = true;
+        if (!has_exited && !is_terminated)
+            continue;
+        bool has_dying = kill_children() || is_terminated;
+        if (number == SIGALRM && (!has_dying || sweeps == MAX_SWEEPS))
+            return code;
+        if (number == SIGALRM || sweeps == 0) {
+            sweeps++;
             alarm(SWEEP_S);
         }
-        if (is_ending)
-            kill_children();
     }
 }
 

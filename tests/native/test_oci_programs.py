@@ -1,6 +1,7 @@
 """The helper programs in containers: zlayer-oci, which starts the OCI runtime, zlayer-reaper and zlayer-answerer."""
 
 import contextlib
+import ctypes
 import os
 import socket
 import subprocess
@@ -13,6 +14,7 @@ import pytest
 import zlayer
 
 PROGRAMS = Path(zlayer.__file__).parent / "_bin"
+PTRACE_SEIZE = 0x4206
 WORDS = 4  # descriptor to which the reaper writes its error message
 
 
@@ -56,6 +58,21 @@ def test_leftover_processes_are_killed_before_the_reaper_exits():
     )
     assert (code, len(out.split())) == (3, 3)
     assert not any(Path(f"/proc/{pid}").exists() for pid in out.decode().split())
+
+
+@pytest.mark.parametrize("is_terminated", [False, True])
+def test_the_reaper_outlasts_a_killed_child_that_is_slow_to_exit(is_terminated):
+    """A traced child's exit reaches its parent only after the tracer's wait, as late as on an overloaded machine."""
+    words = [PROGRAMS / "zlayer-reaper", "sh", "-c", "sleep 300 & echo $!; read line"]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reaper:
+        child = int(reaper.stdout.readline())
+        assert ctypes.CDLL(None).ptrace(PTRACE_SEIZE, child, None, None) == 0
+        reaper.terminate() if is_terminated else reaper.stdin.close()
+        with pytest.raises(subprocess.TimeoutExpired):
+            reaper.wait(timeout=2.5)
+        os.waitpid(child, 0)
+        assert reaper.wait(timeout=20) == (137 if is_terminated else 1)
+    assert not Path(f"/proc/{child}").exists()
 
 
 def test_the_reapers_command_line_hides_the_commands_arguments():

@@ -14,7 +14,7 @@ from zlayer.node.runtime.linux import pidfd
 
 PREFIX = "exec-"
 REAPER = "zlayer-reaper"  # csrc/oci/reaper.h
-REAPER_CHECKS = 100  # a command's first process becomes the reaper within this time, even on a busy machine
+REAPER_CHECKS = 100  # a command's first process becomes the reaper within this time, unless it is starved
 REAPER_CHECK_S = 0.002
 REAPER_END_S = 2.0  # its children are dead by then; it takes longer only in a paused container, until that resumes
 
@@ -67,6 +67,9 @@ class ExecGroups:
             if not self._is_starting(container_id, members):
                 break
             await asyncio.sleep(REAPER_CHECK_S)
+        else:  # the process is starved: it must get no child between the last check and the KILL
+            write_cgroup_file(folder / "pids.max", "0")
+            reaper = self._release_reaper(container_id, group)
         await self._cgroups.kill_folder(folder, timeout_s)
         if reaper is not None:
             await pidfd.has_ended_within(reaper, REAPER_END_S)
