@@ -4,6 +4,9 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 
+import pytest
+
+from histories.rules import WORKERS
 from histories.simulated import SimulatedWorld
 from histories.simulated_server import DATA
 from histories.virtual_time import VirtualLoop
@@ -11,7 +14,9 @@ from zlayer.control.admission.operator_actions import waiting_scale
 from zlayer.data.state.adapt_state import mark_survivors
 from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.model.storage.former_data import MAY_BE_NEWER, former_id
+from zlayer.model.storage.lineage_core import Lineage, Writer
 from zlayer.model.storage.volumes import FormerView
+from zlayer.store import CLUSTER
 
 DEADLINE_S, POLL_S = 900.0, 1.0  # virtual time
 
@@ -63,6 +68,26 @@ class Recovery(SimulatedWorld):
             writes.append(tables.scale.op_put(("shop", "db"), scale))
         await self._store.txn((), writes)
         await self._restart()
+
+    async def note_restore(self) -> None:
+        await self._tables.lineage.put(CLUSTER, Lineage(writers=(Writer(), Writer(id="b", since=self._clock.now()))))
+        await self.sleep(POLL_S)
+
+    async def remove_and_join(self, name: str) -> None:
+        """Let a machine join again with its disk, and wait until its data of the database is a former copy."""
+        record = (await self._tables.nodes.get(name)).value
+        await self.cause("power off", name)
+        await self.sleep(DEADLINE_S)
+        assert (await self.type(f"node rm {name}"))[0]
+        await self.sleep(DEADLINE_S)
+        assert not self._cache.snapshot(self._tables.volume_formers)
+        await self._tables.nodes.put(name, record)
+        await self.cause("return", name)
+        await self.until(self.list_kept, "the node's data as a former copy")
+
+    def list_kept(self) -> list[FormerView]:
+        formers = [one for view in self._server.volumes.list() for one in view.formers]
+        return [one for one in formers if one.left_s is None and not one.is_pending]
 
     def waits(self) -> bool:
         return is_waiting(self._cache, self._tables, "shop", "db")
@@ -140,3 +165,35 @@ def test_a_standby_whose_database_got_a_backup_stays_until_it_is_used() -> None:
 
 def test_a_regular_copy_whose_volume_got_a_backup_stays_until_it_is_used() -> None:
     play("copied", restore_and_use_the_standby)
+
+
+@pytest.mark.parametrize("restored", ["never", "before the move", "after the move"])
+def test_a_rejoined_nodes_former_copy_may_be_newer_only_if_the_state_was_restored_since(restored: str) -> None:
+    async def story(world: Recovery) -> None:
+        if restored == "before the move":
+            await world.note_restore()
+        await world.do(f"volume move shop/data {min({*WORKERS} - {world.places['home']})}")
+        await world.sleep(DEADLINE_S)
+        if restored == "after the move":
+            await world.note_restore()
+        await world.remove_and_join(world.places["home"])
+        assert bool(world.list_strays()) == (restored == "after the move")
+
+    play("plain", story)
+
+
+def test_a_rejoined_nodes_volume_is_not_called_newer_after_a_failover() -> None:
+    async def story(world: Recovery) -> None:
+        await world.remove_and_join(world.places["home"])
+        assert not world.list_strays()
+
+    play("streaming", story)
+
+
+def test_a_regular_copy_no_longer_counts_after_the_removal_of_its_node() -> None:
+    async def story(world: Recovery) -> None:
+        await world.cause("power off", world.places["standby"])
+        assert (await world.type(f"node rm {world.places['standby']}"))[0]
+        await world.until(lambda: not any(one.copied_at for one in world._server.volumes.copies()), "the copy's end")
+
+    play("copied", story)

@@ -7,7 +7,7 @@ from functools import partial
 from zlayer.control.problems.cluster_core import ClusterStatus
 from zlayer.control.problems.kinds_core import Finding, Good, Problem, Undecided
 from zlayer.model.storage.data import CLUSTER_REPOSITORY
-from zlayer.model.storage.former_data import MAY_BE_NEWER, STRAY_STANDBY, TAKEOVER_LEFT, rank_stray
+from zlayer.model.storage.former_data import MAY_BE_NEWER, REJOINED, STRAY_STANDBY, TAKEOVER_LEFT, rank_stray
 from zlayer.model.storage.own_files import describe_unmounted
 from zlayer.model.storage.volumes import VolumeKey, volume_name
 
@@ -18,6 +18,20 @@ _SUMMARIES = {
     "failed": "backups of {} fail",
     "late": "the last good backup of {} is too old",
     "unproven": "no recent backup of {} was restored as a test",
+}
+
+# By `FormerRecord.why`: what the copy is, why it is kept, and what an operator may need of it
+_GIVEN_UP = {
+    TAKEOVER_LEFT: (
+        "which may have commits that the database lacks",
+        "the standby was not synchronous when it took over",
+        "those commits",
+    ),
+    REJOINED: (
+        "from before it joined again",
+        "the volume has continued without it; if a failover or a restore lost changes, the copy may have them",
+        "that data",
+    ),
 }
 
 
@@ -180,14 +194,15 @@ def find_failovers(status: ClusterStatus, now: float) -> Iterator[Finding]:
     names = {node.id: node.name for node in status.nodes}
     for former in status.formers:
         is_kept = former.node in names and not (former.pending or former.is_ordered or former.is_returning)
-        if former.why == TAKEOVER_LEFT and former.is_only_copy and is_kept:
+        if former.why in _GIVEN_UP and former.is_only_copy and is_kept:
             volume, node = volume_name(former.volume), names[former.node]
+            description, cause, content = _GIVEN_UP[former.why]
             yield Problem(
                 kind="stray-data",
                 subject=f"{volume} on {node}, {former.id}",
-                summary=f"{node} has a former copy of volume {volume}, which may have commits that the database lacks",
-                cause="the standby was not synchronous when it took over",
-                command=f"zlayer volume describe {volume}; once you need none of those commits: "
+                summary=f"{node} has a former copy of volume {volume}, {description}",
+                cause=cause,
+                command=f"zlayer volume describe {volume}; once you need none of {content}: "
                 f"zlayer volume rm {volume} --former {former.id}",
                 deployment=former.volume[0],
                 since=former.at,
@@ -211,9 +226,9 @@ def find_stray_data(status: ClusterStatus, _now: float) -> Iterator[Finding]:
                 summary=f"{node} has other data of volume {volume}, which may be newer",
                 cause="it is that of its standby"
                 if former.why == STRAY_STANDBY
-                else "a restored state lacks the moves and takeovers since its backup; the data of a node that was "
-                "removed and has joined again is older",
-                command=f"to use it: {former.command(node)}; to delete it: {deleting}",
+                else "a restored state lacks the moves and takeovers since its backup",
+                command=f"check whether the service lacks data; if so, to use it: {former.command(node)}; that takes "
+                f"the present data out of service. Otherwise, to delete it: {deleting}",
                 deployment=former.volume[0],
                 since=former.at,
             )

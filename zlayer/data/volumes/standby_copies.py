@@ -104,13 +104,16 @@ class StandbyCopies:
         return next((record.value for record in records if {*volumes} & {*record.value.volumes}), None)
 
     def _is_outdated(self, record: CopyRecord) -> bool:
-        """Return whether the volume got other data since the last attempt, or is now on the copy's node."""
+        """Return whether the volume got other data since the last attempt, or the copy's node has it or was removed."""
         home = self._cache.find(self._tables.volumes, *record.volumes[0]).value
         if home is None or home.is_busy(self._clock.now()):
             return False
         if record.failures:
             return record.tried_at < home.replaced_at <= self._clock.now()
-        return home.node == record.target or home.replaced_at != record.replaced_at
+        return home.node == record.target or home.replaced_at != record.replaced_at or self._is_lost(record)
+
+    def _is_lost(self, record: CopyRecord) -> bool:
+        return record.target is not None and (record.target,) not in self._cache.snapshot(self._tables.nodes)
 
     def _is_moving(self, volumes: Sequence[VolumeKey]) -> bool:
         moves = self._cache.snapshot(self._tables.volume_moves).values()
@@ -204,6 +207,8 @@ class StandbyCopies:
     async def _prepare(self, group: CopyGroup) -> CopyRecord:
         """Choose the node, and create or reuse the next copy there. Return the record. Raises ConflictError."""
         source, known = self._volumes.node_of(group.volumes[0]), self._find_record(group.volumes)
+        if known is not None and self._is_lost(known):
+            known = await self._put_aside(known, "its node was removed")
         if known is not None and known.is_taken and known.target is not None:
             await self._finish(known.target, known.volumes, "return standby")
             known = await self._change(known, is_taken=False)

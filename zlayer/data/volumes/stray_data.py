@@ -1,7 +1,8 @@
 """Compares the nodes' disks with the records of volumes.
 
 A restored state lacks the moves and takeovers since its backup. Data that it does not know may be the newest, and is
-kept as a former copy. The services of a volume that has left the node of its record wait for their data.
+kept as a former copy. The services of a volume that has left the node of its record wait for their data. A node
+that was removed and joins again also brings unknown data, but the volume has continued without that.
 """
 
 import logging
@@ -11,16 +12,24 @@ import msgspec
 
 from zlayer.base.clock import Clock
 from zlayer.control.admission.operator_actions import waiting_scale
-from zlayer.data.volumes.lost_data import find_users
+from zlayer.data.volumes.lost_data import find_users, is_waiting
 from zlayer.errors import ConflictError, NotServedError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import MeasureVolumes, ShiftFormer, SurveyVolumes
 from zlayer.model.ids import NodeId
 from zlayer.model.storage.data import is_temporary
-from zlayer.model.storage.former_data import STRAY, STRAY_FORMER, STRAY_STANDBY, FormerRecord, former_id, former_time
+from zlayer.model.storage.former_data import (
+    REJOINED,
+    STRAY,
+    STRAY_FORMER,
+    STRAY_STANDBY,
+    FormerRecord,
+    former_id,
+    former_time,
+)
 from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, is_image_volume
-from zlayer.store import Record, Tables, WatchCache, absent, service_key
+from zlayer.store import CLUSTER, Record, Tables, WatchCache, absent, service_key
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +63,7 @@ class StrayData:
         known = [record.value.id for record in cache.snapshot(tables.nodes).values()]
         self._asked = {node: self._asked.get(node, set()) for node in known if (node,) in cache.snapshot(tables.stats)}
         self._surveyed &= self._asked.keys()
-        is_waiting, pause_s = len(self._asked) < len(known), RETRY_S
+        is_left, pause_s = len(self._asked) < len(known), RETRY_S
         for node, asked in self._asked.items():
             due = [stored for stored in self._list_others(node) if stored.key not in asked]
             # An operation may have the data on both nodes for a moment
@@ -70,8 +79,8 @@ class StrayData:
                 else:
                     log.warning("node not asked for volumes", extra={"node": node, "why": str(exc)})
             self._asked[node] = {key for key in asked | done if key in cache.snapshot(tables.volumes)}
-            is_waiting |= len(done) < len(due) or node not in self._surveyed
-        return pause_s if is_waiting else None
+            is_left |= len(done) < len(due) or node not in self._surveyed
+        return pause_s if is_left else None
 
     def _list_lasting(self) -> list[Record[VolumeRecord]]:
         """Return the named volumes of deployments that are not temporary."""
@@ -105,12 +114,13 @@ class StrayData:
         tables, now = self._tables, self._clock.now()
         standbys = self._cache.snapshot(tables.standbys).items()
         source = next((key[0] for key, one in standbys if one.value.copy.lower() == stored.key[0]), None)
+        volume = (source or stored.key[0], *stored.key[1:])
         former = FormerRecord(
-            volume=(source or stored.key[0], *stored.key[1:]),
+            volume=volume,
             node=node,
             id=former_id(now),
             at=now,
-            why=STRAY_STANDBY if source else STRAY,
+            why=REJOINED if self._has_continued(volume) else STRAY_STANDBY if source else STRAY,
             pending="" if source else "keep volume",
             is_only_copy=True,
         )
@@ -136,11 +146,25 @@ class StrayData:
             return True
         for key, name in survey.formers:
             at = min(former_time(name), self._clock.now())
-            former = FormerRecord(volume=key, node=node, id=name, at=at, why=STRAY_FORMER, is_only_copy=True)
+            why = REJOINED if key not in survey.left and self._has_continued(key, at) else STRAY_FORMER
+            former = FormerRecord(volume=key, node=node, id=name, at=at, why=why, is_only_copy=True)
             if former.key not in known:
                 unknown = absent(formers.store_key(former.key))
                 await cache.write(tables, (unknown,), (formers.op_put(former.key, former),))
         return all([await self._stop_users(volumes[key]) for key in survey.left if key in volumes])
+
+    def _has_continued(self, volume: VolumeKey, since: float = 0.0) -> bool:
+        """Return whether a volume is in service, and this state knows all its moves and takeovers since that time."""
+        cache, tables = self._cache, self._tables
+        home = cache.find(tables.volumes, *volume).value
+        if home is None or (home.node,) not in cache.snapshot(tables.nodes):
+            return False
+        if any(is_waiting(cache, tables, volume[0], one.name) for one in find_users(cache, tables, volume)):
+            return False
+        lineage, identity = cache.find(tables.lineage, CLUSTER).value, cache.find(tables.identity, CLUSTER).value
+        if lineage is not None and len(lineage.writers) > 1:
+            return since > lineage.writers[-1].since
+        return identity is None or identity.epoch == 1  # `force-leader` and earlier releases' restores note no time
 
     async def _stop_users(self, stored: Record[VolumeRecord]) -> bool:
         """Let the services of a volume wait for their data. Return False if an operation works on the volume."""

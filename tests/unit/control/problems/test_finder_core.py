@@ -32,7 +32,7 @@ from zlayer.model.node import NodeCheck, NodeRecord, NodeStats, OutageRecord
 from zlayer.model.records import DeploymentRecord, RolloutRecord
 from zlayer.model.storage.data import WITHOUT_DATA, DataPlan, TargetRecord
 from zlayer.model.storage.data_summary import DataProblem
-from zlayer.model.storage.former_data import STRAY, STRAY_FORMER, FormerRecord
+from zlayer.model.storage.former_data import REJOINED, STRAY, STRAY_FORMER, FormerRecord
 from zlayer.model.storage.standbys import StandbyView
 from zlayer.model.storage.volume_copies import CopyRecord
 
@@ -90,6 +90,12 @@ def test_data_that_was_found_on_another_node_is_a_problem_until_it_is_used_or_de
     for formers, newest in (([older, later], later), ([later, stray, older], stray)):
         (problem,) = find(formers=formers, **reported()).problems.values()
         assert f"--former {newest.id}" in problem.command
+
+
+def test_the_data_of_a_node_that_joined_again_is_not_offered_in_place_of_the_volume() -> None:
+    former = FormerRecord(volume=("shop", "data"), node=NODE.id, id="x1", at=NOW, why=REJOINED, is_only_copy=True)
+    (problem,) = find(formers=[former], **reported()).problems.values()
+    assert ("volume move" in problem.command, "volume rm shop/data --former x1" in problem.command) == (False, True)
 
 
 def test_a_service_without_a_ready_replica_is_a_problem() -> None:
