@@ -284,6 +284,10 @@ def test_a_further_server_is_checked_first_and_then_known_to_the_laptop(tmp_path
         run(first, "printf '#!/bin/sh\\necho etcd Version: 3.9.0' >/usr/local/bin/etcd; chmod +x /usr/local/bin/etcd")
         assert "use the same distribution" in laptop.add(place, "--server", answer="y").text
         run(first, "rm /usr/local/bin/etcd")
+        member = json.dumps({"node": "n1", "cluster": "another", "host": f"{NET}.2", "began_with": []})
+        run(second, f"mkdir -p /var/lib/zlayer/member; echo '{member}' >/var/lib/zlayer/member/member.json")
+        assert "this machine is a server of a cluster" in laptop.add(place, "--server", answer="y").text
+        run(second, "rm -r /var/lib/zlayer/member")
         assert "does not share its state" in laptop.zlayer("cluster", "status").text
 
         done = laptop.add(place, "--server", answer="y")

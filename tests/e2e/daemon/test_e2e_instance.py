@@ -20,6 +20,7 @@ def test_a_second_serve_is_refused_with_the_pid_of_the_first(node: Instance) -> 
     assert node.server is not None
     assert "another zlayer serve runs" in done.stderr
     assert f"pid {node.server_pid()}" in done.stderr
+    assert "systemctl disable --now zlayer" in node.run_on_machine("uninstall", "--yes").stderr
     assert node.zlayer("get", "node").returncode == 0
 
 

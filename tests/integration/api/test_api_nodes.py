@@ -5,12 +5,16 @@ import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+import msgspec
 import pytest
 from rig.control.control_plane import NODE, ROOT, ControlPlane, serving
+from rig.specs import deployment
 
 from zlayer.daemon.cluster.shared_settings import write_cluster_records
 from zlayer.model.ids import NodeId
-from zlayer.model.node import NodeRecord
+from zlayer.model.node import NodeRecord, OutageRecord
+from zlayer.model.storage.continuous import ContinuousRecord, Span, TargetChanges
+from zlayer.model.storage.data import DataBackup, TargetRecord
 from zlayer.security.keys import read_token
 
 WORKER = NodeRecord(
@@ -40,6 +44,7 @@ async def test_nodes_are_listed_and_found_by_name(plane: ControlPlane) -> None:
     assert (missing.status, "node-1, web-2" in missing.json["message"]) == (404, True)
     shown = await plane.zlayer("node", "ls")
     assert [line.split()[0] for line in shown.out.splitlines()] == ["NAME", "node-1", "web-2"]
+    await plane.tables.outages.put(WORKER.id, OutageRecord(state="unknown", since=plane.clock.now()))
     assert "run `zlayer serve` on it" in (await plane.zlayer("node", "describe", "web-2")).out
 
 
@@ -71,6 +76,28 @@ async def test_a_removed_node_loses_its_keys_and_the_only_server_cannot_be_remov
     assert (await plane.tables.nodes.get(WORKER.id)).value is None
     refused = await plane.zlayer("node", "rm", "node-1", "--yes")
     assert (refused.code, "it is the only server" in refused.err) == (1, True)
+
+
+async def test_removing_one_of_three_servers_warns_before_it_asks(plane: ControlPlane) -> None:
+    for name in ("s2", "s3"):
+        await plane.tables.nodes.put(name, msgspec.structs.replace(WORKER, id=name, name=name, role="server"))
+    asked = await plane.zlayer("node", "rm", "s3")
+    assert (asked.code, "the cluster needs both node-1 and s2" in asked.err) == (2, True)
+
+
+async def test_a_prediction_counts_the_backups_and_moments_at_present_targets(plane: ControlPlane) -> None:
+    async def predict(*writes: object) -> str:
+        await plane.cache.write(tables, (), writes)
+        return str((await plane.get("/api/v1/cluster?dependents=true")).json["dependents"])
+
+    tables, now, key = plane.tables, plane.clock.now(), ("shop", "db")
+    await plane.deployed(deployment("shop", db={"image": {"name": "db:1"}, "volumes": [{"name": "a", "target": "/a"}]}))
+    backup = DataBackup(id="a", deployment="shop", service="db", method="files", made_at=now - 9 * 3600, target="nas")
+    assert "it has no backup" in await predict(tables.data_backups.op_put((*key, "a"), backup))
+    assert "is 9h old" in await predict(tables.data_targets.op_put("nas", TargetRecord(address="/nas", added_at=now)))
+    span = Span(history="h", number=1, since=1.0, until=now - 3 * 3600, end=1)
+    changes = ContinuousRecord(targets=(TargetChanges(target="nas", spans=(span,)),))
+    assert "is 3h old" in await predict(tables.data_continuous.op_put(key, changes))
 
 
 async def test_a_join_token_is_shown_once_and_revoked_by_its_id(plane: ControlPlane) -> None:

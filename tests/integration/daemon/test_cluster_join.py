@@ -6,6 +6,7 @@ import os
 import secrets
 import socket
 import ssl
+import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from ipaddress import IPv4Network
@@ -23,6 +24,7 @@ from zlayer.base.ca_bundles import split_certificates
 from zlayer.base.clock import WallClock
 from zlayer.base.host_routes import HostRoute
 from zlayer.base.paths import Paths
+from zlayer.cli.node.unit import Unit, stopped_unit
 from zlayer.client.address import transport_to_context
 from zlayer.client.contexts import Context, edit_contexts, read_contexts
 from zlayer.config import Config
@@ -137,6 +139,21 @@ async def test_a_new_node_gets_identity_addresses_and_labels(cluster: JoinableCl
     sealed = cluster.plane.certificates.sealer.seal(b"secret", "somewhere")
     server_key = KeyringFile(cluster.folder / "identity" / "sealing.keys").load().current
     assert ring.unseal(rewrap(server_key, ring.current, sealed, "somewhere"), "somewhere") == b"secret"
+
+
+async def test_the_wait_for_another_server_is_not_taken_for_a_wrong_clock(
+    cluster: JoinableCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begun_at = time.time() - 60
+    monkeypatch.setattr("zlayer.daemon.cluster.join.time", SimpleNamespace(time=lambda: begun_at))
+    assert (await cluster.join(await cluster.token())).name == "web-2"
+
+
+def test_a_unit_that_does_not_start_again_does_not_hide_a_refusal(tmp_path: Path) -> None:
+    (systemctl := tmp_path / "systemctl").write_text('#!/bin/sh\n[ "$1" != enable ]\n')
+    systemctl.chmod(0o755)
+    with pytest.raises(JoinRefusedError), stopped_unit(Unit(str(systemctl))):
+        raise JoinRefusedError("the join token has expired")
 
 
 async def test_the_certificate_of_a_new_node_authenticates_it(cluster: JoinableCluster) -> None:

@@ -114,6 +114,13 @@ def test_a_name_that_another_node_has_is_refused_with_a_free_one(name: str) -> N
     assert f"--name {name}-3" in caught.value.fix
 
 
+@pytest.mark.parametrize("reports", [False, True])
+def test_only_a_silent_node_is_offered_for_removal_to_free_its_name(reports: bool) -> None:
+    with pytest.raises(JoinRefusedError) as caught:
+        free_name("web-1", [node("web-1")], ["id-of-web-1"] * reports)
+    assert ("node rm" in caught.value.fix) != reports
+
+
 @pytest.mark.parametrize("name", ["", "-a", "a-", "a b", "a/b", "ä", "a" * 64, "a\n"])
 def test_names_with_blanks_or_special_characters_are_refused(name: str) -> None:
     with pytest.raises(JoinRefusedError, match="is not a valid node name"):

@@ -228,10 +228,18 @@ def remove(name: str, force: bool, timeout: float, yes: bool) -> None:
     details = client.get(node_path(name), NodeDetails)
     node = details.node
     _show_standbys(node.name)
+    servers = [other.name for other in client.nodes() if other.role == "server" and other.id != node.id]
+    is_running = node.state in ("ready", "behind")
+    if is_running and force:
+        click.echo(
+            printable(f"warning: {node.name} still runs, at {', '.join(details.addresses) or 'its address'}"), err=True
+        )
+    if node.role == "server" and len(servers) == 2:  # etcd cannot take a vote back
+        text = f"afterwards, the cluster needs both {' and '.join(servers)} to deploy, replace or fail over"
+        click.echo(printable(f"warning: {text}. Add a third server: zlayer machine add --server root@HOST"), err=True)
     confirm(f"Remove node {node.name!r} with {node.replicas} replicas from the cluster?", yes=yes)
     deadline = time.monotonic() + timeout
-    has_other_server = any(other.role == "server" and other.id != node.id for other in client.nodes())
-    if node.state in ("ready", "behind") and has_other_server:
+    if is_running and servers:
         if not force:  # before the drain stops the services of these volumes
             check_no_only_data(node.name, details.only_volumes)
         if drain_node(client, name, timeout, yes=True):

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import click
 import msgspec
 
 from zlayer.cli.settings.installed import unit_settings
@@ -38,6 +39,13 @@ class Unit(msgspec.Struct, frozen=True):
     def start(self) -> None:
         """Start the unit, now and after each boot. Raises ProcessFailedError."""
         self._do("enable", "--now")
+
+    def start_after_failure(self) -> None:
+        """Like `start`, but only warn: the caller's error names the cause."""
+        try:
+            self.start()
+        except ProcessFailedError as exc:
+            click.echo(f"warning: the node does not run again: {exc}", err=True)
 
     def main_pid(self) -> int:
         """Return the ID of the unit's main process; 0 without one. Raises ProcessFailedError."""
@@ -74,6 +82,6 @@ def stopped_unit(unit: Unit | None) -> Iterator[None]:
         yield
     except BaseException:
         if was_active:
-            unit.start()
+            unit.start_after_failure()
         raise
     unit.start()

@@ -60,6 +60,20 @@ _PRINT_ADDRESSES = """
 from zlayer.daemon.addresses import reachable, read_addresses
 print("zl:addresses=" + " ".join(reachable([entry for entry in read_addresses() if entry.link != "lo"], ())))
 """
+_CHECK_NO_SERVER = """
+import sys
+from zlayer.base.paths import Paths
+from zlayer.cli.exit import print_error
+from zlayer.cli.settings.installed import installed_config
+from zlayer.daemon.cluster.join import check_no_server
+from zlayer.errors import ZlayerError
+from zlayer.security.keys import read_token
+try:
+    check_no_server(Paths.of(installed_config()), read_token(sys.argv[1]).token.cluster)
+except ZlayerError as error:
+    print_error(error)
+    sys.exit(1)
+"""
 _STORED = "# by zlayer machine add"  # ends a line of the configuration file that a later run may replace
 
 
@@ -268,6 +282,10 @@ for host in {shlex.join(hosts)}; do for port in {" ".join(map(str, ports))}; do
 done; done; wait
 """).splitlines()
         return {host: [port for port in ports if f"zl:filtered={host} {port}" in output] for host in hosts}
+
+    def check_no_server(self, revoked_token: str) -> None:
+        """Refuse as `join` would, if the machine still has a server's state. The token names the cluster."""
+        self._run_python(_CHECK_NO_SERVER, revoked_token)
 
     def share_state(self) -> None:
         """Move the server's state from a file into etcd, so that other servers can join. This cannot be undone."""

@@ -266,7 +266,8 @@ def _prepare_server(setup: MachineSetup, cluster: ApiClient, nodes: Sequence[Nod
         raise ConflictError(
             "no other server can join yet",
             why=f"{server} keeps the cluster's state in a local file",
-            fix=f"on {server}, as root: apt-get install -y etcd-server && zlayer cluster init",
+            fix="repeat this at a terminal, which offers to change that; or " * url.startswith("ssh://")
+            + f"on {server}, as root: apt-get install -y etcd-server && zlayer cluster init",
         )
     if len(view.servers) > 1:  # these members keep their addresses
         for member in view.servers:
@@ -275,13 +276,15 @@ def _prepare_server(setup: MachineSetup, cluster: ApiClient, nodes: Sequence[Nod
         token = cluster.send(
             "POST", "/api/v1/tokens", TokenRequest(ttl_s=TOKEN_LIFE_S), NewToken, timeout_s=TOKEN_TIMEOUT_S
         )
-        cluster.raw("DELETE", f"/api/v1/tokens/{token.id}")  # only its addresses are needed
+        cluster.raw("DELETE", f"/api/v1/tokens/{token.id}")  # only its addresses and its cluster are needed
         _check_way(setup, [place.rpartition(":")[0].strip("[]") for place in token.servers])
     if not (setup.is_current or setup.is_compiled):  # an archive may bring its own etcd
         _install(setup, is_started=False)
     if view.store != "sqlite":
         check_joining_version([member.version for member in view.servers], setup.read_etcd_version())
         return
+    if setup.is_current:
+        setup.check_no_server(token.token)
     with setup.of_other(url) as first:
         check_joining_version([first.read_etcd_version()], setup.read_etcd_version())
         _check_way(first, [*setup.list_link_addresses(), *filter(None, [host_from_here(setup.url).strip("[]")])])

@@ -369,7 +369,7 @@ def _restore(
         )
     except BaseException:
         if unit is not None and was_active:
-            unit.start()
+            unit.start_after_failure()
         raise
     header = restored.header
     names = ", ".join(restored.deployments) or "none"
@@ -415,6 +415,8 @@ def _steps_on_other_nodes(servers: Sequence[str], workers: Sequence[str]) -> Ite
         )
     if workers:
         yield f"{', '.join(workers)} keep running; to reconnect each, type there: zlayer node confirm"
+    if servers or workers:
+        yield "to restore the volumes of lost machines, remove those nodes, and then type: zlayer restore --all"
 
 
 def _missing_volumes_text(service: str, *, stopped: bool) -> str:

@@ -81,7 +81,9 @@ def summarize_node(node: ObservedNode) -> NodeSummary:
         message=find_edition_conflict(record.editions, node.edition)
         or next(iter(_machine_problems(node.stats)), "")
         or (ARRIVING if node.stats is not None and node.stats.is_arriving else "")
-        or _MESSAGES.get(state, "").format(name=record.name)
+        or _MESSAGES.get(state if record.started_at or node.stats is not None else "joined", "").format(
+            name=record.name
+        )
         or describe_unreached(node.unreached),
         editions=record.editions,
         usage=node.stats.machine if node.stats is not None else None,

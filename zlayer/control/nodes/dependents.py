@@ -105,13 +105,22 @@ def _list_staying(stored: StoredState, deployment: str, service: str) -> list[Al
     ]
 
 
+def _read_backup_ages(stored: StoredState) -> Mapping[tuple[str, ...], float]:
+    """Return for each service the age in seconds of the newest backup or moment at one of the present targets."""
+    cache, tables = stored.cache, stored.tables
+    backups, targets = cache.snapshot(tables.data_backups).items(), cache.snapshot(tables.data_targets)
+    saved = [(one.value.made_at, key[:2], one.value.target) for key, one in backups if not one.value.is_expired]
+    for key, record in cache.snapshot(tables.data_continuous).items():
+        saved += [(span.until, key, one.target) for one in record.value.targets for span in one.spans]
+    return {key: max(0.0, stored.now - at) for at, key, target in sorted(saved) if (target,) in targets}
+
+
 def _read_services(stored: StoredState) -> Iterator[ServiceFacts]:
     cache, tables = stored.cache, stored.tables
     volumes = cache.snapshot(tables.volumes)
-    backups = sorted(cache.snapshot(tables.data_backups).items())
-    ages_s = {key[:2]: max(0.0, stored.now - one.value.made_at) for key, one in backups if not one.value.is_expired}
+    ages_s = _read_backup_ages(stored)
     copies = (one.value for one in cache.snapshot(tables.volume_copies).values())
-    copy_nodes = {key: copy.target for copy in copies if copy.copied_at for key in copy.volumes}
+    copy_of = {key: copy for copy in copies if copy.copied_at for key in copy.volumes}
     for deployment in _list_deployments(stored):
         for name, spec in deployment.services.items():
             key, replicas = service_key(deployment.name, name), _list_staying(stored, deployment.name, name)
@@ -123,13 +132,15 @@ def _read_services(stored: StoredState) -> Iterator[ServiceFacts]:
             numbers = {view.allocation.replica for view in replicas} or {1}
             own = {one for number in numbers for one in bound_volumes(spec, key[0], number, volumes) if one in volumes}
             followers = _list_staying(stored, standby.copy, name) if standby is not None else []
+            copy = next((copy_of[one] for one in sorted(own) if one in copy_of), None)
             yield ServiceFacts(
                 deployment=deployment.name,
                 spec=spec,
                 replicas=replicas,
                 homes={node for one in own if (node := volumes[one].value.node) is not None},
                 backup_age_s=ages_s.get(key),
-                copy_node=next((copy_nodes[one] for one in own if one in copy_nodes), None),
+                copy=copy,
+                copy_age_s=max(0.0, stored.now - copy.copied_at) if copy is not None else 0.0,
                 standby=standby,
                 is_standby_running=bool(followers)
                 and all(one.status and one.status.phase == "running" for one in followers),

@@ -17,6 +17,8 @@ from zlayer.model.fencing_core import has_fence, is_fenced_on
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeRecord
 from zlayer.model.storage.standbys import TAKING_OVER, StandbyRecord
+from zlayer.model.storage.volume_copies import CopyRecord
+from zlayer.model.storage.volumes import volume_name
 from zlayer.model.workload import fingerprint
 
 START_S = 25.0  # an election, and the start of a replacement
@@ -35,7 +37,8 @@ class ServiceFacts(msgspec.Struct, frozen=True, kw_only=True):
     replicas: Sequence[AllocationView]  # those that are to stay
     homes: Set[NodeId] = frozenset()  # the nodes with its volumes
     backup_age_s: float | None = None  # None: it has no backup
-    copy_node: NodeId | None = None  # has a regular copy of its volumes
+    copy: CopyRecord | None = None  # a complete regular copy of its volumes
+    copy_age_s: float = 0.0
     standby: StandbyRecord | None = None
     is_standby_running: bool = False
     is_busy: bool = False  # an operation on its volume delays a takeover
@@ -150,8 +153,10 @@ class _Failure:
     def _judge_data(self, service: ServiceFacts, *, has_twin: bool) -> Dependent:
         text = "lacks the data of a replica until the node returns" if has_twin else _DOWN
         fix = "standby: {synchronous: true} for PostgreSQL, else standby: {every: 5m}"
-        if service.copy_node in self._others:
-            fix = f"after the failure, zlayer volume move VOLUME {self._others[service.copy_node].name} --from-standby"
+        if service.copy is not None and service.copy.target in self._others:
+            volume, other = volume_name(service.copy.volumes[0]), self._others[service.copy.target].name
+            text += f", or you use its copy, which is {format_short_duration(service.copy_age_s)} old"
+            fix = f"after the failure, zlayer volume move {volume} {other} --from-standby"
         elif not service.homes:
             fix = "a named volume with a standby, in place of the bind mount"
         elif self._cluster.is_single:

@@ -205,6 +205,7 @@ class Enrolments:
             now=stored.now,
             version=__version__,
             edition=stored.find(tables.edition, CLUSTER).value or FIRST_EDITION,
+            reporting={key[0] for key in stored.cache.snapshot(tables.stats)},
         )
         node = check_token(claims, cluster_state, machine_key)
         if claims.service and request.service not in ("", claims.service):

@@ -34,6 +34,7 @@ class ClusterView(msgspec.Struct, frozen=True, kw_only=True):
     now: float
     version: str  # version of this server
     edition: EditionRecord = FIRST_EDITION  # the cluster's edition
+    reporting: Collection[str] = ()  # the IDs of the nodes that report
 
 
 def check_token(claims: JoinToken, state: ClusterView, machine_key: str) -> NodeRecord | None:
@@ -123,7 +124,7 @@ def new_node(request: JoinRequest, state: ClusterView, node: NodeId, service: st
     """
     return NodeRecord(
         id=node,
-        name=free_name(request.name, state.nodes),
+        name=free_name(request.name, state.nodes, state.reporting),
         version=request.version,
         cpu_millicores=0,  # reported when the node registers
         memory_bytes=0,
@@ -146,21 +147,22 @@ def rejoined_node(node: NodeRecord, request: JoinRequest) -> NodeRecord:
     )
 
 
-def free_name(name: str, nodes: Sequence[NodeRecord]) -> str:
+def free_name(name: str, nodes: Sequence[NodeRecord], reporting: Collection[str] = ()) -> str:
     """Return the name if no other node has it, whatever its case. Raises JoinRefusedError."""
     if not _NAME.fullmatch(name):
         raise JoinRefusedError(
             f"{name[:80]!r} is not a valid node name",
             fix="use up to 63 letters, digits, dots and hyphens, with a letter or digit at both ends: --name NAME",
         )
-    taken = {text.lower() for node in nodes for text in (node.name, node.id)}
+    taken = {text.lower(): node for node in nodes for text in (node.name, node.id)}
     if name.lower() in taken:
         number = next(count for count in range(2, len(taken) + 3) if f"{name}-{count}".lower() not in taken)
-        raise JoinRefusedError(
-            f"the cluster already has a node {name}",
-            fix=f"give this machine another name: --name {name}-{number}; or, if it is the same machine, first run "
-            f"`zlayer node rm {name}` on a server",
-        )
+        holder, why, fix = taken[name.lower()], "", f"give this machine another name: --name {name}-{number}"
+        if holder.id in reporting:  # such as the machine on which this one's state was restored
+            why = f"that node reports from {', '.join(holder.mesh_hosts) or 'its machine'}"
+        else:
+            fix += f"; or, if it is the same machine, first run `zlayer node rm {name}` on a server"
+        raise JoinRefusedError(f"the cluster already has a node {name}", why=why, fix=fix)
     return name
 
 

@@ -68,7 +68,7 @@ async def join_cluster(
         known = read_enrolment(paths.enrolment)
         # Joining the same cluster again needs no check: that cluster already controls the containers
         if known is None or known.cluster != token.cluster:
-            _check_no_server(paths)
+            check_no_server(paths, token.cluster)
             await _check_free(config, paths, known)
         ways = await find_paths(token.servers) if is_server else {}
         host, etcd = await _own_member(config, ways.values()) if is_server else ("", "")
@@ -150,14 +150,15 @@ def _begin_member(paths: Paths, enrolment: Enrolment, host: str) -> None:
     accept_invitation(paths, enrolment, host)
 
 
-def _check_no_server(paths: Paths) -> None:
-    """Raise JoinRefusedError when this machine has a part of another cluster's state."""
-    member = read_member(paths)
-    if member is not None:
+def check_no_server(paths: Paths, cluster: str) -> None:
+    """Raise JoinRefusedError when this machine has a part of a cluster's state, and has not joined `cluster`."""
+    known = read_enrolment(paths.enrolment)
+    if (known is None or known.cluster != cluster) and (member := read_member(paths)) is not None:
         raise JoinRefusedError(
             "this machine is a server of a cluster",
             where=member.cluster[:8],
-            fix=f"zlayer node rm {member.node} on another of its servers, then zlayer uninstall here",
+            fix=f"zlayer node rm {member.node} on another of its servers, unless this node was removed already, or "
+            "restored on another machine; then zlayer uninstall here",
         )
 
 

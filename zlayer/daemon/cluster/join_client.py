@@ -5,6 +5,7 @@ import contextlib
 import http.client
 import socket
 import ssl
+import time
 from collections.abc import Sequence
 
 import msgspec
@@ -76,6 +77,7 @@ def _ask(server: str, token: JoinToken, request: JoinRequest) -> Enrolment:
             fix="create a new token on a server of the intended cluster: `zlayer token create`",
         )
     trusted = ssl.create_default_context(cadata=authority_pem)
+    request = msgspec.structs.replace(request, at=time.time())  # a wait for other servers is no error of the clock
     answer = _call(server, trusted, "POST", JOIN_PATH, msgspec.json.encode(request))
     return msgspec.json.decode(answer, type=Enrolment)
 

@@ -19,7 +19,7 @@ from zlayer.daemon.installation.address_ranges import with_known_ranges
 from zlayer.daemon.installation.instance import InstanceLock
 from zlayer.daemon.installation.owner import check_installation
 from zlayer.daemon.installation.runtime_choice import SEARCH_PATH, RuntimeChoice, read_choice
-from zlayer.errors import HostError
+from zlayer.errors import AlreadyRunningError, HostError
 from zlayer.node.builds import NodeBuilds
 from zlayer.node.dataplane import DataPlane
 from zlayer.node.network import NodeNetwork
@@ -46,7 +46,13 @@ async def remove_node(config: Config, *, keep_data: bool) -> list[str]:
     for folder, mark in marks.items():
         _check_own(folder, mark)
     with contextlib.ExitStack() as locks:
-        locks.callback(InstanceLock(paths, config.instance).release)
+        try:
+            locks.callback(InstanceLock(paths, config.instance).release)
+        except AlreadyRunningError as exc:
+            if not paths.lock.exists():  # another node has the instance's name
+                raise
+            fix = "stop it first, and repeat this. Under systemd: systemctl disable --now zlayer"
+            raise AlreadyRunningError(exc.what, where=exc.where, why=exc.why, fix=fix) from exc
         if paths.store.exists():  # an instance with another name may use this data
             locks.callback(lock_file(paths.store).release)
         runtime = create_runtime(_as_chosen(config, paths), paths, clock)
@@ -74,6 +80,8 @@ async def remove_node(config: Config, *, keep_data: bool) -> list[str]:
         for folder, mark in marks.items():
             removed.append(await asyncio.to_thread(_remove_folder, folder, mark))
         if enrolment is not None:
+            if enrolment.role == "server":
+                removed.append(f"if {enrolment.name} was restored on another machine, do not remove it. Otherwise:")
             removed.append(f"the cluster still lists this node; on a server: zlayer node rm {enrolment.name} --force")
     return removed
 

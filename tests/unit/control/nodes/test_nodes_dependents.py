@@ -7,6 +7,7 @@ from zlayer.control.nodes.dependents_core import ClusterFacts, HostFacts, Servic
 from zlayer.model.allocation import Allocation, AllocationStatus, AllocationView
 from zlayer.model.cluster_api import ClusterView, Dependent, ServerView
 from zlayer.model.node import NodeRecord
+from zlayer.model.storage.volume_copies import CopyRecord
 from zlayer.spec import parse
 
 FILE = deployment("shop", db=service(endpoints=[]), web=service(depends=[{"service": "db"}]))
@@ -70,3 +71,10 @@ def test_only_automatic_records_follow_a_failure() -> None:
         HostFacts(name="balanced.test", nodes=set(), has_others=True),
     ]
     assert [(one.subject, one.down_s) for one in without_a(hosts=hosts)] == [("one.test", None), ("auto.test", 90)]
+
+
+def test_a_regular_copy_is_named_with_its_age_and_its_command() -> None:
+    copy = CopyRecord(volumes=(("shop", "up"),), source="a", target="b", every_s=300.0, copied_at=1.0)
+    (dependent,) = without_a(running("web", "a", homes={"a"}, copy=copy, copy_age_s=87.0))
+    assert "or you use its copy, which is 87s old" in dependent.text
+    assert dependent.fix.endswith("zlayer volume move shop/up b --from-standby")
