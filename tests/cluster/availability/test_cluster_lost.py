@@ -11,10 +11,10 @@ from rig.cluster import cluster_of
 from rig.data.postgres import write_postgres_image
 from rig.specs import deployment, service
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
 
-@pytest.mark.parametrize("has_survivor", [False, True])
+@pytest.mark.parametrize("has_survivor", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_recovery_takes_a_surviving_standby_or_else_the_backup(tmp_path: Path, has_survivor: bool) -> None:
     image, key, target = write_postgres_image(tmp_path / "image"), tmp_path / "key", tmp_path / "nas"
     db = {
@@ -34,15 +34,24 @@ def test_a_recovery_takes_a_surviving_standby_or_else_the_backup(tmp_path: Path,
         server.zlayer("node", "cordon")
         server.deploy(deployment("shop", db=db))
         server.wait(lambda: " behind" in server.zlayer("status", check=False).stdout, "the standby", 60)
-        server.zlayer("node", "undrain")
         server.zlayer(*sql, "create table orders as select 1 as n")
         server.zlayer("backup", "create", "shop/db")
         server.zlayer(*sql, "insert into orders values (2)")
-        server.zlayer("backup", "create", "-o", str(state := tmp_path / "state"))
         home, other = sorted(workers, key=lambda one: one.name != server.replicas("shop/db")[0]["node"])
+        (uploads := tmp_path / "uploads").mkdir()
+        (uploads / "bill").write_text("paid")
+        for machine in (server, home):
+            server.zlayer("node", "label", machine.name, "uploads=yes")
+        mount = {"volumes": [{"host": str(uploads), "target": "/up"}], "backup": {"schedule": "never"}}
+        site = deployment("site", files=service("web:v1", placement={"node_selector": {"uploads": "yes"}}, **mount))
+        server.zlayer("deploy", str(server.spec_file(site)), "--allow-machine", timeout_s=150)
+        server.zlayer("node", "undrain")
+        server.zlayer("backup", "create", "site/files")
+        server.zlayer("backup", "create", "-o", str(state := tmp_path / "state"))
         for machine in (server, home, *[other] * (not has_survivor)):
             machine.unplug()
             machine.kill_server()
+        (uploads / "bill").unlink()
 
         new.inside("ip", "address", "add", f"{server.address}/24", "dev", "lan0")
         other.inside("ip", "neighbour", "flush", "all")
@@ -53,17 +62,30 @@ def test_a_recovery_takes_a_surviving_standby_or_else_the_backup(tmp_path: Path,
         new.start()
         assert new.zlayer("restore", "--all", check=False).returncode == 1
         new.zlayer("node", "rm", home.name, "--force", "--yes")
+        assert "site/files stays stopped until its data is restored" in new.zlayer("status", check=False).stdout
         if has_survivor:
             other.wait(lambda: other.zlayer("node", "confirm", check=False).returncode == 0, "the restored state", 60)
             new.wait(lambda: new.node_states()[other.name] == "ready", "the survivor")
+            new.zlayer("node", "label", other.name, "uploads=yes")
+            new.zlayer("node", "label", new.name, "uploads-")
         else:
             refused = new.zlayer("restore", "--all", check=False, timeout_s=300)
             assert (refused.returncode, f"zlayer node rm {other.name} --force" in refused.stderr) == (1, True), refused
             new.zlayer("node", "rm", other.name, "--force", "--yes")
+        refused, heir = new.zlayer("restore", "--all", check=False, timeout_s=300), other if has_survivor else new
+        assert (refused.returncode, f"{heir.name} does not allow the folder" in refused.stderr) == (1, True), refused
+        heir.stop_server()
+        heir.extra = [*heir.extra, "--allow-host-path", str(uploads)]
+        heir.start()
         new.zlayer("restore", "--all", timeout_s=300)
         assert new.zlayer(*sql, "select count(*) from orders").stdout == f"{1 + has_survivor}\n"
+        assert new.zlayer("exec", "site/files", "--", "cat", "/up/bill").stdout == "paid"
+        if has_survivor:  # all machines of this test see the folder, so only its record shows where the files went
+            homes = [one["node"] for one in new.json("volume", "ls") if one["name"].startswith("site/")]
+            assert homes == [one["node"] for one in new.replicas("site/files") if one["is_ready"]] == [other.name]
 
 
+@pytest.mark.long
 def test_only_the_node_that_has_fenced_a_database_turns_visitors_away() -> None:
     with real_world(History("two workers", True, ())) as world:
         world.machines["node-1"].deploy(deployment("site", web=service("web:v1")))

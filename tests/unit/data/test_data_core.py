@@ -27,6 +27,7 @@ from zlayer.data.backups.repositories import repository_password
 from zlayer.errors import InvalidError
 from zlayer.model.deployment import BackupKeep, BackupPolicy, Command, StandbyPolicy
 from zlayer.model.storage.data import (
+    NO_TARGET,
     DataBackup,
     DataPart,
     Proof,
@@ -221,6 +222,13 @@ def test_three_failures_are_a_problem_until_the_next_good_backup() -> None:
         plan = note_result(plan, START, problem, START)
         found.append([problem.message for problem in find_data_problems({("shop", "db"): plan}, START)])
     assert found == [[], [], ["refused"], []]
+
+
+def test_backups_that_fail_without_a_target_advise_adding_one() -> None:
+    plan = new_plan("0 2 * * *", START)
+    for _ in range(3):
+        plan = note_result(plan, START, NO_TARGET, START)
+    assert "backup target add" in find_data_problems({("shop", "db"): plan}, START)[0].fix
 
 
 def test_expired_backups_are_those_that_no_period_keeps() -> None:

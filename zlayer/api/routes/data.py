@@ -3,6 +3,7 @@
 import contextlib
 from typing import Any
 
+import msgspec
 from litestar import Request, Response, delete, get, post, put
 from litestar.params import FromPath, FromQuery, JSONBody
 
@@ -49,7 +50,8 @@ async def get_data_summary(deps: Deps) -> DataSummary:
 @get(TARGETS, tags=["Backups"], responses=problems(), opt={"role": "reader"})
 async def list_targets(deps: Deps) -> list[BackupTarget]:
     """List the targets for backups of services' data. The first one is the default. Credentials are not shown."""
-    return list(deps.data.backups.targets.list())
+    targets = deps.data.backups.targets
+    return [msgspec.structs.replace(one, only_backups=targets.name_only_backups(one.name)) for one in targets.list()]
 
 
 @put(

@@ -1,5 +1,6 @@
 """`zlayer backup target`: where backups of databases and volumes are stored."""
 
+import shlex
 import sys
 from urllib.parse import quote
 
@@ -112,8 +113,15 @@ def remove(name: str, yes: bool) -> None:
     Example:
       zlayer backup target rm offsite
     """
+    client = connect()
+    for listed in client.get(PATH, list[BackupTarget]):
+        if listed.name == name and listed.only_backups:
+            click.echo(f"warning: only {name} has backups of {', '.join(listed.only_backups)}", err=True)
+            click.echo(
+                f"  to restore them later: zlayer backup target add {name} {shlex.quote(listed.address)}", err=True
+            )
     confirm(f"Forget the target {name}? Its backups stay there, but no new ones are made.", yes=yes)
-    connect().raw("DELETE", f"{PATH}/{quote(name, safe='')}")
+    client.raw("DELETE", f"{PATH}/{quote(name, safe='')}")
     click.echo(f"{name} removed")
 
 

@@ -154,8 +154,8 @@ class BackupLoads:
         return self.find_service_node(backup.deployment, backup.service, part.replica)
 
     def find_service_node(self, deployment: str, service: str, replica: int | None = None) -> NodeId:
-        """Return the node with the service's data, else this server."""
+        """Return the node with the service's data, else one that may run the service, if possible this server."""
         with contextlib.suppress(NotFoundError, ConflictError):
             places = self._backups.places.find(deployment, service)
             return next((place for place in places if place.replica == replica), places[0]).node
-        return self._server
+        return self._backups.places.choose_node(deployment, service, self._server)

@@ -15,10 +15,11 @@ from zlayer.base.formats import FileFormat
 from zlayer.errors import InvalidError
 from zlayer.model.cron_times import next_time
 from zlayer.model.deployment import BackupKeep, BackupPolicy, Deployment, Service
-from zlayer.model.jobs import RunRecord
+from zlayer.model.jobs import RunRecord, runs_on_deploy
 from zlayer.model.storage.data import (
     CLUSTER_REPOSITORY,
     FILE_METHODS,
+    NO_TARGET,
     NOT_TESTED,
     PROOF_LABEL,
     QUERY_FAILED,
@@ -233,17 +234,34 @@ def find_later_releases(
 ) -> tuple[str, ...]:
     """Return the `release` jobs that have run since the backup, and may have migrated the service's data: for a dump,
     all of the deployment, since a URL that was written by hand shows no dependency."""
-    ran = {
-        run.service
-        for run in runs
-        if run.deployment.lower() == deployment.key and run.code is not None and (run.ended_at or 0.0) > backup.made_at
-    }
+    ran = _name_later_runs(deployment, backup, runs)
     return tuple(
         f"{deployment.name}/{name}"
         for name, job in deployment.services.items()
         if name in ran and name.endswith("-release") and job.rtype == "job"
         if backup.method not in FILE_METHODS or any(one.service == service for one in job.depends)
     )
+
+
+def find_later_jobs(
+    deployment: Deployment, restored: Iterable[VolumeKey], backup: DataBackup, runs: Iterable[RunRecord]
+) -> tuple[str, ...]:
+    """Return the jobs of deploys that may have written to these volumes and host folders since the backup."""
+    ran, names = _name_later_runs(deployment, backup, runs), {key[1] for key in restored}
+    return tuple(
+        f"{deployment.name}/{name}"
+        for name, job in deployment.services.items()
+        if name in ran and runs_on_deploy(job)
+        if names & {one.name or folder_key(deployment.name, one, 1)[1] for one in job.volumes if not one.read_only}
+    )
+
+
+def _name_later_runs(deployment: Deployment, backup: DataBackup, runs: Iterable[RunRecord]) -> set[str]:
+    return {
+        run.service
+        for run in runs
+        if run.deployment.lower() == deployment.key and run.code is not None and (run.ended_at or 0.0) > backup.made_at
+    }
 
 
 def restore_record(exchanges: Sequence[ExchangedVolume], backup: str, at: float) -> RestoreRecord:
@@ -363,6 +381,7 @@ def _find_problem(deployment: str, service: str, plan: DataPlan, now: float) -> 
     fix = "zlayer backup create" + (f" {deployment}/{service}" if deployment != CLUSTER_REPOSITORY else "")
     if plan.failures >= QUICK_RETRIES:
         since, message = plan.failed_since, plan.problem
+        fix = "zlayer backup target add NAME ADDRESS" if NO_TARGET in message else fix
     elif now > late_at:
         kind, since, message = "late", late_at, plan.problem or "the last backup is older than its schedule allows"
     elif plan.proof_problem or ((plan.proven_at or plan.put_off) and now > plan.proven_at + UNPROVEN_S):

@@ -9,6 +9,7 @@ from zlayer.model.allocation import AllocationStatus, AllocationView
 from zlayer.model.deployment import Service
 from zlayer.model.ids import AllocationId, NodeId
 from zlayer.model.jobs import has_runs
+from zlayer.model.node import describe_mismatch
 from zlayer.model.storage.data import WITHOUT_DATA
 from zlayer.model.storage.host_folders import data_folders, data_volume_names, folder_keys
 from zlayer.model.storage.major_upgrades import UPGRADING
@@ -66,6 +67,16 @@ class DataPlaces:
                 fix=f"zlayer {'job run' if has_runs(spec) else 'start'} {deployment}/{service}",
             )
         return list(places.values())[: None if any(volume.per_replica for volume in spec.volumes) else 1]
+
+    def choose_node(self, deployment: str, service: str, preferred: NodeId) -> NodeId:
+        """Return a node that the service's `placement` allows, for data that no node has; else `preferred`."""
+        spec, reports = self.find_service(deployment, service), self._cache.snapshot(self._tables.stats)
+        allowed = [
+            node.id
+            for node in (one.value for key, one in self._cache.snapshot(self._tables.nodes).items() if key in reports)
+            if spec is not None and not (node.is_drained or node.is_cordoned or describe_mismatch(node, spec.placement))
+        ]
+        return preferred if preferred in allowed else min(allowed, default=preferred)
 
     def find_writers(self, place: Place) -> tuple[AllocationId, ...]:
         """Return the replicas of all services that may write to this data."""
@@ -143,7 +154,10 @@ class DataPlaces:
         return any(view.allocation.run == "1" and not _has_stopped(view) for view in views)
 
     def _views(self, deployment: str, service: str) -> Sequence[AllocationView]:
-        return replica_views(self._cache, self._tables).get(service_key(deployment, service), ())
+        """Return the service's replicas, without those of removed nodes, whose last status may still be `running`."""
+        views = replica_views(self._cache, self._tables).get(service_key(deployment, service), ())
+        nodes = self._cache.snapshot(self._tables.nodes)
+        return [view for view in views if view.allocation.node is None or (view.allocation.node,) in nodes]
 
     def _known_replicas(self, deployment: str, spec: Service) -> set[int]:
         """Return the numbers of the replicas that have their own volumes; 1 if there are none."""

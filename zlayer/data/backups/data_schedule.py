@@ -63,8 +63,9 @@ class DataSchedule:
         await self._cache.reached(1)
         policies, now = self._policies(), self._clock.now()
         plans = await self._update_plans(policies, now)
-        changed_at = self._backups.targets.changed_at
-        due_at = {key: next_attempt(plans[key], target_changed_at=changed_at, now=now) for key in policies}
+        due_at = {
+            key: next_attempt(plans[key], target_changed_at=self._changed_at(key, now), now=now) for key in policies
+        }
         for key in policies:
             if due_at[key] > now and not plans[key].failures and self._backups.find_due(*key):
                 due_at[key] = now + START_S if self._backups.places.is_adding_volume(*key) else now
@@ -84,6 +85,11 @@ class DataSchedule:
             for deployment in {key[0] for key in due | untested}:
                 services = {key: policies[key] for key in policies if key in due | untested and key[0] == deployment}
                 group.create_task(self._run(services, due, limit), name=f"backups of {deployment}")
+
+    def _changed_at(self, key: ServiceKey, now: float) -> float:
+        """Return when a target or the service's data was last replaced, which may have ended the cause of a failure."""
+        replaced = (stored.value.replaced_at for stored in self._backups.generations.list_volumes(*key))
+        return max([self._backups.targets.changed_at, *(at for at in replaced if at <= now)])
 
     def _can_begin(self, key: ServiceKey, now: float) -> bool:
         """Return whether a due backup begins. Otherwise it waits, and does not count as failed."""

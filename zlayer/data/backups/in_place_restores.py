@@ -14,6 +14,7 @@ import msgspec
 from zlayer.base.clock import Clock
 from zlayer.data.backups.backup_loads import BackupLoads
 from zlayer.data.backups.data_core import (
+    find_later_jobs,
     find_later_releases,
     folder_parts,
     has_only_own_folders,
@@ -33,7 +34,7 @@ from zlayer.data.volumes.lost_data import find_lost, is_waiting
 from zlayer.data.volumes.volumes import Volumes
 from zlayer.errors import ConflictError, DataBackupError, InvalidError, NotServedError
 from zlayer.link import Nodes
-from zlayer.link.work import FindDatabases, IdentifyVolume
+from zlayer.link.work import FindDatabases, FindFillable, IdentifyVolume
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.storage.data import FILE_METHODS, DataBackup, DataRestored, DumpLoaded, ExchangedVolume
 from zlayer.model.storage.generations import UNSTAMPED
@@ -110,11 +111,30 @@ class InPlaceRestore:
             self._deployment, self._spec.name, [*self._present, *self._folder_ends]
         ):
             await self._folders.find_fillable(overwrites=overwrites_folders or self._owns_folders())
+            await self._check_granted_folders()
             self._folders.is_exact = self._has_only_foreign_files()
             try:
                 return await self._replace()
             finally:
                 await asyncio.shield(self._folders.drop_staged())
+
+    async def _check_granted_folders(self) -> None:
+        """Raise ConflictError if a service that waits for its data would start with a folder that its node refuses to
+        fill: a node knows what `--allow-machine` has granted only from its own replicas."""
+        cache, tables = self._parts.cache, self._parts.tables
+        lineage = cache.find(tables.lineage, CLUSTER).value
+        if self._spec.granted is None or (lineage is not None and lineage.is_rehearsal):
+            return
+        for key, home in self._folders.homes.items():
+            if key in self._folders.fillable or not is_waiting(cache, tables, self._deployment, self._spec.name):
+                continue
+            if not await self._nodes.ask(home, FindFillable(volumes=(key,), overwrites=True)):
+                node, path = cache.find(tables.nodes, home).value, folder_path(key)
+                raise ConflictError(
+                    f"{self._name} was not restored: {node.name if node else home} does not allow the folder {path}",
+                    fix=f"write `allow_host_path: [{path}]` into /etc/zlayer/config.yaml there, type `systemctl reload "
+                    f"zlayer`, and repeat this. If the folder has its files: zlayer start {self._name}",
+                )
 
     def _owns_folders(self) -> bool:
         """Return whether the restore can only mean the host folders. A service that waits for its data keeps the files
@@ -178,7 +198,7 @@ class InPlaceRestore:
             await check_keys(parts.tables, parts.cache, self._nodes, deployment, spec, self._backup, undo)
         exchanged = [one.volume for one in exchanges]
         deployed = parts.cache.find(parts.tables.deployments, deployment.lower()).value
-        runs = (stored.value for stored in parts.cache.snapshot(parts.tables.runs).values())
+        runs = [stored.value for stored in parts.cache.snapshot(parts.tables.runs).values()]
         return DataRestored(
             backup=backup,
             deployment=deployment,
@@ -192,6 +212,7 @@ class InPlaceRestore:
             former_files=tuple(folders.former_files),
             can_undo=bool(exchanges),
             later_releases=find_later_releases(deployed.spec, service, backup, runs) if deployed is not None else (),
+            later_jobs=find_later_jobs(deployed.spec, (*exchanged, *folders.filled), backup, runs) if deployed else (),
         )
 
     async def _start_unchanged(self) -> DataRestored:
@@ -320,6 +341,13 @@ class InPlaceRestore:
             records = parts.cache.snapshot(parts.tables.data_restores).values()
             # The former copy of a folder, which an earlier release made, needs the folder's record
             bound = {one.volume for stored in records if not stored.value.is_loading for one in stored.value.exchanges}
+            is_moved = backup.node and (backup.node,) not in parts.cache.snapshot(parts.tables.nodes)
+            if (
+                is_moved
+                and len(parts.cache.snapshot(parts.tables.nodes)) > 1
+                and is_waiting(parts.cache, parts.tables, self._deployment, service)
+            ):
+                bound |= self._folder_ends.keys()  # on any other node, the service would start with empty folders
             await self._folders.fill(f"{FORMER_FILES}{copy.rpartition('-')[2]}", bound)
 
         async def prepare() -> None:

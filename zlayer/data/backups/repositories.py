@@ -14,6 +14,7 @@ from zlayer.model.security.certificate_records import place_of
 from zlayer.model.security.sealed import Sealer
 from zlayer.model.storage.data import (
     CLUSTER_REPOSITORY,
+    NO_TARGET,
     BackupTarget,
     Repository,
     TargetRecord,
@@ -62,6 +63,14 @@ class DataTargets:
         self._clock = clock
         self._recovery_keys = recovery_keys
         self._check = check
+
+    def name_only_backups(self, name: str) -> tuple[str, ...]:
+        """Return DEPLOYMENT/SERVICE of the services that have a backup at this target, and at no other one."""
+        others = {key[0] for key in self._cache.snapshot(self._tables.data_targets)} - {name}
+        backups = self._cache.snapshot(self._tables.data_backups).items()
+        places = {("/".join(key[:2]), one.value.target) for key, one in backups if not one.value.is_expired}
+        elsewhere = {service for service, target in places if target in others}
+        return tuple(sorted(service for service, target in places if target == name and service not in elsewhere))
 
     def list(self) -> Sequence[BackupTarget]:
         """Return all targets; the first one is the default."""
@@ -231,7 +240,7 @@ class DataTargets:
         targets = self._sorted()
         if not targets:
             fix = ADD_TARGET.replace("NAME", name or "NAME")
-            raise NotFoundError("there is no target for backups of data yet", fix=fix)
+            raise NotFoundError(NO_TARGET, fix=fix)
         for record in targets:
             if name in ("", record.key[0]):
                 return record

@@ -15,7 +15,6 @@ from zlayer.base.clock import Clock
 from zlayer.data.backups.data_backups import DataBackups
 from zlayer.data.backups.recovery_core import choose_recovery, choose_restore, find_emptied_at
 from zlayer.data.continuous.records_core import (
-    NO_TARGET,
     note_proof,
     note_report,
     note_spans,
@@ -37,7 +36,7 @@ from zlayer.model.storage.continuous import (
     TargetChanges,
     continuous_policy,
 )
-from zlayer.model.storage.data import NO_REPOSITORY, Proof
+from zlayer.model.storage.data import NO_REPOSITORY, NO_TARGET, Proof
 from zlayer.model.storage.histories_core import pieces_repository
 from zlayer.model.storage.moments_core import Covering
 from zlayer.model.storage.replication_slots import OWN_SLOTS, find_obstacle, psql_command

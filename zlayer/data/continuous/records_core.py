@@ -9,7 +9,6 @@ from zlayer.model.deployment import ContinuousPolicy
 from zlayer.model.storage.continuous import ChangeReport, ContinuousRecord, Span, TargetChanges
 from zlayer.model.storage.data import Proof
 
-NO_TARGET = "there is no target for backups of data yet"
 SLACK_S = 30.0  # an upload may take so long before its changes count as waiting
 
 

@@ -30,6 +30,7 @@ PROOF_LABEL = "zlayer.proof"  # of the services of deployments that test a backu
 GLOBALS = "globals.sql"  # the part of a dump of PostgreSQL that has the roles; each other part is a database
 SEED_LABEL = "zlayer.seed"  # of the services of deployments that prepare the data of previews
 NOT_TESTED = "the test could not run"  # how a proof ends whose failure reveals nothing about the backup
+NO_TARGET = "there is no target for backups of data yet"
 NO_REPOSITORY = "Is there a repository at the following location?"  # a message of restic
 # How a proof ends whose restore has worked
 QUERY_FAILED, QUERY_NOT_TRUE = "the query failed", "the query is not true"
@@ -103,6 +104,9 @@ class BackupTarget(msgspec.Struct, frozen=True, kw_only=True):
     took_s: float = 0.0  # time for writing, reading and removing a test file; 0: not tested by this request
     has_all: bool = False  # also gets the data of services whose deployment file does not mention backups
     has_images: bool = False  # gets the uploaded images that services need
+    only_backups: tuple[
+        str, ...
+    ] = ()  # DEPLOYMENT/SERVICE of those with a backup here and at no other target; in lists
 
 
 class Repository(msgspec.Struct, frozen=True, kw_only=True):
@@ -300,6 +304,7 @@ class DataRestored(msgspec.Struct, frozen=True, kw_only=True):
     former_files: tuple[str, ...] = ()  # paths of the subfolders that have the replaced files of host folders
     can_undo: bool = True  # False: no named volume was replaced
     later_releases: tuple[str, ...] = ()  # DEPLOYMENT/JOB of each `release` that has run since the backup
+    later_jobs: tuple[str, ...] = ()  # the same of the jobs of deploys that write to a restored volume or folder
     committed_at: float = 0.0  # after a restore to a moment: the time of the last commit; 0: it preceded the base
     emptied_tables: tuple[str, ...] = ()  # after a restore to a moment: the unlogged tables
     earlier_data: str = ""  # a value for `--at`: the last data from before the restored data began on an empty volume
