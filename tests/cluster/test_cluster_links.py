@@ -56,8 +56,12 @@ def test_a_worker_finds_a_server_whose_address_changed() -> None:
         server, worker = cluster.machines
         move(server, "198.51.100.33")
         worker.wait(lambda: followed_server(worker) != server.address, "the link to break", 60)
-        server.wait(lambda: node_state(server, "node-2") == "ready", "its reports to arrive", 60)
-        assert worker.api_checks()["server"] == "ok"
+        # The node is also `ready` until its earlier lease ends
+        server.wait(
+            lambda: (worker.api_checks()["server"], node_state(server, "node-2")) == ("ok", "ready"),
+            "its reports to arrive",
+            60,
+        )
 
 
 def test_a_server_votes_again_after_its_address_changed() -> None:

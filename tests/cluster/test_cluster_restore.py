@@ -273,7 +273,7 @@ def test_one_machine_rehearses_a_cluster_whose_worker_has_the_last_release(tmp_p
     target, key = tmp_path / "offsite", tmp_path / "key"
     with cluster_of(2) as cluster, Instance() as spare:
         server, worker = cluster.machines
-        worker.program = earlier_release(tmp_path / "release", "53ff6525")
+        worker.program = earlier_release(tmp_path / "release", "811053a3")
         cluster.start()
         server.zlayer("backup", "target", "add", "offsite", str(target))
         key.write_text(server.zlayer("backup", "key").stdout)

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 from rig.cluster import Machine, cluster_of
 from rig.control.name_server import ZONE, NameServer
+from rig.data.image_copies import deploy_uploaded_cron, hold_image_copies
 from rig.data.postgres import write_postgres_image
 from rig.specs import deployment, endpoint, service
 
@@ -16,6 +17,16 @@ READY = "/.zlayer/ready"
 
 def predict(server: Machine, name: str) -> dict[str, str]:
     return {one["subject"]: f"{one['text']} | {one['fix']}" for one in server.cluster_status()["dependents"][name]}
+
+
+def database(folder: Path, **standby: bool) -> dict[str, object]:
+    return {
+        "image": {"name": write_postgres_image(folder)},
+        "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
+        "volumes": [{"name": "data", "target": "/data"}],
+        "backup": {"schedule": "never"},
+        "standby": standby,
+    }
 
 
 def drop(machine: Machine, match: str) -> None:
@@ -73,6 +84,8 @@ def test_a_server_joins_over_the_private_network_and_replaces_the_first() -> Non
         assert first.address in first.run_on_machine("cluster", "init").stdout
         first.start()
         first.deploy(deployment("shop", web=service("web:v1")))
+        deploy_uploaded_cron(first)
+        gate = hold_image_copies(second)
         token = cluster.token("--server")
         for closed in cluster.machines:
             drop(closed, "iifname lan0 tcp dport 3673")
@@ -86,25 +99,43 @@ def test_a_server_joins_over_the_private_network_and_replaces_the_first() -> Non
         first.wait(lambda: first.node_states()["node-2"] == "ready", "the second server", 60)
         assert [one["host"] for one in first.cluster_status()["servers"]] == ["10.0.0.1", "10.0.0.2"]
 
+        first.zlayer("node", "drain", "node-1", "--timeout", "0s")
+        first.wait(lambda: not first.json("node", "describe", "node-1")["replicas"], "the drain", 60)
+        refused = first.zlayer("node", "rm", "node-1", "--yes", "--timeout", "2s", check=False)
+        assert (refused.returncode, "only node-1 has the image of office/bills" in refused.stderr) == (1, True), refused
+        gate.touch()
         first.zlayer("node", "rm", "node-1", "--yes")
         first.unplug()
         second.wait(lambda: second.zlayer("scale", "shop/web", "2", check=False).returncode == 0, "a change")
         assert [(one["name"], one["state"]) for one in second.cluster_status()["servers"]] == [("node-2", "votes")]
+        assert "all paid" in second.zlayer("job", "run", "office/bills", "--wait", timeout_s=120).stdout
+
+
+def test_a_drain_keeps_the_database_until_its_standby_can_take_over(tmp_path: Path) -> None:
+    sql = ("exec", "shop/db", "--", "psql", "-qtAc")
+    with cluster_of(2) as cluster:
+        server, worker = cluster.machines
+        cluster.start()
+        server.zlayer("node", "cordon", "node-2")
+        server.deploy(deployment("shop", db=database(tmp_path)))
+        started = server.zlayer(*sql, "select pg_postmaster_start_time()").stdout
+        worker.stop_server()
+        server.zlayer("node", "undrain", "node-2")
+        waited = server.zlayer("node", "drain", "node-1", "--yes", "--timeout", "5s", check=False)
+        assert (waited.returncode, "its standby cannot take over yet" in waited.stderr) == (124, True), waited
+        server.zlayer(*sql, "create table starts as select pg_postmaster_start_time()")
+        worker.start()
+        server.zlayer("node", "drain", "node-1", "--yes", timeout_s=330)
+        assert [one["node"] for one in server.replicas("shop/db")] == ["node-2"]
+        assert server.zlayer(*sql, "table starts").stdout == started
 
 
 @pytest.mark.long
 def test_three_servers_with_a_database_shrink_to_one(tmp_path: Path) -> None:
-    db = {
-        "image": {"name": write_postgres_image(tmp_path)},
-        "endpoints": [{"name": "sql", "protocol": "tcp", "port": 5432}],
-        "volumes": [{"name": "data", "target": "/data"}],
-        "backup": {"schedule": "never"},
-        "standby": {"synchronous": True},
-    }
     with cluster_of(3) as cluster:
         cluster.start_servers(3)
         machines, server = {machine.name: machine for machine in cluster.machines}, cluster.server
-        server.deploy(deployment("shop", db=db))
+        server.deploy(deployment("shop", db=database(tmp_path, synchronous=True)))
         server.zlayer("exec", "shop/db", "--", "psql", "-c", "create table orders as select 7 as n")
         for leaving in ("shop/db", "shop-db-standby/db"):
             server.wait(lambda at=server: " behind" in at.zlayer("status", check=False).stdout, "the standby", 60)

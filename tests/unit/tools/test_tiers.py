@@ -23,6 +23,8 @@ PROMISES = (  # a real test of each main promise of the README
     "cluster/test_cluster_lost_node.py::test_replicas_of_a_lost_node_are_replaced",
     "e2e/convert/test_e2e_like_docker.py::test_a_project_behaves_as_under_docker",
     "cluster/test_cluster_failover.py::test_a_synchronous_standby_takes_over",
+    "cluster/availability/test_cluster_lost.py::test_a_recovery_takes",
+    "cluster/availability/test_cluster_maintenance.py::test_a_drain_keeps_the_database",
 )
 LACKING = "from rig import tiers\ntiers.find_missing_privileges = lambda: {!r}\npytest_plugins = ['rig.tiers']\n"
 
