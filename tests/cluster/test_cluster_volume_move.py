@@ -203,13 +203,14 @@ def test_one_replica_moves_with_its_own_volume(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("rounds", [pytest.param(10, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
-def test_whatever_is_killed_no_row_is_lost(cluster: Cluster, rounds: int) -> None:
+def test_whatever_is_killed_no_row_is_lost(cluster: Cluster, rounds: int, request: pytest.FixtureRequest) -> None:
     chance = random.Random(rounds)
     server = cluster.server
     sql(cluster, "create table filler as select md5(random()::text) from generate_series(1, 2000000)")  # 130 MB
     for number in range(rounds):
         here, there = nodes_of(cluster.server, "node-1", "node-2")
         writer = Writer(cluster)
+        request.addfinalizer(writer.stop)
         begun = time.time()
         client = server.spawn("volume", "move", "shop/data", there)
         moment = chance.choice(["copying", "switching", "starting"])
