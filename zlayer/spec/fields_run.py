@@ -241,8 +241,7 @@ HEALTH = _HealthTable(
     Health,
     "Health",
     f"When a replica is healthy. Until the first success, the time between probes is {_FIRST_PROBE_MS:g} ms at first "
-    "and "
-    "doubles up to `interval`.",
+    "and doubles up to `interval`. While the port is closed, it is at most 50 ms or a tenth of the replica's age.",
     (
         Field(
             "start_grace",

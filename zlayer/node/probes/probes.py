@@ -31,6 +31,7 @@ class Outcome(msgspec.Struct, frozen=True):
     message: str
     has_timed_out: bool = False
     is_maintenance: bool = False
+    is_refused: bool = False  # nothing listens on the port
 
 
 async def probe_tcp(
@@ -43,7 +44,7 @@ async def probe_tcp(
     except TimeoutError:
         return Outcome(False, f"no connection to port {port} in {timeout_s:g} s", has_timed_out=True)
     except OSError as exc:
-        return Outcome(False, f"port {port}: {exc.strerror or exc}")
+        return Outcome(False, f"port {port}: {exc.strerror or exc}", is_refused=isinstance(exc, ConnectionRefusedError))
     writer.close()
     return Outcome(True, f"port {port} accepts connections")
 
@@ -85,7 +86,8 @@ async def probe_http(
     except TimeoutError:
         return Outcome(False, f"GET {target} on port {port}: no answer in {timeout_s:g} s", has_timed_out=True)
     except (OSError, httptools.HttpParserError) as exc:
-        return Outcome(False, f"GET {target} on port {port}: {getattr(exc, 'strerror', None) or exc}")
+        text = f"GET {target} on port {port}: {getattr(exc, 'strerror', None) or exc}"
+        return Outcome(False, text, is_refused=isinstance(exc, ConnectionRefusedError))
     if response is None:
         return Outcome(False, f"GET {target} on port {port}: closed without an answer")
     status = response.status

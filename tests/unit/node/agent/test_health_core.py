@@ -32,6 +32,15 @@ def test_probes_before_the_first_success_double_up_to_the_interval() -> None:
     assert waits == [0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 10.0, 10.0, 10.0]
 
 
+@given(st.floats(0.5, 300))
+def test_a_port_is_noticed_within_a_tenth_of_the_time_that_it_needed_to_open(opens_at: float) -> None:
+    progress = start_progress(0.0, HealthLimits())
+    while (now := progress.next_probe_at) < opens_at:
+        progress = apply_probe(progress, False, "refused", now, HEALTH, is_refused=True)
+    assert (now <= opens_at * 1.101, progress.failures < 100) == (True, True)
+    assert apply_probe(progress, False, "answered 503", now, HEALTH).next_probe_at <= 2 * now
+
+
 def test_quick_failures_of_a_starting_container_do_not_make_it_unhealthy_at_once() -> None:
     progress, now = start_progress(0.0, LIMITS), 0.0
     while now < 29.0:

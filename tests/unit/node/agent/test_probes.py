@@ -87,7 +87,7 @@ def test_tcp_probe_reports_open_and_closed_ports(run):
         port, closed_port = listener.getsockname()[1], closed.getsockname()[1]
         assert run(probe_tcp("127.0.0.1", port, timeout_s=5)).ok
         outcome = run(probe_tcp("127.0.0.1", closed_port, timeout_s=5))
-    assert outcome == Outcome(False, f"port {closed_port}: Connection refused")
+    assert outcome == Outcome(False, f"port {closed_port}: Connection refused", is_refused=True)
 
 
 def test_tcp_probe_ends_when_the_accept_queue_is_full(run):

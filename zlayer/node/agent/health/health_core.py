@@ -16,6 +16,7 @@ from zlayer.model.deployment import Health
 from zlayer.model.edge.traffic import RecentLatency
 
 REQUEST_PAUSE_S = 0.3  # least pause between two first requests: an app may log each one as an error
+CLOSED_PORT_PAUSE_S = 0.05
 
 
 class HealthProgress(msgspec.Struct, frozen=True):
@@ -71,6 +72,7 @@ def apply_probe(
     *,
     has_queued: bool = False,
     failure: CheckFailure = "",
+    is_refused: bool = False,
 ) -> HealthProgress:
     """Return the state after one probe. `has_queued`: the probe has timed out while the replica `is_queueing`."""
     if ok:
@@ -87,7 +89,11 @@ def apply_probe(
             message=message,
         )
     is_starting = progress.successes == 0
-    wait_s = min(progress.wait_s * 2, health.interval_s) if is_starting else health.interval_s
+    pause_s = wait_s = min(progress.wait_s * 2, health.interval_s) if is_starting else health.interval_s
+    if is_starting and is_refused:  # such a probe costs the app nothing, and doubling could double its time to start
+        age_s = now - progress.started_at
+        wait_s = max(progress.wait_s, age_s / 2)  # the doubling continues from here when the port is open
+        pause_s = min(wait_s * 2, max(CLOSED_PORT_PAUSE_S, age_s / 10), health.interval_s)
     in_grace = is_starting and now < progress.started_at + health.start_grace_s
     failures = 0 if in_grace else progress.failures + 1
     # A container that is starting fails several probes in quick succession. They do not make it unhealthy before
@@ -100,7 +106,7 @@ def apply_probe(
         is_overloaded=is_unhealthy and has_queued and not is_starting,
         check_failure=failure if is_unhealthy and not is_starting else "",
         failures=failures,
-        next_probe_at=now + wait_s,
+        next_probe_at=now + pause_s,
         wait_s=wait_s,
         healthy_since=None if is_unhealthy else progress.healthy_since,
         message=message,

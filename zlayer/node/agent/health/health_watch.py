@@ -134,7 +134,14 @@ class HealthWatch:
         has_queued, now = health_core.is_queueing(latency, self._health), self._services.clock.now()
         failure: CheckFailure = "timeout" if outcome.has_timed_out else "maintenance" if outcome.is_maintenance else ""
         self.progress = health_core.apply_probe(
-            self.progress, outcome.ok, outcome.message, now, self._health, has_queued=has_queued, failure=failure
+            self.progress,
+            outcome.ok,
+            outcome.message,
+            now,
+            self._health,
+            has_queued=has_queued,
+            failure=failure,
+            is_refused=outcome.is_refused,
         )
 
     async def _fit_sort_order(self, note: NoteHealth) -> bool:
