@@ -54,11 +54,7 @@ def write_dockerfile(app: App, first_line: str) -> str:
         lines += ["# Public values, from `args` in zlayer.yaml", *(f"ARG {name}" for name in public)]
     if app.args and not app.site:
         lines.append("ENV " + " ".join(f"{name}=${name}" for name in app.args))
-    lines += _write_build(app)
-    folders = sorted({*inside, *map(posixpath.dirname, app.links)} - {"/app"})
-    links = [f"ln -sf {target} {path}" for path, target in app.links.items()]
-    if steps := [f"mkdir -p {' '.join(folders)}"] * bool(folders) + links:
-        lines += ["# The data is in volumes, which outlast this image", f"RUN {_AND.join(steps)}"]
+    lines += _write_build(app, inside)
     if app.site:
         lines += [
             "",
@@ -132,7 +128,8 @@ def _split(command: str) -> list[str]:
     return command.split() if is_plain else ["bash", "-c", command]
 
 
-def _write_build(app: App) -> Iterator[str]:
+def _write_build(app: App, volumes: Sequence[str]) -> Iterator[str]:
+    """Yield a single RUN: each one after the source costs every ship a container and a layer."""
     steps = app.build
     if steps and app.stand_ins:
         yield "# A build gets no secret and no database. Add a stand-in for each variable without which the code fails"
@@ -143,8 +140,12 @@ def _write_build(app: App) -> Iterator[str]:
             steps.append(
                 f"if grep -rlF --exclude-dir=node_modules {STAND_IN} .; then \\\n    echo '{advice}'; exit 1; fi"
             )
-    if steps:
-        yield f"RUN {_AND.join(steps)}"
+    folders = sorted({*volumes, *map(posixpath.dirname, app.links)} - {"/app"})
+    links = [f"ln -sf {target} {path}" for path, target in app.links.items()]
+    if for_data := [f"mkdir -p {' '.join(folders)}"] * bool(folders) + links:
+        yield "# The new folders and links lead to volumes, which outlast this image"
+    if steps or for_data:
+        yield f"RUN {_AND.join([*steps, *for_data])}"
 
 
 def _write_image(app: App, endpoint: Mapping[str, object], *, is_shared: bool) -> Iterator[str]:

@@ -100,6 +100,7 @@ FINDINGS = [
     ),
     (HELLO | {"a.js": "sqlite('data/a.db')", "data/prices.csv": ""}, "ln -sf /data/a.db /app/data/a.db"),
     (DJANGO | {"media/default.png": ""}, "later ships do not update them"),
+    (DJANGO, " && mkdir -p /app/media"),
     (GO, "PORT=9000"),
     (GO | {"go.mod": "module a\nrequire github.com/joho/godotenv v1.5.1"}, "RUN touch .env"),
     (HELLO | {"Procfile": "worker: node --env-file=.env w.js"}, "touch .env"),
