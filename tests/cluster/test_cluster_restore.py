@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from rig.cluster import Cluster, Machine, cluster_of
-from rig.earlier_release import earlier_release
+from rig.earlier_release import ROOT, earlier_release
 from rig.instance import Instance
 from rig.specs import deployment, service
 
@@ -273,8 +273,11 @@ def test_one_machine_rehearses_a_cluster_whose_worker_has_the_last_release(tmp_p
     target, key = tmp_path / "offsite", tmp_path / "key"
     with cluster_of(2) as cluster, Instance() as spare:
         server, worker = cluster.machines
-        worker.program = earlier_release(tmp_path / "release", "811053a3")
-        cluster.start()
+        server.program = worker.program = earlier_release(tmp_path / "release", "811053a3")
+        cluster.start()  # a new cluster of this release has an edition that refuses the worker
+        server.stop_server()
+        server.program = ROOT
+        server.start()
         server.zlayer("backup", "target", "add", "offsite", str(target))
         key.write_text(server.zlayer("backup", "key").stdout)
         data = {"volumes": [{"name": "data", "target": "/data"}], "backup": {"proof": {"every": "never"}}}
