@@ -200,6 +200,13 @@ def test_a_schedule_retries_quickly_and_then_once_an_hour() -> None:
     assert next_attempt(plan, target_changed_at=at, now=at) == at  # a corrected target is tried at once
 
 
+def test_a_backup_does_not_wait_an_hour_for_a_node_that_did_not_answer() -> None:
+    plan = new_plan("0 2 * * *", START)
+    for _ in range(5):
+        plan = note_result(plan, START, "node web-2 does not answer: it does not report", START)
+    assert next_attempt(plan, target_changed_at=0.0, now=START) == START + 300
+
+
 def test_the_next_backup_follows_the_schedule_after_the_last_good_one() -> None:
     plan = note_result(new_plan("30 2 * * *", START), START, "", START + 60)
     following = next_attempt(plan, target_changed_at=0.0, now=START + 60)

@@ -3,6 +3,7 @@
 import hashlib
 import itertools
 import math
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import PurePosixPath
@@ -59,6 +60,7 @@ DAYS_OF_WEEK = 7
 QUICK_RETRIES = 3  # within 15 minutes; then once an hour
 QUICK_RETRY_S = 300.0
 RETRY_S = 3600.0
+_SILENT_NODE = re.compile(r"\bnode \S+ does not answer")  # asking the node again is cheap, so the retries stay quick
 LATE_SCHEDULES = 1.5  # a backup that is older than this many intervals is late
 
 
@@ -308,7 +310,7 @@ def new_plan(line: str, now: float) -> DataPlan:
 def next_attempt(plan: DataPlan, *, target_changed_at: float, now: float) -> float:
     """Return when the next backup is due. The first one is due at once, and a failed one after a change of a target."""
     if plan.failures:
-        pause_s = QUICK_RETRY_S if plan.failures < QUICK_RETRIES else RETRY_S
+        pause_s = QUICK_RETRY_S if plan.failures < QUICK_RETRIES or _SILENT_NODE.search(plan.problem) else RETRY_S
         failed_at = min(plan.started_at, now)
         # The other targets get their backups on time
         retry_at = min(failed_at + pause_s, (plan.line and next_time(plan.line, "UTC", failed_at)) or math.inf)
