@@ -192,7 +192,9 @@ def test_a_rejoined_nodes_volume_is_not_called_newer_after_a_failover() -> None:
 
 def test_a_regular_copy_no_longer_counts_after_the_removal_of_its_node() -> None:
     async def story(world: Recovery) -> None:
-        await world.cause("power off", world.places["standby"])
+        for name in sorted({*WORKERS} - {world.places["home"]}):  # no node can take the next copy
+            await world.cause("power off", name)
+        await world.sleep(60.0)
         assert (await world.type(f"node rm {world.places['standby']}"))[0]
         await world.until(lambda: not any(one.copied_at for one in world._server.volumes.copies()), "the copy's end")
 
