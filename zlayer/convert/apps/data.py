@@ -63,7 +63,7 @@ _UPLOADS = (
     rf"(?:UPLOAD\w*_(?:FOLDER|DIR|PATH|DEST)\W* =|upload(?:s?Dir|Path) *[=:]|\bdest(?:ination)?:|\bcb\(null,)"
     rf"[^\n\"']*{_JOINED}[\"']([\w./-]+)[\"'][ ),;}}]*$",
 )
-_TAKES_FILES = r"multer|formidable|busboy|fileupload|multipart|request\.files|UploadFile|FileField|FormFile|writeFile"
+_TAKES_FILES = r"(?i)multer|formidable|busboy|fileupload|multipart|request\.files|(Upload|Form|write)File|FileField"
 _BESIDE_SOURCE = re.compile(r"(?i)__dirname|__file__|import\.meta|base_?dir|root_path")
 _CONTENT = r"\w\.(?!db|sqlite|md)\w+$"
 _CODE_FILE = r"\.(py|go|[cm]?[jt]sx?|prisma|sql|css|html)$"
@@ -118,7 +118,7 @@ def find_data(project: Project, app: App, names: Collection[str], examples: Mapp
                 app.env[name] = _adapt_url(project, app, engine, refer_to_database(app, engine, part, driver))
         elif driver and row.service not in app.databases:
             example = "REDIS_URL" if engine == "redis" else "DATABASE_URL"
-            app.warnings.append(f"the app has {driver}, but gets no {row.title}: it reads no variable like {example}")
+            app.warnings.append(f"the app has {driver}, but gets no {row.title}. Try: let the code read {example}")
     if "postgres" in app.databases.get("db", ()) and not app.settings and project.locate(_DEMANDS_TLS):
         app.databases["db"]["command"] = {"args": [word for option in _TLS.split() for word in ("-c", option)]}
     if re.search("sqlite|libsql", " ".join(app.packages)) or project.locate("sqlite"):
@@ -190,7 +190,9 @@ def _find_uploads(project: Project, app: App, examples: Mapping[str, str]) -> No
                     add_volume(project, app, path, file)
     writes = r"lowdb|nedb|json-server|TinyDB|writeFile.*JSON\.stringify|\b(json|pickle)\.dump\(|shelve\.open"
     if not {*app.volumes} - {DATA}:  # otherwise these calls probably store the uploads
-        writes += r"""|[wW]riteFile|appendFile|\bopen\(.*, *["'][wa]b?["']|\.save\(.*path"""
+        writes += (
+            r"""|[wW]riteFile|appendFile|createWriteStream|os\.Create\(|\bopen\(.*, *["'][wa]b?["']|\.save\(.*path"""
+        )
     if file := project.locate(writes, r"^(?!scripts/|.*(config\.|/commands/))"):
         app.warnings.append(f"{file} writes files, which each ship deletes. Try: add their folder to `volumes`")
 

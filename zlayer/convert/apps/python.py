@@ -153,20 +153,32 @@ def _find_server(project: Project, app: App) -> tuple[str, str]:
             app.add_process(WEB, command.format(target), file)
             if "flask-migrate" in app.packages and project.match(r"^migrations/versions/"):
                 app.add_process(RELEASE, f"env FLASK_APP={named} flask db upgrade", "flask-migrate")
-            elif title == "Flask" and (
-                db := find(r"__main__[\s\S]*?\b(\w+\.create_all|init_db)\(\)", project.code[file])
-            ):
-                # gunicorn does not run the block below `if __name__ == "__main__"`
-                code = (
-                    f"import {module} as m; m.{target.strip(chr(39)).partition(':')[2]}.app_context().push(); m.{db}()"
-                )
-                if db.endswith("create_all") or not project.locate("(?i)drop[ _](table|all)|executescript"):
-                    app.add_process(RELEASE, f"python -c '{code}'", file)
+            elif code := _create_tables(project, file):
+                context = f"m.{target.strip(chr(39)).partition(':')[2]}.app_context().push(); " * (title == "Flask")
+                app.add_process(RELEASE, f"python -c 'import {module} as m; {context}{code}'", file)
             return title, root
     pages = [file for file, _ in project.search(r"^import streamlit")]
     for page in sorted(pages, key=lambda file: not re.search(r"(?i)(app|main|home|hello)\.py", file))[:1]:
         app.add_process(WEB, f"streamlit run {shlex.quote(page)} {_STREAMLIT}", page)
     return "Streamlit" if pages else "an app", ""
+
+
+def _create_tables(project: Project, main: str) -> str:
+    """Return code that adds the missing tables of an app without migrations, whose module is `m`; or nothing."""
+    # gunicorn does not run the block below `if __name__ == "__main__"`
+    if project.locate(r"\bFlask\(") and (
+        call := find(r"__main__[\s\S]*?\b(\w+\.create_all|init_db)\(\)", project.code[main])
+    ):
+        is_safe = call.endswith("create_all") or not project.locate("(?i)drop[ _](table|all)|executescript")
+        return f"m.{call}()" * is_safe
+    if project.match(r"versions/.*\.py$") or project.locate(r"\.create_all\((app.*)?\)|lifespan *=|on_event"):
+        return ""  # the app may create them, and add its first rows only then
+    for file, match in project.search(r"^(\w+) *= *SQLAlchemy\("):
+        return f"import {_find_module(project, file)[1]} as d; d.{match[1]}.create_all()"
+    for file, match in project.search(r"^(\w+) *= *create_engine\(") if project.locate(r"\btable=True") else ():
+        module = _find_module(project, file)[1]
+        return f"import sqlmodel, {module} as d; sqlmodel.SQLModel.metadata.create_all(d.{match[1]})"
+    return ""
 
 
 def _find_module(project: Project, file: str) -> tuple[str, str]:

@@ -29,6 +29,12 @@ _READS = (
     r"""[(\[]\s*["'])([A-Z][A-Z0-9_]+)\b"""
 )
 _REQUIRED = r"""(?:environ\[|\b(?:env(?:\.\w+)?|config)\()["']([A-Z][A-Z0-9_]+)["'](?:, *cast=\w+)?[\])](?! *=)"""
+# Of zod and Joi, or of envalid and envsafe
+_IN_SCHEMA = (
+    r"^ +([A-Z][A-Z0-9_]+): (?:(?:z|Joi)\.(?!.*default)|(?:str|num|bool|port|host|url)\((?![^)]{0,300}default))"
+)
+# Without arguments, these drivers read the variables of libpq
+_READS_LIBPQ = r"\b(new (pg\.)?(Pool|Client)|postgres|(psycopg|asyncpg)\.(connect|create_pool))\(\)"
 _UNPACKED = r"""\{([\w\s,='"]{1,500})\} *(?:= *process\.env\b|from ["']\$env/)"""
 _REFERENCE = re.compile(r"\$\{?(?:[ESR]|URL|HOST):|\$\{\{")  # of zlayer, and of Railway
 _LOCAL = re.compile(r"\b(localhost|127\.0\.0\.1|0\.0\.0\.0|host\.docker\.internal)\b|\[::1\]")
@@ -42,7 +48,7 @@ _CONFIGURATION = (
 )
 # Apps test these to choose their settings for production
 _PLATFORM = {"RENDER": "true", "DYNO": "web.1"}
-_HOSTS = re.compile(r"(DJANGO_)?ALLOWED_HOSTS|RENDER_EXTERNAL_HOSTNAME|RAILWAY_PUBLIC_DOMAIN")
+_HOSTS = re.compile(r"(DJANGO_)?ALLOWED_HOSTS|RENDER_EXTERNAL_HOSTNAME|RAILWAY_(PUBLIC_DOMAIN|STATIC_URL)")
 
 
 class Values(NamedTuple):
@@ -85,7 +91,9 @@ def list_variables(project: Project, app: App) -> set[str]:
     names = {match[1] for _, match in project.search(_READS)}
     names |= {name for _, match in project.search(_UNPACKED) for name in re.findall(r"\b[A-Z]\w+", match[1])}
     app.wanted |= {match[1] for _, match in project.search(_REQUIRED)}
-    app.wanted |= {match[1] for _, match in project.search(r"^ +([A-Z][A-Z0-9_]+): (?:z|Joi)\.(?!.*default)")}
+    app.wanted |= {match[1] for _, match in project.search(_IN_SCHEMA)}
+    if project.locate(_READS_LIBPQ) and {"pg", "postgres", "psycopg", "asyncpg"} & app.packages:
+        names |= {"PGHOST", "PGPORT", "PGUSER", "PGPASSWORD", "PGDATABASE"}
     for _, body in project.search(r"\(BaseSettings\):((?:\n .*)+)"):  # pydantic reads a variable for each field
         for name, rest in re.findall(r"(?m)^ {2,4}([A-Za-z]\w*) *: (.*)", body[1]):
             (names if "=" in rest else app.wanted).add(name.upper())
