@@ -62,7 +62,11 @@ def test_express_with_a_worker_keeps_data_and_secrets_when_a_fresh_clone_ships(
 
 def test_django_keeps_sqlite_and_uploads_when_it_gets_a_domain(server: AppServer, tmp_path: Path) -> None:
     folder, url = write_app(tmp_path / "gallery", DJANGO | PRIVATE), f"http://{ADDRESS}"
+    server.type(write_app(tmp_path / "first", {"index.html": VERSION}), "ship")
+    assert "is in use by first/web" in server.type(folder, "ship", code=1)
+    server.type(folder, "down", "first")
     assert f"{url}/" in server.type(folder, "ship")
+    assert "is in use by gallery/web" in server.type(write_app(tmp_path / "second", HELLO), "ship", code=1)
     assert server.curl(f"{url}/pictures", "-F", "cat.txt=meow;filename=cat.txt") == "cat.txt"
     assert server.curl(f"{url}/static/site.css") == "body {}"
     assert "Server Error (500)" in server.curl(f"{url}/bug", "--no-fail")

@@ -18,6 +18,7 @@ _DEBIAN = {  # what a package needs to compile or to load
     **dict.fromkeys(("sqlite3", "better-sqlite3"), "g++ make python3"),
     "psycopg": "libpq5",
     "mysqlclient": "gcc libc6-dev pkg-config libmariadb-dev",
+    "python:3.8-slim": "g++ libffi-dev libjpeg-dev libpq-dev zlib1g-dev",  # pins for older versions have no wheels
     "uwsgi": "gcc libc6-dev",
     "python-magic": "libmagic1",
     "opencv-python": "libgl1 libglib2.0-0",
@@ -34,7 +35,7 @@ def write_dockerfile(app: App, first_line: str) -> str:
     """Return the Dockerfile, in syntax that buildah 1.28 knows."""
     lines = [first_line, "# You can edit this file. If you delete it, `zlayer ship` writes it again.", *app.stage]
     lines.append(f"FROM docker.io/library/{app.base}{' AS build' * bool(app.site)}")
-    needing = app.packages - ({"psycopg"} if {"binary", "psycopg-binary"} & app.packages else set())
+    needing = {app.base, *app.packages} - ({"psycopg"} if {"binary", "psycopg-binary"} & app.packages else set())
     needing |= {"rsync", "make", "curl"} & {*" ".join(app.processes.values()).split()}
     if debian := " ".join(sorted({word for name in needing for word in _DEBIAN.get(name, "").split()})):
         install = f"apt-get install -y --no-install-recommends {debian}"

@@ -111,6 +111,8 @@ FINDINGS = [
         FLASK | {"app.py": "app = FastAPI()", "a.py": "class A(SQLModel, table=True)\ne = create_engine(u)"},
         "create_all(d.e)",
     ),
+    (FLASK | {"runtime.txt": "python-3.6.4"}, "zlib1g-dev"),
+    ({"requirements.txt": "", "src/pyproject.toml": "", "src/a.py": "app = FastAPI()"}, "src/pyproject.toml are not"),
     (GO, "PORT=9000"),
     (GO | {"go.mod": "module a\nrequire github.com/joho/godotenv v1.5.1"}, "RUN touch .env"),
     (HELLO | {"Procfile": "worker: node --env-file=.env w.js"}, "touch .env"),

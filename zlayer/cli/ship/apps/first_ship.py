@@ -7,7 +7,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from zlayer import __version__
-from zlayer.cli.public_address import host_from_here
+from zlayer.cli.public_address import host_from_here, public_addresses
 from zlayer.cli.ship.address_site import add_address_site
 from zlayer.cli.ship.apps.folder import FIRST_WORDS, IGNORE_FILE, SETTINGS_FILE, AppFolder
 from zlayer.cli.ship.deployed import Deployed, read_deployed
@@ -15,14 +15,17 @@ from zlayer.cli.ship.deployment_file import FILE, Source
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.new_project import describe_endpoint
 from zlayer.client.api_client import ApiClient, ApiError
+from zlayer.client.responses import decode_response
 from zlayer.convert import deployment_name
 from zlayer.convert.apps.detect import describe_app, detect_app
 from zlayer.convert.apps.project import OWN_HOST, OWN_URL, App
 from zlayer.convert.apps.variables import PUBLIC, Values
 from zlayer.convert.apps.writing import DOCKERFILE, write_deployment, write_dockerfile
-from zlayer.errors import InvalidError
-from zlayer.model.api import NodeView
+from zlayer.errors import ConflictError, InvalidError
+from zlayer.model.api import DeploymentProgress, NodeView
 from zlayer.model.edge.address_hosts import url_host
+
+_ADD_HOST = "zlayer ship --host NAME"
 
 
 def read_new_app(reading: Reading) -> Source:
@@ -50,8 +53,11 @@ def read_new_app(reading: Reading) -> Source:
     app.port = reading.find_port([app.port])
     endpoints, remarks = [describe_endpoint(reading) | {"expose": "public"}], tuple(describe_app(app))
     remarks += add_address_site(client, endpoints) if client is not None else ()
+    address = _find_free_address(client, name) if client is not None and "host" not in endpoints[0] else ""
     if "host" not in endpoints[-1] and {OWN_URL, OWN_HOST} & {*app.env.values(), *app.args.values()}:
-        endpoints[0]["host"] = _find_address(client)
+        if not address:
+            raise InvalidError("the app needs its own address, and the server's is unknown", fix=_ADD_HOST)
+        endpoints[0]["host"] = address
     path, text = folder.path / FILE, write_deployment(app, name, endpoints)
     written = {path: text, **make_missing_files(folder, app)}
     if folder.path / DOCKERFILE not in written:
@@ -80,11 +86,15 @@ def add_secrets(source: Source, secrets: Mapping[str, str]) -> Source:
     return replace(source, secrets=secrets, with_passwords=lambda: source)
 
 
-def _find_address(client: ApiClient | None) -> str:
-    """Return the server's address, from which ${URL:web} is made."""
+def _find_free_address(client: ApiClient, deployment: str) -> str:
+    """Return the server's address, from which ${URL:web} is made; or nothing. Raises ConflictError.
+
+    The server accepts an endpoint with that address as its host beside one without a host, which it then hides."""
+    address = url_host(host_from_here(client.transport.where)) if client.is_remote else ""
     with suppress(ApiError):  # the caller's role does not include the node
-        if client is not None:
-            reached = host_from_here(client.transport.where) if client.is_remote else ""
-            if address := reached or client.get("/api/v1/node", NodeView).public_host:
-                return url_host(address)
-    raise InvalidError("the app needs its own address, and the server's is unknown", fix="zlayer ship --host NAME")
+        address = address or url_host(client.get("/api/v1/node", NodeView).public_host)
+        for raw in client.raw_states():
+            for service in decode_response(raw, DeploymentProgress, client.transport.where).services:
+                if service.deployment != deployment and (url := f"http://{address}/") in public_addresses(service):
+                    raise ConflictError(f"{url} is in use by {service.deployment}/{service.name}", fix=_ADD_HOST)
+    return address
