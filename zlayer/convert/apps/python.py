@@ -85,15 +85,12 @@ def read_python(project: Project, app: App) -> None:
         app.build.insert(0, "uv pip install --no-deps -e .")
     if {"celery", "rq", "dramatiq"} & app.packages and not app.processes.keys() - {WEB, RELEASE}:
         app.warnings.append("the app has a task queue, but no worker. Try: write `worker: COMMAND` in a Procfile")
-    if (
-        root
-        and (others := project.select(f"{root}/pyproject.toml", f"{root}/requirements.txt"))
-        and not {*others} & {*files}
-    ):
-        app.warnings.append(f"the packages of {others[0]} are not installed. Try: add them to {app.lock}")
     if '"build"' in project.read("package.json"):
         app.warnings.append("the build script of package.json is not run. Try: add a stage for it to zlayer.Dockerfile")
     install = _POETRY if app.lock == "pyproject.toml" and meta.tool.poetry.dependencies else _INSTALLS[app.lock]
+    inner = f"{root}/pyproject.toml"
+    if files and app.lock == "requirements.txt" and project.decode(inner, _Pyproject).project.dependencies:
+        files, install = [*files, inner], f"uv pip install -r {inner} && {install}"  # the pins come last, and win
     roots = dict.fromkeys(["", root, "src" * bool(project.match(r"^src/\w+/__init__\.py"))])
     path = ":".join(check_plain(f"/app/{folder}".rstrip("/"), "the app's folder") for folder in roots)
     copies = [f"{COPY} {name} {name}" for name in files if "/" in name]

@@ -18,7 +18,7 @@ _DEBIAN = {  # what a package needs to compile or to load
     **dict.fromkeys(("sqlite3", "better-sqlite3"), "g++ make python3"),
     "psycopg": "libpq5",
     "mysqlclient": "gcc libc6-dev pkg-config libmariadb-dev",
-    "python:3.8-slim": "g++ libffi-dev libjpeg-dev libpq-dev zlib1g-dev",  # pins for older versions have no wheels
+    "python:3.8-slim": "build-essential libffi-dev libjpeg-dev libpq-dev zlib1g-dev",  # older pins have no wheels
     "uwsgi": "gcc libc6-dev",
     "python-magic": "libmagic1",
     "opencv-python": "libgl1 libglib2.0-0",

@@ -112,7 +112,10 @@ FINDINGS = [
         "create_all(d.e)",
     ),
     (FLASK | {"runtime.txt": "python-3.6.4"}, "zlib1g-dev"),
-    ({"requirements.txt": "", "src/pyproject.toml": "", "src/a.py": "app = FastAPI()"}, "src/pyproject.toml are not"),
+    (
+        {"requirements.txt": "", "src/pyproject.toml": "project.dependencies = ['a']", "src/a.py": "app = FastAPI()"},
+        "install -r src/pyproject.toml",
+    ),
     (GO, "PORT=9000"),
     (GO | {"go.mod": "module a\nrequire github.com/joho/godotenv v1.5.1"}, "RUN touch .env"),
     (HELLO | {"Procfile": "worker: node --env-file=.env w.js"}, "touch .env"),
@@ -293,6 +296,15 @@ def test_docker_without_buildkit_is_recognized() -> None:
 def test_a_later_ship_names_what_has_changed(shop: Path, change: dict[str, str], expected: str) -> None:
     source = read(shop, texts(read(shop, EXPRESS | PRIVATE | {".env": "DECLINED=1"})) | change)
     assert (expected in everything(source), bool(source.remarks), source.files) == (True, bool(expected), {})
+
+
+@pytest.mark.parametrize("line", ["account.json", "!account.json"])
+def test_a_later_key_stops_the_ship_until_the_ignore_file_names_it(shop: Path, line: str) -> None:
+    written = texts(read(shop, HELLO))
+    with pytest.raises(ZlayerError, match=r"account\.json"):
+        read(shop, written | {"account.json": '{"private_key": "-----BEGIN PRIVATE KEY'}, yes=True)
+    written["zlayer.Dockerfile.dockerignore"] += line
+    assert read(shop, written).remarks == ()
 
 
 @pytest.mark.parametrize("files", [EXPRESS, DJANGO, VITE | {".env": "VITE_API=a"}, GO])

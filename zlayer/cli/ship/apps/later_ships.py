@@ -44,7 +44,7 @@ def read_written_app(reading: Reading, markers: Sequence[str]) -> Source | None:
     files = {} if all((folder.path / name).exists() for name in needed) else _rewrite(folder, spec, local, markers)
     text, ignored = (files.get(folder.path / name) or folder.project.read(name) for name in needed[:2])
     remarks += [f"writing   {path.name} again" for path in files]
-    warnings = [*_check_files(folder, text, IgnoreRules(ignored)), *_check_arguments(source, text)]
+    warnings = [*_check_files(folder, text, ignored), *_check_arguments(source, text)]
     remarks += [f"warning: {warning}" for warning in warnings]
     remarks += _name_new_variables(source, local, env_files)
     source = replace(source, remarks=tuple(remarks), files=files, is_guessed=True)
@@ -93,14 +93,21 @@ def _rewrite(folder: AppFolder, spec: Deployment, local: Mapping[str, str], mark
     return {}
 
 
-def _check_files(folder: AppFolder, dockerfile: str, rules: IgnoreRules) -> Iterator[str]:
+def _check_files(folder: AppFolder, dockerfile: str, ignore_text: str) -> Iterator[str]:
+    """Yield warnings. Raises InvalidError for a key or database that the image would get without the user's wish."""
+    rules, listed = IgnoreRules(ignore_text), ignore_text.splitlines()
+    if private := [name for name in map(escape, folder.list_private(rules)) if f"!{name}" not in listed]:
+        raise InvalidError(
+            f"the image would get private keys or local databases: {' '.join(private[:20])}",
+            fix=f"add a line for each to {IGNORE_FILE}: `{private[0]}` leaves it out, and `!{private[0]}` sends it",
+        )
     recorded = dict(re.findall(r"(\w+)=(\S+)", find(f"^{FIRST_WORDS}(.*)", dockerfile)))
     for key, value in folder.describe_inputs().items():
         if recorded.get(key, value) != value:
             yield f"{_CHANGES[key]}; or adapt it, and write {key}={value} in its first line"
-    if copied := [*(name for name in folder.ignored if not rules.excludes(name)), *folder.list_private(rules)]:
+    if copied := [name for name in folder.ignored if not rules.excludes(name)]:
         lines = " ".join(map(escape, copied[:20]))
-        yield f"the image gets ignored files, keys or databases. Try: add a line for each to {IGNORE_FILE}: {lines}"
+        yield f"the image gets ignored files. Try: add a line for each to {IGNORE_FILE}: {lines}"
 
 
 def _check_arguments(source: Source, dockerfile: str) -> Iterator[str]:
