@@ -203,3 +203,41 @@ def test_source_code_and_settings_without_files_get_warnings() -> None:
     found = find_mistakes(["index.html", "config.php"], Static(immutable=("/asets",)), [docs])
     for warning, word in zip(found, ("config.php", "/asets", "strip_prefix"), strict=True):
         assert word in warning
+
+
+PRIVATE_FILES = {
+    "server.js": "const http = require('http')",
+    "api/index.ts": '\ufeffimport express from "express"\r\n',
+    "main.go": 'http.ListenAndServe(":80", nil)',
+    "main.py": "app = web.Application()",
+    "backend/app.py": "app = Flask(__name__)",
+    "deploy.pem": "-----END CERTIFICATE-----\n-----BEGIN RSA PRIVATE KEY-----",
+    "a/b/account.JSON": '{"private_key": "-----BEGIN PRIVATE KEY-----"}',
+}
+
+
+@pytest.mark.parametrize("name", PRIVATE_FILES)
+def test_a_new_site_with_a_key_or_a_server_needs_the_name_of_its_page(project, name):
+    write("index.html", name)
+    Path(name).write_text(PRIVATE_FILES[name])
+    with pytest.raises(InvalidError, match=f"{name} would become public"):
+        source_of(".")
+    Path("zlayer.yaml").write_text(source_of("index.html").text)
+    assert "static" in source_of(".").text
+
+
+@pytest.mark.parametrize(("name", "text"), [*PRIVATE_FILES.items(), ("users.db", "SQLite format 3\0")])
+def test_each_ship_names_a_private_file_of_a_site(project, capsys, name, text):
+    write("index.html", name)
+    _list_checked(project, Static(), Path("zlayer.yaml"), "web")
+    assert not capsys.readouterr().err
+    Path(name).write_text(text)
+    _list_checked(project, Static(), Path("zlayer.yaml"), "web")
+    assert f"visitors can read {name}" in capsys.readouterr().err
+
+
+def test_an_example_or_a_database_in_the_output_of_a_build_stops_no_ship(project):
+    write("dist/index.html")
+    Path("dist/example.py").write_text("app = Flask(__name__)")
+    Path("dist/search.db").write_text("SQLite format 3\0")
+    assert "./dist" in source_of("dist").text

@@ -4,9 +4,11 @@ import re
 from collections.abc import Collection
 from pathlib import Path
 
+from zlayer.cli.output import printable
 from zlayer.cli.ship.deployment_file import FILE, Source, check_is_new
 from zlayer.cli.ship.kinds import site
 from zlayer.cli.ship.kinds.kind import Reading
+from zlayer.cli.ship.private_files import KEY, SERVER, find_private_files, list_visible_files
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.errors import InvalidError, NotFoundError
 
@@ -20,29 +22,38 @@ _OTHERS = {
 }
 # Apps in all languages may have a package.json for their styles and scripts
 MARKERS = (*_OTHERS, "go.mod", "requirements.txt", "pyproject.toml", "Pipfile", "package.json")
-_SERVER = re.compile(
-    rb"\b(ListenAndServe|(gin|echo|fiber)\.(Default|New)|Flask|FastAPI|Litestar|Starlette|Quart|Bottle"
-    rb"|execute_from_command_line)\("
-)
 
 
 def find_file(folder: Path, names: Collection[str]) -> str | None:
     """See `Kind`. A folder with a start page is a site, unless it has packages to install.
 
-    Raises InvalidError if it may be either, and the site would publish the code of a server."""
+    Raises InvalidError if a new site would publish a key or the code of a server."""
     marker = next((name for name in MARKERS if name in names), None)
     if page := site.find_file(folder, names):
-        is_app = re.search(rb'"(scripts|dependencies)"', read_if_exists(str(folder / "package.json")) or b"")
-        for name in sorted(name for name in names if marker and not is_app and name.endswith((".go", ".py"))):
-            if _SERVER.search(read_if_exists(str(folder / name)) or b"") and not site.is_published(folder):
-                raise InvalidError(
-                    f"{folder.absolute()} has both {page} and a server",
-                    why=f"in a static site, {name} would become public",
-                    fix=f"there, type `zlayer ship {marker}` to run the server, or `zlayer ship {page}` for the site",
-                )
-        if not is_app or site.is_published(folder):
+        if not re.search(rb'"(scripts|dependencies)"', read_if_exists(str(folder / "package.json")) or b""):
+            _check_site(folder, page, marker)
+            return None
+        if site.is_published(folder):
             return None
     return marker
+
+
+def _check_site(folder: Path, page: str, marker: str | None) -> None:
+    found = find_private_files(folder, list_visible_files(folder))
+    if SERVER in found and site.find_project(folder).resolve() == folder.resolve():  # a build's output has no server
+        kind, remedy = SERVER, f"type `zlayer ship {marker}` to run the server"
+        if marker is None:
+            remedy = "ship the server's package.json, requirements.txt or go.mod, which you may have to write"
+    elif KEY in found:
+        kind, remedy = KEY, "move the key out of the folder"
+    else:
+        return
+    if not site.is_published(folder):
+        raise InvalidError(
+            f"{folder.absolute()} has both {page} and {kind}",
+            why=f"in a static site, {printable(found[kind])} would become public",
+            fix=f"there, {remedy}; or publish all files: zlayer ship {page}",
+        )
 
 
 def read(reading: Reading) -> Source | None:

@@ -72,8 +72,8 @@ def describe_site(site: Path, project: Path) -> object:
         raise InvalidError(
             f"{site.absolute()} is not a finished site",
             why=f"it has {sources[0]}, so its source code would become public",
-            fix=f"build the site, and ship the result: zlayer ship {find_output(site) or site / 'dist'}. An app with a "
-            "server needs a Dockerfile",
+            fix=f"build the site, and ship the result: zlayer ship {find_output(site) or site / 'dist'}. Without a "
+            "build, move the pages there. An app with a server needs a Dockerfile, or a `start` script in package.json",
         )
     names = [entry.name for entry in list_site(site)]
     relative = os.path.relpath(site, project)
