@@ -64,6 +64,13 @@ _UPLOADS = (
     rf"[^\n\"']*{_JOINED}[\"']([\w./-]+)[\"'][ ),;}}]*$",
 )
 _TAKES_FILES = r"(?i)multer|formidable|busboy|fileupload|multipart|request\.files|(Upload|Form|write)File|FileField"
+_RECEIVES_FILES = (
+    r"multer|formidable|busboy|multiparty|fileupload|fastify.multipart|request\.(files|FILES)|\bUploadFile\b"
+    r"|FileField|FormFile\(|Multipart(Form|Reader)"
+)
+# A folder before the name of an uploaded file, or as multer's destination
+_BEFORE_NAME = rf"""{_JOINED}["']([\w./-]*\w)(?:/?["'] *,|/["'] *\+) *[\w.(]+\.(?:[fF]ile|original|)name\b"""
+_IN_CALLBACK = r"""destination[^"']*cb\(null, *()["']([\w./-]+)["']\)"""
 _BESIDE_SOURCE = re.compile(r"(?i)__dirname|__file__|import\.meta|base_?dir|root_path")
 _CONTENT = r"\w\.(?!db|sqlite|md)\w+$"
 _CODE_FILE = r"\.(py|go|[cm]?[jt]sx?|prisma|sql|css|html)$"
@@ -124,6 +131,7 @@ def find_data(project: Project, app: App, names: Collection[str], examples: Mapp
     if re.search("sqlite|libsql", " ".join(app.packages)) or project.locate("sqlite"):
         _find_sqlite(project, app, {name: examples.get(name, "") for name in sorted(names)})
     _find_uploads(project, app, examples)
+    _warn_of_other_files(project, app)
 
 
 def _adapt_url(project: Project, app: App, engine: str, value: str) -> str:
@@ -152,7 +160,7 @@ def _find_sqlite(project: Project, app: App, variables: Mapping[str, str]) -> No
         literal = re.search(rf"{_JOINED}{_QUOTE}{_SQLITE_FILE}[\"'`]", match[0])
         if not literal or is_default or (app.settings and re.search("settings|django", file + match[0])):
             continue
-        app.has_sqlite, path = True, _resolve(file, literal)
+        app.has_sqlite, path = True, _resolve(project, file, literal)
         base, folder = posixpath.basename(path), posixpath.dirname(path)
         if not _has_code(project, folder, _CONTENT) and not folder.startswith("/tmp"):  # noqa: S108 - a path in the container
             add_volume(project, app, folder, file)
@@ -168,7 +176,7 @@ def _find_sqlite(project: Project, app: App, variables: Mapping[str, str]) -> No
     if origins:
         add_volume(project, app, DATA, f"SQLite, {origins[0]}")
     elif not app.volumes and "db" not in app.databases and project.locate("sqlite"):
-        app.warnings.append("the path of the SQLite file is unknown, so each ship deletes it. Try: add `volumes`")
+        app.losses.append("the path of the SQLite file is unknown, so each ship deletes it. Try: add `volumes`")
 
 
 def _find_uploads(project: Project, app: App, examples: Mapping[str, str]) -> None:
@@ -183,27 +191,48 @@ def _find_uploads(project: Project, app: App, examples: Mapping[str, str]) -> No
             if match := assigned or (
                 named if is_path and not re.search(r"require\([^)]*upload|import |redirect", line[0]) else None
             ):
-                path = _resolve(file, match)
+                path = _resolve(project, file, match)
                 if not path.startswith("/app/") or "." in posixpath.basename(path):
                     continue  # a URL, or a file's name
                 if assigned or not _has_code(project, path):
                     add_volume(project, app, path, file)
+        for file, line in project.search(r"^.*(?:\.[fF]ilename|\.originalname|\.mv\(|cb\(null).*"):
+            match = re.search(_BEFORE_NAME, line[0]) or re.search(_IN_CALLBACK, line[0])
+            is_stored = re.search(r"join\(|[sS]ave\w*\(|\.mv\(|destination", line[0])
+            if (
+                match
+                and is_stored
+                and (path := _resolve(project, file, match)).startswith("/app/")
+                and not _has_code(project, path)
+            ):
+                add_volume(project, app, path, file)
+
+
+def _warn_of_other_files(project: Project, app: App) -> None:
     writes = r"lowdb|nedb|json-server|TinyDB|writeFile.*JSON\.stringify|\b(json|pickle)\.dump\(|shelve\.open"
     if not {*app.volumes} - {DATA}:  # otherwise these calls probably store the uploads
         writes += (
-            r"""|[wW]riteFile|appendFile|createWriteStream|os\.Create\(|\bopen\(.*, *["'][wa]b?["']|\.save\(.*path"""
+            r"""|[wW]riteFile|appendFile|createWriteStream|os\.Create\(|\bopen\((.*[,=] *)?["'][wax]b?\+?["']"""
+            r"|\.save\(.*path|\.write_(text|bytes)\(|\.to_csv\(|Bun\.write\(|os\.OpenFile\("
         )
-    if file := project.locate(writes, r"^(?!scripts/|.*(config\.|/commands/))"):
-        app.warnings.append(f"{file} writes files, which each ship deletes. Try: add their folder to `volumes`")
+        if file := project.locate(_RECEIVES_FILES):
+            app.losses.append(f"{file} takes uploads; if it stores them, each ship deletes them. Try: add `volumes`")
+    elif not app.settings and (file := project.locate(_RECEIVES_FILES)):
+        app.warnings.append(f"{file} takes uploads. Check that it stores them in {' or '.join(app.volumes)}")
+    stores = app.packages & {"json-server", "lowdb", "nedb", "level", "tinydb"}
+    if file := project.locate(writes, r"^(?!scripts/|.*(config\.|/commands/))") or min(stores, default=""):
+        app.losses.append(f"{file} writes files, which each ship deletes. Try: add their folder to `volumes`")
 
 
-def _resolve(file: str, literal: re.Match[str]) -> str:
+def _resolve(project: Project, file: str, literal: re.Match[str]) -> str:
     """Return the absolute path that a line of code means. The match has the joined folders, and the last part."""
     line = literal.string
     folders = [
         part for part in re.findall(r"[\w.-][\w./-]*", literal[1]) if not part.isupper() and "sqlite" not in part
     ]
     path = "/".join([*(folders or filter(None, [find(r"""\bdir: *["']([\w./-]+)""", line)])), literal[2]])
+    if (base := find(r"(?i)\b(\w*base_?dir)\b", line)) and not re.search(rf"\b{base} *=", project.code[file]):
+        file = project.locate(rf"\b{base} *=") or file  # a global or imported variable has its own file's folder
     if _BESIDE_SOURCE.search(line) or file.endswith(".prisma"):
         path = f"./{posixpath.dirname(file)}/{'../' * max(0, line.count('.parent') - 1)}{path}"
     elif literal[0].startswith("}") or "cwd()" in line:

@@ -25,6 +25,8 @@ def detect_app(project: Project, marker: str, values: Values) -> tuple[App, dict
         other = ". For Node.js: zlayer ship package.json" * (
             marker != "package.json" and "package.json" in project.names
         )
+        if "index.html" in project.names:
+            other += ". For a static site, move its files to public/, and type: zlayer ship public"
         raise InvalidError(
             "the command that starts the app in production is unknown",
             why="; ".join([f"found {app.title}", *app.warnings]),
@@ -66,10 +68,12 @@ def describe_app(app: App) -> Iterator[str]:
         yield f"data      a volume for {path} ({app.origins[path]}){', whose files are public' * is_public}"
     if app.has_sqlite:
         yield "data      SQLite starts empty: no local database is sent"
+    if not app.site:
+        yield "data      each ship deletes the files that the app writes outside of volumes"
     if generated := [name for name, value in app.env.items() if value.startswith("$R:")]:
         yield f"secrets   {', '.join(generated)} {'are' if generated[1:] else 'is'} generated"
     if app.args:
         yield f"public    {', '.join(app.args)}: the build fixes the values"
     if app.unset:
         yield f"not set   {', '.join(app.unset)}: zlayer.yaml shows how to set them"
-    yield from (f"warning: {text}" for text in dict.fromkeys(app.warnings))
+    yield from (f"warning: {text}" for text in dict.fromkeys([*app.warnings, *app.losses]))

@@ -279,7 +279,7 @@ def _describe_site(project: Project, app: App, framework: _Framework) -> None:
         app.static["immutable"] = [f"/{hashed}"]
     if file := project.locate(r"""\bbase(?:Path|Url)?:.*["'](/\w|http)""", r"^\w+\.config"):
         app.warnings.append(f"`base` in {file} makes pages load their scripts from another address. Try: remove it")
-    if file := project.locate(r"\b(app|server)\.listen\("):
+    if file := project.locate(r"\b(app|server)\.listen\(|\.listen\([ {]*(\d|port|PORT|process)|\bexpress\(\)"):
         app.warnings.append(f"the server in {file} is not started. Try: write `web: COMMAND` in a file called Procfile")
 
 

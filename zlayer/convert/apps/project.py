@@ -60,6 +60,7 @@ class App(msgspec.Struct):
     media: tuple[str, str] | None = None  # URL path and folder of public uploads
     settings: str = ""  # the text of Django's settings module
     warnings: list[str] = []
+    losses: list[str] = []  # warnings of data outside of volumes, which later ships repeat
 
     def add_process(self, name: str, command: str, origin: str) -> None:
         """Add a process, unless an earlier source has declared it."""

@@ -12,6 +12,7 @@ from zlayer.convert.service_draft import service_name
 from zlayer.spec.flow import quote_text, to_flow_style
 
 DOCKERFILE = "zlayer.Dockerfile"  # Railway and Render would build the user's present production from `Dockerfile`
+WARNING = "# warning: "
 NO_VALUE = "  # not in .env"
 _DEBIAN = {  # what a package needs to compile or to load
     **dict.fromkeys(("psycopg2", "django-heroku"), "gcc libc6-dev libpq-dev"),
@@ -111,6 +112,8 @@ def write_deployment(app: App, name: str, endpoints: Sequence[Mapping[str, objec
         services[service][1:1] = ["# The app demands TLS. This key is public, so it adds no protection"] * (
             "command" in database
         )
+    lines += ["# Each ship repeats these warnings until you delete them"] * bool(app.losses)
+    lines += [WARNING + re.sub(r"[^ -~]", "?", text) for text in app.losses]
     lines.append("services:")
     for service, fields in services.items():
         lines += [f"  {quote_text(service)}:", *(f"    {field}" for field in fields)]

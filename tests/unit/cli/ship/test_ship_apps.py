@@ -116,6 +116,18 @@ FINDINGS = [
         {"requirements.txt": "", "src/pyproject.toml": "project.dependencies = ['a']", "src/a.py": "app = FastAPI()"},
         "install -r src/pyproject.toml",
     ),
+    (HELLO, "each ship deletes the files that the app writes outside of volumes"),
+    (FLASK | {"a.py": "f = request.files['f']\nf.save(f.filename)"}, "a.py takes uploads"),
+    (HELLO | {"a.js": "multer({dest: folder})"}, "a.js takes uploads"),
+    (node("json-server", start="json-server db.json"), "json-server writes files"),
+    (FLASK | {"a.py": "request.files\np = join(app.root_path, 'static/pics', f.filename)"}, "for /app/static/pics"),
+    (GO | {"a.go": 'c.FormFile("f")\nc.SaveUploadedFile(f, "./inbox/"+f.Filename)'}, "for /app/inbox"),
+    (HELLO | {"a.js": "multer({destination: (q, f, cb) => cb(null, 'img'), filename})"}, "for /app/img"),
+    (
+        HELLO | {"a.js": "global.__basedir = __dirname", "src/b.js": "multer\ncb(null, __basedir + '/up/')"},
+        "for /app/up ",
+    ),
+    (VITE | {"api/a.js": "express().listen(3001)"}, "the server in api/a.js is not started"),
     (GO, "PORT=9000"),
     (GO | {"go.mod": "module a\nrequire github.com/joho/godotenv v1.5.1"}, "RUN touch .env"),
     (HELLO | {"Procfile": "worker: node --env-file=.env w.js"}, "touch .env"),
@@ -142,6 +154,7 @@ REFUSALS = [
     (DJANGO | {"more.py": "DATABASE_ROUTERS = []\nOTHER = {'HOST': 'db.invalid'}"}, "more.py has the address"),
     (GO | {"index.html": ""}, "zlayer ship go.mod"),
     (FLASK | {"index.html": ""}, "app.py would become public"),
+    (node(start="live-server") | {"index.html": ""}, "zlayer ship public"),
     ({"Gemfile": ""}, "dockerfile-rails"),
     ({"api/go.mod": ""}, "name the folder of an app"),
     ({"package.json": package(workspaces=["*"]), "a/package.json": "{}", "b/package.json": "{}"}, "a, b"),
@@ -296,6 +309,13 @@ def test_docker_without_buildkit_is_recognized() -> None:
 def test_a_later_ship_names_what_has_changed(shop: Path, change: dict[str, str], expected: str) -> None:
     source = read(shop, texts(read(shop, EXPRESS | PRIVATE | {".env": "DECLINED=1"})) | change)
     assert (expected in everything(source), bool(source.remarks), source.files) == (True, bool(expected), {})
+
+
+def test_each_ship_repeats_a_warning_of_lost_files_until_its_comment_is_deleted(shop: Path) -> None:
+    written = texts(read(shop, HELLO | {"a\n.js": "writeFileSync(name, text)"}))
+    assert ".js writes files, which each ship deletes" in everything(read(shop, written))
+    lines = [line for line in written["zlayer.yaml"].splitlines() if not line.startswith("# warning:")]
+    assert read(shop, {"zlayer.yaml": "\n".join(lines)}).remarks == ()
 
 
 @pytest.mark.parametrize("line", ["account.json", "!account.json"])
