@@ -56,7 +56,13 @@ async def test_a_request_reaches_the_backend_as_http_1(plane: Plane) -> None:
 
 
 async def test_many_streams_share_a_connection(plane: Plane) -> None:
-    async with http_backend() as up:
+    all_arrived = asyncio.Barrier(100)  # the proxy closes idle connections while a backend is slow to accept new ones
+
+    async def answer(_: Message, writer: asyncio.StreamWriter) -> None:
+        await all_arrived.wait()
+        writer.write(ok(b"ok"))
+
+    async with http_backend(answer) as up:
         plane.serve(route(backend(up.port)))
         async with h2_client(plane.port) as client:
             await client.until(lambda: client.settings.get(SETTINGS_MAX_STREAMS) == 128)
