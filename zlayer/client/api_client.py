@@ -15,6 +15,7 @@ import msgspec
 from zlayer import __version__
 from zlayer.client.api_connection import CHUNK_BYTES, ApiConnection
 from zlayer.client.responses import decode_response
+from zlayer.client.restarts import Restarts
 from zlayer.client.transport import Transport, UnixTransport
 from zlayer.errors import InvalidError, PermissionLackingError, TimedOutError, UnreachableError, ZlayerError
 
@@ -77,6 +78,7 @@ class ApiClient:
         self._log = log
         self._idle: list[ApiConnection] = []
         self._ahead: dict[tuple[str, str], tuple[int, bytes]] = {}  # status and body, by method and target
+        self.restarts = Restarts()
         self.node = ""  # the node that requests about one machine concern; empty: the node that answers
 
     @property
@@ -96,8 +98,16 @@ class ApiClient:
         return self._transport.is_remote
 
     def get(self, path: str, type_: type[T], **query: object) -> T:
-        """GET and decode the response."""
-        return decode_response(self.raw("GET", path, query=query), type_, self._transport.where)
+        """GET and decode the response. Within `restarts.tolerate`, waits for a server that restarts."""
+        first_sent_at = time.monotonic()
+        while True:
+            try:
+                raw = self.raw("GET", path, query=query)
+            except (ApiError, UnreachableError) as exc:
+                if not (is_restarting(exc) and self.restarts.wait_for_retry(first_sent_at)):
+                    raise
+            else:
+                return decode_response(raw, type_, self._transport.where)
 
     def deployments(self) -> "list[DeploymentSummary]":
         """Return all deployments, sorted by name."""
@@ -431,6 +441,11 @@ class ApiClient:
         if trace and trace.isascii() and trace.isprintable():
             headers["traceparent"] = trace  # a CI pipeline sets the variable, so that its trace includes the deploy
         return headers
+
+
+def is_restarting(exc: ApiError | UnreachableError) -> bool:
+    """Return whether the server may be restarting: it does not answer, or cannot read its store yet (503)."""
+    return not isinstance(exc, ApiError) or exc.status == http.HTTPStatus.SERVICE_UNAVAILABLE
 
 
 def service_path(deployment: str, service: str, rest: str = "") -> str:

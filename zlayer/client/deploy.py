@@ -68,9 +68,10 @@ def wait_until_ready(
     Raises DeployFailedError, TimedOutError.
     """
     started_at = time.monotonic()
-    ready = wait_for_replicas(client, name, revision, timeout_s=timeout_s, on_change=on_change)
-    left_s = None if timeout_s is None else started_at + timeout_s - time.monotonic()
-    return wait_for_verdict(client, ready, timeout_s=left_s)
+    with client.restarts.tolerate(timeout_s):
+        ready = wait_for_replicas(client, name, revision, timeout_s=timeout_s, on_change=on_change)
+        left_s = None if timeout_s is None else started_at + timeout_s - time.monotonic()
+        return wait_for_verdict(client, ready, timeout_s=left_s)
 
 
 def wait_for_verdict(

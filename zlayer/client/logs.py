@@ -9,9 +9,9 @@ from http import HTTPStatus
 from types import MappingProxyType
 from typing import Any
 
-from zlayer.client.api_client import ApiClient, ApiError, deployment_path, service_path
+from zlayer.client.api_client import ApiClient, ApiError, deployment_path, is_restarting, service_path
+from zlayer.client.restarts import MAX_RESTART_S, RETRY_PAUSE_S
 from zlayer.client.target import Target
-from zlayer.client.watch import MAX_RESTART_S, RETRY_PAUSE_S, is_restarting
 from zlayer.errors import UnreachableError
 
 # The timestamp follows the prefix `SERVICE.REPLICA | `, if there is one

@@ -4,14 +4,13 @@ import time
 from collections.abc import Iterator
 from http import HTTPStatus
 
-from zlayer.client.api_client import ApiClient, ApiError, deployment_path
+from zlayer.client.api_client import ApiClient, ApiError, deployment_path, is_restarting
 from zlayer.client.responses import decode_response
+from zlayer.client.restarts import MAX_RESTART_S, RETRY_PAUSE_S
 from zlayer.errors import TimedOutError, UnreachableError
 from zlayer.model.api import DeploymentProgress
 
-MAX_RESTART_S = 30.0  # a server that is away for longer needs an operator
 NO_TIMEOUT_S = 10 * 365 * 86400.0
-RETRY_PAUSE_S = 0.2  # while the server restarts, its socket does not exist, so there is nothing to wait on
 
 
 def watch_deployment(
@@ -19,7 +18,8 @@ def watch_deployment(
 ) -> Iterator[DeploymentProgress]:
     """Yield every state of a deployment until it is removed.
 
-    Raises TimedOutError with `timeout_message` after `timeout_s`, and all errors of the first request.
+    Raises TimedOutError with `timeout_message` after `timeout_s`. The first request is repeated only within
+    `client.restarts.tolerate`.
     """
     deadline = time.monotonic() + timeout_s
     away_since: float | None = None
@@ -37,11 +37,7 @@ def watch_deployment(
                 return
             now = time.monotonic()
             away_since = away_since or now
-            if not is_restarting(exc) or not is_known or now - away_since > MAX_RESTART_S:
+            may_retry = is_known or client.restarts.are_tolerated
+            if not is_restarting(exc) or not may_retry or now - away_since > MAX_RESTART_S:
                 raise
             time.sleep(RETRY_PAUSE_S)
-
-
-def is_restarting(exc: ApiError | UnreachableError) -> bool:
-    """Return whether the server may be restarting: it does not answer, or cannot read its store yet (503)."""
-    return not isinstance(exc, ApiError) or exc.status == HTTPStatus.SERVICE_UNAVAILABLE

@@ -180,14 +180,15 @@ def test_state_of_a_newer_agent_is_one_clear_error(instance: Instance) -> None:
 
 def test_sigterm_during_a_deploy_exits_cleanly_and_the_next_start_finishes_it(node: Instance) -> None:
     text = deployment("shop", web=service("web:v1", replicas=4))
-    client = node.spawn("deploy", str(node.spec_file(text)), "--timeout", "30s")
+    client = node.spawn("deploy", str(node.spec_file(text)), "--timeout", "30s", stderr=subprocess.PIPE)
     node.wait(lambda: "shop" in node.zlayer("get", "deployments", "-o", "name").stdout, "the deploy to be under way")
     assert node.server is not None
     node.server.terminate()
     assert node.server.wait(timeout=15) == 0
     node.server = None
     node.start()
-    assert client.wait(timeout=40) == 0  # the client reconnects after the restart
+    _, errors = client.communicate(timeout=40)
+    assert client.returncode == 0, errors.decode()  # the client reconnects after the restart
     wait_for_containers(node, 4)
 
 

@@ -123,22 +123,23 @@ def follow_deploy(
     Without `timeout_s`, waits until the node has decided that the revision failed.
     """
     started_at, name = time.monotonic(), accepted.name
-    with continues_after_interrupt(name, f"zlayer status {name}"):
-        announce = report.announce if report is not None else lambda _: ()
-        state = wait_for_revision(
-            client, name, accepted.revision, timeout_s=timeout_s, is_erased=True, announce=announce
-        )
-        if accepted.is_changed:
-            print_late_warnings(client, accepted)
+    with client.restarts.tolerate(timeout_s):
+        with continues_after_interrupt(name, f"zlayer status {name}"):
+            announce = report.announce if report is not None else lambda _: ()
+            state = wait_for_revision(
+                client, name, accepted.revision, timeout_s=timeout_s, is_erased=True, announce=announce
+            )
+            if accepted.is_changed:
+                print_late_warnings(client, accepted)
+            if report is not None:
+                report.check(state)
+            deadline = None if timeout_s is None else started_at + timeout_s
+            wait_for_verdict(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
+            warn_of_dns_records(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
         if report is not None:
-            report.check(state)
-        deadline = None if timeout_s is None else started_at + timeout_s
-        wait_for_verdict(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
-        warn_of_dns_records(client, state, timeout_s=None if deadline is None else deadline - time.monotonic())
-    if report is not None:
-        report.finish(state)
-    else:
-        _print_result(client, accepted, state, started_at)
+            report.finish(state)
+        else:
+            _print_result(client, accepted, state, started_at)
 
 
 def _print_result(client: ApiClient, accepted: DeploymentDetails, state: DeploymentProgress, started_at: float) -> None:

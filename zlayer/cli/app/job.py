@@ -17,10 +17,11 @@ from zlayer.cli.lazy import AliasGroup
 from zlayer.cli.output import Rows, format_age, names_of, output_option, print_response, printable, slashed_name
 from zlayer.cli.parameters import DURATION, RUN, SERVICE
 from zlayer.cli.replica.logs import print_disconnect
-from zlayer.client.api_client import ApiClient, ApiError, service_path
+from zlayer.client.api_client import ApiClient, ApiError, is_restarting, service_path
 from zlayer.client.logs import follow_logs, without_timestamp
+from zlayer.client.restarts import MAX_RESTART_S, RETRY_PAUSE_S
 from zlayer.client.target import Target
-from zlayer.client.watch import MAX_RESTART_S, NO_TIMEOUT_S, RETRY_PAUSE_S, is_restarting
+from zlayer.client.watch import NO_TIMEOUT_S
 from zlayer.config import ApiLimits
 from zlayer.errors import RuntimeFailedError, TimedOutError, UnreachableError
 from zlayer.model.allocation import RunCommand

@@ -66,10 +66,11 @@ def restart(service: Target, same_image: bool, if_revision: int | None, wait: bo
         deployment, revision, name, warnings = accepted.name, accepted.revision, accepted.name, accepted.warnings
     for warning in warnings:
         click.echo(f"warning: {warning}", err=True)
-    print_changed_images(client, deployment, revision)
-    if wait:
-        started_at = time.monotonic()
-        ready = wait_for_revision(client, deployment, revision, timeout_s=timeout)
-        left_s = None if timeout is None else started_at + timeout - time.monotonic()
-        wait_for_verdict(client, ready, timeout_s=left_s, service=service.service)
+    with client.restarts.tolerate(timeout):
+        print_changed_images(client, deployment, revision)
+        if wait:
+            started_at = time.monotonic()
+            ready = wait_for_revision(client, deployment, revision, timeout_s=timeout)
+            left_s = None if timeout is None else started_at + timeout - time.monotonic()
+            wait_for_verdict(client, ready, timeout_s=left_s, service=service.service)
     click.echo(f"{name} {'has restarted' if wait else 'restarts'}")

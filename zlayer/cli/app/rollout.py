@@ -4,6 +4,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 
 import click
+import msgspec
 
 from zlayer.cli.app.consent import YES, Consent
 from zlayer.cli.app.deploy import follow_deploy
@@ -77,14 +78,17 @@ def status(deployment: str, wait: bool, timeout: float | None, output: str) -> i
                 progress.show(state)
                 if state.deployment.is_settled:
                     break
-    raw = client.raw("GET", deployment_path(deployment, "/status"))
+    left_s = None if timeout is None else started_at + timeout - time.monotonic()
+    with client.restarts.tolerate(left_s if wait else 0):
+        raw = bytes(client.get(deployment_path(deployment, "/status"), msgspec.Raw))
     final = read_response(raw, DeploymentProgress)
     if not print_for_programs(raw, output, lambda: [final.deployment.name]):
         click.echo("\n".join(map(printable, _status_lines(final))))
     status_word = final.deployment.status
     if status_word in SUCCEEDED:
         left_s = None if timeout is None else started_at + timeout - time.monotonic()
-        wait_for_verdict(client, final, timeout_s=left_s if wait else 0)
+        with client.restarts.tolerate(left_s):
+            wait_for_verdict(client, final, timeout_s=left_s if wait else 0)
     return 0 if status_word in SUCCEEDED or (status_word in IN_PROGRESS and not wait) else 1
 
 

@@ -18,7 +18,7 @@ def wait_for_service(client: ApiClient, target: Target, *, timeout_s: float) -> 
     name = f"{target.deployment}/{target.service}"
     waiting = continues_after_interrupt(f"the change of {name}", f"zlayer status {target.deployment}")
     message = f"{name} does not have the desired replicas"
-    with waiting, show_progress() as progress:
+    with client.restarts.tolerate(timeout_s), waiting, show_progress() as progress:
         for state in watch_deployment(client, target.deployment, timeout_s=timeout_s, timeout_message=message):
             progress.show(state)
             service = next((entry for entry in state.services if entry.name == target.service), None)
@@ -41,7 +41,7 @@ def _check_disks(name: str, service: ServiceDetails) -> None:
 def wait_until_removed(client: ApiClient, deployment: str, *, timeout_s: float) -> None:
     """Return when the deployment is removed. Raises TimedOutError."""
     try:
-        with show_progress() as progress:
+        with client.restarts.tolerate(timeout_s), show_progress() as progress:
             message = f"{deployment} is not removed"
             for state in watch_deployment(client, deployment, timeout_s=timeout_s, timeout_message=message):
                 progress.show(state)

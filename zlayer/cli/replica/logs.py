@@ -11,7 +11,7 @@ from zlayer.cli.colours import has_colours
 from zlayer.cli.connection import connect
 from zlayer.cli.parameters import DURATION, TextType, combine_target
 from zlayer.client.logs import follow_logs, logs_path, without_timestamp
-from zlayer.client.watch import MAX_RESTART_S
+from zlayer.client.restarts import MAX_RESTART_S
 from zlayer.errors import NotServedError
 from zlayer.model.past_logs import MAX_SEARCH_CHARS, NOT_READ
 

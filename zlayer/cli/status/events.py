@@ -11,8 +11,8 @@ import msgspec
 from zlayer.cli.connection import connect, read_response
 from zlayer.cli.output import format_table, output_option, print_for_programs
 from zlayer.cli.tables import event_object, event_table
-from zlayer.client.api_client import ApiError
-from zlayer.client.watch import MAX_RESTART_S, is_restarting
+from zlayer.client.api_client import ApiError, is_restarting
+from zlayer.client.restarts import MAX_RESTART_S
 from zlayer.errors import UnreachableError
 from zlayer.model.decision import Decision
 
