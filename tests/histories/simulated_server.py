@@ -174,6 +174,8 @@ class Server:
         """Send a message to a node, as `zlayer.link.Relay` does."""
         if self._store.is_killed:
             raise UnreachableError("the process was killed")
+        if node not in self._nodes:  # a restored state names the lost machines
+            raise UnreachableError(f"node {node} does not answer")
         async with contextlib.aclosing(self._nodes[node].work(work, chunks)) as answer:
             async for chunk in answer:
                 yield chunk
