@@ -2,18 +2,24 @@
 
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-KEY, DATABASE, SERVER = "a private key", "a database", "a server"
-KEY_CONTENT = rb'(\A(\xef\xbb\xbf)?\s*|"private_key": *")-----BEGIN [A-Z ]*PRIVATE KEY'
+KEY, DATABASE, VARIABLES, SERVER = "a private key", "a database", "a file of variables", "a server"
+# A key alone, after other PEM blocks, or in JSON. The file's start decides, because a page may quote a key
+KEY_CONTENT = (
+    rb"\A(\xef\xbb\xbf)?\s*(PuTTY-User-Key-File-|(#.*\n)*AGE-SECRET-KEY-"
+    rb'|((-----BEGIN |Bag Attributes)(?s:.*)|[{\[](?s:.*)"private_key": *")?-----BEGIN [A-Z ]*PRIVATE KEY)'
+)
 SQLITE_CONTENT = rb"\ASQLite format 3\0"
 _READ_BYTES = 64 * 1024
+_MAX_NAMED = 5
 # What a file is, by its path and its start. Code in deeper folders is more likely an example or a library
 _KINDS = (
-    (KEY, r"\.(pem|key|p8)$|(^|/)id_\w+$", rb"-----BEGIN [A-Z ]*PRIVATE KEY"),  # also after a certificate
-    (KEY, r"\.json$", KEY_CONTENT),
-    (DATABASE, r"\.(db|sqlite3?)$", SQLITE_CONTENT),
+    (KEY, r"\.(pem|key|p8)$|(^|/)id_\w+$", rb"-----BEGIN [A-Z ]*PRIVATE KEY"),  # after any text
+    (KEY, "", KEY_CONTENT),
+    (DATABASE, "", SQLITE_CONTENT),
+    (VARIABLES, r"\.env(\.|$)", rb"\w *= *\S"),
     (SERVER, r"^([^/]+/)?[^/]+\.go$", rb"\b(ListenAndServe\w*|(gin|echo|fiber)\.(Default|New))\("),
     (
         SERVER,
@@ -28,14 +34,22 @@ _KINDS = (
 )
 
 
-def find_private_files(site: Path, names: Iterable[str]) -> dict[str, str]:
-    """Return for each of KEY, DATABASE and SERVER the first such file among these paths of the site."""
-    found: dict[str, str] = {}
+def find_private_files(site: Path, names: Iterable[str]) -> dict[str, list[str]]:
+    """Return those of these paths of the site that are private, by their kind, such as KEY."""
+    found: dict[str, list[str]] = {}
     for name in names:
+        start = _read_start(site / name)
         for kind, path, content in _KINDS:
-            if kind not in found and re.search(path, name.lower()) and re.search(content, _read_start(site / name)):
-                found[kind] = name
+            if re.search(path, name.lower()) and re.search(content, start):
+                found.setdefault(kind, []).append(name)
+                break
     return found
+
+
+def describe_others(names: Sequence[str]) -> str:
+    """Return the words that add the other files to a message about the first."""
+    more = f" and {len(names) - _MAX_NAMED} more" if len(names) > _MAX_NAMED else ""
+    return f" (also {', '.join(names[1:_MAX_NAMED])}{more})" if len(names) > 1 else ""
 
 
 def list_visible_files(site: Path) -> Iterator[str]:

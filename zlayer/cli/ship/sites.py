@@ -11,7 +11,7 @@ from zlayer.cli.images.upload import send_image
 from zlayer.cli.output import printable
 from zlayer.cli.ship.dialog import ASKING, Dialog
 from zlayer.cli.ship.orders import image_name
-from zlayer.cli.ship.private_files import find_private_files
+from zlayer.cli.ship.private_files import describe_others, find_private_files
 from zlayer.cli.ship.repository import find_root
 from zlayer.cli.ship.site_core import describe_left_out, find_mistakes, find_unhashed
 from zlayer.cli.ship.site_rules_core import HEADERS, REDIRECTS, RULES_FILE, translate_rules
@@ -93,8 +93,8 @@ def _list_checked(site: Path, static: Static, file: Path, where: str, dialog: Di
         )
     rules = translate_rules(sources.get(REDIRECTS, ""), sources.get(HEADERS, ""), has_dot_names=bool(static.include))
     exposed = [
-        f"visitors can read {name}, which is {kind}. Try: move it out of the site's folder"
-        for kind, name in find_private_files(site, names).items()
+        f"visitors can read {found[0]}, which is {kind}{describe_others(found)}. Try: move it out of the site's folder"
+        for kind, found in find_private_files(site, names).items()
     ]
     for warning in (*exposed, *describe_left_out(hidden), *rules.warnings):
         dialog.say(f"warning: {where}: {printable(warning)}")

@@ -1,6 +1,7 @@
 """Folders as static sites: their images, and the deployment file that `zlayer ship` writes for them."""
 
 import os
+import random
 import tarfile
 from pathlib import Path
 
@@ -226,7 +227,9 @@ def test_a_new_site_with_a_key_or_a_server_needs_the_name_of_its_page(project, n
     assert "static" in source_of(".").text
 
 
-@pytest.mark.parametrize(("name", "text"), [*PRIVATE_FILES.items(), ("users.db", "SQLite format 3\0")])
+@pytest.mark.parametrize(
+    ("name", "text"), [*PRIVATE_FILES.items(), ("users.bak", "SQLite format 3\0"), ("prod.env", "A=b")]
+)
 def test_each_ship_names_a_private_file_of_a_site(project, capsys, name, text):
     write("index.html", name)
     _list_checked(project, Static(), Path("zlayer.yaml"), "web")
@@ -241,3 +244,29 @@ def test_an_example_or_a_database_in_the_output_of_a_build_stops_no_ship(project
     Path("dist/example.py").write_text("app = Flask(__name__)")
     Path("dist/search.db").write_text("SQLite format 3\0")
     assert "./dist" in source_of("dist").text
+
+
+KEYS = (
+    "-----BEGIN OPENSSH PRIVATE KEY-----\n",
+    "-----BEGIN PGP PRIVATE KEY BLOCK-----\n",
+    "-----BEGIN EC PARAMETERS-----\nBggq\n-----END EC PARAMETERS-----\n-----BEGIN EC PRIVATE KEY-----\n",
+    "Bag Attributes\n    localKeyID: 01\n-----BEGIN PRIVATE KEY-----\n",
+    '{\n  "type": "service_account",\n  "private_key": "-----BEGIN PRIVATE KEY-----"\n}',
+    "PuTTY-User-Key-File-3: ssh-ed25519\n",
+    "# created: today\n# public key: age1\nAGE-SECRET-KEY-1\n",
+)
+
+
+@pytest.mark.parametrize("seed", range(3 * len(KEYS)))
+def test_each_key_is_named_whatever_its_name_is(project, capsys, seed):
+    choose, key = random.Random(seed).choice, KEYS[seed % len(KEYS)]
+    names = [choose(["", "a/b/"]) + stem + choose(["", ".key.bak", ".txt", " (1)"]) for stem in ("deploy_key", "gh-ci")]
+    write("index.html", *names)
+    Path("index.html").write_text(f"<p>A key looks like this:<pre>\n{key}")
+    for name in names:
+        Path(name).write_text(choose(["", "\ufeff", "\n"]) + key, newline=choose(["\n", "\r\n"]))
+    with pytest.raises(InvalidError, match="would become public"):
+        source_of(".")
+    _list_checked(project, Static(), Path("zlayer.yaml"), "web")
+    warnings = capsys.readouterr().err
+    assert [name for name in ("index.html", *names) if name in warnings] == names

@@ -8,7 +8,7 @@ from zlayer.cli.output import printable
 from zlayer.cli.ship.deployment_file import FILE, Source, check_is_new
 from zlayer.cli.ship.kinds import site
 from zlayer.cli.ship.kinds.kind import Reading
-from zlayer.cli.ship.private_files import KEY, SERVER, find_private_files, list_visible_files
+from zlayer.cli.ship.private_files import KEY, SERVER, describe_others, find_private_files, list_visible_files
 from zlayer.cli.spec.files import read_if_exists
 from zlayer.errors import InvalidError, NotFoundError
 
@@ -51,7 +51,7 @@ def _check_site(folder: Path, page: str, marker: str | None) -> None:
     if not site.is_published(folder):
         raise InvalidError(
             f"{folder.absolute()} has both {page} and {kind}",
-            why=f"in a static site, {printable(found[kind])} would become public",
+            why=printable(f"in a static site, {found[kind][0]} would become public{describe_others(found[kind])}"),
             fix=f"there, {remedy}; or publish all files: zlayer ship {page}",
         )
 
