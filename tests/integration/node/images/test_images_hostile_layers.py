@@ -224,6 +224,7 @@ def many_files(count: int) -> bytes:
     return bytes(out) + bytes(1024)
 
 
+@pytest.mark.long
 async def test_a_layer_of_a_hundred_thousand_files_is_unpacked() -> None:
     tar = many_files(100_000)
     async with fake_registry(image(build.Layer(build.compress(tar, 1), build.digest_of(tar)))) as registry:

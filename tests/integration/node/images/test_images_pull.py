@@ -102,6 +102,7 @@ async def test_without_its_registry_only_the_policy_always_fails() -> None:
                 assert drafts_in(paths) == []
 
 
+@pytest.mark.long
 async def test_a_registry_killed_during_a_pull_leaves_no_files() -> None:
     big = build.make_layer([build.Entry("big", os.urandom(48 << 20))], 1)
     with open_folder() as folder, node_paths() as paths:
