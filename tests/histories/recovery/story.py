@@ -229,7 +229,11 @@ class Story:
         await self._note_replaced()
 
     async def restore(self) -> None:
-        await self._restore()
+        try:
+            await self._restore()
+        except NotFoundError as exc:  # the last regular backup is at a removed target
+            require("was removed" in exc.what and "--at " in exc.fix, str(exc))
+            await self._restore(backup=exc.fix.split()[-1])
         self.emptied.clear()
 
     async def restore_moment(self) -> None:

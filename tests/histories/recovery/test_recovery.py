@@ -40,6 +40,7 @@ SAMPLE = [
     History(("rename", "restore_moment"), True, 1),
     History(("wipe", "empty_target", "rename"), True, 2),
     History(("takeover", "restore"), False, 1),
+    History(("takeover", "backup", "add_target", "remove_target", "restore"), False, 4),
     History(("add_target", "remove_target", "drill"), False, 2),
     History(("move_target", "empty_target", "lose_repository"), True),
 ]

@@ -165,6 +165,7 @@ class DataRestores:
         if is_beside:
             return await self.complete(self._restore_beside(deployment, service, backup_id))
         backup = self._find_backup(deployment, service, backup_id)
+        self._check_target(deployment, service, backup)
         restore = InPlaceRestore(
             self.parts, deployment, self.find_service(deployment, service), backup, replica, spared=spared
         )
@@ -424,6 +425,18 @@ class DataRestores:
                 fix=f"zlayer backup {'ls' if backup_id else 'create'} {deployment}/{service}",
             )
         return backup
+
+    def _check_target(self, deployment: str, service: str, backup: DataBackup) -> None:
+        """Raise NotFoundError if the backup's target was removed, and another target has a backup. That one may have
+        other data, so the user chooses."""
+        targets = [view.name for view in self._backups.targets.list()]
+        other = choose_recovery(self._backups.holdings(deployment, service).without_moments().at_targets(targets))
+        if backup.target not in ("", *targets) and isinstance(other, DataBackup):
+            raise NotFoundError(
+                f"backup {backup.id} is at the target {backup.target}, which was removed",
+                fix=f"zlayer backup target add {backup.target} ADDRESS; or take the last backup at {other.target}: "
+                f"zlayer restore {deployment}/{service} --at {other.id}",
+            )
 
     def find_service(self, deployment: str, service: str) -> Service:
         """Return the service as it is deployed. Raises NotFoundError."""
