@@ -95,6 +95,11 @@ def test_a_history_that_showed_a_fault_breaks_no_rule(name: str) -> None:
     assert not violation, "\n".join((violation, *log))
 
 
+def test_the_leader_pauses_between_attempts_to_remove_a_standby_whose_node_just_failed() -> None:
+    steps = (STREAMING._replace(wait_s=45.0), PLAIN._replace(wait_s=1.0), Step("power off", "standby", 2.5))
+    assert simulate(steps, "auto")[0] == ""
+
+
 @pytest.mark.parametrize("steps", [(NEW_VOLUME, Step("move", "other")), (Step("move", "other"), NEW_VOLUME)])
 def test_a_former_copy_returns_although_another_volume_has_none(steps: tuple[Step, ...]) -> None:
     violation, log = simulate((PLAIN, *steps, Step("move --former"), Step("move --former")))

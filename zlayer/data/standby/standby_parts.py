@@ -7,7 +7,7 @@ from zlayer.config import NodeLimits
 from zlayer.control import Admission, Secrets
 from zlayer.data.volumes.former_copies import read_original
 from zlayer.data.volumes.volumes import Volumes
-from zlayer.errors import ConflictError, NotServedError, UnreachableError
+from zlayer.errors import ConflictError, NotServedError, UnreachableError, ZlayerError
 from zlayer.link import Nodes
 from zlayer.link.work import RemoveVolume, ShiftFormer
 from zlayer.model.storage.deletion_core import DataCopy, decide_deletion
@@ -15,6 +15,8 @@ from zlayer.model.storage.former_data import STRAY_STANDBY, FormerRecord, former
 from zlayer.model.storage.standbys import StandbyRecord
 from zlayer.model.storage.volumes import VolumeKey, VolumeRecord, is_image_volume, volume_name
 from zlayer.store import Tables, WatchCache
+
+RETRY_S = 2.0  # pause after a failed removal
 
 
 class StandbyParts(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,10 +62,14 @@ async def remove_copy(
                 f"the former standby's node {home.value.name} does not report",
                 fix=f"start that node again, or: zlayer node rm {home.value.name} --force",
             )
-        async with parts.volumes.lock(key, "is being removed") as lock:
-            if home is not None:
-                await _put_aside(parts, record, stored, key, volume)
-            lock.is_removed = True
+        try:
+            async with parts.volumes.lock(key, "is being removed") as lock:
+                if home is not None:
+                    await _put_aside(parts, record, stored, key, volume)
+                lock.is_removed = True
+        except ZlayerError:
+            await parts.clock.sleep(RETRY_S)  # the lock's own writes wake the caller's loop at once
+            raise
     return True
 
 
