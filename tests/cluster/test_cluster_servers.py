@@ -136,6 +136,8 @@ def _serves(machine: Machine, port: int) -> bool:
 @pytest.mark.release
 def test_one_of_three_servers_may_fail(cluster: Cluster) -> None:
     first, second, third, worker = cluster.machines
+    # An earlier test may have changed it
+    port = next(setting["value"] for setting in first.json("config", "show") if setting["name"] == "http_port")
     token = cluster.token(by=third)
     places = {replica["node"]: f"shop/web/{replica['replica']}" for replica in first.replicas("shop/web")}
     first.wait(lambda: first.json("cluster", "status")["may_fail"] == 1, "three to vote")
@@ -151,7 +153,7 @@ def test_one_of_three_servers_may_fail(cluster: Cluster) -> None:
     more = ("scale", "shop/web", "5", "--no-wait")
     second.wait(lambda: second.zlayer(*more, check=False).returncode == 0, "a leader")
     second.wait(lambda: len(second.replicas("shop/web")) == 5, "what it decides")
-    assert first.get(port=8090)[0] == 200
+    assert first.get(port=port)[0] == 200
     status = second.zlayer("cluster", "status", check=False)
     assert (status.returncode, "silent" in status.stdout) == (1, True)
     first.zlayer("node", "rm", worker.name, "--yes")
