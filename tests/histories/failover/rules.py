@@ -15,6 +15,7 @@ from zlayer.config import NodeLimits
 THAW_S = 2.0  # a singleton or an asynchronous primary may run so long after its frozen machine continues
 SETTLE_S = 600.0
 UNNOTICED_S = 10.0  # a pause of this length is no interruption
+RESET_SEEN_S = 3.0  # until its next check, the leader cannot know that a user has removed the synchronous standby
 LOSSES = ("power_off", "isolate", "freeze")
 FAULTS = (*LOSSES, "reboot", "cut_pair", "kill_control", "restart_control")
 
@@ -192,6 +193,9 @@ def check_predictions(world: World, episode: Episode) -> Iterator[str]:
     for number, (at, dependents) in episode.predictions.items():
         name, span = episode.roles[episode.steps[number].role], (at, episode.step_ends[number])
         said = {one["subject"]: one for one in dependents}
+        earlier = zip(episode.steps[:number], (episode.begun_at, *episode.step_ends), strict=False)
+        if any(step.action == "reset_system" and at < begun_at + RESET_SEEN_S for step, begun_at in earlier):
+            continue
         returns = episode.steps[number].action == "reboot"
         beats = [beat._replace(client="") for beat in world.beats if returns or beat.client != name]
         pauses_s = {
