@@ -4,7 +4,10 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
+
+import setuptools
 
 ROOT = Path(__file__).parents[3]
 BUILT = re.compile(r"build/|csrc/build|zlayer/_bin|.*\.(so|o|a)$")
@@ -19,6 +22,16 @@ def test_the_source_archive_has_every_source_and_nothing_built(tmp_path: Path) -
     tracked = subprocess.run(git, cwd=ROOT, check=True, capture_output=True, text=True).stdout.split()
     assert set(tracked) - found == set()
     assert {name for name in found if BUILT.match(name)} == set()
+
+
+def test_the_search_for_packages_does_not_enter_build(tmp_path, monkeypatch):
+    for name in ("build/release/root", "zlayer/cli"):
+        (tmp_path / name).mkdir(parents=True)
+    options = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["packages"]["find"]
+    listed, scandir = [], os.scandir
+    monkeypatch.setattr(os, "scandir", lambda path: listed.append(path) or scandir(path))
+    assert setuptools.find_namespace_packages(tmp_path, **options) == ["zlayer", "zlayer.cli"]
+    assert str(tmp_path / "build") not in listed
 
 
 def refused_build(folder: Path, **environment: str) -> str:
