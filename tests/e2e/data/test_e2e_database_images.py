@@ -55,7 +55,6 @@ def log_in(node: Instance, service: str) -> str:
     return node.zlayer("exec", f"shop/{service}", "--", "sh", "-c", script, service).stdout
 
 
-@pytest.mark.long
 def test_an_image_with_its_own_pgdata_gets_the_password_of_another_secret(node: Instance, images: Path) -> None:
     deploy(node, db=postgres(images, "$R:first"))
     first = log_in(node, "db")
@@ -97,7 +96,6 @@ ALTER TABLE T OWNER TO master;\nGRANT SELECT ON T TO web;\n"""
     db.succeed("exec", db.name, "--", "psql", url, "-c", "")
 
 
-@pytest.mark.long
 def test_the_template_of_an_image_does_not_count_as_loaded(node: Instance, images: Path) -> None:
     deploy(node, db=postgres(images, "$R:db") | {"command": {"entrypoint": ["sh", "-ec", WITH_TEMPLATE]}})
     db = Database(node, "shop")
