@@ -11,6 +11,7 @@ KEY_CONTENT = (
     rb"\A(\xef\xbb\xbf)?\s*(PuTTY-User-Key-File-|(#.*\n)*AGE-SECRET-KEY-"
     rb'|((-----BEGIN |Bag Attributes)(?s:.*)|[{\[](?s:.*)"private_key": *")?-----BEGIN [A-Z ]*PRIVATE KEY)'
 )
+KEY_FIELD = rb'"private_key": *"-----BEGIN [A-Z ]*PRIVATE KEY'  # anywhere in a file of settings
 SQLITE_CONTENT = rb"\ASQLite format 3\0"
 _READ_BYTES = 64 * 1024
 _MAX_NAMED = 5
@@ -18,6 +19,7 @@ _MAX_NAMED = 5
 _KINDS = (
     (KEY, r"\.(pem|key|p8)$|(^|/)id_\w+$", rb"-----BEGIN [A-Z ]*PRIVATE KEY"),  # after any text
     (KEY, "", KEY_CONTENT),
+    (KEY, r"\.(json|ya?ml|toml)$", KEY_FIELD),
     (DATABASE, "", SQLITE_CONTENT),
     (VARIABLES, r"\.env(\.|$)", rb"\w *= *\S"),
     (SERVER, r"^([^/]+/)?[^/]+\.go$", rb"\b(ListenAndServe\w*|(gin|echo|fiber)\.(Default|New))\("),

@@ -4,10 +4,12 @@ import os
 import random
 import tarfile
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from zlayer.cli.images.folder_image import list_site, make_image
+from zlayer.cli.ship.apps.folder import AppFolder
 from zlayer.cli.ship.kinds.kind import Reading
 from zlayer.cli.ship.reading import find_file, read_project
 from zlayer.cli.ship.site_core import find_immutable, find_mistakes, find_unhashed
@@ -270,3 +272,13 @@ def test_each_key_is_named_whatever_its_name_is(project, capsys, seed):
     _list_checked(project, Static(), Path("zlayer.yaml"), "web")
     warnings = capsys.readouterr().err
     assert [name for name in ("index.html", *names) if name in warnings] == names
+
+
+def test_a_key_in_json_after_other_text_is_found_for_sites_and_images(project):
+    write("index.html")
+    for name in ("account.json", "settings.yaml"):
+        Path(name).write_text('# production\naccount: {"private_key": "-----BEGIN PRIVATE KEY-----"}')
+    no_rules = SimpleNamespace(excludes=lambda _: False)
+    assert sorted(AppFolder(project).list_private(no_rules)) == ["account.json", "settings.yaml"]
+    with pytest.raises(InvalidError, match=r"account\.json would become public \(also settings\.yaml\)"):
+        source_of(".")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from zlayer.base.files import decode_text
 from zlayer.cli.ship.ignore_core import IgnoreRules
-from zlayer.cli.ship.private_files import KEY_CONTENT, SQLITE_CONTENT
+from zlayer.cli.ship.private_files import KEY_CONTENT, KEY_FIELD, SQLITE_CONTENT
 from zlayer.cli.ship.repository import ask_git, find_root, list_ignored
 from zlayer.convert import read_env_file
 from zlayer.convert.apps.project import MAX_FILE_CHARS, Project
@@ -24,7 +24,7 @@ _PRIVATE = (
     ".env .env.* .env-* *.env .envrc .flaskenv .dev.vars *.secrets secrets.toml .netrc .pypirc .ssh .aws id_rsa "
     "id_ed25519 *.pem *.key *.p12 *.pfx *.db *.db-* *.sqlite *.sqlite-* *.sqlite3 *.sqlite3-* *.dump *.rdb"
 )
-_PRIVATE_CONTENT = re.compile(SQLITE_CONTENT + b"|" + KEY_CONTENT)
+_PRIVATE_CONTENT = re.compile(b"|".join((SQLITE_CONTENT, KEY_CONTENT, KEY_FIELD)))
 _MAX_FILES = 200_000
 
 
