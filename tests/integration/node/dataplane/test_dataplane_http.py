@@ -517,8 +517,10 @@ async def test_a_slow_reader_uses_little_memory(plane: Plane) -> None:
         writer.write(GET)
         assert (await read_head(reader)).status == 200
         writer.transport.pause_reading()  # stops reading; StreamReader has no method for this
+        share_bytes = 4 << 20  # of one client address (docs/limits.md); the proxy begins to buffer after a delay
+        await until(lambda: plane.counters.thread_totals()["buffer_bytes"] >= share_bytes)
         await settled(plane)
-        assert rss_bytes(pid) - before < 4_000_000
+        assert rss_bytes(pid) - before < share_bytes + 2_000_000
         writer.transport.resume_reading()
         left = size
         while left > 0:
