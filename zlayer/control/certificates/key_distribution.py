@@ -7,13 +7,14 @@ record. A single server has only the key file, and no record.
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
 from zlayer.errors import SealError
 from zlayer.model.cluster import NodeKeyRecord, ServerKeyRecord
 from zlayer.model.ids import NodeId
+from zlayer.model.node import NodeRecord
 from zlayer.model.security.certificate_records import place_of
 from zlayer.security.keys import (
     Keyring,
@@ -28,6 +29,7 @@ from zlayer.security.keys import (
 from zlayer.store import Compare, Operation, Record, Tables, WatchCache
 
 log = logging.getLogger(__name__)
+REPLACE_ATTEMPTS = 10  # each server that confirms its keys can make one fail
 
 
 class KeyDistribution:
@@ -84,7 +86,14 @@ class KeyDistribution:
     def has_others(self) -> bool:
         """Whether the cluster has another server."""
         nodes = self._cache.snapshot(self._tables.nodes).values() if self._cache.revision else ()
-        return any(node.value.role == "server" and node.value.id != self._node for node in nodes)
+        return any(self._is_other_server(node.value) for node in nodes)
+
+    async def read_has_others(self) -> bool:
+        """Return `has_others` from the store, because the cache is empty while a server starts."""
+        return any(self._is_other_server(node.value) for node in await self._tables.nodes.all())
+
+    def _is_other_server(self, node: NodeRecord) -> bool:
+        return node.role == "server" and node.id != self._node
 
     def is_distributed(self, ring: Keyring) -> bool:
         """Whether every server has these keys, including servers that are down."""
@@ -146,13 +155,20 @@ class KeyDistribution:
     async def replace(self, ring: Keyring, *, before: Keyring) -> bool:
         """Replace the keyring `before` on every server, in one transaction. Return False if another server has
         changed the keys first. Does nothing if there are no records."""
-        servers = {record.key: record for record in (await self._tables.server_keys.list()).items}
-        own_record = servers.get((self._node,))
-        if own_record is not None and own_record.value.copy and own_record.value.ring != before.id:
-            return False
+        for _ in range(REPLACE_ATTEMPTS):
+            servers = (await self._tables.server_keys.list()).items
+            own_record = next((record.value for record in servers if record.key == (self._node,)), None)
+            if own_record is not None and own_record.copy and own_record.ring != before.id:
+                return False
+            if await self._write_copies(servers, ring, before):
+                return True
+        return False
+
+    async def _write_copies(self, servers: Iterable[Record[ServerKeyRecord]], ring: Keyring, before: Keyring) -> bool:
+        """Give each of these servers a copy of `ring`. Return False if a record has changed."""
         guards: list[Compare] = []
         writes: list[Operation] = []
-        for record in servers.values():
+        for record in servers:
             node = NodeId(record.key[0])
             guards.append(self._tables.server_keys.compare(record))
             key = await self._node_key_of(node, before)

@@ -154,7 +154,7 @@ class SecretSealer:
                 ring.unseal(stored.value.check, place)
             except SealingKeyMissingError as exc:
                 await self._distribution.register(None)
-                if self._distribution.has_others:
+                if await self._distribution.read_has_others():
                     raise self._not_distributed_yet() from exc
                 raise
             self._stored_id = ring.id if copy is None else ""

@@ -120,6 +120,15 @@ async def test_a_new_server_gets_the_keys_and_keeps_them(store: Store, tmp_path:
         assert again.keys == first.keys
 
 
+async def test_a_new_server_with_an_empty_cache_suggests_no_reset(store: Store, tmp_path: Path) -> None:
+    async with Server("n1", store, tmp_path).running() as first:
+        second = Server("n2", store, tmp_path)
+        await admit(second, first)
+        await second.certificates.open()
+        assert "does not have the sealing keys yet" in second.certificates.sealer.problem
+        assert "keys reset" not in second.certificates.sealer.problem
+
+
 async def test_every_server_opens_what_another_seals_after_a_rotation(store: Store, tmp_path: Path) -> None:
     async with Server("n1", store, tmp_path).running() as first:
         second = Server("n2", store, tmp_path)
@@ -134,6 +143,30 @@ async def test_every_server_opens_what_another_seals_after_a_rotation(store: Sto
             assert first.opens(old)
             await second.certificates.rotate_keys()
             await first.until(second.keys)
+
+
+@pytest.mark.parametrize("is_rotation", [False, True])
+async def test_only_another_rotation_stops_a_rotation(store, tmp_path, monkeypatch, is_rotation) -> None:
+    monkeypatch.setattr(secret_sealer, "DISTRIBUTION_TIMEOUT_S", 0.1)
+    async with Server("n1", store, tmp_path).running() as first:
+        second, records, write = Server("n2", store, tmp_path), first.tables.server_keys, first.cache.write
+        await admit(second, first)
+
+        async def write_after_the_second_server(*arguments):
+            monkeypatch.setattr(first.cache, "write", write)
+            if is_rotation:
+                await second.certificates.rotate_keys()
+            else:  # as when it confirms its keys
+                await records.put("n2", (await records.get("n2")).value)
+            return await write(*arguments)
+
+        async with second.running():
+            await second.wait_until_published()
+            monkeypatch.setattr(first.cache, "write", write_after_the_second_server)
+            with pytest.raises(ConflictError) if is_rotation else contextlib.nullcontext():
+                await first.certificates.rotate_keys()
+            await (first.until(second.keys) if is_rotation else second.until(first.keys))
+            assert len(first.keys) == len(second.keys) == 2
 
 
 async def test_a_server_that_missed_two_rotations_catches_up(
