@@ -193,6 +193,18 @@ async def test_a_takeover_suggests_no_copy_from_before_it(world, roles) -> None:
     assert "zlayer why shop/db" in fixes
 
 
+@in_world("three servers")
+async def test_an_unready_database_gets_no_copy_suggested_that_is_older_than_its_standby(world, roles) -> None:
+    await world.power_off(roles["primary"])
+    await asyncio.sleep(60)
+    await world.repair("")
+    await settle(world)
+    assert world.cache.snapshot(world.tables.volume_formers)
+    await world.deploy_broken("", rolls_back=False)
+    await asyncio.sleep(60)
+    assert (await world.read_standby())["fix"] == "zlayer why shop/db"
+
+
 async def await_primary(world, name: str) -> None:
     deadline = world.now() + 300
     while [machine.name for machine, *_ in world.list_databases()] != [name]:

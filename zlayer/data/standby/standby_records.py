@@ -168,7 +168,8 @@ class StandbyRecords:
             return status
         volume = self._cache.find(self._tables.volumes, *self._volume).value
         taken_over_at = volume.replaced_at if volume is not None and volume.generation.reason == "takeover" else 0.0
-        way_back = find_way_back(self._cache, self._tables, self._volume, since=taken_over_at)
+        streamed_at = self._record.current_at if self._record.has_data else 0.0
+        way_back = find_way_back(self._cache, self._tables, self._volume, since=max(taken_over_at, streamed_at))
         fix = f"zlayer why {self._name}{f'; if its data is lost: {way_back}' if way_back else ''}"
         raise ConflictError(f"{self._name} is not ready", fix=fix)
 
