@@ -126,8 +126,15 @@ def test_the_jobs_of_one_key_replace_the_database_that_they_build(laptop: Sender
     assert server.files(job.name, "/w") == {"db.local": second}
 
 
-@pytest.mark.parametrize("keys", [MOUNT, "build: ."])
-@pytest.mark.parametrize("remedy", ["git submodule update", "git lfs pull"])
+@pytest.mark.parametrize(
+    ("keys", "remedy"),
+    [
+        (MOUNT, "git submodule update"),
+        ("build: .", "git lfs pull"),
+        pytest.param(MOUNT, "git lfs pull", marks=pytest.mark.long),
+        pytest.param("build: .", "git submodule update", marks=pytest.mark.long),
+    ],
+)
 def test_an_incomplete_checkout_replaces_a_complete_one_only_after_a_yes(laptop: Sender, keys: str, remedy) -> None:
     laptop.write({"../theme/style": "blue"})
     for folder in (laptop.home / "theme", laptop.path):

@@ -41,7 +41,7 @@ class LossyNetwork:
             await self._txn(*self._delayed.pop())
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3, 4))])
 async def test_each_deploy_and_restart_creates_one_revision(tmp_path, seed):
     async with serving(tmp_path, controllers=False) as plane:
         network = LossyNetwork(plane.store, seed)

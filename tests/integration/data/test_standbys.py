@@ -330,7 +330,7 @@ async def test_a_restore_builds_the_standby_again(tmp_path: Path) -> None:
         await until(standbys, lambda view: view.state == "streaming")
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3))])
 async def test_whatever_fails_one_database_runs_and_has_every_streamed_row(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     async with running(tmp_path, QUICK) as cluster:

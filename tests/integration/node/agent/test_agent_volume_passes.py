@@ -82,7 +82,7 @@ async def copy_from_outside(passes: FolderPasses, target: Path, cache: DigestCac
     passes.accept()
 
 
-@pytest.mark.parametrize("seed", [1, 2, pytest.param(range(3, 30), marks=pytest.mark.long)])
+@pytest.mark.parametrize("seed", [1, pytest.param(range(2, 30), marks=pytest.mark.long)])
 @pytest.mark.parametrize("is_outside", [False, True])
 async def test_the_last_pass_makes_the_copy_equal(tmp_path: Path, seed: int | range, *, is_outside: bool) -> None:
     for one in [seed] if isinstance(seed, int) else seed:
