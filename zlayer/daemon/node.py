@@ -32,7 +32,7 @@ from zlayer.model.orders import NodeOrders, Upstream
 from zlayer.model.security.certificates import NodeCertificates, SealedCertificates
 from zlayer.model.security.registry_secrets import SealedCredential
 from zlayer.model.security.secrets import SealedSecret
-from zlayer.node.agent import Agent, NodeData, NodeEvents, lock_as
+from zlayer.node.agent import Agent, NodeData, NodeEvents, discard_leftovers, lock_as
 from zlayer.node.builds import NodeBuilds
 from zlayer.node.dataplane import DataPlane, DataPlaneCollector, Event, WorkerChecks
 from zlayer.node.history import HistoryRecorder
@@ -234,6 +234,7 @@ async def start_node(node: Node) -> None:
         await _serve_peers(node)
     await node.dataplane.start()
     await node.builds.remove_leftovers()
+    await discard_leftovers(node.paths)
     register_process(REGISTRY)
     REGISTRY.register(DataPlaneCollector(node.dataplane))
 

@@ -160,6 +160,14 @@ def test_containers_keep_running_when_the_store_is_lost(instance: Instance) -> N
     wait_for_containers(instance, 1)
 
 
+def test_a_start_deletes_an_unfinished_restore(instance: Instance) -> None:
+    instance.start()
+    instance.kill_server()
+    (instance.data / "volumes/shop/.data.restored/half").mkdir(parents=True)
+    instance.start()
+    instance.wait(lambda: not any((instance.data / "volumes").iterdir()), "the deletion")
+
+
 def test_state_of_a_newer_agent_is_one_clear_error(instance: Instance) -> None:
     instance.start()
     instance.deploy(deployment("shop", web=service("web:v1")))

@@ -17,6 +17,7 @@ from zlayer.node.agent.machine_meter import read_memory
 from zlayer.node.agent.node_room import NodeRoom
 from zlayer.node.agent.replica.state import KEPT_LOGS, StateFolder
 from zlayer.node.agent.volumes.disk_notes import doubt_departures
+from zlayer.node.agent.volumes.leftovers import discard_leftovers
 from zlayer.node.agent.volumes.node_volumes import NodeVolumes
 from zlayer.node.agent.volumes.volume_copies import VolumeCopies, list_formers
 from zlayer.node.agent.volumes.volume_mounts import find_unknown_volumes
@@ -40,6 +41,7 @@ __all__ = [
     "VolumeCopies",
     "count_keys",
     "describe_table",
+    "discard_leftovers",
     "doubt_departures",
     "fetch_state",
     "find_method",

@@ -2,18 +2,23 @@
 
 import contextlib
 import os
+import random
 import subprocess
+import threading
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
 
 import pytest
+from rig.waiting import until
 
-from zlayer.base.files import find_mounts_below
+from zlayer.base.files import find_mounts_below, remove_tree
 from zlayer.base.paths import Paths
 from zlayer.errors import ConflictError, InvalidError, NotFoundError
 from zlayer.model.ids import AllocationId
 from zlayer.node.agent import NodeVolumes
+from zlayer.node.agent.volumes import leftovers
+from zlayer.node.agent.volumes.volume_content import VolumeReplacement, open_volume
 from zlayer.node.agent.volumes.volume_mounts import make_volumes
 from zlayer.node.runtime import ContainerSpec, Mount
 
@@ -180,11 +185,44 @@ async def test_a_removed_volume_leaves_no_files(paths: Paths) -> None:
     assert (await volumes.measure([KEY]))[0].used_bytes == 0
 
 
-async def test_leftovers_of_a_killed_restore_are_removed_by_the_next_one(paths: Paths) -> None:
-    folder = make(paths)
-    (folder / ".mine.restored").mkdir()  # created by a program in the volume
+@pytest.mark.parametrize("seed", range(4))
+async def test_work_on_other_volumes_never_changes_a_running_restore(paths: Paths, seed: int) -> None:
+    chance, running = random.Random(seed), {}
+    make(paths)
     data = await archive(NodeVolumes(paths, no_lock))
-    (folder.parent / ".old.restored" / "half").mkdir(parents=True)
-    await NodeVolumes(paths, no_lock).write(OTHER, pieces(data), is_replaced=False, size_bytes=None)
-    assert names(folder.parent) == ["copy", "data"]
-    assert names(folder) == [".mine.restored"]
+    for step in range(12):
+        key = (chance.choice(("shop", "blog")), f"v{step}")
+        match chance.choice(("begin", "remove", "write")) if running else "begin":
+            case "begin":
+                folder = paths.volumes.joinpath(*key)
+                running[folder] = VolumeReplacement(folder, chance.choice((None, 8 * MIB)), is_replaced=False), []
+            case "remove":
+                await NodeVolumes(paths, no_lock).remove(key)
+            case "write":
+                await NodeVolumes(paths, no_lock).write(key, pieces(data), is_replaced=False, size_bytes=None)
+        for replacement, written in running.values():
+            written.append(f"part-{step:02}")
+            (replacement.folder / written[-1]).mkdir(parents=True)
+    for folder, (replacement, written) in running.items():
+        replacement.keep()
+        assert open_volume(folder)
+        assert names(folder) == written
+
+
+@pytest.mark.parametrize("size_bytes", [None, 8 * MIB])
+async def test_leftovers_are_deleted_while_new_work_uses_their_names(paths: Paths, size_bytes, monkeypatch) -> None:
+    folder, other, may_delete = make(paths), paths.volumes.joinpath(*OTHER), threading.Event()
+    (folder / ".mine.restored").mkdir()  # created by a program in the volume
+    (VolumeReplacement(other, size_bytes, is_replaced=False).folder / "half").touch()
+    for leftover in (paths.volumes / "gone/.old.removed", paths.backup_staging / "db-1"):
+        (leftover / "half").mkdir(parents=True)
+    monkeypatch.setattr(leftovers, "remove_tree", lambda path: may_delete.wait(20) and remove_tree(path))
+    await leftovers.discard_leftovers(paths)
+    replacement = VolumeReplacement(other, None, is_replaced=False)
+    (replacement.folder / "whole").touch()
+    (paths.backup_staging / "db-2").mkdir()
+    may_delete.set()
+    await until(lambda: all(thread.name != "leftovers" for thread in threading.enumerate()))
+    replacement.keep()
+    assert (names(paths.volumes), names(folder.parent)) == (["shop"], ["copy", "data"])
+    assert (names(folder), names(other), names(paths.backup_staging)) == ([".mine.restored"], ["whole"], ["db-2"])

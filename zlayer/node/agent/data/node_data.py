@@ -100,7 +100,6 @@ class NodeData:
         self.fills = FolderFills(paths, self._folders, self._guard)
         self._busy: set[tuple[str, str]] = set()
         self._creating = asyncio.Lock()
-        self._cleanup: asyncio.Future[None] | None = None
         self._opened: set[tuple[str, str]] = set()  # addresses and passwords of repositories that restic has opened
 
     async def save(self, container: str, request: SaveRequest) -> DataBackup:
@@ -114,7 +113,6 @@ class NodeData:
         backup, restic = request.backup, self._restic(request.repository)
         started_at = time.monotonic()
         with self._reserved(backup.deployment, backup.service):
-            await self._remove_leftovers()
             if _access(request.repository) not in self._opened:  # a start of restic costs up to 0.5 s of CPU
                 await restic.prepare()
                 self._opened.add(_access(request.repository))
@@ -132,13 +130,6 @@ class NodeData:
                 await saving.write(content)
                 stored = await saving.finish_saving()
             return msgspec.structs.replace(complete, content=stored.snapshot)
-
-    async def _remove_leftovers(self) -> None:
-        """Once per process, before its first backup: remove the local copies that a killed process has left."""
-        if self._cleanup is None:
-            self._cleanup = asyncio.ensure_future(run_in_volume_thread(remove_tree, self._paths.backup_staging))
-        with contextlib.suppress(OSError):  # there are none
-            await asyncio.shield(self._cleanup)
 
     async def read_content(self, repository: Repository, snapshot: str) -> bytes:
         """Return the description of a backup, a BackupContent as JSON. Raises DataBackupError, MissingToolError."""
@@ -395,7 +386,6 @@ class NodeData:
     async def check_snapshots(self, repository: Repository, snapshots: Sequence[str]) -> None:
         """Read the index, a backup's description in the first snapshot, and the folders of all snapshots with an empty
         cache. Raises DataBackupError."""
-        await self._remove_leftovers()
         cache = self._paths.backup_staging / f"cache-{secrets.token_hex(4)}"
         await run_in_volume_thread(make_folder, cache)
         restic = Restic(repository, cache)

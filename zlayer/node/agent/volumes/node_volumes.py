@@ -22,7 +22,6 @@ from zlayer.node.agent.volumes.sent_files import find_conflicts, find_sent, read
 from zlayer.node.agent.volumes.volume_archive import pack, unpack
 from zlayer.node.agent.volumes.volume_content import (
     VolumeReplacement,
-    drop_leftovers,
     measure_volumes,
     open_volume,
     remove_volume,
@@ -49,8 +48,6 @@ class NodeVolumes:
         self._paths = paths
         self._find_image_volume = find_image_volume
         self.held = held
-        self._cleanup_lock = asyncio.Lock()
-        self._is_clean = False
 
     async def measure(self, volumes: Sequence[VolumeKey]) -> tuple[VolumeUse, ...]:
         """Return the disk usage of each volume."""
@@ -84,7 +81,6 @@ class NodeVolumes:
         InvalidError when the input is not an archive, HostError.
         """
         with disk_errors(volume):
-            await self._remove_leftovers()
             replacement = await run_in_volume_thread(
                 partial(VolumeReplacement, volume_folder(self._paths, volume), size_bytes, is_replaced=is_replaced)
             )
@@ -113,15 +109,7 @@ class NodeVolumes:
     async def remove(self, volume: VolumeKey) -> None:
         """Delete the volume and its data. Raises ConflictError, HostError."""
         with disk_errors(volume):
-            await self._remove_leftovers()
             await run_in_volume_thread(remove_volume, volume_folder(self._paths, volume), self._paths)
-
-    async def _remove_leftovers(self) -> None:
-        """Once per process, before anything new is written: remove what a killed process left behind."""
-        async with self._cleanup_lock:
-            if not self._is_clean:
-                await run_in_volume_thread(drop_leftovers, self._paths)
-                self._is_clean = True
 
 
 def volume_folder(paths: Paths, volume: VolumeKey) -> Path:

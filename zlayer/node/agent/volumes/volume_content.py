@@ -182,16 +182,6 @@ class VolumeReplacement:
             remove_tree(self.folder)
 
 
-def drop_leftovers(paths: Paths) -> None:
-    """Remove unfinished replacements and removed volumes of killed processes. Call it before creating new ones."""
-    for leftover in paths.volumes.glob("*/.*"):  # only at this depth: the content of volumes is not touched
-        if leftover.suffix in (".restored", ".removed") and leftover.is_dir():
-            if leftover.is_mount():
-                run_tool("umount", str(leftover))
-            remove_quietly(leftover.with_name(f"{leftover.name}.ext4"))
-            remove_tree(leftover)
-
-
 def sibling_folder(volume: Path, purpose: str) -> Path:
     """Return a folder beside the volume, on the same disk, even if an operator moved the volume by a link."""
     place = volume.resolve()
