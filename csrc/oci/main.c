@@ -16,12 +16,14 @@
 #include <sys/sendfile.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/sysmacros.h>
 #include <unistd.h>
 
 #include "oci/reaper.h"
 #include "oci/wrap.h"
 
 #define EXIT_FAILED   125 /* what podman and docker return when the engine itself failed */
+#define NULL_DEVICE   makedev(1, 3)
 #define OWN_NAME      "zlayer-oci"
 #define FIRST_FREE_FD 10 /* above the descriptors that are passed to the runtime */
 #ifndef MFD_EXEC
@@ -99,6 +101,21 @@ static void run_program(const char *program, char **arguments) {
     execv(program, arguments);
 }
 
+/* Replace the host's /dev/null as input by an empty pipe. Runtimes pass a command's input into the container, whose
+ * root could change the device's mode. crun 1.8 also makes the command's user its owner. */
+static int replace_null_input(void) {
+    struct stat input;
+    int ends[2];
+    if (fstat(STDIN_FILENO, &input) == -1 || !S_ISCHR(input.st_mode) || input.st_rdev != NULL_DEVICE)
+        return 0;
+    if (pipe(ends) == -1)
+        return -1;
+    int result = dup2(ends[0], STDIN_FILENO);
+    close(ends[0]);
+    close(ends[1]);
+    return result;
+}
+
 int main(int argc, char **argv) {
     static struct zl_wrap wrap;
     static struct zl_wrap_exec command;
@@ -135,6 +152,8 @@ int main(int argc, char **argv) {
     struct stat group;
     bool is_command = zl_wrap_exec(&wrap, given, &command) &&
                       stat(command.folder, &group) == 0; /* otherwise not a command of zlayer */
+    if (is_command && replace_null_input() == -1)
+        return report_failure("cannot create the input of", wrap.program);
     if (is_command && wrap.reaper[0] != '\0' && pass_reaper(wrap.reaper, command.error_pipe) == -1)
         return report_failure("cannot pass on", wrap.reaper);
     int used = 0;

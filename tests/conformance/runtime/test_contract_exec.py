@@ -1,6 +1,8 @@
 """Commands inside a running container."""
 
 import contextlib
+import os
+from pathlib import Path
 
 import pytest
 
@@ -42,6 +44,14 @@ async def test_it_runs_as_whom_and_where_it_is_told_to(runtime, sleeping):
     assert named.stdout == b"4711:99 /var/late / own\n"  # the user as currently defined in the container
     with_home = await runtime.exec(sleeping, command, timeout_s=20, user="late", env={"HOME": "/tmp"})
     assert with_home.stdout == b"4711:99 /tmp / b\n"
+
+
+async def test_no_stream_is_the_hosts_null_device(runtime, sleeping):
+    script = "cat && stat -Lc %d:%i /proc/self/fd/[012] /proc/1/fd/[012]"
+    result, null = await runtime.exec(sleeping, ("sh", "-c", script), timeout_s=20), Path(os.devnull).stat()
+    streams = result.stdout.decode().split()
+    assert (result.code, len(streams)) == (0, 6), result.stderr
+    assert f"{null.st_dev}:{null.st_ino}" not in streams
 
 
 async def test_a_user_or_folder_that_is_not_there_is_told(runtime, sleeping):
