@@ -71,9 +71,10 @@ def primaries(machine: Machine) -> list[int]:
     for pid in machine.container_pids():
         with contextlib.suppress(OSError):  # it exits meanwhile
             argv = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-            folder = Path(f"/proc/{pid}/root/data/db")
-            if argv[0] == b"postgres" and b"-D" in argv and (folder / "PG_VERSION").exists():
-                found += [pid] if not (folder / "standby.signal").exists() else []
+            if argv[0] == b"postgres" and b"-D" in argv:
+                # One listing: after the process has exited, each file seems to be missing
+                names = {file.name for file in Path(f"/proc/{pid}/root/data/db").iterdir()}
+                found += [pid] if "PG_VERSION" in names and "standby.signal" not in names else []
     return found
 
 
