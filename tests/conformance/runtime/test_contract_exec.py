@@ -9,6 +9,7 @@ import pytest
 from zlayer.errors import InvalidError, RuntimeFailedError, TimedOutError
 
 pytestmark = pytest.mark.root
+NULL = Path(os.devnull).stat()
 
 
 @pytest.fixture
@@ -48,10 +49,10 @@ async def test_it_runs_as_whom_and_where_it_is_told_to(runtime, sleeping):
 
 async def test_no_stream_is_the_hosts_null_device(runtime, sleeping):
     script = "cat && stat -Lc %d:%i /proc/self/fd/[012] /proc/1/fd/[012]"
-    result, null = await runtime.exec(sleeping, ("sh", "-c", script), timeout_s=20), Path(os.devnull).stat()
+    result = await runtime.exec(sleeping, ("sh", "-c", script), timeout_s=20)
     streams = result.stdout.decode().split()
     assert (result.code, len(streams)) == (0, 6), result.stderr
-    assert f"{null.st_dev}:{null.st_ino}" not in streams
+    assert f"{NULL.st_dev}:{NULL.st_ino}" not in streams
 
 
 async def test_a_user_or_folder_that_is_not_there_is_told(runtime, sleeping):
