@@ -147,10 +147,7 @@ class LinkServer:
         handlers[RELAY] = grpc.stream_stream_rpc_method_handler(self._answer_other_server)
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, handlers),))
         try:
-            port = server.add_secure_port(
-                address,
-                grpc.dynamic_ssl_server_credentials(self._server_certificate(), self._server_certificate, True),
-            )
+            port = server.add_secure_port(address, _follow_credentials(self._credentials))
         except RuntimeError as exc:
             raise ConflictError(
                 "nodes cannot reach this server",
@@ -168,10 +165,6 @@ class LinkServer:
         server, self._server = self._server, None
         if server is not None:
             await server.stop(self._limits.close_s)
-
-    def _server_certificate(self) -> "grpc.ServerCertificateConfiguration":
-        credentials = self._credentials()
-        return grpc.ssl_server_certificate_configuration([(credentials.key, credentials.chain)], credentials.authority)
 
     # -- orders for nodes ----------------------------------------------------------------------------------------------
 
@@ -389,3 +382,19 @@ def _decode_request(data: bytes, message_type: Any) -> Any:
 async def _abort(context: Context, exc: ZlayerError) -> None:
     code = grpc.StatusCode.PERMISSION_DENIED if isinstance(exc, ForbiddenError) else grpc.StatusCode.ABORTED
     await context.abort(code, encode_error(exc))
+
+
+def _follow_credentials(read: Callable[[], Credentials]) -> "grpc.ServerCredentials":
+    """Return credentials that are replaced only when `read` returns others. gRPC frees the former ones even if another
+    thread is starting a handshake with them, which crashes the process (grpc/grpc#36693)."""
+    shown = read()
+
+    def configure() -> "grpc.ServerCertificateConfiguration":
+        return grpc.ssl_server_certificate_configuration([(shown.key, shown.chain)], shown.authority)
+
+    def fetch_if_changed() -> "grpc.ServerCertificateConfiguration | None":
+        nonlocal shown  # gRPC holds a lock during this call
+        former, shown = shown, read()
+        return None if shown == former else configure()
+
+    return grpc.dynamic_ssl_server_credentials(configure(), fetch_if_changed, True)  # type: ignore[arg-type]  # the stubs omit None

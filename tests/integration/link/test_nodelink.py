@@ -5,6 +5,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import grpc
 import grpc.aio
@@ -227,6 +228,18 @@ async def test_a_node_gets_a_new_certificate(tmp_path: Path) -> None:
             await until(lambda: node.newest)
 
 
+async def test_the_server_gives_grpc_each_certificate_once(tmp_path: Path, monkeypatch) -> None:
+    configure = Mock(wraps=grpc.ssl_server_certificate_configuration)
+    monkeypatch.setattr(grpc, "ssl_server_certificate_configuration", configure)
+    async with serving(tmp_path / "store") as hub:
+        for count in (1, 2):
+            for name in ("a", "b", "c"):
+                async with following(hub, await hub.join(f"{name}{count}")) as node:
+                    await until(lambda: node.newest)
+            assert configure.call_count == count
+            hub.follow_authority()
+
+
 async def test_a_client_without_a_node_certificate_is_refused(tmp_path: Path) -> None:
     async with serving(tmp_path / "store") as hub, serving(tmp_path / "other", "c2") as other:
         two = await hub.join("n2")
@@ -243,7 +256,7 @@ async def test_a_client_without_a_node_certificate_is_refused(tmp_path: Path) ->
 async def test_a_worker_cannot_impersonate_a_server(tmp_path: Path) -> None:
     async with serving(tmp_path / "store") as hub:
         two, three = await hub.join("n2"), await hub.join("n3")
-        hub.link._credentials = lambda: three.credentials
+        hub.shown = three.credentials
         async with following(hub, two) as node:
             await until(lambda: node.upstream.problem != "no server has answered yet")
             assert not node.seen
