@@ -34,6 +34,7 @@
 #define TARGET_S       0.5  /* long enough to keep an app busy, and short enough for a visitor */
 #define TARGET_MAX_S   3.0  /* for clients that wait long */
 #define HEADROOM       1.5  /* of a target, above the time that the app needs without a queue */
+#define SWING          20.0 /* targets: the wait returns within this time to one that can be met */
 #define OUTLIER        6.0  /* a wait counts as at most so many targets */
 #define STEP_DOWN      0.7
 #define STEP_UP        1.25
@@ -85,6 +86,7 @@ void zl_rush_resume(struct zl_rush *r, struct zl_rush_terms terms, uint64_t now_
     start_limiting(r, terms, now_ns);
     r->left_after_s = terms.patient_s / 1.15;
     r->is_settled = true;
+    r->met_ns = now_ns;
     for (uint32_t kind = 0; kind < ZL_RUSH_KINDS; kind++)
         r->kinds[kind].lost = KIND_LOST_MIN;
 }
@@ -217,7 +219,7 @@ static void add_sample(struct zl_rush *r, double wait_s) {
 static void note_limited_head(struct zl_rush *r, struct zl_rush_request request, uint64_t now_ns) {
     if (!r->is_settled && request.sent_ns >= r->settled_ns) {
         r->is_settled = true;
-        r->settled_ns = now_ns;
+        r->settled_ns = r->met_ns = now_ns;
         start_window(r, now_ns);
     }
     if (zl_rush_is_patient(r, request.came_ns, request.sent_ns))
@@ -410,14 +412,20 @@ static void set_target(struct zl_rush *r, double target_s) {
     r->cuts = 0;
 }
 
+/* A cut also seems useless while another node raises its limit. If that raised the target, the other nodes would
+ * follow, again and again. */
+static bool may_raise_target(const struct zl_rush *r) {
+    return seconds_between(r->met_ns, r->window.start_ns) > SWING * r->terms.target_s;
+}
+
 /* Return the next limit after a window whose wait was above the target. */
 static double cut_limit(struct zl_rush *r, struct zl_rush_point now, double least) {
     if (r->cuts++ == 0 || now.wait_s > HEADROOM * r->before_cuts.wait_s)
         r->before_cuts = now;
     const struct zl_rush_point before = r->before_cuts;
     bool is_deep = now.limit * DEEP_CUT <= before.limit;
-    if (now.limit <= least ||
-        (is_deep && now.wait_s > STEP_DOWN * before.wait_s && now.rate < STEP_DOWN * before.rate)) {
+    bool is_useless = is_deep && now.wait_s > STEP_DOWN * before.wait_s && now.rate < STEP_DOWN * before.rate;
+    if ((now.limit <= least || is_useless) && may_raise_target(r)) {
         set_target(r, HEADROOM * now.wait_s);
         return fmax(before.limit, now.rate * r->terms.target_s);
     }
@@ -436,11 +444,14 @@ static double choose_limit(struct zl_rush *r, double least, uint64_t now_ns) {
         return r->terms.limit * (w->has_queued && w->left == 0 ? LEAP : 1);
     const struct zl_rush_point now = {r->terms.limit, estimate_wait_s(r), w->heads / elapsed_s};
     r->rate += (now.rate - r->rate) * fmin(1, elapsed_s / AVERAGE_S);
+    if (now.wait_s <= r->terms.target_s)
+        r->met_ns = now_ns;
     /* Whatever the waits suggest, the app must do as much as it did without a limit. */
     bool is_app_idle = fmax(now.rate, r->rate) < BUSY_PART * r->capacity &&
                        (is_losing(r) ? now.wait_s : w->fastest_s) < r->left_after_s / 3;
     if (is_app_idle && w->has_queued && STEP_UP * now.wait_s > r->terms.target_s) {
-        if (r->cuts > 0 && w->fastest_s > r->terms.target_s && now.wait_s > BUSY_PART * r->before_cuts.wait_s)
+        if (r->cuts > 0 && w->fastest_s > r->terms.target_s && now.wait_s > BUSY_PART * r->before_cuts.wait_s &&
+            may_raise_target(r))
             set_target(r, HEADROOM * now.wait_s); /* the cuts have lowered only the throughput */
         r->cuts = 0;
         return fmax(now.limit, count_slots(r, now_ns)) * fmin(LEAP, r->capacity / fmax(now.rate, r->rate));

@@ -108,6 +108,7 @@ struct zl_rush {
     uint32_t minute;     /* of the last decision */
     bool is_settled;     /* the app has worked off the requests from before the limit */
     uint64_t settled_ns; /* since when; before that, the start of the limit */
+    uint64_t met_ns;     /* when the wait was last within the target; at first, settled_ns */
     uint64_t needed_ns;  /* when the limit last shed enough requests to be needed */
     double shed;         /* rises with each request that is shed, and falls with each one that is sent */
     uint64_t hasty_ns;   /* since then no client was patient, */

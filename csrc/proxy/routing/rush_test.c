@@ -55,6 +55,17 @@ ZL_TEST(three_nodes_share_the_app_without_knowing_of_each_other) {
     ZL_REQUIRE(o.groups[0].served > 38 * 100 && are_most_prompt(o.groups[0]) && are_all_served(o.groups[1]));
 }
 
+ZL_TEST(three_nodes_do_not_raise_each_others_targets) {
+    const struct workload load = {SHOP, .groups = {PAGES(.rate = 80, .to_s = 130)}, .judged_from_s = 90, .nodes = 3};
+    uint32_t slow = 0;
+    for (uint64_t seed = 1; seed <= 20; seed++) {
+        const struct tally pages = simulate(&load, seed, true).groups[0];
+        ZL_REQUIRE(pages.served > 38 * 40);
+        slow += !are_most_prompt(pages);
+    }
+    ZL_REQUIRE(slow <= 2); /* a node that notices the rush late starts with a higher target */
+}
+
 ZL_TEST(at_ten_times_its_capacity_an_app_serves_once_it_has_worked_off_its_queue) {
     EACH_SEED(o, SHOP, .groups = {PAGES(.rate = 400, .to_s = 75), AFTER(75)}, .judged_from_s = 60)
     ZL_REQUIRE(o.groups[0].served > 38 * 15 && are_most_prompt(o.groups[0]) && are_all_served(o.groups[1]));
