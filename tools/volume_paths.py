@@ -37,10 +37,11 @@ OUTSIDE = {
         "settle_departures",
     ),
     "initial_content": ("_read_marker", "copy_content"),  # the latter reads a file of the image
+    "leftovers": ("_set_aside",),
     "own_files": ("leave", "give_back", "remove", "_read_note", "_is_sqlite"),  # the last one follows no link
     "restic": ("local_work_s", "_transferred_bytes", "lock_as"),  # the last one reads /etc/machine-id
     "target_images": ("_staged",),  # opens the store of images
-    "volume_content": ("remove_volume", "remove_empty_parents", "exchange_volumes", "keep", "drop_leftovers"),
+    "volume_content": ("remove_volume", "remove_empty_parents", "exchange_volumes", "keep"),
     "volume_copies": ("_rename", "list_formers"),
     "volume_mounts": ("find_unknown_volumes", "make_disk", "_grow"),
 }
