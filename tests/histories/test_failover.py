@@ -196,12 +196,17 @@ async def test_a_takeover_suggests_no_copy_from_before_it(world, roles) -> None:
 @in_world("three servers")
 async def test_an_unready_database_gets_no_copy_suggested_that_is_older_than_its_standby(world, roles) -> None:
     await world.power_off(roles["primary"])
-    await asyncio.sleep(60)
+    changed = world.cache.changed(world.tables.standbys)
+    async with asyncio.timeout(120):
+        while not (await world.read_standby()).get("failover"):
+            await changed.wait()
     await world.repair("")
     await settle(world)
     assert world.cache.snapshot(world.tables.volume_formers)
     await world.deploy_broken("", rolls_back=False)
-    await asyncio.sleep(60)
+    async with asyncio.timeout(120):
+        while "is not ready" not in (await world.read_standby())["problem"]:
+            await changed.wait()
     assert (await world.read_standby())["fix"] == "zlayer why shop/db"
 
 
