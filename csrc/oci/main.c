@@ -102,7 +102,8 @@ static void run_program(const char *program, char **arguments) {
 }
 
 /* Replace the host's /dev/null as input by an empty pipe. Runtimes pass a command's input into the container, whose
- * root could change the device's mode. crun 1.8 also makes the command's user its owner. */
+ * root could change the device's mode. crun 1.8 also makes the command's user its owner. The reaper
+ * replaces the pipe by the container's /dev/null. */
 static int replace_null_input(void) {
     struct stat input;
     int ends[2];
@@ -110,7 +111,7 @@ static int replace_null_input(void) {
         return 0;
     if (pipe(ends) == -1)
         return -1;
-    int result = dup2(ends[0], STDIN_FILENO);
+    int result = fchmod(ends[0], ZL_REAPER_NULL_MODE) == -1 ? -1 : dup2(ends[0], STDIN_FILENO);
     close(ends[0]);
     close(ends[1]);
     return result;

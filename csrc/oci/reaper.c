@@ -10,7 +10,7 @@
  * the command has left behind.
  * - SIGTERM, which only zlayer sends, kills all of them at once.
  * - The command runs as it would without the reaper: as leader of its own session, with the terminal if there is one.
- * - Of the container's files, only /proc is used: zlayer-oci passes this executable as descriptor 3, and as 4 a pipe
+ * - Of the container's files, only /proc is needed: zlayer-oci passes this executable as descriptor 3, and as 4 a pipe
  * for the error message when the command cannot be run. The executable is static, since the container may have no C
  * library. */
 #include <errno.h>
@@ -22,6 +22,7 @@
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -134,6 +135,19 @@ static void wait_for_terminal_size(void) {
         usleep(1000);
 }
 
+/* Give a command without input the container's /dev/null, if it has one. Programs such as rg behave differently when
+ * their input is a pipe. */
+static void reopen_null_input(void) {
+    struct stat input;
+    if (fstat(STDIN_FILENO, &input) == -1 || input.st_mode != (S_IFIFO | ZL_REAPER_NULL_MODE))
+        return;
+    int null = open("/dev/null", O_RDWR | O_NOCTTY);
+    if (null == -1)
+        return;
+    dup2(null, STDIN_FILENO);
+    close(null);
+}
+
 int main(int argc, char **argv) {
     if (argc < 2)
         return EXIT_NOT_FOUND;
@@ -168,6 +182,7 @@ int main(int argc, char **argv) {
         }
         if (has_terminal)
             ioctl(STDIN_FILENO, TIOCSCTTY, 0);
+        reopen_null_input();
         _exit(exec_with_old_signals(argv + 1));
     }
     clear_arguments(argc, argv);

@@ -9,5 +9,6 @@
 #define ZL_REAPER_NAME       "zlayer-reaper" /* also the process's comm, which holds 15 bytes */
 #define ZL_REAPER_PROGRAM_FD 3
 #define ZL_REAPER_ERROR_FD   4
+#define ZL_REAPER_NULL_MODE  0444 /* marks the pipe that stands for /dev/null; other pipes have 0600 */
 
 #endif

@@ -55,6 +55,15 @@ async def test_no_stream_is_the_hosts_null_device(runtime, sleeping):
     assert f"{NULL.st_dev}:{NULL.st_ino}" not in streams
 
 
+# runc without containerd copies the input through a pipe of its own
+@pytest.mark.parametrize("kind", ["oci-crun", "containerd-runc"])
+async def test_a_command_without_input_reads_the_containers_null_device(runtime, sleeping):
+    script = "stat -Lc %d:%i /proc/self/fd/0 /dev/null"
+    result = await runtime.exec(sleeping, ("sh", "-c", script), timeout_s=20, user="4711")
+    given, null = result.stdout.split()
+    assert given == null
+
+
 async def test_a_user_or_folder_that_is_not_there_is_told(runtime, sleeping):
     with pytest.raises(InvalidError, match="no user 'nobody-here'"):
         await runtime.exec(sleeping, ("id",), timeout_s=20, user="nobody-here")
