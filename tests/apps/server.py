@@ -162,10 +162,13 @@ class Server(Instance):
             print(text)
         return done.stdout
 
-    def type_on_laptop(self, *argv: str, folder: Path, env: dict[str, str] | None = None, code: int = 0) -> str:
-        """Run `zlayer` on another machine, and return all its output without line breaks."""
-        variables = env or self.laptop_variables("laptop")
-        done = run_warm(argv, folder=folder, timeout_s=COMMAND_LIMIT_S, inside=self.outside.pid, env=variables)
+    def type_on_laptop(
+        self, *argv: str, folder: Path, env: dict[str, str] | None = None, code: int = 0, is_beside_docker: bool = False
+    ) -> str:
+        """Run `zlayer` on another machine, and return all its output without line breaks. Docker is in another network,
+        as with Docker Desktop. `is_beside_docker`: run in Docker's network instead, as on Linux."""
+        variables, space = env or self.laptop_variables("laptop"), self.space if is_beside_docker else self.outside
+        done = run_warm(argv, folder=folder, timeout_s=COMMAND_LIMIT_S, inside=space.pid, env=variables)
         text = f"laptop: zlayer {' '.join(argv)} exited with {done.returncode}\n{done.stderr}{done.stdout}"
         assert done.returncode == code, text
         print(text)

@@ -86,9 +86,9 @@ class Shop(WithoutCompose):
         *("deploy", "use", "staging", "promote", "failed_release", "rotate", "interrupted_rotations"),
         *("refused_rotation", "backup"),
         *("restore", "killed_upgrades", "large_data", "major_upgrade", "sources", "changed_line", "classic_store"),
-        *("changed_line_classic", "log_flood"),
+        *("changed_line_classic", "changed_line_saved", "log_flood"),
     )
-    timed_steps = ("rotate", "major_upgrade", "changed_line", "changed_line_classic", "log_flood")
+    timed_steps = ("rotate", "major_upgrade", "changed_line", "changed_line_classic", "changed_line_saved", "log_flood")
     with_data = ("db",)
     restic = "newest"
     is_website = True
@@ -255,7 +255,13 @@ class Shop(WithoutCompose):
         self.server.type_on_laptop(*shlex.split(invitation)[1:], folder=self.file.parent)
 
     def changed_line(self) -> None:
-        """Change one line and ship it under load, from the laptop: uploads by the unix socket are not compressed."""
+        """With containerd's image store, the build exports only the new layer."""
+        live_s, _ = self._ship_changed_line()
+        assert live_s <= LIVE_LIMIT_S
+
+    def _ship_changed_line(self, *, is_beside_docker: bool = False) -> tuple[float, int]:
+        """Change one line and ship it under load, from the laptop: uploads by the unix socket are not compressed.
+        Return the seconds until it is live, and how many of them Docker's export took."""
         urls, text = self.file.parent / "shop" / "urls.py", f"hello{secrets.token_hex(4)}"
         urls.write_text(URLS.read_text() + GREETING.replace("hello", text))
         blobs, live_s = self._blobs(), []
@@ -267,28 +273,40 @@ class Shop(WithoutCompose):
         started_at = time.monotonic()
         with self._requests(request) as results:
             started_at = time.monotonic()
-            shipped = self.server.type_on_laptop("ship", str(self.file), folder=self.file.parent)
+            shipped = self.server.type_on_laptop(
+                "ship", str(self.file), folder=self.file.parent, is_beside_docker=is_beside_docker
+            )
+        export_s = sum(map(int, re.findall(r"(\d+) s to export it", shipped)))
         sent = re.search(r"sent +1 new layer, ([\d.]+) MiB", shipped)
         assert sent is not None
         layer = max(self._blobs() - blobs, key=lambda path: path.stat().st_size)
         source_mb = sum(path.stat().st_size for path in urls.parent.rglob("*.py")) / 2**20
         image_mb, failed = int(self.run("web", "du", "-smx", "/usr").split()[0]), sum(not ok for _, ok in results)
         self.report(
-            f"image of {image_mb} MiB: live after {live_s[0]:.1f} s; {sent[1]} MiB sent for a layer of "
-            f"{source_mb:.1f} MiB; {failed} of {len(results)} requests failed"
+            f"image of {image_mb} MiB: live after {live_s[0]:.1f} s, {export_s} s of them for the export; "
+            f"{sent[1]} MiB sent for a layer of {source_mb:.1f} MiB; {failed} of {len(results)} requests failed"
         )
         assert image_mb >= IMAGE_MB
         assert layer.read_bytes().startswith(GZIP_OR_ZSTD)
         assert float(sent[1]) < source_mb / 2
         assert failed == 0
-        assert live_s[0] <= LIVE_LIMIT_S
+        return live_s[0], export_s
 
     def classic_store(self) -> None:
         """Replace Docker by one with its classic image store, and ship its first build."""
         self.server.start_docker("classic")
         self.deploy_file()
 
-    changed_line_classic = changed_line
+    def changed_line_classic(self) -> None:
+        """Docker pushes the new layer from its classic image store to `ship`."""
+        live_s, _ = self._ship_changed_line(is_beside_docker=True)
+        assert live_s <= LIVE_LIMIT_S
+
+    def changed_line_saved(self) -> None:
+        """Docker cannot reach `ship`, and saves the whole image. dockerd reads every layer for that, at a speed that
+        zlayer cannot change; so the limit applies to the rest."""
+        live_s, export_s = self._ship_changed_line()
+        assert live_s - export_s <= LIVE_LIMIT_S
 
     def log_flood(self) -> None:
         """Send 5,000 lines per second to a collector, beside the shop."""
