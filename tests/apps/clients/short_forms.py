@@ -254,14 +254,8 @@ class Shop(WithoutCompose):
         invitation = self.server.type("ctx", "invite", "ann", "--deployment", self.name)
         self.server.type_on_laptop(*shlex.split(invitation)[1:], folder=self.file.parent)
 
-    def changed_line(self) -> None:
-        """With containerd's image store, the build exports only the new layer."""
-        live_s, _ = self._ship_changed_line()
-        assert live_s <= LIVE_LIMIT_S
-
-    def _ship_changed_line(self, *, is_beside_docker: bool = False) -> tuple[float, int]:
-        """Change one line and ship it under load, from the laptop: uploads by the unix socket are not compressed.
-        Return the seconds until it is live, and how many of them Docker's export took."""
+    def changed_line(self, *, is_beside_docker: bool = False) -> None:
+        """Change one line and ship it under load, from the laptop: uploads by the unix socket are not compressed."""
         urls, text = self.file.parent / "shop" / "urls.py", f"hello{secrets.token_hex(4)}"
         urls.write_text(URLS.read_text() + GREETING.replace("hello", text))
         blobs, live_s = self._blobs(), []
@@ -290,7 +284,7 @@ class Shop(WithoutCompose):
         assert layer.read_bytes().startswith(GZIP_OR_ZSTD)
         assert float(sent[1]) < source_mb / 2
         assert failed == 0
-        return live_s[0], export_s
+        assert live_s[0] <= LIVE_LIMIT_S
 
     def classic_store(self) -> None:
         """Replace Docker by one with its classic image store, and ship its first build."""
@@ -299,14 +293,11 @@ class Shop(WithoutCompose):
 
     def changed_line_classic(self) -> None:
         """Docker pushes the new layer from its classic image store to `ship`."""
-        live_s, _ = self._ship_changed_line(is_beside_docker=True)
-        assert live_s <= LIVE_LIMIT_S
+        self.changed_line(is_beside_docker=True)
 
     def changed_line_saved(self) -> None:
-        """Docker cannot reach `ship`, and saves the whole image. dockerd reads every layer for that, at a speed that
-        zlayer cannot change; so the limit applies to the rest."""
-        live_s, export_s = self._ship_changed_line()
-        assert live_s - export_s <= LIVE_LIMIT_S
+        """Docker cannot reach `ship`, and saves the whole image."""
+        self.changed_line()
 
     def log_flood(self) -> None:
         """Send 5,000 lines per second to a collector, beside the shop."""
