@@ -170,6 +170,7 @@ PROXY_SOURCES = \
     proxy/conn/spool_store.c \
     proxy/dns/dns.c \
     proxy/dns/dns_pending.c \
+    proxy/dns/dns_probe.c \
     proxy/dns/dns_tcp.c \
     proxy/exchange/auth.c \
     proxy/exchange/backend_conn.c \

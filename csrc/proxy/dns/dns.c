@@ -116,6 +116,11 @@ void zl_dns_send(struct zl_thread *t, const struct zl_dns_client *client, uint8_
 
 /* --- sockets and snapshots --- */
 
+static void stop_probes(struct zl_thread *t) {
+    for (uint32_t i = 0; i < ZL_NAMES_MAX_RESOLVERS; i++)
+        zl_dns_probe_stop(t, &t->dns->probes[i]);
+}
+
 static void apply_resolvers(struct zl_thread *t) {
     const struct zl_names *names = &t->routing->names;
     struct zl_dns *dns = t->dns;
@@ -123,7 +128,7 @@ static void apply_resolvers(struct zl_thread *t) {
     if (count == dns->resolver_count && memcmp(dns->resolvers, names->resolvers, count * sizeof *dns->resolvers) == 0)
         return;
     memcpy(dns->resolvers, names->resolvers, count * sizeof *dns->resolvers);
-    memset(dns->health, 0, sizeof dns->health);
+    stop_probes(t);
     dns->resolver_count = count;
     zl_dns_cache_clear(&dns->cache); /* resolvers of another network may know other names */
 }
@@ -143,6 +148,8 @@ static int create_dns(struct zl_thread *t) {
     zl_list_init(&dns->tcp_clients);
     t->dns = dns;
     zl_dns_pending_init(dns);
+    for (uint32_t i = 0; i < ZL_NAMES_MAX_RESOLVERS; i++)
+        zl_dns_probe_init(&dns->probes[i]);
     zl_slab_init(&dns->tcp_client_slab, sizeof(struct zl_dns_tcp_client));
     zl_slab_init(&dns->port_slab, sizeof(struct zl_dns_port));
     dns->turn = t->index;
@@ -200,6 +207,7 @@ void zl_dns_close_clients(struct zl_thread *t) {
     if (t->dns == NULL)
         return;
     zl_dns_pending_cancel(t, NULL);
+    stop_probes(t);
     zl_list_each (node, &t->dns->tcp_clients)
         zl_dns_tcp_close(t, ZL_CONTAINER_OF(node, struct zl_dns_tcp_client, node));
 }

@@ -9,6 +9,7 @@
 #include "dns/names.h"
 #include "loop/datagram.h"
 #include "loop/slab.h"
+#include "proxy/dns/dns_probe.h"
 
 struct zl_dns_tcp_client;
 struct zl_listener;
@@ -28,14 +29,6 @@ struct zl_dns_client {
     struct zl_dns_tcp_client *tcp_client;
 };
 
-/* How reliably a resolver answers. */
-struct zl_dns_health {
-    uint64_t answered_ns;                /* time of the resolver's last answer, whatever the content */
-    uint64_t silent_until_ns;            /* other resolvers are preferred until then */
-    uint32_t unanswered_names;           /* consecutive names that timed out since the last answer */
-    struct zl_dns_query last_unanswered; /* the last query that timed out */
-};
-
 /* The DNS state of one data thread. */
 struct zl_dns {
     struct zl_datagrams batch;
@@ -45,7 +38,7 @@ struct zl_dns {
     struct zl_list tcp_clients;
     uint32_t pending_count, tcp_client_count;
     uint16_t shares[256]; /* pending queries by the last byte of the client's address */
-    struct zl_dns_health health[ZL_NAMES_MAX_RESOLVERS];
+    struct zl_dns_probe probes[ZL_NAMES_MAX_RESOLVERS];
     struct zl_names_resolver resolvers[ZL_NAMES_MAX_RESOLVERS]; /* the resolvers whose answers are in `cache` */
     uint32_t resolver_count;
     uint32_t turn;
@@ -66,7 +59,7 @@ void zl_dns_apply_routing(struct zl_thread *t);
 void zl_dns_drain(struct zl_thread *t);
 /* Return whether no query is pending. */
 bool zl_dns_is_idle(const struct zl_thread *t);
-/* Close all pending queries and TCP clients. */
+/* Close all pending queries, probes and TCP clients. */
 void zl_dns_close_clients(struct zl_thread *t);
 /* Free everything; call after the loop has released the closed clients. */
 void zl_dns_fini(struct zl_thread *t);

@@ -3,8 +3,7 @@
  * (RFC 5452 §9.2). After a second without an answer the next resolver is asked.
  *
  * Resolvers may know different names: often the first one knows a company's internal names, and the next one is public.
- * So they are asked in the order of resolv.conf(5), and a resolver that answers nothing at all is skipped for a
- * while. */
+ * So they are asked in the order of resolv.conf(5), and only one that fails its probe (dns_probe.h) is asked last. */
 #include "proxy/dns/dns_pending.h"
 
 #include <errno.h>
@@ -21,10 +20,6 @@
 #define PENDING_PER_CLIENT_MAX 256u  /* pending queries per client, so that one client cannot use up PENDING_MAX */
 #define TRIES_MAX              4u    /* about 4 s in total: clients wait for 5 s (resolv.conf(5)) */
 #define WAIT_NS                ZL_NS_PER_S
-#define SILENT_NS              (30 * ZL_NS_PER_S)
-/* After this many different names without an answer a resolver counts as silent. With fewer, the name servers of these
- * names may be down instead. */
-#define SILENT_NAMES 3u
 
 enum query_state {
     QUERY_AWAITS_SNAPSHOT, /* waits for a snapshot that knows the client */
@@ -113,7 +108,7 @@ static uint8_t choose_resolver(const struct zl_thread *t, const struct pending_q
     const struct zl_dns *dns = t->dns;
     for (int is_any = 0; is_any < 2; is_any++)
         for (uint8_t i = 0; i < dns->resolver_count; i++)
-            if ((pending->asked >> i & 1) == 0 && (is_any || dns->health[i].silent_until_ns <= t->loop.now_ns))
+            if ((pending->asked >> i & 1) == 0 && (is_any || !zl_dns_probe_is_silent(&dns->probes[i])))
                 return i;
     return (uint8_t)((pending->resolver + 1u) % dns->resolver_count);
 }
@@ -154,18 +149,11 @@ static bool has_untried_resolver(const struct zl_thread *t, const struct pending
     return pending->tries < TRIES_MAX && pending->asked != (1u << t->dns->resolver_count) - 1;
 }
 
-/* Record that the resolver did not answer in time. Too many different names without an answer make it silent. */
-static void record_timeout(struct zl_thread *t, const struct pending_query *pending) {
-    struct zl_dns_health *health = &t->dns->health[pending->resolver];
-    const struct zl_dns_query *q = &pending->query;
-    if (health->answered_ns + WAIT_NS > t->loop.now_ns)
-        return; /* the resolver has answered other queries meanwhile */
-    if (health->unanswered_names == 0 || health->last_unanswered.name_bytes != q->name_bytes ||
-        memcmp(health->last_unanswered.name, q->name, q->name_bytes) != 0)
-        health->unanswered_names++;
-    health->last_unanswered = *q;
-    if (health->unanswered_names >= SILENT_NAMES)
-        health->silent_until_ns = t->loop.now_ns + SILENT_NS;
+static void probe_resolver(struct zl_thread *t, uint8_t resolver) {
+    if (resolver + 1u >= t->dns->resolver_count)
+        return; /* no later resolver could be asked in its place */
+    struct zl_address address = address_of(&t->dns->resolvers[resolver]);
+    zl_dns_probe_start(t, &t->dns->probes[resolver], &address);
 }
 
 /* Called when the resolver cannot be reached or did not answer. */
@@ -189,7 +177,7 @@ static bool handle_answer(struct zl_thread *t, struct pending_query *pending, ui
     struct zl_dns_answer answer;
     if (!zl_dns_answer_read(&answer, &pending->query, pending->id, message, bytes))
         return false;
-    t->dns->health[pending->resolver] = (struct zl_dns_health){.answered_ns = t->loop.now_ns};
+    zl_dns_probe_stop(t, &t->dns->probes[pending->resolver]);
     bool is_refusal = answer.code != ZL_DNS_NOERROR && answer.code != ZL_DNS_NXDOMAIN;
     if (is_refusal && has_untried_resolver(t, pending) && try_next(t, pending))
         return true;
@@ -350,7 +338,7 @@ void zl_dns_pending_on_timer(struct zl_thread *t, struct zl_conn *conn) {
         answer_known_client(t, pending);
         return;
     }
-    record_timeout(t, pending);
+    probe_resolver(t, pending->resolver);
     try_next_or_fail(t, pending);
 }
 

@@ -40,6 +40,7 @@ enum zl_role {
     ZL_ROLE_TCP_BACKEND,
     ZL_ROLE_DNS_TCP,
     ZL_ROLE_DNS_PENDING,
+    ZL_ROLE_DNS_PROBE,
 };
 
 /* What an endpoint's app does with its connections (exchange/reuse.h). All threads write it; relaxed. */

@@ -17,6 +17,7 @@
 #include "proxy/conn/spool.h"
 #include "proxy/dns/dns.h"
 #include "proxy/dns/dns_pending.h"
+#include "proxy/dns/dns_probe.h"
 #include "proxy/dns/dns_tcp.h"
 #include "proxy/exchange/cache_steps.h"
 #include "proxy/exchange/exchange.h"
@@ -48,6 +49,7 @@ static void on_timer(struct zl_loop *loop, struct zl_timer *timer) {
     case ZL_ROLE_TCP_BACKEND: zl_tcp_on_backend_timeout(t, ZL_CONTAINER_OF(conn, struct zl_tcp, backend)); return;
     case ZL_ROLE_DNS_TCP:     zl_dns_tcp_on_timer(t, conn); return;
     case ZL_ROLE_DNS_PENDING: zl_dns_pending_on_timer(t, conn); return;
+    case ZL_ROLE_DNS_PROBE:   zl_dns_probe_on_timer(t, conn); return;
     }
 }
 

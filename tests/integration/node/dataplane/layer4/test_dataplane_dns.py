@@ -1,11 +1,17 @@
 """The DNS service: cluster names, the machine's resolvers, UDP and TCP, and operation without a control process."""
 
+import contextlib
+import random
 import socket
+import subprocess
 import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from dnslib import RCODE, RR, DNSRecord
+from rig.namespaces import need
 from rig.node.dataplane.dns import (
     BLOG,
     MACHINE,
@@ -13,6 +19,7 @@ from rig.node.dataplane.dns import (
     NEW,
     SERVICE,
     SHOP,
+    MachineResolver,
     ask,
     framed,
     look,
@@ -23,6 +30,8 @@ from rig.node.dataplane.dns import (
     serve_names,
 )
 from rig.node.dataplane.proxy import CALL_S, Plane, backend, get, http_backend, listening, route
+from rig.seeds import choose_seed
+from rig.waiting import wait_until
 
 from zlayer.base.clock import SteadyClock
 from zlayer.config import ProxyLimits
@@ -35,6 +44,7 @@ from zlayer.node.dataplane.plane import DataPlane
 
 pytestmark = pytest.mark.root
 RESOLVERS = ("127.53.250.1", "127.53.250.2")
+CORP_ANSWER = ("NOERROR", ["192.0.2.7"])
 WORLD = says(
     "www.example. 300 IN A 192.0.2.80", "www.example. 300 IN AAAA 2001:db8::80", "big.example. 60 IN A 192.0.2.1"
 )
@@ -139,12 +149,12 @@ def fails(asked: DNSRecord) -> DNSRecord:
 def test_the_next_resolver_is_used_if_one_is_silent_or_fails(plane: Plane) -> None:
     with machine_resolver(RESOLVERS[0], lambda _: None) as first, machine_resolver(RESOLVERS[1], WORLD):
         serve_names(plane, resolvers=RESOLVERS)
+        started = time.monotonic()
         for name in ("a.example", "b.example", "c.example"):
-            started = time.monotonic()
             assert look(name) == ("NXDOMAIN", [])
-            assert time.monotonic() - started > 0.9
+        assert time.monotonic() - started > 1.8
         assert look("www.example") == ("NOERROR", ["192.0.2.80"])
-        assert len(first.seen) == 3  # the silent resolver is now asked last
+        assert "www.example." not in first.seen  # the silent resolver is now asked last
     with machine_resolver(RESOLVERS[0], fails), machine_resolver(RESOLVERS[1], WORLD):
         serve_names(plane, resolvers=RESOLVERS[::-1])  # a new order of resolvers clears the cache
         serve_names(plane, resolvers=RESOLVERS)
@@ -154,17 +164,63 @@ def test_the_next_resolver_is_used_if_one_is_silent_or_fails(plane: Plane) -> No
     assert look("www.example") == ("SERVFAIL", [])
 
 
-def test_one_unanswered_name_does_not_change_the_resolver_of_other_names(plane: Plane) -> None:
-    corp = says("git.corp. 60 IN A 192.0.2.7")
+@contextlib.contextmanager
+def company_resolver(address: str, *, upstream: str) -> Iterator[None]:
+    """Run a dnsmasq that knows git.corp, with a TTL of 0, and forwards other names."""
+    argv = [need("dnsmasq", "dnsmasq-base"), "--keep-in-foreground", "--conf-file=/dev/null", "--pid-file="]
+    argv += ["--no-resolv", f"--server={upstream}", "--host-record=git.corp,192.0.2.7"]
+    with subprocess.Popen([*argv, "--bind-interfaces", f"--listen-address={address}"]) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+def test_unanswered_names_do_not_change_the_resolver_of_other_names(plane: Plane) -> None:
+    rng = random.Random(choose_seed())
     with (
-        machine_resolver(RESOLVERS[0], lambda asked: None if "slow" in str(asked.q.qname) else corp(asked)),
-        machine_resolver(RESOLVERS[1], WORLD) as second,
+        machine_resolver("127.53.250.3", lambda _: None) as upstream,
+        company_resolver(RESOLVERS[0], upstream=upstream.address),
+        machine_resolver(RESOLVERS[1], WORLD),
+        ThreadPoolExecutor(20) as clients,
     ):
         serve_names(plane, resolvers=RESOLVERS)
-        for kind in ("A", "AAAA", "TXT"):
-            assert look("slow.example", kind) == ("NXDOMAIN", [])
-        assert look("git.corp") == ("NOERROR", ["192.0.2.7"])
-        assert set(second.seen) == {"slow.example."}
+        wait_until(lambda: look("git.corp") == CORP_ANSWER, "dnsmasq to answer")
+        for _ in range(2):
+            for _ in range(rng.randint(1, 3)):
+                names = [f"{rng.randrange(1000)}.slow.example" for _ in range(rng.randint(1, 20))]
+                assert list(clients.map(look, names)) == [("NXDOMAIN", [])] * len(names)
+            assert list(clients.map(look, ["git.corp"] * 8)) == [CORP_ANSWER] * 8
+
+
+def wait_until_skipped(resolver: MachineResolver) -> None:
+    """Ask for new names until one does not reach this resolver."""
+    for number in range(10):
+        name = f"{number}.example."
+        assert look(name) == ("NXDOMAIN", [])
+        if name not in resolver.seen:
+            return
+    pytest.fail("the silent resolver is still asked first")
+
+
+def test_a_resolver_is_asked_first_again_soon_after_its_outage(plane: Plane) -> None:
+    with machine_resolver(RESOLVERS[0], lambda _: None) as first, machine_resolver(RESOLVERS[1], WORLD):
+        serve_names(plane, resolvers=RESOLVERS)
+        wait_until_skipped(first)
+        first.answering = says("git.corp. 60 IN A 192.0.2.7")
+        wait_until(lambda: look("git.corp") == CORP_ANSWER, "the first resolver's answer", deadline_s=5)
+
+
+def test_a_resolver_that_replaces_a_silent_one_is_asked_first(plane: Plane) -> None:
+    with (
+        machine_resolver(RESOLVERS[0], lambda _: None) as first,
+        machine_resolver(RESOLVERS[1], WORLD),
+        machine_resolver("127.53.250.3", says("git.corp. 60 IN A 192.0.2.7")) as new,
+    ):
+        serve_names(plane, resolvers=RESOLVERS)
+        wait_until_skipped(first)
+        serve_names(plane, resolvers=(new.address, RESOLVERS[1]))
+        assert look("git.corp") == CORP_ANSWER
 
 
 def test_a_missing_name_is_cached_only_from_the_first_resolver(plane: Plane) -> None:
