@@ -204,7 +204,10 @@ class Plane:
     def counters(self) -> Counters:
         """The counters of everything that the test has received so far. A response is sent shortly before it is
         counted, so this first waits until each thread of the worker has slept once, for at most SETTLE_S."""
-        waiting = set(Path(f"/proc/{self._counters.worker_pid}/task").glob("*"))
+        try:
+            waiting = set(Path(f"/proc/{self._counters.worker_pid}/task").iterdir())
+        except (FileNotFoundError, ProcessLookupError):
+            return self._counters  # the worker has exited
         deadline = time.monotonic() + SETTLE_S
         while waiting and time.monotonic() < deadline:
             waiting = {task for task in waiting if _is_running(task)}
