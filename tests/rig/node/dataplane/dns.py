@@ -1,6 +1,7 @@
 """Queries to the data plane's DNS service, and upstream resolvers for it, on loopback addresses; encoded by dnslib."""
 
 import contextlib
+import os
 import socket
 import socketserver
 import struct
@@ -13,7 +14,11 @@ from dnslib import CLASS, EDNS0, QTYPE, RCODE, RR, DNSRecord
 from rig.node.dataplane.proxy import CALL_S, Plane, listening
 from zlayer.model.edge.names import PORT, NamedPort, NamedReplica, NamedService, Names, NamesClient
 
-SERVICE = "127.53.240.0"  # port 53 of this address is free, even if the machine runs a resolver
+# All of them use port 53, so each worker of pytest-xdist has its own addresses.
+_WORKER = os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")
+SERVICE = f"127.53.249.{_WORKER}"
+RESOLVERS = (f"127.53.250.{_WORKER}", f"127.53.251.{_WORKER}")
+OTHER_RESOLVER = f"127.53.252.{_WORKER}"
 SHOP, BLOG, NEW, MACHINE = "127.53.1.10", "127.53.1.20", "127.53.1.99", "127.0.0.1"
 
 NAMES = Names(

@@ -17,6 +17,8 @@ from rig.node.dataplane.dns import (
     MACHINE,
     NAMES,
     NEW,
+    OTHER_RESOLVER,
+    RESOLVERS,
     SERVICE,
     SHOP,
     MachineResolver,
@@ -43,7 +45,6 @@ from zlayer.node.dataplane import control, layout
 from zlayer.node.dataplane.plane import DataPlane
 
 pytestmark = pytest.mark.root
-RESOLVERS = ("127.53.250.1", "127.53.250.2")
 CORP_ANSWER = ("NOERROR", ["192.0.2.7"])
 WORLD = says(
     "www.example. 300 IN A 192.0.2.80", "www.example. 300 IN AAAA 2001:db8::80", "big.example. 60 IN A 192.0.2.1"
@@ -179,7 +180,7 @@ def company_resolver(address: str, *, upstream: str) -> Iterator[None]:
 def test_unanswered_names_do_not_change_the_resolver_of_other_names(plane: Plane) -> None:
     rng = random.Random(choose_seed())
     with (
-        machine_resolver("127.53.250.3", lambda _: None) as upstream,
+        machine_resolver(OTHER_RESOLVER, lambda _: None) as upstream,
         company_resolver(RESOLVERS[0], upstream=upstream.address),
         machine_resolver(RESOLVERS[1], WORLD),
         ThreadPoolExecutor(20) as clients,
@@ -215,7 +216,7 @@ def test_a_resolver_that_replaces_a_silent_one_is_asked_first(plane: Plane) -> N
     with (
         machine_resolver(RESOLVERS[0], lambda _: None) as first,
         machine_resolver(RESOLVERS[1], WORLD),
-        machine_resolver("127.53.250.3", says("git.corp. 60 IN A 192.0.2.7")) as new,
+        machine_resolver(OTHER_RESOLVER, says("git.corp. 60 IN A 192.0.2.7")) as new,
     ):
         serve_names(plane, resolvers=RESOLVERS)
         wait_until_skipped(first)
