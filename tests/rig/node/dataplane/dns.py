@@ -14,7 +14,7 @@ from dnslib import CLASS, EDNS0, QTYPE, RCODE, RR, DNSRecord
 from rig.node.dataplane.proxy import CALL_S, Plane, listening
 from zlayer.model.edge.names import PORT, NamedPort, NamedReplica, NamedService, Names, NamesClient
 
-# All of them use port 53, so each worker of pytest-xdist has its own addresses.
+# The service and the resolvers need port 53, so each worker of pytest-xdist has its own addresses.
 _WORKER = os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")
 SERVICE = f"127.53.249.{_WORKER}"
 RESOLVERS = (f"127.53.250.{_WORKER}", f"127.53.251.{_WORKER}")

@@ -150,10 +150,11 @@ def fails(asked: DNSRecord) -> DNSRecord:
 def test_the_next_resolver_is_used_if_one_is_silent_or_fails(plane: Plane) -> None:
     with machine_resolver(RESOLVERS[0], lambda _: None) as first, machine_resolver(RESOLVERS[1], WORLD):
         serve_names(plane, resolvers=RESOLVERS)
-        started = time.monotonic()
-        for name in ("a.example", "b.example", "c.example"):
+        for name in ("a.example", "b.example"):
+            started = time.monotonic()
             assert look(name) == ("NXDOMAIN", [])
-        assert time.monotonic() - started > 1.8
+            assert time.monotonic() - started > 0.9
+        assert look("c.example") == ("NXDOMAIN", [])  # arrives just as the probe times out
         assert look("www.example") == ("NOERROR", ["192.0.2.80"])
         assert "www.example." not in first.seen  # the silent resolver is now asked last
     with machine_resolver(RESOLVERS[0], fails), machine_resolver(RESOLVERS[1], WORLD):
@@ -165,11 +166,25 @@ def test_the_next_resolver_is_used_if_one_is_silent_or_fails(plane: Plane) -> No
     assert look("www.example") == ("SERVFAIL", [])
 
 
+def test_one_unanswered_name_does_not_change_the_resolver_of_other_names(plane: Plane) -> None:
+    corp = says("git.corp. 60 IN A 192.0.2.7")
+    with (
+        machine_resolver(RESOLVERS[0], lambda asked: None if "slow" in str(asked.q.qname) else corp(asked)),
+        machine_resolver(RESOLVERS[1], WORLD) as second,
+    ):
+        serve_names(plane, resolvers=RESOLVERS)
+        for kind in ("A", "AAAA", "TXT"):
+            assert look("slow.example", kind) == ("NXDOMAIN", [])
+        assert look("git.corp") == ("NOERROR", ["192.0.2.7"])
+        assert set(second.seen) == {"slow.example."}
+
+
 @contextlib.contextmanager
 def company_resolver(address: str, *, upstream: str) -> Iterator[None]:
     """Run a dnsmasq that knows git.corp, with a TTL of 0, and forwards other names."""
     argv = [need("dnsmasq", "dnsmasq-base"), "--keep-in-foreground", "--conf-file=/dev/null", "--pid-file="]
     argv += ["--no-resolv", f"--server={upstream}", "--host-record=git.corp,192.0.2.7"]
+    argv += ["--no-hosts", "--host-record=localhost,127.0.0.1"]  # as with a usual /etc/hosts
     with subprocess.Popen([*argv, "--bind-interfaces", f"--listen-address={address}"]) as process:
         try:
             yield
