@@ -25,12 +25,17 @@ def earlier_release(folder: Path, commit: str = SECOND) -> Path:
     return shutil.copytree(built, folder, symlinks=True, dirs_exist_ok=True)
 
 
-def _build(folder: Path, commit: str) -> None:
+def unpack_source(folder: Path, commit: str) -> None:
+    """Put the files of the commit into `folder`, without building its native parts."""
     git = ["git", "-c", "safe.directory=*", "-C", str(ROOT)]
     archive = subprocess.run([*git, "archive", commit], capture_output=True, check=False, timeout=60)
     if archive.returncode != 0:
         pytest.skip(f"this clone is shallow and has no {commit} to build: `git fetch --unshallow`")
     subprocess.run(["tar", "-x", "-C", str(folder)], input=archive.stdout, check=True, timeout=60)
+
+
+def _build(folder: Path, commit: str) -> None:
+    unpack_source(folder, commit)
     argv = [sys.executable, "setup.py", "-q", "build_ext", "--inplace"]
     built = subprocess.run(argv, cwd=folder, capture_output=True, text=True, check=False, timeout=900)
     assert built.returncode == 0, built.stderr[-5000:]

@@ -1,5 +1,5 @@
 """The public interface that programs rely on: options of commands, routes and records of the API, error codes, the
-deployment file, the keys of JSON outputs, and the Python names of each package.
+deployment file, the keys of JSON outputs, and the names of the documented Python API.
 
 A surface maps names to words. Later releases may add words, but not remove any. Words with `!` are requirements: they
 may be removed, but not added. `PYTHONPATH=tests python -m rig.surface > FILE` records the surface of the imported
@@ -11,7 +11,6 @@ import enum
 import importlib
 import inspect
 import json
-import pkgutil
 import re
 import sys
 import warnings
@@ -24,7 +23,6 @@ import click
 from litestar.di import Provide
 from prometheus_client.parser import text_string_to_metric_families
 
-import zlayer
 from rig.outputs import outputs
 from zlayer import errors, spec
 from zlayer.api.app import ROUTES
@@ -33,13 +31,14 @@ from zlayer.api.problems import STATUS_OF
 from zlayer.cli import main
 from zlayer.cli.devctl import devctl
 from zlayer.cli.lazy import command_contexts
+from zlayer.config import SpecLimits
 from zlayer.renamed import NEW_NAMES
 
 Words: TypeAlias = Iterator[tuple[str, Iterable[str]]]
 Surface: TypeAlias = dict[str, str]  # name → words, separated by spaces
 
 UNLISTED = ("checkpoint",)  # commands of `zlayer` that work, but that no list shows
-COMPOSITION = {"zlayer.__main__", "zlayer.cli", "zlayer.daemon"}  # not for import by other programs
+DOCUMENTED = ("zlayer.client", "zlayer.spec", "zlayer.errors")  # with `SpecLimits`, the API of docs/python.md
 
 
 def surface() -> dict[str, Surface]:
@@ -181,18 +180,12 @@ def codes() -> Words:
 
 
 def python() -> Words:
-    """Yield functions and classes with their parameters; positional ones with their position."""
-    packages = [zlayer]
-    for package in packages:
-        for found in pkgutil.iter_modules(package.__path__, f"{package.__name__}."):
-            if found.name in COMPOSITION or found.name.startswith("zlayer._"):
-                continue
-            module = importlib.import_module(found.name)
-            if found.ispkg and not hasattr(module, "__all__"):  # such as `model`: all of its modules are public
-                packages.append(module)
-            for name in getattr(module, "__all__", None) or _own_names(module):
-                if f"{module.__name__}.{name}" not in NEW_NAMES:
-                    yield from _name(f"{module.__name__}.{name}", getattr(module, name))
+    """Yield the documented functions and classes with their parameters; positional ones with their position."""
+    yield from _name("zlayer.config.SpecLimits", SpecLimits)
+    for module in map(importlib.import_module, DOCUMENTED):
+        for name in getattr(module, "__all__", None) or _own_names(module):
+            if f"{module.__name__}.{name}" not in NEW_NAMES:
+                yield from _name(f"{module.__name__}.{name}", getattr(module, name))
 
 
 def recorded_python(names: Iterable[str]) -> Surface:

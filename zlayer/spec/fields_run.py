@@ -636,7 +636,8 @@ UPDATE = Table(
             "Roll back a revision that does not become healthy. That happens at once if waiting cannot help: for an "
             "image that does not exist, a limit, sysctl, device or capability that the node cannot provide, or more "
             "CPU or memory than any node has. It happens after three crashes in a row of a new replica if all other "
-            "services are ready, and never while a program with a writable volume runs.",
+            "services are ready, and never while a program with a writable volume runs, unless its versions share "
+            "all volumes in each update.",
         ),
         Field(
             "canary",
@@ -654,7 +655,12 @@ STOP = Table(
     "How a replica stops: open requests finish, then the process gets the signal, and SIGKILL if it does not exit.",
     (
         Field("signal", SIGNAL, "The signal that asks the process to exit.", default_text="the image's, else SIGTERM"),
-        Field("grace", duration(or_zero=True), "The time between the signal and SIGKILL.", "grace_s"),
+        Field(
+            "grace",
+            duration(or_zero=True),
+            "The time between the signal and SIGKILL. The proxy closes event streams 10 s before its end.",
+            "grace_s",
+        ),
         Field(
             "drain",
             duration(or_zero=True),
@@ -797,4 +803,5 @@ STANDBY = Table(
             "commit, and takes about 20 s instead of 2 minutes.",
         ),
     ),
+    omit=is_unused_new_field,
 )

@@ -50,7 +50,7 @@ def is_unused_new_field(record: msgspec.Struct, field: Field) -> bool:
 
 
 _NEW_FIELDS: dict[str, object] = {
-    **dict.fromkeys(("keep_files", "like_docker", "no_new_privileges"), False),
+    **dict.fromkeys(("keep_files", "like_docker", "no_new_privileges", "synchronous"), False),
     **dict.fromkeys(("internet", "image_check"), True),
     **dict.fromkeys(("groups", "aliases", "closed_to"), ()),
     "restart": "always",
