@@ -10,16 +10,41 @@ from zlayer.spec.parse import parse
 from zlayer.spec.schema import json_schema
 
 _MEANT_IF_EMPTY = frozenset({"image", "build", "backup", "continuous", "standby"})  # `{}` differs from a missing key
+_MAX_ROUNDS = 3  # a value that is written again may change the default of another field
 
 
 def dump_short(deployment: Deployment) -> str:
     """Return the deployment as YAML without default values. `parse` returns an equal deployment for it."""
     plain = DEPLOYMENT.write(deployment)
-    text = write_plain(_without_defaults(json_schema(), plain), is_short=True)
-    parsed = parse(text.encode(), source="", limits=SpecLimits())
-    # Compares the written form: records have fields that are not in the file, such as the image's digest
-    is_equal = not parsed.errors and DEPLOYMENT.write(parsed.require()) == plain
-    return text if is_equal else write_plain(plain)  # a default may depend on other fields
+    short = _without_defaults(json_schema(), plain)
+    for _ in range(_MAX_ROUNDS):
+        text = write_plain(short, is_short=True)
+        parsed = parse(text.encode(), source="", limits=SpecLimits())
+        if parsed.errors:
+            break
+        # Compares the written form: records have fields that are not in the file, such as the image's digest
+        read = DEPLOYMENT.write(parsed.require())
+        if read == plain:
+            return text
+        short = _with_lost_values(short, plain, read)
+    return write_plain(plain)
+
+
+def _with_lost_values(short: Any, plain: Any, read: Any) -> Any:
+    """Return `short` with each value of `plain` that the parser has `read` differently without it. For example, a
+    default may depend on other fields, and `args: []` differs from no `args`."""
+    if read == plain:
+        return short
+    if isinstance(plain, dict) and isinstance(read, dict):
+        return {
+            name: _with_lost_values(short.get(name, {}), item, read.get(name))
+            for name, item in plain.items()
+            if name in short or read.get(name) != item
+        }
+    are_lists = all(isinstance(value, list) for value in (short, plain, read))
+    if are_lists and len(short) == len(plain) == len(read):
+        return [_with_lost_values(*items) for items in zip(short, plain, read, strict=True)]
+    return plain
 
 
 def _without_defaults(schema: dict[str, Any], value: Any) -> Any:
