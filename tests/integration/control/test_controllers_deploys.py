@@ -42,8 +42,9 @@ from zlayer.model.deployment import (
 )
 from zlayer.model.edge.routing import Backend
 from zlayer.model.ids import AllocationId, NodeId
-from zlayer.model.records import Decision
+from zlayer.model.records import Decision, DeploymentRecord
 from zlayer.model.security.secrets import SecretRecord
+from zlayer.model.storage.data import PROOF_LABEL
 from zlayer.store import WatchCache, decision_key
 
 
@@ -349,6 +350,23 @@ async def test_a_secrets_version_is_assigned_once_despite_a_stale_cache(tmp_path
             found = late.find(secrets, "db").value
         assert found is not None
         assert found.rolled == found.version
+
+
+async def test_a_restore_test_keeps_the_password_of_its_copy_of_the_data(tmp_path: Path) -> None:
+    async with running(tmp_path) as cluster:
+        await cluster.kill_controllers()
+        tables, uses = cluster.tables, {"env": {"PASSWORD": "$S:db"}, "secrets": {"db": 1}}
+        proof = shop(name="shop-proof-1", endpoints=(), copy_of="shop", labels={PROOF_LABEL: "1"}, **uses)
+        for spec in (shop(**uses), proof):
+            record = DeploymentRecord(spec=spec, revision=1, created_at=0.0, updated_at=0.0)
+            await tables.deployments.put(spec.key, record)
+        secret = SecretRecord(name="db", version=2, rolled=1, made_at=0.0, changed_at=0.0, may_use=("shop",))
+        await tables.secrets.put("db", secret)
+        await cluster.cache.reached(await cluster.store.revision())
+        at_once = msgspec.structs.replace(CONFIG.rollout, resync_s=0.0)
+        await SecretController(tables, cluster.cache, cluster.admission, at_once).turn()
+        specs = (cluster.deployments.record(name).spec for name in ("shop", "shop-proof-1"))
+        assert [spec.services["web"].secrets["db"] for spec in specs] == [2, 1]
 
 
 async def test_an_old_replica_is_checked_by_its_own_revision_during_a_rollout(tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ from zlayer.control.admission.admission import Admission
 from zlayer.control.secrets.secrets_core import uses_older_version
 from zlayer.errors import ConflictError
 from zlayer.model.security.secrets import SecretRecord
+from zlayer.model.storage.data import is_temporary
 from zlayer.store import Record, Tables, WatchCache
 
 log = logging.getLogger(__name__)
@@ -40,7 +41,8 @@ class SecretController:
         secret, is_done = record.value, True
         for deployment in self._cache.snapshot(self._tables.deployments).values():
             spec = deployment.value.spec
-            if not uses_older_version(spec, secret.name, secret.version):
+            # A restore test or a seed has a copy of the data, which knows only the earlier password
+            if is_temporary(spec) or not uses_older_version(spec, secret.name, secret.version):
                 continue
             try:
                 if await self._admission.renew_secret(spec.key, secret.name, secret.version):
