@@ -37,6 +37,16 @@ async def plane(tmp_path: Path) -> AsyncIterator[ControlPlane]:
         yield plane
 
 
+@pytest.mark.parametrize(("ttl", "is_shortened"), [("300d", True), ("1h", False)])
+async def test_a_token_that_ends_with_its_key_is_created_with_a_warning(plane: ControlPlane, ttl, is_shortened) -> None:
+    async with reached(plane) as remote:
+        key = await plane.zlayer("access", "key", "create", "laptop", "--role", "admin", "--ttl", "2d")
+        place = {"ZLAYER_HOST": f"https://127.0.0.1:{remote.port}", "ZLAYER_CA": remote.authority_pem}
+        words = ("access", "token", "create", "--ttl", ttl)
+        made = await plane.zlayer(*words, **place, ZLAYER_SOCKET="", ZLAYER_TOKEN=key.out.strip())
+        assert (made.code, "zlayer access key create" in made.err) == (0, is_shortened), made.err
+
+
 async def test_tokens_and_keys_are_created_and_revoked(plane: ControlPlane) -> None:
     async with reached(plane) as remote:
         made = await plane.zlayer("access", "token", "create", "--role", "reader", "--ttl", "1h", "--name", "ada")

@@ -92,6 +92,12 @@ def create_token(role: str, deployments: tuple[str, ...], ttl: float, name: str)
         f"For {token.name}: {describe_rights(token.roles, token.deployments)}, until {until}. Its id: {token.id}",
         err=True,
     )
+    if token.is_shortened:
+        click.echo(
+            "warning: the token ends before its --ttl, because your key expires then. For a program, create a key: "
+            "zlayer access key create NAME",
+            err=True,
+        )
     click.echo(token.token)
 
 

@@ -138,6 +138,7 @@ class AccessToken(msgspec.Struct, frozen=True, kw_only=True):
     roles: tuple[str, ...]
     deployments: tuple[str, ...]
     expires_at: float
+    is_shortened: bool = False  # the token expires earlier than requested, with the key of its creator
 
     def __repr__(self) -> str:
         return f"AccessToken(id={self.id!r})"

@@ -108,7 +108,7 @@ class Access:
             made_with=await self._list_ancestors(maker),
         )
         await record_token(self._tables, AccessTokenRecord(view=view, signed_by=signed_by))
-        return token
+        return msgspec.structs.replace(token, is_shortened=life_s < request.ttl_s)
 
     async def list_tokens(self) -> Sequence[AccessTokenView]:
         """List the valid tokens of `create_token` by name."""
