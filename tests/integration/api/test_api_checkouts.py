@@ -147,7 +147,8 @@ def test_an_incomplete_checkout_replaces_a_complete_one_only_after_a_yes(laptop:
     assert remedy not in start(laptop, keys, {"w/a.png": "picture", "Dockerfile": "FROM a\nCOPY w /w"})
     with laptop.at_home({"GIT_LFS_SKIP_SMUDGE": "1"}):
         ci = laptop.clone("ci")
-    assert remedy in ci.ship(code=1)
+    refusal = ci.ship(code=1)
+    assert 0 < refusal.find(remedy) < refusal.find(".dockerignore") < refusal.find("--yes")
     ci.write({".dockerignore": "w", ".zlayerignore": "w"})
     assert remedy not in ci.ship("--dry-run")
     ci.write({".dockerignore": None, ".zlayerignore": None})

@@ -408,6 +408,17 @@ def test_a_colleagues_database_replaces_a_seeded_one_only_after_a_yes(laptop: Se
     assert server.files(laptop.name, "/data")["db.local"] == own
 
 
+def test_only_the_checkout_that_gave_a_build_is_warned_when_it_lacks_it(laptop: Sender, server: Server) -> None:
+    start(laptop, "volumes: ['./www:/www:ro']", {"www/a": "1", "www/dist/index.html": "1"})
+    ci = laptop.clone("ci")
+    assert "you have deleted" not in ci.ship()
+    laptop.write({"www/dist/index.html": None})
+    assert "warning: you have deleted www/dist/index.html" in laptop.ship("--yes")
+    laptop.write({".zlayerignore": "www/dist"})
+    assert "you have deleted" not in laptop.ship()
+    assert server.files(laptop.name, "/www") == {"a": "1"}
+
+
 @pytest.mark.parametrize("stray", ["build.log", "notes"])
 def test_a_stray_file_removes_nothing_and_a_new_build_replaces_the_old(laptop: Sender, server: Server, stray) -> None:
     start(laptop, "volumes: ['./dist:/www:ro']", {"dist/app.3f2a91c0.js": "1", "dist/old": "1"})

@@ -33,6 +33,11 @@ _SET_BY_DOCKERFILE = re.compile(rf"""^\s*(?:ENV\s+)?({_PUBLIC})[= ]["']?[^\s"'$]
 _NOT_FOR_BUILDS = re.compile(r"\.(?:dev|development|test|preview)(?:\.|$)")
 _FETCH_SUBMODULES = "git submodule update --init --recursive; for actions/checkout: `submodules: recursive`"
 _FETCH_LFS = "git lfs pull; for actions/checkout: `lfs: true`"
+_GIVE_VARIABLE = (
+    "pass the variable in `args` of the build, with an ARG in the Dockerfile. If the build does not need it, list that "
+    "file in .dockerignore"
+)
+_LEAVE_OUT = ". If the app does not need it, list it in .dockerignore, or in .zlayerignore for a mounted folder"
 
 
 class Checkout:
@@ -66,7 +71,7 @@ class Checkout:
             used = {self._name(path): found[path] for path in sorted(found) if self._is_used(path)}
             if lacking := [name for name in used if not used[name]]:
                 lost = [name for name in lacking if name in self._last.fetched]
-                self._report(what.format(list_some(lost or lacking)), fix, is_loss=bool(lost))
+                self._report(what.format(list_some(lost or lacking)), fix + _LEAVE_OUT, is_loss=bool(lost))
             fetched |= used
         return tuple(name for name in fetched if fetched[name] and is_utf8(name))[:_MAX_FETCHED]
 
@@ -90,9 +95,7 @@ class Checkout:
                     problems[f"the build lacks {list_some(lost)} of {file}"] = file in self._last.public
             public |= here
         for what, is_loss in problems.items():
-            self._report(
-                what, "pass the variable in `args` of the build, with an ARG in the Dockerfile", is_loss=is_loss
-            )
+            self._report(what, _GIVE_VARIABLE, is_loss=is_loss)
         return public
 
     def _lacks(self, file: str, variable: str, files: Mapping[str, Mapping[str, bool]]) -> bool:

@@ -181,6 +181,7 @@ class SourceFiles:
         actions = {} if is_same else decide_files(self._collect_facts(local, running, givers))
         if not tracked.knows_ignored and "" in running.list_incomplete(source):
             actions, names = {"": "keep"}, {""}
+        self._warn_of_deleted(local, actions, givers.get(self._checkout, set()) & names)
         kept = self._apply(local, actions, names)
         if is_same:  # the first checkout with these files can take them back, too
             givers = dict([(checkout, given) for checkout, given in givers.items() if given][:1])
@@ -210,6 +211,13 @@ class SourceFiles:
             is_written=self._is_written(source),
             is_cleaned=running.lacks_values or not local.files,
         )
+
+    def _warn_of_deleted(self, local: LocalPath, actions: Mapping[str, Action], given: set[str]) -> None:
+        """Warn of kept files that this checkout has given and no longer has: its user may want them removed."""
+        deleted = {name for name in given - local.files.keys() if actions.get(name) == "keep"}
+        if deleted and not self._is_written(local.source):
+            text = f"you have deleted {local.name_files(deleted)}, but the app still gets the server's copy"
+            self._dialog.say(f"warning: {text}. To remove a file there, write it into .zlayerignore")
 
     def _apply(self, local: LocalPath, actions: Mapping[str, Action], running: set[str]) -> set[str]:
         """Ask and print what the actions need, leave out the local placeholders, and return the kept files."""
