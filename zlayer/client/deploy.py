@@ -203,7 +203,16 @@ def is_rolling_back(state: DeploymentProgress) -> bool:
 
 def describe_restored(state: DeploymentProgress) -> str:
     """Return the state of the revision that a roll-back restores, as the words after the revision's name."""
-    return "is being restored" if is_rolling_back(state) else "serves again"
+    newer = state.deployment.newer_services
+    if not newer:
+        return "is being restored" if is_rolling_back(state) else "serves again"
+    restored = "is being restored" if is_rolling_back(state) else "is restored"
+    services = (service for service in state.services if service.name in newer)
+    public = [service.name for service in services if any(endpoint.url for endpoint in service.endpoints)]
+    if public:
+        return f"{restored} only in part: visitors get the newer version of {', '.join(public)}"
+    restored = restored if is_rolling_back(state) else "serves again"
+    return f"{restored}, but with the newer version of {', '.join(newer)}"
 
 
 def replica_to_check(state: DeploymentProgress) -> ReplicaView | None:

@@ -202,6 +202,7 @@ class AllocationStatus(msgspec.Struct, frozen=True, kw_only=True):
     runs_command: bool = False  # a command of `exec` runs in the unhealthy replica
     # With `like_docker`: TCP ports on which the node has seen the replica listen; None: not known yet
     ports: tuple[int, ...] | None = None
+    is_grace_ending: bool = False  # the replica is still stopping, `Stop.streams_s` after its signal
 
     @property
     def order(self) -> tuple[int, int]:

@@ -267,6 +267,7 @@ class EndpointView(msgspec.Struct, frozen=True, kw_only=True):
     port: int
     expose: str
     url: str | None = None
+    other_urls: tuple[str, ...] = ()  # with the endpoint's further hosts
     address: str = ""  # host:port of the service's own virtual address
     cluster_address: str = ""  # host:port for containers of other deployments; empty: not reachable for them
     public_address: str = ""  # host:port on the nodes; empty: the endpoint is not public
@@ -380,6 +381,7 @@ class DeploymentDetails(msgspec.Struct, frozen=True, kw_only=True):
     rolled_back_from: int | None = None
     restores: int | None = None  # after a roll-back: the earlier revision whose spec applies again
     rolled_back_because: str = ""
+    newer_services: tuple[str, ...] = ()  # after a roll-back: these keep a later image, which has written their data
     message: str = ""
     warnings: tuple[str, ...] = ()
     is_changed: bool = True  # False: the deployed file was identical to the current one

@@ -552,6 +552,14 @@ class Update(msgspec.Struct, frozen=True, kw_only=True):
     auto_rollback: bool = True
     canary: Canary | None = None
 
+    @property
+    def start_wait_s(self) -> float:
+        """How long a replica that may still be starting counts as neither up nor broken."""
+        return self.healthy_deadline_s / 2
+
+
+_EXIT_S = 10.0  # time for an app to exit after its event streams were closed
+
 
 class Stop(msgspec.Struct, frozen=True, kw_only=True):
     """How to stop a replica: open requests may finish within `drain_s`, then the signal is sent, and SIGKILL after
@@ -560,6 +568,11 @@ class Stop(msgspec.Struct, frozen=True, kw_only=True):
     signal: str | None = None  # `SIGTERM` form; None: the image's, else SIGTERM
     grace_s: float = 10.0
     drain_s: float = 30.0
+
+    @property
+    def streams_s(self) -> float:
+        """How long event streams stay open after the signal."""
+        return max(0.0, self.grace_s - _EXIT_S)
 
 
 SENT_PATH = "files"  # the file or folder of a `source`, at the root of its image
@@ -857,6 +870,12 @@ class Service(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     def takes_places(self) -> bool:
         """Whether a new replica starts only after the replaced one has stopped."""
         return self.update.strategy == "recreate" or self.replaces_in_place
+
+    @property
+    def shares_data_with_successor(self) -> bool:
+        """Whether the service has writable volumes, and an update runs two versions on all of them."""
+        writable = [volume for volume in self.volumes if not (volume.tmpfs or volume.read_only)]
+        return bool(writable) and all(volume.shared for volume in writable) and not self.takes_places
 
     @property
     def replaces_in_place(self) -> bool:

@@ -1,5 +1,6 @@
 """Updates of a compose project whose own nginx forwards to an app without `expose` or `healthcheck`."""
 
+import contextlib
 import time
 from pathlib import Path
 
@@ -94,6 +95,31 @@ def test_an_old_event_stream_delays_no_update_and_a_kill_is_named(node: Instance
         time.sleep(drain_s)
         assert "ignored SIGHUP, and was killed after 1 s" in ship(shop, "return 200 two")
     assert "open requests did not finish" not in shop.type("events", "shop").stdout
+
+
+def test_an_event_stream_stays_open_until_10_s_before_the_end_of_a_long_grace(node: Instance, tmp_path: Path) -> None:
+    write_layout(tmp_path / "image", ["nginx:1"])
+    node.zlayer("push", str(tmp_path / "image"), IMAGE, timeout_s=300)
+    shop, streams_s = ProjectFolder(node, tmp_path), 4
+    web = f'image: {IMAGE}, command: nginx -c /conf, volumes: ["./web.conf:/conf:ro"]'
+    own = "endpoints: [{name: web, protocol: http, port: 8000, expose: public}], update: {min_healthy_time: 0s}"
+    stop = f"stop: {{drain: 0s, grace: {streams_s + 10}s, signal: SIGQUIT}}"  # nginx finishes its responses
+    shop.write({"compose.yaml": f"services: {{web: {{{web}}}}}"})
+    shop.write({"zlayer.yaml": f"compose: compose.yaml\nservices: {{web: {{{own}, {stop}}}}}"})
+    events = "location /events { default_type text/event-stream; ssi on; ssi_types *; limit_rate 2k; alias /bin/bash; }"
+    ship(shop, f"{events} return 200 one")
+    with node.space.connect("127.0.0.1", 8080) as stream:
+        stream.sendall(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert b"text/event-stream" in stream.recv(1000)
+        asked_at = time.monotonic()
+        node.zlayer("scale", "shop/web", "0", "--no-wait")
+        stream.settimeout(30)
+        with contextlib.suppress(ConnectionResetError):
+            while stream.recv(65536):
+                pass
+        assert time.monotonic() - asked_at > streams_s
+    node.wait(lambda: not node.replicas("shop/web"), "nginx to exit")
+    assert "killed" not in shop.type("events", "shop").stdout
 
 
 @pytest.mark.long

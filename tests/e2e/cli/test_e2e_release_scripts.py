@@ -2,7 +2,8 @@
 
 Each file in `scripts` runs without a terminal, on a new node of each build and with that build's command line. A script
 passes its observations to `see`. There are no expected values: the release is the oracle. Never edit a script to make
-the checkout pass. A script whose first line is `# Since VERSION` does not run with the releases before that.
+the checkout pass. A script whose first line is `# Since VERSION` does not run with the releases before that, and
+one that starts with `# Broken in VERSION` not with that release.
 """
 
 import os
@@ -21,7 +22,7 @@ from rig.instance import Instance
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(1500)]
 
-RELEASES = {"0.3.0": "53ff6525", "0.4.0": "811053a3"}
+RELEASES = {"0.3.0": "53ff6525", "0.4.0": "811053a3", "0.5.0": "b7a8672b"}
 SCRIPTS = Path(__file__).parent / "scripts"
 SCRIPT_S = 600
 
@@ -67,8 +68,12 @@ def run_script(name: str, program: Path, postgres: str) -> list[str]:
 def test_a_script_has_the_same_effects_as_with_the_last_releases(
     name: str, releases: list[Path], postgres: str
 ) -> None:
-    since = re.match(r"# Since (\S+)", (SCRIPTS / f"{name}.sh").read_text())
-    oracles = releases[list(RELEASES).index(since[1]) :] if since else releases
+    script, versions = (SCRIPTS / f"{name}.sh").read_text(), list(RELEASES)
+    if since := re.match(r"# Since (\S+)", script):
+        versions = versions[versions.index(since[1]) :]
+    if broken := re.match(r"# Broken in (\S+)", script):
+        versions.remove(broken[1])
+    oracles = [release for version, release in zip(RELEASES, releases, strict=True) if version in versions]
     with ThreadPoolExecutor() as pool:
         now, *before = pool.map(lambda program: run_script(name, program, postgres), (ROOT, *oracles))
     print(*now, sep="\n")

@@ -72,6 +72,15 @@ def test_each_condition_checks_its_own_state(condition: str, health: str, is_ope
     assert gate(world(replica(health=health)), condition=condition).is_open is is_open
 
 
+def test_a_successor_has_started_when_it_listens_or_the_wait_for_its_port_is_over() -> None:
+    silent = replica(health="starting", expected_ports=(9200,))
+    listening = msgspec.structs.replace(silent, status=msgspec.structs.replace(silent.status, ports=(9200,)))
+    portless = replica(health="healthy", expected_ports=(9200,))
+    states = [gate(world(view), condition="started").state for view in (silent, listening, portless)]
+    assert states == ["waiting", "open", "open"]
+    assert gate(world(silent), now=NOW + 301, condition="started").is_open
+
+
 def test_healthy_is_not_ready_before_the_proxy_routes_to_it() -> None:
     unrouted = msgspec.structs.replace(replica(), status_revision=101)
     assert gate(world(unrouted)).is_open

@@ -3,6 +3,9 @@
 Any program may convert its files at its start, so that the earlier version cannot read them. An automatic roll-back
 therefore leaves a service with data alone once it has been ready with another image. Only a user may take that back.
 The same holds for a service whose files have moved to a new volume.
+
+The exception is a service whose versions share their volumes in each update, such as an app with uploads. It returns to
+its earlier definition, and keeps only the volumes that the failed revision has added.
 """
 
 import re
@@ -13,12 +16,13 @@ import msgspec
 from zlayer.control.admission.upgraded_services import with_service
 from zlayer.control.changes import StoredState
 from zlayer.control.replicas.deploy_order_core import is_same_image, writable_places
+from zlayer.control.rollout.startup_core import has_image_volume
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.plan import Loss
 from zlayer.model.records import DeploymentRecord, RevisionRecord
 from zlayer.model.storage.own_files import added_volumes
 from zlayer.model.workload import fingerprint
-from zlayer.store import revision_key
+from zlayer.store import revision_key, views_of
 
 _BECAUSE = "which was ready and may have converted its data"
 _VOLUME = "its new volume, which has its files now"
@@ -28,7 +32,13 @@ def find_kept(stored: StoredState, record: DeploymentRecord, good: RevisionRecor
     """Return the definitions that a roll-back to `good` must use instead of its own, by service."""
     kept = {}
     for writer in _find_writers(stored, record, good.revision).values():
-        if (same := good.spec.services.get(writer.name)) is not None and added_volumes(same, writer):
+        same = good.spec.services.get(writer.name)
+        added = added_volumes(same, writer) if same is not None else ()
+        if same is not None and _do_versions_overlap(stored, record, same, writer):
+            if new := [volume for volume in added if volume.name not in writable_places(same)]:
+                kept[writer.name] = msgspec.structs.replace(same, volumes=(*same.volumes, *new))
+            continue
+        if same is not None and added:
             kept[writer.name] = msgspec.structs.replace(writer, depends=same.depends)
         for earlier in _find_readers(writer, good.spec, record.spec):
             if earlier.name == writer.name:  # the earlier services that this one waited for return
@@ -102,6 +112,18 @@ def _find_started(stored: StoredState, record: DeploymentRecord) -> list[Service
     return [
         service for service in services if writable_places(service) and (service.name, fingerprint(service)) in started
     ]
+
+
+def _do_versions_overlap(stored: StoredState, record: DeploymentRecord, earlier: Service, writer: Service) -> bool:
+    """Return whether the update from `earlier` to `writer` has run both versions side by side on the data."""
+    is_earlier_shared = earlier.shares_data_with_successor or not writable_places(earlier)
+    if not (writer.shares_data_with_successor and is_earlier_shared):
+        return False
+    views = views_of(stored.cache, stored.tables).values()
+    key = record.spec.key, writer.name
+    return not has_image_volume(
+        view for view in views if (view.allocation.deployment.lower(), view.allocation.service) == key
+    )
 
 
 def _was_kept(stored: StoredState, record: DeploymentRecord, name: str) -> bool:

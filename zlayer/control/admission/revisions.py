@@ -32,7 +32,7 @@ from zlayer.control.admission.senders import (
     write_staged,
 )
 from zlayer.control.changes import Change, StoredState, check_not_deleting, check_revision, require_service
-from zlayer.control.rollout.deployment_core import before_current, why_no_undo
+from zlayer.control.rollout.deployment_core import before_current, newly_good, why_no_undo
 from zlayer.control.rollout.site_checks import plan_checks
 from zlayer.control.secrets.secrets_core import (
     check_secrets,
@@ -509,6 +509,18 @@ def _failed_jobs(stored: StoredState, spec: Deployment) -> list[Compare | Operat
     return parts
 
 
+def _mark_replaced_good(stored: StoredState, key: str) -> Sequence[Compare | Operation]:
+    """Return what marks the current revision as good before another one replaces it. If its last services finish in
+    the same turn, clients see it ready a moment before the rollout controller marks it."""
+    tables, record = stored.tables, stored.find(stored.tables.deployments, key).value
+    if record is None or (current := find_revision(stored, key, record.revision)).value is None:
+        return ()
+    found = {name: stored.find(tables.rollouts, *service_key(key, name)).value for name in record.spec.services}
+    rollouts = {name: rollout for name, rollout in found.items() if rollout is not None}
+    marked = newly_good(record, {record.revision: current.value}, rollouts)
+    return () if marked is None else (tables.revisions.compare(current), tables.revisions.op_put(current.key, marked))
+
+
 def _revision_change(
     stored: StoredState,
     spec: Deployment,
@@ -555,6 +567,8 @@ def _revision_change(
         )
         writes.append(tables.deployments.op_put(key, record))
         writes.append(tables.revisions.op_put(revision_key(key, record.revision), revision))
+        if record.rolled_back_from is None:
+            extra = (*extra, *_mark_replaced_good(stored, key))
         decisions = [
             Decision(at=now, kind=kind, deployment=spec.name, revision=record.revision, message=text, level=level)
         ]

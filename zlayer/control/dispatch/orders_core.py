@@ -19,7 +19,7 @@ from zlayer.control.dispatch.dns_core import callable_replicas, dns_services
 from zlayer.control.dispatch.hosts_core import HostsLines, Lines, hosts_lines, lines_for
 from zlayer.control.dispatch.memo import Memo
 from zlayer.control.dispatch.routing_core import Router
-from zlayer.control.dispatch.unready_core import is_about_to_listen
+from zlayer.control.replicas.readiness_core import is_about_to_listen
 from zlayer.control.rollout.images_core import needed_images
 from zlayer.errors import StoreError
 from zlayer.model.allocation import AllocationView, Assignment

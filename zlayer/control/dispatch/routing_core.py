@@ -241,6 +241,7 @@ def _routed_replicas(views: Sequence[AllocationView], index: ServiceIndex) -> _R
     if not any(view.status is not None and view.status.is_ready and not view.allocation.is_leaving for view in routed):
         failing = (view for view in views if is_running(view) and not _has_backend(view))
         routed += (view for view in failing if keeps_requests(view, index.service_of(view.allocation)))
+    routed += (view for view in views if _keeps_streams(view, index))
     routed.sort(key=lambda view: (view.allocation.replica, view.allocation.id))
     return tuple((view, index.service_of(view.allocation)) for view in routed)
 
@@ -299,6 +300,17 @@ def _has_backend(view: AllocationView) -> bool:
     if allocation.is_leaving:
         return bool(status.address4 or status.address6) and not status.frozen
     return (status.is_ready or status.is_overloaded) and status.attempt == allocation.attempt
+
+
+def _keeps_streams(view: AllocationView, index: ServiceIndex) -> bool:
+    """Return whether a replica that was told to stop may still finish its event streams. The proxy closes them when
+    the draining backend leaves the routing."""
+    allocation, status = view.allocation, view.status
+    if allocation.desired != "stopped" or allocation.draining_since is None or allocation.run:
+        return False
+    if status is None or view.silent_since is not None or status.phase not in ("running", "stopping"):
+        return False
+    return not (status.is_grace_ending or status.frozen) and index.service_of(allocation).stop.streams_s > 0
 
 
 def _holds_requests(service: Service, scale: ScaleRecord | None) -> bool:
@@ -378,6 +390,8 @@ def _backends(replicas: _Replicas, endpoint: Endpoint, current: Service) -> tupl
         own = _old_endpoint(endpoint, spec, current)
         if own is None or view.status is None:
             continue  # the replica's revision had no such endpoint
+        if view.allocation.desired == "stopped" and not own.is_http:
+            continue  # only event streams keep such a replica in the routing
         own_protocol = _backend_protocol(own, endpoint)
         is_failing = keeps_requests(view, spec) and not view.status.is_overloaded
         backends.append(

@@ -6,7 +6,8 @@ are made here. They exist before the update, so that no connection is refused wh
 
 from collections.abc import Iterator, Sequence
 
-from zlayer.control.dispatch.unready_core import SUCCESSOR_WAIT_S, is_about_to_listen, is_running
+from zlayer.control.dispatch.unready_core import SUCCESSOR_WAIT_S, is_running
+from zlayer.control.replicas.readiness_core import is_about_to_listen
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Endpoint, Service
 from zlayer.model.edge.routing import Backend, Listener, Route

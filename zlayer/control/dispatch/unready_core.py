@@ -8,7 +8,8 @@ they have found each other. Public clients reach a replica that is not healthy o
 
 from collections.abc import Iterable, Sequence
 
-from zlayer.model.allocation import WAITS_FOR_VOLUME, AllocationView
+from zlayer.control.replicas.readiness_core import is_coming
+from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Service
 
 SUCCESSOR_WAIT_S = 120.0  # for each request: the old replica's grace period, and the start of a slow app
@@ -24,12 +25,6 @@ def is_running(view: AllocationView) -> bool:
     return status.attempt == allocation.attempt and status.phase == "running" and not status.frozen
 
 
-def is_about_to_listen(view: AllocationView) -> bool:
-    """Return whether a new replica does not listen yet, although the one before it did."""
-    is_silent = view.status is None or view.status.ports is None
-    return bool(view.allocation.expected_ports) and is_silent and _is_coming(view)
-
-
 def keeps_requests(view: AllocationView, service: Service) -> bool:
     """Return whether an unhealthy replica gets requests while none is healthy: it may be busy or in maintenance."""
     is_ejected = service.health.on_unhealthy == "eject" and not service.health.restarts_late
@@ -43,7 +38,7 @@ def is_being_replaced(views: Sequence[AllocationView]) -> bool:
     """
     replicas = [view for view in views if not view.allocation.run]
     staying = [view for view in replicas if _is_staying(view)]
-    return len(staying) < len(replicas) and (not staying or any(map(_is_coming, staying)))
+    return len(staying) < len(replicas) and (not staying or any(map(is_coming, staying)))
 
 
 def has_network(view: AllocationView, owners: Iterable[AllocationView]) -> bool:
@@ -90,13 +85,3 @@ def has_peers(service: Service, services: Iterable[Service]) -> bool:
 
 def _kind_of(service: Service) -> tuple[str, frozenset[int]]:
     return service.image.name, frozenset(endpoint.port for endpoint in service.endpoints)
-
-
-def _is_coming(view: AllocationView) -> bool:
-    """Return whether the replica is on its way to its first healthy state, and nothing has failed so far."""
-    allocation, status = view.allocation, view.status
-    if allocation.attempt > 1 or allocation.desired == "frozen" or view.silent_since is not None:
-        return False
-    if allocation.unplaced and not allocation.unplaced.startswith(WAITS_FOR_VOLUME):
-        return False
-    return status is None or (status.phase not in ("stopping", "stopped") and status.health in ("unknown", "starting"))

@@ -13,7 +13,7 @@ from typing import Literal
 import msgspec
 
 from zlayer.control.jobs.job_status_core import JobProgress
-from zlayer.control.replicas.readiness_core import is_due, is_healthy, is_ready, why_not_ready
+from zlayer.control.replicas.readiness_core import is_about_to_listen, is_due, is_healthy, is_ready, why_not_ready
 from zlayer.control.replicas.restart_core import is_given_up
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import AdaptiveScale, Dependency, Service
@@ -188,6 +188,8 @@ def _gate_of_service(dependency: Dependency, dependencies: Dependencies, waiting
     until = max(waiting_since, started_at) + dependency.timeout_s
     if not is_due(until, now, dependency.timeout_s):
         return Gate(state="waiting", why=f"waits until {name} {_HAS[condition]}", ask_at=until)
+    if condition == "started" and any(map(_is_running, target.views)):  # the new version may need no port
+        return Gate(why=f"{name} {_HAS[condition]}")
     text = f"{name} {_HAD_NOT[condition]} within {dependency.timeout_s:g} s"
     return _unmet_gate(dependency, f"{text}: {_describe_unready(target, dependencies.stats)}")
 
@@ -225,7 +227,9 @@ def _is_met(condition: str, target: Target, stats: Sequence[NodeStats]) -> bool:
     """One ready replica is enough: the service can be reached through it."""
     match condition:
         case "started":
-            return any(_is_running(view) for view in target.views)
+            # Until a successor listens, the proxy accepts its connections. A client that waits for the port, as
+            # wait-for-it.sh does, would continue too early.
+            return any(_is_running(view) and not is_about_to_listen(view) for view in target.views)
         case "healthy":
             return any(is_healthy(view) for view in target.views)
         case "ready":

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from zlayer.control.nodes.node_reports import NodeReports
-from zlayer.model.allocation import AllocationView
+from zlayer.model.allocation import WAITS_FOR_VOLUME, AllocationView
 from zlayer.model.deployment import Stop
 from zlayer.model.node import NodeStats
 
@@ -55,6 +55,22 @@ def available_at(view: AllocationView, min_healthy_time_s: float) -> float | Non
     if view.status.is_unconfirmed and not view.status.asleep:
         return None
     return view.status.healthy_since + min_healthy_time_s
+
+
+def is_coming(view: AllocationView) -> bool:
+    """Return whether the replica is on its way to its first healthy state, and nothing has failed so far."""
+    allocation, status = view.allocation, view.status
+    if allocation.attempt > 1 or allocation.desired == "frozen" or view.silent_since is not None:
+        return False
+    if allocation.unplaced and not allocation.unplaced.startswith(WAITS_FOR_VOLUME):
+        return False
+    return status is None or (status.phase not in ("stopping", "stopped") and status.health in ("unknown", "starting"))
+
+
+def is_about_to_listen(view: AllocationView) -> bool:
+    """Return whether a new replica does not listen yet, although the one before it did."""
+    is_silent = view.status is None or view.status.ports is None
+    return bool(view.allocation.expected_ports) and is_silent and is_coming(view)
 
 
 def drain_s(view: AllocationView, stop: Stop) -> float:

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from zlayer.config import RolloutLimits
+from zlayer.control.replicas.deploy_order_core import is_same_image
 from zlayer.model.allocation import AllocationView
 from zlayer.model.deployment import Deployment, Stop
 from zlayer.model.records import DeploymentRecord, RevisionRecord, RolloutRecord
@@ -145,3 +146,12 @@ def stop_of(service: str, record: DeploymentRecord, revisions: Mapping[int, Revi
         if service in revisions[number].spec.services:
             return revisions[number].spec.services[service].stop
     return Stop()
+
+
+def list_newer_services(record: DeploymentRecord, restored: RevisionRecord | None) -> tuple[str, ...]:
+    """Return the services that a roll-back has left with a later image. `restored`: the revision that it restores."""
+    if record.rolled_back_from is None or restored is None:
+        return ()
+    services, earlier = record.spec.services, restored.spec.services
+    names = sorted(services.keys() & earlier.keys())
+    return tuple(name for name in names if not is_same_image(services[name].image, earlier[name].image))

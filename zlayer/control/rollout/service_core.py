@@ -6,7 +6,7 @@ import msgspec
 
 from zlayer.control.replicas.dependencies_core import OPEN, Gate
 from zlayer.control.replicas.readiness_core import available_at, is_due, is_gone, is_healthy, is_ready
-from zlayer.control.rollout.startup_core import Others
+from zlayer.control.rollout.startup_core import Others, has_image_volume
 from zlayer.model.allocation import STATE_UNWRITTEN, AllocationView
 from zlayer.model.deployment import Service, Stop
 from zlayer.model.ids import NodeId
@@ -21,6 +21,7 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
     service: str
     revision: int  # of the deployment
     rolled_back_from: int | None = None
+    keeps_newer_image: bool = False  # the roll-back has left the service with the image that wrote its data
     spec: Service | None  # None: no longer declared, or the deployment is being deleted
     workload: str = ""  # fingerprint of `spec`
     stop: Stop = Stop()  # stop settings of `spec`, else of the last revision that had the service
@@ -46,8 +47,7 @@ class ServiceState(msgspec.Struct, frozen=True, kw_only=True):
         image declares. Ports on the node count, too."""
         if self.spec is None:
             return False
-        keeps_data = any(view.status is not None and view.status.keeps_data for view in self.views)
-        return self.spec.replaces_in_place or keeps_data
+        return self.spec.replaces_in_place or has_image_volume(self.views)
 
 
 class Groups:

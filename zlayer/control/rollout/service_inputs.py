@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from zlayer.control.replicas.dependencies_core import OPEN, Dependencies, Gate, evaluate_gate
 from zlayer.control.replicas.deploy_order_core import Order, with_order
-from zlayer.control.rollout.deployment_core import last_good, stop_of
+from zlayer.control.rollout.deployment_core import last_good, list_newer_services, stop_of
 from zlayer.control.rollout.deployment_snapshot import DeploymentSnapshot
 from zlayer.control.rollout.images_core import gate_of_images
 from zlayer.control.rollout.service_core import ServiceState
@@ -30,6 +30,7 @@ def state_of_service(snapshot: DeploymentSnapshot, name: str, watched_since: flo
         service=name,
         revision=record.revision,
         rolled_back_from=record.rolled_back_from,
+        keeps_newer_image=name in list_newer_services(record, snapshot.specs.get(record.restores or 0)),
         spec=spec,
         workload=fingerprint(spec) if spec is not None else "",
         stop=stop_of(name, record, snapshot.specs),
@@ -132,6 +133,8 @@ def rollout_event(state: ServiceState, rollout: RolloutRecord, now: float) -> De
         "done": "all replicas are ready",
         "rolled-back": "the earlier spec is running again",
     }
+    if state.keeps_newer_image:
+        texts["rolled-back"] = "the newer image keeps running, because it may have converted its data"
     return Decision(
         at=now,
         kind=kind,

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 
 from zlayer.control.rollout.deployment_core import FINISHED
-from zlayer.control.rollout.startup_core import has_data
+from zlayer.control.rollout.startup_core import may_convert_data
 from zlayer.model.allocation import AllocationView, Answer, find_ports
 from zlayer.model.deployment import Deployment, Service
 from zlayer.model.jobs import has_runs
@@ -79,9 +79,15 @@ def tolerated_s(answer: Answer, front: Service, changed: Sequence[Service]) -> f
     """Return how long a site may give a worse answer: an app may still load, or connect to its new database."""
     health = front.health
     if answer.is_missing:
-        return front.update.healthy_deadline_s / 2
-    may_start = answer.status in _STARTING or any(map(find_database, changed))
-    return max(_LEAST_S, may_start * (health.start_grace_s + health.interval_s * health.retries))
+        return front.update.start_wait_s
+    if answer.status not in _STARTING and not any(map(find_database, changed)):
+        return _LEAST_S
+    checks_s = max(_LEAST_S, health.start_grace_s + health.interval_s * health.retries)
+    return max(checks_s, front.update.start_wait_s) if _may_be_loading(answer) else checks_s
+
+
+def _may_be_loading(answer: Answer) -> bool:
+    return answer.is_missing or answer.status == HTTPStatus.SERVICE_UNAVAILABLE
 
 
 def describe_failure(
@@ -89,10 +95,13 @@ def describe_failure(
 ) -> SiteCheck:
     """Return the failed check. A rollback keeps each service with data, so it does not help if a server has some."""
     names = [service.name for service in changed]
-    writers = ", ".join(one.name for one in _list_servers(changed, views) if has_data(one, views.get(one.name, ())))
+    servers = _list_servers(changed, views)
+    writers = ", ".join(one.name for one in servers if may_convert_data(one, views.get(one.name, ())))
     text = f"{deployment}/{front}: {answer.text}, but {check.before} before the update of {', '.join(names)}"
     text += f". Nothing is rolled back, because {writers} may have changed data in a volume" * bool(writers)
     may_roll_back = not writers and all(service.update.auto_rollback for service in changed)
     undo = "" if may_roll_back else f"to go back: zlayer rollout undo {deployment}; "
     fix = f"zlayer logs {deployment}; {undo}if that answer is intended, give {front} `health: {{first_request: false}}`"
+    if _may_be_loading(answer):
+        fix += f"; if the app needs longer to start, raise `update.healthy_deadline` of {front}"
     return SiteCheck(before=check.before, failure=f"{text}. Try: {fix}", may_roll_back=may_roll_back)

@@ -5,7 +5,7 @@ database, is still starting. And nothing is rolled back while a new replica may 
 would have to work with a half-finished change.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -59,12 +59,23 @@ def has_crashed_since(view: AllocationView, moment: float) -> bool:
 
 def has_data(service: Service, views: Sequence[AllocationView]) -> bool:
     """Return whether the service writes to a volume or a host folder, or to a volume that its image declares."""
-    return bool(writable_places(service)) or any(view.status is not None and view.status.keeps_data for view in views)
+    return bool(writable_places(service)) or has_image_volume(views)
+
+
+def has_image_volume(views: Iterable[AllocationView]) -> bool:
+    """Return whether a replica writes to a volume that only its image declares."""
+    return any(view.status is not None and view.status.keeps_data for view in views)
+
+
+def may_convert_data(service: Service, views: Sequence[AllocationView]) -> bool:
+    """Return whether a new version may leave data that the earlier one cannot read. Versions that run side by side on
+    their volumes in each update already have to read each other's files."""
+    return has_image_volume(views) or (has_data(service, views) and not service.shares_data_with_successor)
 
 
 def is_data_changing(service: Service, current: Sequence[AllocationView], revision: int) -> bool:
     """Return whether a replica of `revision` may be changing its own data: it runs and is not healthy yet."""
-    return has_data(service, current) and any(
+    return may_convert_data(service, current) and any(
         view.allocation.revision == revision
         and view.status is not None
         and view.status.phase == "running"
@@ -96,7 +107,9 @@ def startup_of(
     done_at = rollout.progress_at if rollout is not None and is_finished else 0.0
     # A roll-back that another service causes waits until the records show whether this service has to stay
     known = max(good_revision, rollout.data_revision if rollout is not None else 0)
-    is_undecided = any(view.allocation.revision > known and _may_write(view, now) for view in current)
+    # Of shared volumes, only a new one stays, and only a replica that works has files in it
+    writers = current if may_convert_data(service, current) else list(filter(is_healthy, current))
+    is_undecided = any(view.allocation.revision > known and _may_write(view, now) for view in writers)
     changing = is_data_changing(service, current, revision) or (is_undecided and has_data(service, current))
     ready = [view.status.healthy_since or 0.0 for view in current if view.status is not None and is_ready(view, stats)]
     ready += [view.status.exit.at for view in current if view.is_completed and view.status and view.status.exit]

@@ -8,6 +8,7 @@ from zlayer.base.aio import Wakeup
 from zlayer.base.clock import Clock
 from zlayer.config import Config
 from zlayer.control.nodes.node_reports import read_reports
+from zlayer.control.rollout.deployment_core import list_newer_services
 from zlayer.control.scaling.load_core import Measurements, read_measurements
 from zlayer.control.status.status_core import (
     LOOPBACK,
@@ -288,9 +289,10 @@ class Deployments:
     def _observe(self, deployment: str) -> ObservedDeployment:
         record = self.record(deployment)
         key, tables, cache = record.spec.key, self._tables, self._cache
-        failed, reports = None, read_reports(cache, tables)
+        failed, restored, reports = None, None, read_reports(cache, tables)
         if record.rolled_back_from is not None:
             failed = cache.find(tables.revisions, *revision_key(key, record.rolled_back_from)).value
+            restored = cache.find(tables.revisions, *revision_key(key, record.restores or 0)).value
         return ObservedDeployment(
             record=record,
             scales=self._by_service(tables.scale).get(key, {}),
@@ -306,6 +308,7 @@ class Deployments:
             measurements=self._read_measurements(),
             host=self._host(),
             failed=failed.spec.services if failed is not None else {},
+            newer_services=list_newer_services(record, restored),
             dns_hosts=self._dns_hosts(),
             note=self._find_note(record),
             expires_at=self._find_expiry(record),

@@ -82,6 +82,7 @@ class ObservedDeployment(msgspec.Struct, frozen=True, kw_only=True):
     measurements: Measurements | None = None  # computed from `stats`; None: not computed yet
     host: str = LOOPBACK  # where people reach the nodes from outside
     failed: Mapping[str, Service] = {}  # services of the revision that failed and was rolled back
+    newer_services: tuple[str, ...] = ()  # see `DeploymentDetails`
     dns_hosts: Mapping[str, DnsHostRecord] = {}  # by host, of all deployments
     note: str = ""  # of the deploy that the current revision stems from
     expires_at: float | None = None  # of a preview
@@ -137,6 +138,7 @@ def _combine_services(observed: ObservedDeployment, services: Sequence[ServiceDe
         rolled_back_from=record.rolled_back_from,
         restores=record.restores,
         rolled_back_because=record.rolled_back_because,
+        newer_services=observed.newer_services,
         message=message,
         healthy_deadline_s=longest_start_s(record.spec.services)
         + max(
@@ -486,7 +488,8 @@ def _describe_endpoint(
     endpoint: Endpoint, host: str, address: VirtualAddress | None, outside: str, config: Config, connection: str
 ) -> EndpointView:
     """`outside`: where people reach the nodes."""
-    url, public_address, is_address_fixed = None, "", False
+    urls: list[str] = []
+    public_address, is_address_fixed = "", False
     if endpoint.is_public:
         default_port = config.https_port if endpoint.protocol == "https" else config.http_port
         port = endpoint.listen or default_port
@@ -496,15 +499,16 @@ def _describe_endpoint(
         address_shown = f"[{address_shown}]" if ":" in address_shown else address_shown
         public_address = f"{address_shown}:{port}"
         if endpoint.protocol in ("http", "https"):
-            named = next((host for host in endpoint.hosts if not host.startswith("*")), "".join(endpoint.hosts[:1]))
+            names = [name for name in endpoint.hosts if not name.startswith("*")] or endpoint.hosts[:1]
             port_part = "" if port == (443 if endpoint.protocol == "https" else 80) else f":{port}"
-            url = f"{endpoint.protocol}://{named or address_shown}{port_part}{endpoint.path}"
+            urls = [f"{endpoint.protocol}://{name}{port_part}{endpoint.path}" for name in names or [address_shown]]
     return EndpointView(
         name=endpoint.name,
         protocol=endpoint.protocol,
         port=endpoint.port,
         expose=endpoint.exposure,
-        url=url,
+        url=urls[0] if urls else None,
+        other_urls=tuple(urls[1:]),
         address=f"{address.address4}:{endpoint.port}" if address is not None else "",
         cluster_address=f"{host}:{endpoint.port}" if endpoint.for_cluster else "",
         public_address=public_address,

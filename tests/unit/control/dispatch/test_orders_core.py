@@ -167,6 +167,24 @@ def test_only_ready_replicas_get_requests_and_draining_ones_are_marked() -> None
     assert backends(given) == [("a1", 8080, False), ("c3", 8080, True), ("f6", 8080, True)]
 
 
+@pytest.mark.parametrize(
+    ("grace_s", "status", "is_kept"),
+    [
+        (180.0, {"phase": "running"}, True),
+        (180.0, {"phase": "stopping"}, True),
+        (180.0, {"phase": "stopping", "is_grace_ending": True}, False),
+        (180.0, {"phase": "stopped"}, False),
+        (10.0, {"phase": "running"}, False),
+    ],
+)
+def test_a_stopping_replica_keeps_its_streams_until_its_grace_ends(grace_s: float, status: dict, is_kept: bool) -> None:
+    service = msgspec.structs.replace(NEW, stop=Stop(grace_s=grace_s))
+    stopping = view("b2", service, 2, desired="stopped", draining_since=1.0)
+    stopping = msgspec.structs.replace(stopping, status=msgspec.structs.replace(stopping.status, **status))
+    found = backends(declared(view("a1", service, 2), stopping, service=service))
+    assert found[1:] == ([("b2", 8080, True)] if is_kept else [])
+
+
 def test_an_old_replica_is_reached_at_the_port_of_its_own_revision() -> None:
     given = declared(view("a1", OLD, 1), view("b2", NEW, 2))
     assert backends(given) == [("a1", 80, False), ("b2", 8080, False)]

@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from zlayer.model.deployment import CommandCheck, Endpoint, Health, ImageSpec, Service, TcpCheck
+from zlayer.model.deployment import CommandCheck, Endpoint, Health, ImageSpec, Service, TcpCheck, Update
 from zlayer.model.image import ImageCheck
-from zlayer.node.agent.health.docker_health_core import choose_health, list_listeners
+from zlayer.node.agent.health.docker_health_core import choose_health, list_listeners, listen_wait_s
 
 SSH = Endpoint(name="ssh", protocol="tcp", port=22, expose="public")
 SITE = Endpoint(name="site", protocol="https", port=3000, expose="public")
@@ -41,3 +41,8 @@ def test_times_come_from_the_file_the_image_or_docker() -> None:
 )
 def test_only_a_listener_for_other_containers_counts(row: str, listens: bool) -> None:
     assert bool(list_listeners(f"  sl  local_address rem_address   st\n   0: {row} 00000000:00000000\n")) is listens
+
+
+@pytest.mark.parametrize(("deadline_s", "wait_s"), [(300.0, 60.0), (40.0, 20.0)])
+def test_the_wait_for_a_port_never_makes_an_update_miss_its_deadline(deadline_s: float, wait_s: float) -> None:
+    assert listen_wait_s(replace(WEB, update=Update(healthy_deadline_s=deadline_s))) == wait_s

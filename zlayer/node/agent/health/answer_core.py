@@ -106,4 +106,4 @@ def _may_still_start(facts: AnswerFacts, service: Service) -> bool:
     if facts.status in STARTING_STATUSES and facts.running_s < tolerated_s:
         return True
     is_first_site = facts.is_broken_site and facts.revision == 1
-    return is_first_site and facts.running_s < min(3 * tolerated_s, service.update.healthy_deadline_s / 2)
+    return is_first_site and facts.running_s < min(3 * tolerated_s, service.update.start_wait_s)

@@ -33,6 +33,11 @@ def is_expected_to_listen(service: Service) -> bool:
     return service.like_docker and any(endpoint.protocol != "udp" for endpoint in service.endpoints)
 
 
+def listen_wait_s(service: Service) -> float:
+    """Return how long a server without a check counts as starting while it listens on no port."""
+    return min(LISTEN_WAIT_S, service.update.start_wait_s)
+
+
 def list_listeners(table: str) -> set[int]:
     """Return the ports in lines of /proc/net/tcp or tcp6 that listen for other containers. Databases listen on the
     loopback address while they create their files."""

@@ -14,11 +14,7 @@ from zlayer.model.records import decided
 from zlayer.node.agent.container.secret_values import OutputFilter
 from zlayer.node.agent.health import health_core
 from zlayer.node.agent.health.answer_core import RequestResult
-from zlayer.node.agent.health.docker_health_core import (
-    LISTEN_WAIT_S,
-    choose_health,
-    is_expected_to_listen,
-)
+from zlayer.node.agent.health.docker_health_core import choose_health, is_expected_to_listen, listen_wait_s
 from zlayer.node.agent.health.first_request import FirstRequestProbe
 from zlayer.node.agent.health.first_request_core import choose_endpoint, missing_answer
 from zlayer.node.agent.health.health_core import HealthProgress
@@ -257,9 +253,10 @@ class HealthWatch:
     async def _is_early(self) -> bool:
         """Return whether a server without a check has just started, and does not listen yet."""
         ran_s = self._services.clock.now() - self.progress.started_at
-        if self.progress.successes or self._allocation.run or not 0 <= ran_s < LISTEN_WAIT_S:
+        service = self._state.assignment.service
+        if self.progress.successes or self._allocation.run or not 0 <= ran_s < listen_wait_s(service):
             return False
-        is_server = bool(self._allocation.expected_ports) or is_expected_to_listen(self._state.assignment.service)
+        is_server = bool(self._allocation.expected_ports) or is_expected_to_listen(service)
         return is_server and not await asyncio.to_thread(read_ports, self._pid)
 
     async def _exec(self, argv: Sequence[str], timeout_s: float) -> tuple[int, str]:

@@ -572,7 +572,7 @@ class Replica:
         except NodeStateError as exc:  # a full disk must not prevent the stop
             log.warning("stop not written to disk", extra={"allocation": record.id, "why": str(exc)})
         try:
-            record.note_end(await self._services.runtime.stop(self.container, stop.signal, grace_s), cause, why)
+            record.note_end(await self._stop_container(grace_s), cause, why)
         except NotFoundError:
             record.note_end(None, cause or "gone", why)
         except ZlayerError as exc:
@@ -585,6 +585,13 @@ class Replica:
             await self._clean()
         finally:
             record.report()
+
+    async def _stop_container(self, grace_s: float) -> Exit:
+        reporting = asyncio.create_task(self._record.report_end_of_grace(), name="end of grace")
+        try:
+            return await self._services.runtime.stop(self.container, self.state.assignment.service.stop.signal, grace_s)
+        finally:
+            await cancel_and_wait(reporting)
 
     def _warn_of_kill(self) -> None:
         """Record an event if requests have waited for a replica that did not react to its stop signal."""

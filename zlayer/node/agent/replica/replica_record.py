@@ -53,6 +53,7 @@ class ReplicaRecord:
         # Has data in volumes that only the image declares: the next replica with this number must find it
         self.keeps_data = False
         self._databases: tuple[str, ...] = ()
+        self._is_grace_ending = False
         self._commands = 0  # that run in the container now
         self.is_routed = False  # the data plane has served a routing with this attempt
         self.routed_at: float | None = None  # set until the first request is reported
@@ -129,6 +130,7 @@ class ReplicaRecord:
             takes_direct=True,
             ports=state.ports,
             is_completed=self._is_completed,
+            is_grace_ending=state.phase == "stopping" and self._is_grace_ending,
         )
 
     @property
@@ -150,6 +152,14 @@ class ReplicaRecord:
     def _count_commands(self, change: int) -> None:
         self._commands += change
         if (self.state.phase, self.state.health) == ("running", "unhealthy"):
+            self.report()
+
+    async def report_end_of_grace(self) -> None:
+        """Report when the proxies have to close the event streams of a replica that gets its stop signal now."""
+        self._is_grace_ending = False
+        if streams_s := self.state.assignment.service.stop.streams_s:
+            await self._services.clock.sleep(streams_s)
+            self._is_grace_ending = True
             self.report()
 
     def note_databases(self, paths: tuple[str, ...]) -> None:
