@@ -13,12 +13,16 @@ import click
 if TYPE_CHECKING:  # importing records is slow, and the commands that print them import them anyway
     from zlayer.model.api import EndpointView, ServiceDetails
 
+_MAX_OTHER_URLS = 3  # in one line of a table; `zlayer status DEPLOYMENT` lists all
 _PROXIES = ("proxyjump", "proxycommand")  # with these, only another machine reaches the host
 
 
 def public_addresses(service: "ServiceDetails") -> list[str]:
-    """Return the URL of each public endpoint, or host:port where a browser cannot open it."""
-    return [address for endpoint in service.endpoints if (address := public_address(endpoint))]
+    """Return the URL of each public endpoint, or host:port where a browser cannot open it. The first few URLs of
+    further hosts follow."""
+    addresses = [address for endpoint in service.endpoints if (address := public_address(endpoint))]
+    others = [url for endpoint in service.endpoints for url in endpoint.other_urls]
+    return [*addresses, *others[:_MAX_OTHER_URLS]]
 
 
 def public_address(endpoint: "EndpointView") -> str:

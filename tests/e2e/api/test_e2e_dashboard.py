@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from rig.api.browser import Browser, browsing
 from rig.instance import ROOT, Instance
-from rig.specs import cached_service, deployment, service, web
+from rig.specs import cached_service, deployment, endpoint, service, web
 
 from zlayer.base.series_file import mean, write_minute
 
@@ -68,6 +68,24 @@ async def open_page(browser: Browser, link: str, place: str) -> None:
     assert "token" not in await browser.run("location.href")
     await browser.run(f"location.hash = {place!r}")
     await browser.until(IS_READ)
+
+
+async def test_a_laptop_shows_the_buttons_of_revisions_and_all_hosts(shared: Instance, tmp_path: Path) -> None:
+    hosts = endpoint(host=["one.test", "two.test"])
+    for word in ("a", "b"):
+        shared.deploy(deployment("shop", web=service("web:v1", endpoints=hosts, env={"NAME_" * 12: word * 150})))
+    broken = service("web:v1", endpoints=hosts, image={"name": f"127.0.0.1:3675/zlayer/web@sha256:{'0' * 64}"})
+    assert shared.deploy(deployment("shop", web=broken), check=False).returncode == 1
+    table = "document.querySelector('[aria-label=Revisions].scroll')"
+    with linked(shared) as link:
+        async with browsing(tmp_path) as browser:
+            await open_page(browser, link, "#/deployment/shop")
+            await browser.resize(1360, 768)
+            await browser.until(f"{table}?.querySelector('button')")
+            await browser.run(f"{table}.querySelectorAll('details').forEach(one => one.open = true)")
+            assert await browser.run(f"{table}.scrollWidth <= {table}.clientWidth")
+            await browser.run("location.hash = '#/service/shop/web'")
+            await browser.until("document.body.innerText.includes('two.test')")
 
 
 @pytest.mark.release

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from apps.images.publish import write_layout
+from rig import specs
 from rig.cli.docker_engine import DockerEngine
 from rig.cli.git import clone, commit_all
 from rig.cluster import cluster_of
@@ -353,3 +354,13 @@ services:
             "page",
             "page",
         ]
+
+
+def test_a_second_host_is_named_but_is_no_second_line_for_scripts(node: Instance, tmp_path: Path) -> None:
+    shop = ProjectFolder(node, tmp_path)
+    web = specs.service(endpoints=specs.endpoint(host=["one.test", "two.test"]))
+    shop.write({"zlayer.yaml": specs.deployment("shop", web=web)})
+    shipped = shop.type("ship")
+    assert (shipped.stdout, "also at   http://two.test:8080/" in shipped.stderr) == ("http://one.test:8080/\n", True)
+    for words in (("status",), ("status", "shop")):
+        assert "http://one.test:8080/ http://two.test:8080/" in shop.type(*words).stdout

@@ -65,6 +65,9 @@ class ShipReport:
             else f"unchanged {revision}"
         )
         click.echo(text + _describe_end(self._accepted), err=True)
+        endpoints = (endpoint for service in state.services for endpoint in service.endpoints)
+        if others := [url for endpoint in endpoints for url in endpoint.other_urls]:
+            click.echo(f"also at   {' '.join(others)}", err=True)  # scripts read one URL for each endpoint
         certified = certified_endpoints(self._client)
         for service in state.services:
             for address in working_addresses(service, certified):

@@ -87,7 +87,7 @@ function history(live, name) {
     found.some((one) => one.note) && { name: "Commit", cell: (one) => h("code", null, commitOf(found, one.revision)) },
     { name: "Created", kind: "short", cell: (one) => ago(one.created_at) },
     { name: "User", kind: "more", cell: (one) => one.by || "–" },
-    { name: "Reason", cell: (one) => one.why },
+    { name: "Reason", kind: "prose", cell: (one) => one.why },
     { name: "Changes", kind: "text", cell: changes },
     { name: "Actions", kind: "buttons", cell: (one) => one.is_good && !one.is_current && rollBack(live, name, one.revision) },
   ];

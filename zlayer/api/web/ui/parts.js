@@ -80,6 +80,10 @@ export function place({ url, public_address, is_address_fixed, cluster_address, 
     : h("code", null, shown || cluster_address || address);
 }
 
+// Links to an endpoint's further hosts.
+export const otherPlaces = ({ other_urls = [] }) =>
+  other_urls.map((url) => h("div", { key: url, class: "address" }, place({ url, is_address_fixed: true })));
+
 // The public addresses of a service.
 export const addresses = (one) =>
   one.endpoints

@@ -10,7 +10,20 @@ import { historyMarks, marks, readHistory, trafficFigures, usageFigures } from "
 import { age, ago, bytes, cores } from "./format.js";
 import { pathSection } from "./history.js";
 import { runFacts } from "./jobs.js";
-import { addresses, empty, errorNotice, facts, heading, link, loading, place, section, state, table } from "./parts.js";
+import {
+  addresses,
+  empty,
+  errorNotice,
+  facts,
+  heading,
+  link,
+  loading,
+  otherPlaces,
+  place,
+  section,
+  state,
+  table,
+} from "./parts.js";
 import { problemList } from "./problems.js";
 import { serviceState } from "./states.js";
 
@@ -116,7 +129,9 @@ function environment(found) {
 }
 
 function configuration(live, found, commit) {
-  const places = found.endpoints.map((one) => h("li", { key: one.name }, `${one.name}: `, place(one)));
+  const places = found.endpoints.map((one) =>
+    h("li", { key: one.name }, `${one.name}: `, place(one), otherPlaces(one)),
+  );
   return facts(
     [
       ["Image", h("code", null, found.image)],
