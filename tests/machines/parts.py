@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from machines.builder import build_on_server
 from machines.by_ssh import add_by_ssh
 from machines.disks import OLDEST
 from machines.hardened import follow_readme_on_hardened_server
@@ -149,4 +150,5 @@ PARTS: dict[str, Callable[[ServerPair], None]] = {
     "ssh": add_by_ssh,
     "readme": follow_readme,
     "hardened": follow_readme_on_hardened_server,
+    "builder": build_on_server,
 }

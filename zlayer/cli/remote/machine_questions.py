@@ -51,12 +51,13 @@ def offer_builds(setup: MachineSetup, cluster: ApiClient) -> None:
 
 
 def equip_builder(setup: MachineSetup, labels: dict[str, str]) -> None:
-    """Install buildah if the labels make the node a builder. A failure is a warning: the node works without."""
+    """Install and check buildah if the node's labels make it a builder. A failure is a warning: the node runs services
+    without buildah."""
     if may_build(labels):
         try:
             setup.install_buildah()
         except ZlayerError as exc:
-            click.echo(f"warning: buildah was not installed, so builds will fail: {printable(str(exc))}", err=True)
+            click.echo(f"warning: this node cannot build images: {printable(str(exc))}", err=True)
 
 
 def offer_messages_and_backups(cluster: ApiClient) -> None:

@@ -14,6 +14,7 @@ from typing import TypeVar
 
 import msgspec
 
+from zlayer.cli.remote.builder_script import EQUIP_BUILDER
 from zlayer.cli.remote.machine_core import INSPECT, PROCESSORS, Node, read_inspection
 from zlayer.cli.remote.release import SOURCE, Archive, ReleaseSource
 from zlayer.cli.remote.ssh_shell import SshShell
@@ -248,14 +249,8 @@ apt-get -o DPkg::Lock::Timeout=300 install -y --no-install-recommends etcd-serve
 """)
 
     def install_buildah(self) -> None:
-        """Install the program with which a node builds images."""
-        self._shell.run("""
-if command -v buildah; then exit 0; fi
-if command -v dnf; then exec dnf install -y buildah; fi
-export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
-apt-get update # the installation may succeed although one of the sources fails
-apt-get -o DPkg::Lock::Timeout=300 install -y --no-install-recommends buildah ca-certificates
-""")
+        """Install what the node needs to build images, and check it with a build."""
+        self._shell.run(EQUIP_BUILDER)
 
     def read_etcd_version(self) -> str:
         """Return the version of the machine's etcd, or of the one that `install_etcd` would add; empty: not known."""

@@ -88,13 +88,14 @@ def start_cluster(url: str, source: ReleaseSource, options: NodeOptions, context
             _install(setup, is_started=True)
         if options.labels:
             setup.label(options.labels)
-            equip_builder(setup, options.labels)
         with edit_contexts() as contexts:
             contexts.put(context_name, Context(hosts=hosts))
             contexts.use(context_name)
         end_logins(url)  # only a new login has the user's new group, and shows that later commands can log in
         with closing(ApiClient(transport_to((url,), "", ""))) as cluster:
-            _try_machine(setup, cluster, _read_name(cluster, context_name))
+            name = _read_name(cluster, context_name)
+            equip_builder(setup, cluster.get(node_path(name), NodeDetails).node.labels)
+            _try_machine(setup, cluster, name)
             _say(setup, f'ready. Context "{context_name}" leads there, by ssh')
             ask_for_terms(setup)
             offer_builds(setup, cluster)
@@ -242,7 +243,7 @@ def _update_member(
     if not setup.is_current:
         _install(setup, is_started=True)
         _await_ready(cluster, member.name)
-    equip_builder(setup, options.labels)
+    equip_builder(setup, member.labels | options.labels)
     if any(member.labels.get(label) != value for label, value in options.labels.items()):
         cluster.send("POST", node_path(member.name, "/labels"), LabelRequest(labels=dict(options.labels)), NodeDetails)
 
