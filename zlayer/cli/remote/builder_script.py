@@ -15,9 +15,11 @@ try_build() (
   mkdir -p "$folder/context/root" || exit 1
   cp -L --parents /bin/sh $(ldd /bin/sh | grep -o '/[^ ]*') "$folder/context/root" || exit 1
   printf 'FROM scratch\nCOPY root /\nRUN exit 0\n' >"$folder/context/Dockerfile"
+  limits=$(prlimit --nofile --nproc --noheadings --output RESOURCE,HARD |
+    awk '$2 != "unlimited" && $2 < 1048576 {print "--ulimit=" tolower($1) "=" $2 ":" $2}')
   HOME=$folder TMPDIR=$folder timeout -v -s KILL 300 unshare --pid --fork --kill-child --mount-proc --ipc \
     buildah --root "$folder/storage" --runroot "$folder/run" \
-    build --quiet --isolation chroot --format docker --layers "$folder/context"
+    build --quiet --isolation chroot --format docker --layers $limits "$folder/context"
 )
 """
 # buildah needs a network backend even for chroot isolation. That of Debian 13 accepts only netavark, but apt chooses

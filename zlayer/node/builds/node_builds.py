@@ -5,6 +5,7 @@ import contextlib
 import hashlib
 import logging
 import os
+import resource
 import shutil
 import tempfile
 import time
@@ -54,6 +55,7 @@ PASSED_VARIABLES = ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "http
 JOIN = 'while [ "$1" != -- ]; do echo $$ >"$1" || exit 1; shift; done; shift; exec "$@"'
 # A build sees no process of the node, and its mounts vanish with it.
 ISOLATION = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--ipc")
+_BUILDAH_LIMIT = 1 << 20  # the limit on open files and on processes that buildah sets for RUN
 _DETAILS_FILE = "details.json"  # the output of `buildah inspect`
 _DEMAND = Demand("the build", error=BuildFailedError)
 
@@ -99,7 +101,10 @@ class NodeBuilds:
         if not self._turn.locked():
             self._measure_limits()  # refuses before the context is sent
         if shutil.which("buildah") is None:
-            raise MissingToolError("the builder node has no buildah", fix="on that node: apt-get install -y buildah")
+            raise MissingToolError(
+                "the builder node has no buildah",
+                fix="on that node: apt-get install -y buildah; on Debian 13, also netavark",
+            )
         if self._accepted > MAX_WAITING:
             raise ConflictError(f"{MAX_WAITING} builds wait for this node already", fix="try again later")
         self._accepted += 1
@@ -282,7 +287,7 @@ def _build_words(folder: Path) -> list[str]:
     ignored = [_find_file(context, name) for name in names if os.path.lexists(context / name)]
     # In its default format, buildah ignores SHELL and ONBUILD
     words = ["build", "--isolation", "chroot", "--format", "docker", "--layers", "--iidfile", str(folder / ID_FILE)]
-    words += ["--platform", order.platform, "--file", str(dockerfile)]
+    words += ["--platform", order.platform, "--file", str(dockerfile), *_limit_words()]
     words += ["--ignorefile", str(ignored[0])] if ignored else []
     words += ["--target", order.target] if order.target else []
     for name, value in order.args.items():
@@ -290,6 +295,17 @@ def _build_words(folder: Path) -> list[str]:
     for name in order.secrets:
         words += ["--secret", f"id={name},src={_find_file(folder / SECRETS_FOLDER, name)}"]
     return [*words, str(context)]
+
+
+def _limit_words() -> list[str]:
+    """Return the options that keep buildah within this process's limits. With buildah 1.39, RUN fails if buildah
+    may not raise them, as on a server that is a container."""
+    words = []
+    for name, kind in (("nofile", resource.RLIMIT_NOFILE), ("nproc", resource.RLIMIT_NPROC)):
+        _, hard = resource.getrlimit(kind)
+        if hard != resource.RLIM_INFINITY and hard < _BUILDAH_LIMIT:
+            words.append(f"--ulimit={name}={hard}:{hard}")
+    return words
 
 
 def _find_file(folder: Path, name: str) -> Path:
