@@ -10,6 +10,7 @@ import base64
 import hashlib
 import json
 import runpy
+import subprocess
 import sys
 import tempfile
 import tomllib
@@ -22,6 +23,7 @@ VERSION = (ROOT / "zlayer" / "__init__.py").read_text("utf-8").partition('__vers
 PACKAGES = ("base", "cli", "client", "convert", "model", "spec")  # besides the modules directly in zlayer/
 DATA_SUFFIXES = {".json", ".typed", ".yaml"}
 RELEASE_FILES = ("release.json", "install.sh")  # of packaging/release/describe.py
+COMMIT_FILE = "commit.txt"  # in the wheel's metadata; zlayer/cli/remote/ci_client.py reads it
 LIBRARIES = {"click": "click", "cronsim": "cronsim", "msgspec": "msgspec", "rich": "rich", "yaml": "PyYAML"}
 LIBRARIES |= {"backports": "backports.zstd", "compression": "backports.zstd", "pyfastcdc": "pyfastcdc"}
 METADATA = """\
@@ -101,12 +103,27 @@ def build(folder: Path) -> Path:
     files[f"{info}/licenses/LICENSE"] = (ROOT / "LICENSE").read_bytes()
     files |= {f"{info}/METADATA": metadata.encode(), f"{info}/WHEEL": WHEEL.encode()}
     files[f"{info}/entry_points.txt"] = COMMANDS.encode()
+    if commit := _read_commit():
+        files[f"{info}/{COMMIT_FILE}"] = f"{commit}\n".encode()
     files[f"{info}/RECORD"] = _record(files, f"{info}/RECORD").encode()
     path = folder / f"zlayer_client-{VERSION}-py3-none-any.whl"
     with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as wheel:
         for name, content in files.items():
             wheel.writestr(name, content)
     return path
+
+
+def _read_commit() -> str:
+    """Return the checkout's commit; empty without git. pip records the commit only for a git URL, not for a folder."""
+    if not (ROOT / ".git").exists():  # git would find the repository of a folder above
+        return ""
+    try:
+        done = subprocess.run(
+            ["git", "-C", ROOT, "rev-parse", "--verify", "HEAD"], capture_output=True, text=True, timeout=30, check=True
+        )
+    except (OSError, subprocess.SubprocessError):
+        return ""
+    return done.stdout.strip()
 
 
 def _record(files: dict[str, bytes], own_path: str) -> str:

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
+from rig.cli.client_install import install_client
 from rig.instance import ROOT
 
 from zlayer import __version__
@@ -45,6 +46,16 @@ def test_pip_builds_a_client_that_knows_its_source(tmp_path: Path, monkeypatch: 
     assert (
         json.loads((tmp_path / "again" / "release.json").read_text())["archives"]["source"]["sha256"] == archive.sha256
     )
+
+
+def test_a_client_that_was_installed_from_a_folder_names_its_commit_for_ci_jobs(tmp_path: Path) -> None:
+    python = install_client(tmp_path).with_name("python")
+    code = "from zlayer.cli.remote.ci_client import choose_client; print(choose_client('https://git.example/z'))"
+    chosen = subprocess.run([python, "-I", "-c", code], cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    head = subprocess.run(
+        ["git", "rev-parse", "HEAD"], cwd=ROOT, check=True, capture_output=True, text=True, timeout=60
+    )
+    assert chosen.stdout == f"git+https://git.example/z@{head.stdout.strip()}#subdirectory=client\n", chosen.stderr
 
 
 def test_the_source_has_the_files_of_git_and_no_result_of_a_build() -> None:

@@ -18,6 +18,7 @@ from zlayer.errors import InvalidError
 WHEEL = "wheel"
 WHEEL_FOLDER = Path(".ci")
 _NOTES = ("INSTALLER", "REQUESTED", "direct_url.json", "uv_cache.json")
+_COMMIT_FILE = "commit.txt"  # written by packaging/client.py
 _CHECKOUT = Path(zlayer.__file__).parents[1]
 _URL = re.compile(
     r"(?:git\+)?(?P<url>(?:https?|ssh|git|file)://[^/\s]*/[\w./~+%-]+)(?:@(?P<commit>[\w./-]+))?", re.ASCII
@@ -53,6 +54,8 @@ def _find_commit() -> str:
     origin = json.loads((installed and installed.read_text("direct_url.json")) or "{}")
     if commit := origin.get("vcs_info", {}).get("commit_id"):
         return str(commit)
+    if installed and (recorded := installed.read_text(_COMMIT_FILE)):
+        return recorded.strip()
     raise InvalidError("this zlayer does not know its commit", fix="add it, or a tag: --client URL@COMMIT")
 
 
