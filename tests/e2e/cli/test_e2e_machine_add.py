@@ -150,6 +150,20 @@ def test_a_laptop_without_docker_lets_the_server_build(tmp_path: Path, laptop: L
 
 
 @pytest.mark.long
+def test_a_builder_whose_buildah_cannot_build_is_reported_by_each_add(tmp_path: Path, laptop: Laptop) -> None:
+    with Systemd(tmp_path, is_installed=False) as server:
+        laptop.connect(server, 1, "web-1")
+        added = laptop.add(f"root@{NET}.1", "--label", "builder=yes")
+        assert (added.code, "warning" in added.text) == (0, False), added.text
+        run(server, "mkdir -p /etc/containers; echo 'broken = [' >/etc/containers/containers.conf")
+        run(server, "rm -f /etc/apt/sources.list /etc/apt/sources.list.d/*")  # the server reaches no mirror
+        again = laptop.add(f"root@{NET}.1")
+        assert again.code == 0, again.text
+        assert re.search(r"warning: this node cannot build images: .*test build failed.*containers\.conf", again.text)
+        run(server, "! ls -d /var/lib/zlayer/test-build.*")
+
+
+@pytest.mark.long
 @pytest.mark.timeout(1200)
 def test_the_offer_and_the_advised_command_install_buildah(tmp_path: Path, laptop: Laptop) -> None:
     laptop.within_s = 400  # apt reads its lists
