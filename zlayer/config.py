@@ -325,6 +325,11 @@ class CertificateLimits(msgspec.Struct, frozen=True):
     ask_remembered: int = 10_000  # maximum number of remembered refusals
     max_on_demand: int = 10_000
     node_life_s: float = 30 * 86400.0  # lifetime of certificates by which nodes authenticate each other
+    retry_reached_s: tuple[float, ...] = (60.0, 600.0)  # the first pauses after a host has begun to reach the cluster
+    check_every_s: float = 15.0  # how often a host without a valid certificate is resolved and requested
+    check_timeout_s: float = 5.0  # for the DNS query, and again for the request
+    parallel_checks: int = 16
+    max_checked_hosts: int = 200  # each needs one of the 4,096 challenges that a proxy can serve
 
 
 LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"

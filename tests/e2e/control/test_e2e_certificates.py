@@ -122,9 +122,6 @@ def test_addresses_get_certificates_that_curl_accepts(instance: Instance, challe
         assert "https://[fd00::7]: browsers refuse its certificate: no public authority certifies" in done.stderr
         (root := instance.base / "root.pem").write_text(pebble.root_pem())
         for address in addresses:
-            if challenge == "tls-alpn-01":
-                instance.wait(lambda: certificate(instance, address).get("failures"), "HTTP-01 to fail", 40)  # noqa: B023
-                instance.zlayer("certificate", "renew", address)
             instance.wait(partial(is_issued, instance, address), "the certificate", 40)
             host = f"[{address}]" if ":" in address else address
             argv = ["curl", "-sSL", "--noproxy", "*", "--cacert", str(root), f"http://{host}:8080/version"]

@@ -25,6 +25,7 @@ from zlayer.model.deployment import Deployment, Endpoint, ImageSpec, Service
 from zlayer.model.ids import NodeId
 from zlayer.model.node import NodeStats
 from zlayer.model.records import DeploymentRecord, VirtualAddress
+from zlayer.model.security.certificate_records import ChallengeRecord
 from zlayer.model.security.certificates import NodeCertificates
 from zlayer.security.keys import KeyringFile
 from zlayer.store import SqliteStore, Tables, WatchCache
@@ -43,6 +44,13 @@ class ShiftedClock(SteadyClock):
         return super().now() + self.shift_s
 
 
+class UnknownHosts:
+    """Replaces the check of hosts, which would ask this machine's name server: DNS never answers."""
+
+    async def probe(self, challenge: ChallengeRecord) -> None:
+        del challenge
+
+
 class CertificateNode:
     """Use `running`. A second one with the same folder is the same server after a restart."""
 
@@ -57,7 +65,9 @@ class CertificateNode:
         self.cache = WatchCache(self.store, self.tables.watched, self.clock, config.store, config.loop)
         self.upstream = StoreUpstream(self.store, self.tables, self.cache, config)
         self.keys = KeyringFile(folder / "identity" / "sealing.keys")
-        self.certificates = Certificates(node, self.store, self.tables, self.cache, self.keys, self.clock, config)
+        self.certificates = Certificates(
+            node, self.store, self.tables, self.cache, self.keys, self.clock, config, probe=UnknownHosts()
+        )
         self.served = NodeCertificates()
         self.responder = Responder()
 

@@ -77,6 +77,13 @@ zone "{ZONE}" {{ type primary; file "zone"; update-policy {{ grant zlayer zonesu
         argv = ["dig", "+short", "+time=1", f"@{self.address}", host, "A"]
         return set(subprocess.run(self._enter(argv), capture_output=True, text=True, timeout=20).stdout.split())
 
+    def point(self, host: str, *addresses: str) -> None:
+        """Replace the A and AAAA records of a host."""
+        added = [f"update add {host} 5 {'AAAA' if ':' in address else 'A'} {address}" for address in addresses]
+        lines = [f"server {self.address}", f"zone {ZONE}", f"update delete {host}", *added, "send", ""]
+        argv = self._enter([need("nsupdate", "bind9-dnsutils"), "-y", f"hmac-sha256:{self.key_text()}"])
+        subprocess.run(argv, input="\n".join(lines), text=True, check=True, timeout=20)
+
     def __exit__(self, *error: object) -> None:
         if error and error[0] is not None:
             print(f"--- named\n{self.log.read_text()[-4000:]}")

@@ -111,7 +111,7 @@ class Pebble:
         self._dns_address = f"127.0.0.1:{dns}"
         now = time.time()
         certificate, key = create_authority("test web CA", now)
-        leaf = Authority(certificate, key).issue(self._names, now=now, life_s=86400)
+        leaf = Authority(certificate, key).issue(self._names, now=now, life_s=7 * 86400)
         self.ca_bundle = self._write("web-ca.pem", certificate)
         config = {
             "listenAddress": f"127.0.0.1:{port}",

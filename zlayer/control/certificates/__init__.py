@@ -1,7 +1,8 @@
 """Certificates from an ACME authority, from the cluster's own CA, or added by operators: issued, renewed and stored.
 
 Other packages call `certificates.Certificates`. `issuer` runs all background work: `orders` at the ACME authority,
-`cluster_authority`, `staples` (OCSP) and `renewal_info`. `secret_sealer` encrypts the secrets in the store.
+`host_checks` after failed orders, `cluster_authority`, `staples` (OCSP) and `renewal_info`. `secret_sealer` encrypts
+the secrets in the store.
 """
 
 from zlayer.control.certificates.certificates import Certificates

@@ -7,6 +7,8 @@ from zlayer.config import Config
 from zlayer.control.certificates.acme_account import AcmeAccount
 from zlayer.control.certificates.acme_process import Acme, AcmeProcess
 from zlayer.control.certificates.cluster_authority import ClusterAuthority
+from zlayer.control.certificates.host_checks import HostChecks
+from zlayer.control.certificates.host_probe import HostProbe, NetworkProbe
 from zlayer.control.certificates.inspection import inspect_chain
 from zlayer.control.certificates.issuer import STATE, Issuer
 from zlayer.control.certificates.key_distribution import KeyDistribution
@@ -45,6 +47,7 @@ class Certificates:
         clock: Clock,
         config: Config,
         acme: Acme | None = None,
+        probe: HostProbe | None = None,
     ) -> None:
         limits, settings = config.certificates, config.acme
         self._tables = tables
@@ -64,6 +67,7 @@ class Certificates:
         renewal_info = RenewalInfo(tables, cache, election, clock, settings, limits)
         approvals = Approvals(tables, clock, settings, limits)
         self._on_demand = OnDemand(tables, cache, approvals, clock, settings, limits)
+        probe = probe or NetworkProbe(config.http_port, limits)
         self._issuer = Issuer(
             tables,
             cache,
@@ -74,6 +78,7 @@ class Certificates:
             staples,
             renewal_info,
             approvals,
+            HostChecks(tables, cache, election, probe, clock, limits),
             clock,
             config,
         )

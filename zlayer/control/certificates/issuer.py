@@ -6,6 +6,7 @@ turn starts when an order ends, a deployment changes, or something is due. The d
 
 import asyncio
 import logging
+from functools import partial
 
 import msgspec
 
@@ -15,6 +16,7 @@ from zlayer.base.metrics import counter
 from zlayer.config import Config
 from zlayer.control.certificates.cluster_authority import SELF_SIGNED, ClusterAuthority
 from zlayer.control.certificates.desired_core import DesiredCertificate, desired_certificates
+from zlayer.control.certificates.host_checks import TOKEN, HostChecks
 from zlayer.control.certificates.on_demand import Approvals
 from zlayer.control.certificates.orders import WAITS_FOR_RECORDS, OrderFailed, Orders
 from zlayer.control.certificates.renewal_core import (
@@ -58,6 +60,7 @@ class Issuer:
         staples: Staples,
         renewal_info: RenewalInfo,
         approvals: Approvals,
+        host_checks: HostChecks,
         clock: Clock,
         config: Config,
     ) -> None:
@@ -70,6 +73,7 @@ class Issuer:
         self._staples = staples
         self._renewal_info = renewal_info
         self._approvals = approvals
+        self._host_checks = host_checks
         self._clock = clock
         self._config = config
         self._limits = config.certificates
@@ -104,13 +108,15 @@ class Issuer:
                 ("certificates", self._turn),
                 ("OCSP", self._staples.turn),
                 ("renewal information", self._renewal_info.turn),
+                ("host checks", partial(self._host_checks.turn, self._ordered_hosts, self._running)),
             ):
                 group.create_task(supervise(name, turn, self._clock, self._config.loop), name=name)
 
     async def _delete_old_challenges(self) -> None:
         """Delete the challenges of interrupted orders. A resumed order publishes its challenges again."""
         for record in (await self._tables.challenges.list()).items:
-            await self._tables.challenges.delete(record.key)
+            if record.value.token != TOKEN:  # HostChecks keeps or deletes its own
+                await self._tables.challenges.delete(record.key)
 
     # -- one turn --------------------------------------------------------------------------------------------------
 
@@ -127,10 +133,16 @@ class Issuer:
         wait_s = await self._authority.rotate_tickets() if desired else self._limits.resync_s
         await self._issue_cluster_certificates(desired)
         await self._delete_unneeded(desired)
-        if self._config.acme.agree_terms and not self._config.is_rehearsal:
-            hosts = sorted(certificate.name for certificate in desired.values() if certificate.by == "acme")
+        if hosts := self._ordered_hosts(desired):
             wait_s = min(wait_s, await self._start_orders(hosts))
         return wait_s
+
+    def _ordered_hosts(self, desired: dict[str, DesiredCertificate] | None = None) -> list[str]:
+        """Return the hosts whose certificates are ordered from the authority; none while ACME is off."""
+        if not self._config.acme.agree_terms or self._config.is_rehearsal:
+            return []
+        desired = self.needed_certificates() if desired is None else desired
+        return sorted(certificate.name for certificate in desired.values() if certificate.by == "acme")
 
     def needed_certificates(self) -> dict[str, DesiredCertificate]:
         """Return the certificates that the deployments need now, by id."""
@@ -204,7 +216,9 @@ class Issuer:
             if host.value.error.startswith(WAITS_FOR_RECORDS):
                 records = self._cache.find(self._tables.dns_hosts, name)
                 is_dns_retry |= records.mod_revision > host.mod_revision
-            current = msgspec.structs.replace(host.value, next_at=0.0) if is_dns_retry else host.value
+            current = host.value
+            if is_dns_retry:
+                current = msgspec.structs.replace(current, next_at=current.retry_after_at)
             step = next_step(current, certificate, self._config.acme.url, now, self._limits, self._seed)
             if isinstance(step, Later):
                 wait_s = min(wait_s, step.at - now)
@@ -311,5 +325,9 @@ class Issuer:
 
 
 def with_renewal_requested(host: HostRecord) -> HostRecord:
-    """Return the host's record after an operator's `renew`: due at once, despite earlier failures."""
-    return msgspec.structs.replace(host, renew_asked=True, next_at=0.0)
+    """Return the host's record after an operator's `renew`: due at once, despite earlier failures. If the authority
+    refuses that order, one with the next kind of challenge follows without a pause; a wildcard has only one kind."""
+    short_pauses_s = () if host.host.startswith("*") else (0.0,)
+    return msgspec.structs.replace(
+        host, renew_asked=True, next_at=0.0, retry_after_at=0.0, short_pauses_s=short_pauses_s
+    )

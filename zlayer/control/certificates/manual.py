@@ -114,10 +114,11 @@ class ManualCertificates:
             raise ConflictError(f"{host} was changed at the same time", fix="try again")
 
     async def repeat_failed_orders(self, hosts: Iterable[str]) -> None:
-        """End the pauses after the hosts' first failed orders. A record that the issuer changes meanwhile stays."""
+        """End the pauses after the hosts' failed orders. A record that the issuer changes meanwhile stays."""
+        now = self._clock.now()
         for host in hosts:
             stored = self._cache.find(self._tables.hosts, host)
-            if stored.value is not None and (record := after_deploy(stored.value, self._limits)) != stored.value:
+            if stored.value is not None and (record := after_deploy(stored.value, now)) != stored.value:
                 guards, put = (self._tables.hosts.compare(stored),), self._tables.hosts.op_put(host, record)
                 await self._write(guards, put, "certificate-renewal-asked", f"{host}: by a deploy")
 

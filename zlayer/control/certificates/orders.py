@@ -215,7 +215,7 @@ class Orders:
         result = await self._tables.store.txn((self._election.guard(),), puts)
         if not result.succeeded:
             raise ElectionLost
-        await self._wait_until_served(result.revision)
+        await wait_until_served(self._tables, self._cache, result.revision, self._limits.spread_timeout_s)
 
     @contextlib.asynccontextmanager
     async def _dns_records(self, host: Record[HostRecord], offered: list[OfferedChallenge]) -> AsyncIterator[None]:
@@ -252,26 +252,6 @@ class Orders:
 
     def _domains(self) -> tuple[str, ...]:
         return zones_of(key[0] for key in self._cache.snapshot(self._tables.secrets))
-
-    async def _wait_until_served(self, revision: Revision) -> None:
-        """Wait until the data plane of every live node has applied `revision`. Gives up after `spread_timeout_s`,
-        because the authority may contact a node that has."""
-        tables, cache = self._tables, self._cache
-        changed = cache.changed(tables.stats)
-        try:
-            async with asyncio.timeout(self._limits.spread_timeout_s):
-                await cache.reached(revision)
-                while True:
-                    pending_nodes = [
-                        record.value.node
-                        for record in cache.snapshot(tables.stats).values()
-                        if record.value.routing_revision < revision
-                    ]
-                    if not pending_nodes:
-                        return
-                    await changed.wait()
-        except TimeoutError:
-            log.warning("not every node serves the challenge yet", extra={"revision": revision})
 
     async def _finish_order(self, host: Record[HostRecord], order: OrderRecord) -> str:
         reply = await self._account.ask(
@@ -348,7 +328,20 @@ class Orders:
         offered: list[OfferedKind] = [*chosen]
         if self._find_zone(host.host):
             offered.insert(0 if host.host in auto_hosts(self._cache, self._tables) else len(offered), "dns-01")
-        return offered[host.failures % len(offered)]
+        return offered[(host.failures - host.first_challenge_after) % len(offered)]
+
+
+async def wait_until_served(tables: Tables, cache: WatchCache, revision: Revision, timeout_s: float) -> None:
+    """Wait until the data plane of every live node has applied `revision`. Gives up after `timeout_s`, because a
+    request for a challenge may reach a node that has."""
+    changed = cache.changed(tables.stats)
+    try:
+        async with asyncio.timeout(timeout_s):
+            await cache.reached(revision)
+            while any(record.value.routing_revision < revision for record in cache.snapshot(tables.stats).values()):
+                await changed.wait()
+    except TimeoutError:
+        log.warning("not every node serves the challenge yet", extra={"revision": revision})
 
 
 def _preferred_kind(order: OrderRecord) -> OfferedKind:

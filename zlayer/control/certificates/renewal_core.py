@@ -3,7 +3,8 @@
 A certificate is renewed when its authority asks for that, else when a third of its lifetime is left (half of a short
 lifetime). A random offset keeps certificates that were issued together from being renewed together. After a failure,
 the pause before the next attempt doubles up to a cap, and is never shorter than the authority's Retry-After. Attempts
-never stop, and the old certificate is served meanwhile.
+never stop, and the old certificate is served meanwhile. A deploy can end a pause, and so can a check of the host's
+addresses (host_checks_core.py).
 """
 
 import hashlib
@@ -12,10 +13,16 @@ from typing import Literal, TypeAlias
 import msgspec
 
 from zlayer.config import CertificateLimits
+from zlayer.control.certificates.refusals_core import (
+    SLOW_PAUSE_S,
+    early_order_at,
+    has_many_refusals,
+    may_order_early,
+    with_refusal,
+)
 from zlayer.model.security.certificate_records import CertificateRecord, HostRecord, IssuerState, OrderRecord
 
 SHORT_LIFE_S, SHORT_RENEW_AT = 10 * 86400.0, 1 / 2  # from Let's Encrypt's integration guide, "When to Renew"
-MAX_HASTENED = 3  # failures after which a deploy ends the pause: Let's Encrypt allows five in an hour for a host
 _PAUSE_JITTER = 0.1
 
 FailureKind: TypeAlias = Literal[
@@ -111,6 +118,8 @@ def after_failure(host: HostRecord, failure: Failure, now: float, limits: Certif
         first_s = limits.retry_refused_s if failure.kind in ("refused", "rate-limited") else limits.retry_first_s
         cap_s = limits.retry_unreachable_cap_s if failure.kind == "unreachable" else limits.retry_cap_s
         wait_s = _pause(first_s, host.failures, cap_s, seed, host.host)
+    if failure.kind == "refused":
+        host, wait_s = _after_refusal(host, wait_s, now)
     requested_s = min(failure.retry_after_s or 0.0, limits.retry_after_cap_s)
     return msgspec.structs.replace(
         host,
@@ -119,14 +128,26 @@ def after_failure(host: HostRecord, failure: Failure, now: float, limits: Certif
         failed_at=now,
         error=failure.message,
         next_at=now + max(wait_s, requested_s),
+        retry_after_at=now + requested_s if requested_s else 0.0,
     )
 
 
-def after_deploy(host: HostRecord, limits: CertificateLimits) -> HostRecord:
+def _after_refusal(host: HostRecord, regular_s: float, now: float) -> tuple[HostRecord, float]:
+    """Count a refusal. Return the record, and the pause in seconds that replaces the regular one."""
+    short_pauses_s = host.short_pauses_s
+    host = msgspec.structs.replace(with_refusal(host, now), short_pauses_s=short_pauses_s[1:])
+    if has_many_refusals(host):
+        return host, max(regular_s, SLOW_PAUSE_S)
+    if not short_pauses_s:
+        return host, regular_s
+    allowed_in_s = early_order_at(host, now, spare=1) - now
+    return host, min(regular_s, max(short_pauses_s[0], allowed_in_s))
+
+
+def after_deploy(host: HostRecord, now: float) -> HostRecord:
     """Return the host's record after a deploy of its site: the user may have opened the port or corrected the DNS
-    record, so a failed order is repeated at once. A longer pause that the authority has requested stays."""
-    longest_own_s = limits.retry_refused_s * 2.0 ** min(host.failures, MAX_HASTENED) * (1 + _PAUSE_JITTER) / 2
-    if not host.error or not 0 < host.failures <= MAX_HASTENED or host.next_at - host.failed_at > longest_own_s:
+    record, so a failed order is repeated at once, if the authority's limits allow that."""
+    if not host.error or has_many_refusals(host) or not may_order_early(host, now, spare=1):
         return host
     return msgspec.structs.replace(host, error="", next_at=0.0)
 

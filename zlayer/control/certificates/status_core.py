@@ -7,9 +7,11 @@ import msgspec
 from zlayer.base.units import format_days
 from zlayer.config import CertificateLimits
 from zlayer.control.certificates.desired_core import DesiredCertificate
+from zlayer.control.certificates.host_checks_core import describe_check
 from zlayer.control.certificates.inspection import covers_host
 from zlayer.control.certificates.renewal_core import renew_at
 from zlayer.model.api import CertificateState, CertificateView
+from zlayer.model.edge.address_hosts import address_of
 from zlayer.model.security.certificate_records import CertificateRecord, HostRecord, IssuerState
 
 _PRIVATE_ADDRESS = "no public authority certifies a private address; clients must trust `zlayer certificate ca`"
@@ -115,6 +117,8 @@ def _acme(
     error = host.error or (inputs.issuer.error if inputs.issuer is not None and host.order is None else "")
     is_due = view.source != "acme" or (view.next_at is not None and view.next_at <= now) or bool(host.error)
     if error and is_due and not inputs.acme_off:
+        if host.check is not None and address_of(host.host) is None:
+            error += f"; {describe_check(host.host, host.check)}"
         next_at = max(host.next_at, inputs.issuer.paused_until if inputs.issuer is not None else 0.0)
         state = "failing" if view.state in ("ok", "issuing", "self-signed") else view.state
         view = msgspec.structs.replace(view, state=state, message=error, is_only_expiry=False, next_at=next_at or None)

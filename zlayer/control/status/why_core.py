@@ -407,7 +407,8 @@ def _certificate_fact(certificate: CertificateView, owner: str) -> WhyFact:
         f"{certificate.name}: {certificate.state}{issuer}{f' ({certificate.message})' if certificate.message else ''}"
     )
     if certificate.state in _BAD_CERTIFICATES:
-        if certificate.source == "acme":
+        is_ordered = certificate.source == "acme" or certificate.next_at is not None or certificate.failures > 0
+        if is_ordered:
             fix, why = f"zlayer certificate renew {certificate.name}", certificate.message or certificate.state
         else:  # certificates of the cluster's own CA are renewed automatically
             fix = f"zlayer certificate add {certificate.name} --cert FILE --key FILE"

@@ -13,6 +13,7 @@ from zlayer.model.security.sealed import Sealed
 
 CertificateSource = Literal["acme", "self-signed", "manual"]
 ChallengeKind = Literal["http-01", "tls-alpn-01"]
+HostChange = Literal["", "moved", "reached"]  # the host got other addresses, or began to reach the cluster
 
 
 def place_of(store_key: str, field: str) -> str:
@@ -56,6 +57,15 @@ class OrderRecord(msgspec.Struct, frozen=True, kw_only=True):
     is_dns: bool = False  # prefers dns-01 to `challenge`, which older servers read
 
 
+class HostCheck(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a host points, as the server that issues certificates sees it."""
+
+    addresses: tuple[str, ...] = ()  # all addresses in DNS, sorted
+    foreign: tuple[str, ...] = ()  # addresses that no node has, and at which the cluster did not answer
+    silent: tuple[str, ...] = ()  # addresses of nodes at which the cluster did not answer
+    untried: tuple[str, ...] = ()  # foreign addresses to which the server has no route
+
+
 class HostRecord(msgspec.Struct, frozen=True, kw_only=True):
     """`certificates/hosts/HOST`: state of a host's ACME certificate. Written by the issuer."""
 
@@ -68,6 +78,15 @@ class HostRecord(msgspec.Struct, frozen=True, kw_only=True):
     renew_asked: bool = False  # an operator requested a renewal now, regardless of the expiry
     is_on_demand: bool = False  # requested by a client's handshake, and approved
     approved_at: float = 0.0  # when the ask URL last approved the host
+    retry_after_at: float = 0.0  # end of the pause that the CA has requested with the last failure
+    refusals: int = 0  # consecutive attempts that the CA refused, which count against its limits
+    refused_at: tuple[float, ...] = ()  # times of the last refusals, oldest first
+    short_pauses_s: tuple[float, ...] = ()  # replace the regular pauses after the next refusals
+    first_challenge_after: int = 0  # value of `failures` at which the kinds of challenges start with the first
+    check: HostCheck | None = None  # the last check; only for a host without a valid certificate
+    change: HostChange = ""  # a change that checks have found, and for which no order was brought forward yet
+    moved_order_at: float = 0.0  # when an order was last brought forward for each kind of change
+    reached_order_at: float = 0.0
 
 
 class ChallengeRecord(msgspec.Struct, frozen=True, kw_only=True):

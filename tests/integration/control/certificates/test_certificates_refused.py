@@ -4,6 +4,7 @@ import asyncio
 import json
 import math
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,8 +13,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from rig.control.certificate_node import QUICK, CertificateNode, config_for
 from rig.control.pebble import Pebble, free_ports
 
+from zlayer.config import CertificateLimits
 from zlayer.control.certificates.acme_messages import BeginOrder, Login
 from zlayer.control.certificates.acme_process import AcmeProcess
+from zlayer.control.certificates.host_checks import TOKEN
 from zlayer.control.certificates.orders import _create_csr
 from zlayer.security.keys.ca import private_pem
 
@@ -44,13 +47,17 @@ async def test_a_host_that_cannot_be_validated_reports_the_reason_and_is_retried
             assert "connection refused" in view.message.lower()
             assert node.shown(f"host/{HOST}")  # the certificate of the cluster's own CA
             await node.until(lambda: (node.view(HOST) or view).failures >= 2, "another try")
-            await node.until(lambda: not node.served.http_challenges, "the challenge to be taken away")
+            await node.until(
+                lambda: [one.token for one in node.served.http_challenges] == [TOKEN],
+                "the order's challenge to be taken away",
+            )
             await node.until(lambda: (node.view(HOST) or view).failures >= 3, "more tries")
             event_count = (await node.events()).count("certificate-failed")
             # events are written for failures 1, 2, 4, 8 …
             assert 2 <= event_count <= 1 + math.log2((node.view(HOST) or view).failures)
         async with CertificateNode(tmp_path, config_for(pebble)).running(pebble) as again:
             await again.until(lambda: again.is_issued(HOST), "the issued certificate")
+            await again.until(lambda: not again.served.http_challenges, "the check's challenge to be taken away")
             assert pebble.issued() == 1
 
 
@@ -67,6 +74,21 @@ async def test_after_a_failure_the_other_challenge_is_tried(tmp_path: Path) -> N
             log = pebble.log.read_text()
             assert log.count("Attempting to validate w/ HTTP") >= 1
             assert log.count("Attempting to validate w/ HTTP") < log.count("Starting 3 validations") * 3
+
+
+@pytest.mark.long
+async def test_one_renew_is_enough_if_only_one_kind_of_challenge_passes(tmp_path: Path) -> None:
+    """Behind a CDN, the order after a failure would use TLS-ALPN-01, which no CDN passes."""
+    with Pebble(tls=9) as pebble:
+        node = CertificateNode(tmp_path, config_for(pebble, CertificateLimits()))
+        node.responder.is_silent = True
+        async with node.running(SimpleNamespace(http=pebble.http, tls=0)):  # type: ignore[arg-type]
+            await node.declare(HOST)
+            await node.until(lambda: node.state(HOST) == "failing", "the failure")
+            node.responder.is_silent = False
+            await node.certificates.renew(HOST)
+            await node.until(lambda: node.is_issued(HOST), "the issued certificate")
+            assert pebble.orders() == 3
 
 
 @pytest.mark.long

@@ -231,10 +231,18 @@ def test_deploys_repeat_a_refused_order_but_stay_below_five_failures_in_an_hour(
     host, attempts = HOST, 0
     while action(host, None) == "issue":
         attempts += 1
-        host = after_deploy(after_failure(host, Failure(kind="refused", message="closed"), NOW, LIMITS, "seed"), LIMITS)
+        host = after_deploy(after_failure(host, Failure(kind="refused", message="closed"), NOW, LIMITS, "seed"), NOW)
     assert (attempts, action(host, None, NOW + 3600)) == (4, "later")
 
 
 def test_a_deploy_does_not_end_the_pause_that_the_authority_has_requested() -> None:
     host = after_failure(HOST, Failure(kind="rate-limited", message="wait", retry_after_s=3600), NOW, LIMITS, "seed")
-    assert after_deploy(host, LIMITS) == host
+    assert after_deploy(host, NOW) == host
+
+
+def test_a_deploy_ends_the_pause_after_a_day_of_failures() -> None:
+    host, at = HOST, NOW
+    while at < NOW + DAY_S:
+        host = after_failure(host, Failure(kind="refused", message="closed"), at, LIMITS, "seed")
+        at = host.next_at
+    assert action(after_deploy(host, at - 3600), None, at - 3600) == "issue"
