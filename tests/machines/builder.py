@@ -27,6 +27,8 @@ BARE_BUILDAH = """apt-get update -q
 apt-get install -qy --no-install-recommends buildah
 apt-get install -qy --no-install-recommends --download-only buildah ca-certificates netavark
 echo 'Acquire::Retries "0";' >/etc/apt/apt.conf.d/offline"""
+# On a busy machine, an emulated server starts a user's systemd so slowly that ssh's keepalives end the login.
+NO_USER_SESSIONS = "sed -i /pam_systemd/d /etc/pam.d/common-session"
 LAPTOP_PROGRAMS = ("ssh", "sh")  # all that zlayer finds on the laptop
 BUILD_STEP = 'RUN ["/bin/busybox", "sh", "-c", "echo -n built on the server >/www/index.html"]\n'
 
@@ -44,6 +46,7 @@ def build_on_server(servers: ServerPair) -> None:
         (terminal.home / "registry").mkdir()
         without_builder = f"PATH=~/.local/bin:{_link_programs(terminal.home / 'bin')}"
         with surroundings(terminal, servers.server, disk):
+            servers.server.run(NO_USER_SESSIONS)
             with step("machine add makes the server a builder"):
                 text = terminal.type(f"{without_builder} {add} --label builder=yes")
                 assert (READY in text, "warning" in text) == (True, False)
