@@ -26,7 +26,7 @@ from histories.steps import Step, has_moments
 from zlayer.model.storage.moments_core import format_utc
 
 STANDBY = {"plain": {}, "streaming": {"standby": {}}, "copied": {"standby": {"every": "1m"}}}
-ASKING = ("restore", "down", "rollout undo", "volume release", "volume move", "node lost", "node rm")
+ASKING = ("restore", "down", "rollout undo", "volume release", "volume move", "volume rm", "node lost", "node rm")
 QUIET_S = 200.0
 WRITE_S = 1.0
 # Faults that only the simulation has: all nodes here share one disk and one clock

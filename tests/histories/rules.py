@@ -10,6 +10,7 @@
    removed, and then at most one seed is left.
 7. No automatic action, such as a roll-back, leaves a service down that ran before it.
 8. After a command with exit code 0, the app's own login reads all acknowledged rows.
+9. The first advice is a command that a history can type, and no advice starts the service empty while it has a backup.
 """
 
 import asyncio
@@ -17,6 +18,7 @@ import re
 from collections.abc import Collection, Sequence
 from typing import NamedTuple, Protocol
 
+from histories.commands import UnknownAdviceError, list_advised
 from histories.steps import BRANCHES, Step
 
 WORKERS = ("node-2", "node-3", "node-4")
@@ -25,11 +27,6 @@ PREVIEW_ROW = 0  # what a preview's users write, after they have deleted all oth
 KEEP_S = 600.0  # of previews
 ACKNOWLEDGE_TRIES = 40  # then the database takes no writes
 MAX_COMMANDS = 7  # that an operator types until the service runs again
-_COMMAND = re.compile(
-    r"zlayer (node lost node-\d|node rm node-\d --force|volume release shop/(?:data|more)"
-    r"|restore(?: shop/db)?(?: --undo)?"
-    r"|volume move shop/data node-\d(?: --from-standby| --former \w+)?|volume move --cancel shop/data|start shop/db)"
-)
 
 
 class ViolationError(AssertionError):
@@ -158,6 +155,15 @@ class Run:
                 self._start(f"{step.action} shop")
             case "ship preview" | "down preview" | "renew seed" | "write to previews" | "expire previews":
                 await self._use_previews(step)
+            case "scale":
+                self._start("scale shop/db 1")
+            case "stop" | "start" | "restart":
+                self._start(f"{step.action} shop/db")
+            case "restore --all":
+                self._start(step.action)
+            case "volume rm":  # without --force, so it is refused while the service is deployed
+                if "there is no deployment" not in await self.world.read_advice() and not self._has_typed("down shop"):
+                    self._start("volume rm shop/data")
             case "backup":
                 self._start("backup create shop/db")
             case "restore" | "restore --undo":
@@ -314,6 +320,9 @@ class Run:
         elif line == "restore shop/db --undo" and former is not None:
             self._required = former
 
+    def _has_typed(self, start: str) -> bool:
+        return any(entry.startswith(f"$ zlayer {start}") for entry in self.log)
+
     def _is_typing(self, word: str) -> bool:
         begun = sum(entry.startswith(f"$ zlayer {word}") for entry in self.log)
         return begun > sum(entry.startswith(word) for entry in self.log)
@@ -406,12 +415,17 @@ class Run:
 
     async def _follow_advice(self) -> None:
         refusals, tried, followed = "", set(), dict[str, set[str]]()
+        rows = set(self.world.acknowledged)
+        is_given_up = self._has_typed("volume release") or self._has_empty_backup
+        has_backup = self._backup is not None and not is_given_up
         for _ in range(MAX_COMMANDS):
-            if await self.world.read_service() is not None:
+            if (found := await self.world.read_service()) is not None:
+                if has_backup and followed and not found & rows:
+                    raise ViolationError("9: the advice has started the service without its rows, despite a backup")
                 return
             advice = f"{refusals} {await self.world.read_advice()}"
             self.log.append(f"advice: {advice}")
-            lines = ["restore shop/db" if line == "restore" else line for line in _COMMAND.findall(advice)]
+            lines = read_commands(advice, "shop/db")
             lines[:0] = ["deploy streaming"] if "deploy the service with `standby: {}`" in advice else []
             # An undo is the user's own action. Its warning says to deploy the newer image again.
             if "later version" in advice and "rollout undo shop: done" in self.log:
@@ -441,6 +455,14 @@ class Run:
             await self._check()
         if await self.world.read_service() is None:
             raise ViolationError("4: the service does not run, and no advice helps")
+
+
+def read_commands(advice: str, service: str) -> list[str]:
+    """Return the commands in an advice about DEPLOYMENT/SERVICE. Raises ViolationError."""
+    try:
+        return list_advised(advice, service)
+    except UnknownAdviceError as exc:
+        raise ViolationError(f"9: {exc}") from exc
 
 
 def is_lasting(name: str) -> bool:

@@ -281,10 +281,7 @@ class SimulatedWorld:
             if wanted.desired == "running" and replica.status.phase in ("pulling", "creating"):
                 replica.status = _run_script(replica, fresh, now)
         elif wanted.run and wanted.desired == "running" and replica.status.phase == "pulling":
-            servers = list(node.running(wanted.deployment))  # the job `mask`
-            for server in servers:
-                server.folder.rows = {-abs(row) for row in server.folder.rows}
-            ended = ExitRecord(code=0 if servers else 1, at=now)
+            ended = ExitRecord(code=0 if _run_job(node, replica) else 1, at=now)
             replica.status = msgspec.structs.replace(fresh, phase="stopped", started_at=now, exit=ended)
         elif wanted.desired == "running" and replica.status.phase in ("pulling", "creating"):
             folders = [node.open(volume) for volume in replica.volumes]
@@ -348,6 +345,18 @@ class SimulatedWorld:
                 self._target.changes.committed_at[row] = self._clock.now()
                 for standby in self._find_standbys(replica.folder) if node.is_reached else ():
                     standby.rows |= replica.folder.rows
+
+
+def _run_job(node: Node, run: Replica) -> bool:
+    """Write to the job's volume; without one, it is the job `mask`. Return whether the run has succeeded."""
+    if run.service.volumes:
+        if (folder := node.open(run.volume)) is not None:
+            node.initialize(folder, run)
+        return folder is not None
+    servers = list(node.running(run.allocation.deployment))
+    for server in servers:
+        server.folder.rows = {-abs(row) for row in server.folder.rows}
+    return bool(servers)
 
 
 def _run_script(replica: Replica, fresh: AllocationStatus, now: float) -> AllocationStatus:

@@ -4,12 +4,13 @@ import asyncio
 import dataclasses
 import itertools
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 
-from histories.virtual_time import VirtualClock
+from histories.virtual_time import START, VirtualClock
 from zlayer.data.databases.logins_core import PRINT_VARIABLE
 from zlayer.data.standby.commits_core import READ_COMMAND
 from zlayer.data.standby.standby_core import (
@@ -29,11 +30,12 @@ from zlayer.model.storage.continuous import ChangeReport, Span
 from zlayer.model.storage.data import BackupContent, DataPart
 from zlayer.model.storage.former_data import NodeSurvey
 from zlayer.model.storage.histories_core import Base, BaseContent
-from zlayer.model.storage.host_folders import data_volume_names, is_host_folder
+from zlayer.model.storage.host_folders import data_volume_names, folder_key, is_host_folder
 from zlayer.model.storage.major_upgrades import Transferred
 from zlayer.model.storage.moments_core import Covering
 from zlayer.model.storage.volume_moves import FolderSummary, PassStart
 from zlayer.model.storage.volumes import VolumeKey, VolumeUse
+from zlayer.node.agent.data.snapshots_core import Snapshot
 from zlayer.node.runtime.protocol import ExecResult
 
 STEP_S = 0.2  # the way to a node, and the way back
@@ -77,7 +79,8 @@ class Replica:
 
     @property
     def volume(self) -> VolumeKey:
-        return (self.allocation.deployment.lower(), self.service.volumes[0].name)
+        deployment, mount = self.allocation.deployment.lower(), self.service.volumes[0]
+        return (deployment, mount.name) if mount.name else folder_key(deployment, mount, self.allocation.replica)
 
     @property
     def format(self) -> int:
@@ -342,6 +345,10 @@ class Node:
                 content = BackupContent(backup=backup, spec=request.spec)
                 snapshots |= {part.snapshot: (Folder(), content) for part in files} | {name: (saved, content)}
                 return [backup]
+            case "ListSnapshots":
+                return [[Snapshot(id=name, time=datetime.fromtimestamp(START, UTC)) for name in snapshots]]
+            case "ListBackups":  # the records of backups are never lost here
+                return [()]
             case "ReadBackup":
                 return [snapshots[work.snapshot][1]]
             case "RestoreVolume":
@@ -428,7 +435,7 @@ class Node:
                 return [result or ExecResult(0, self._run(replica.folder, work.argv).encode(), b"")]
             case "PullImage" | "CreateRepository" | "SaveState" | "CopyFiles" | "AddFiles" | "RemoveImages":
                 pass
-            case "CheckOrders" | "CheckSnapshots":
+            case "CheckOrders" | "CheckSnapshots" | "OpenRepository":
                 pass
             case _:
                 raise NotServedError("the node cannot do this yet", why=kind)

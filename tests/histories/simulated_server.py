@@ -4,30 +4,36 @@ import asyncio
 import contextlib
 import functools
 import json
-from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from datetime import datetime
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import yaml
 
+from histories.commands import RESTORE_ALL, find_request
 from histories.edits import MAX_FORMAT, SECRET, Parts, apply_edits
 from histories.memory_store import MemoryStore, Records
+from histories.routes import call_route
 from histories.rules import KEEP_S, WORKERS, Answer
 from histories.simulated_nodes import Node
+from histories.terminal import Terminal
 from histories.virtual_time import VirtualClock
 from zlayer.api.routes.losses import find_losses, require_confirmation
 from zlayer.base.aio import supervise
 from zlayer.config import Config, SpecLimits
 from zlayer.control import Admission, Decisions, Deployments, Secrets
+from zlayer.control.jobs.job_requests import JobRequests
 from zlayer.control.jobs.jobs import JobController
 from zlayer.control.nodes.cluster_nodes import ClusterNodes
 from zlayer.control.nodes.outages import OutageController
+from zlayer.control.problems.problems import Problems, ProblemSources
 from zlayer.control.replicas.restart import RestartController
 from zlayer.control.rollout.rollout import RolloutController
 from zlayer.control.scheduler import Scheduler
 from zlayer.control.status.why import Diagnostics
 from zlayer.data import (
+    Data,
     DataParts,
     NodeImages,
     build_data,
@@ -37,7 +43,6 @@ from zlayer.link import Nodes
 from zlayer.model.deployment import Deployment
 from zlayer.model.ids import NodeId
 from zlayer.model.security.secrets import SecretRequest
-from zlayer.model.storage.data import DataRestoreRequest
 from zlayer.node.runtime import LogLine
 from zlayer.security.keys.seal import new_key, seal, unseal
 from zlayer.spec import parse
@@ -93,6 +98,10 @@ environments:
     return parse(text, source="shop.yaml", limits=SpecLimits(), environment=environment, branch=branch).require()
 
 
+class CommandFailedError(ZlayerError):
+    """A command has exited with 1. The message is its output."""
+
+
 class _Sealer:
     def seal(self, secret: bytes, place: str):
         return seal(KEY, secret, place)
@@ -145,16 +154,8 @@ class Server:
             secrets=Secrets(tables, cache, _Sealer(), clock),
         )
         data = build_data(tables, admission, _StateBackups(), parts)
-        self.volumes, self.moves, self.standbys = data.volumes, data.moves, data.standbys
-        self.targets, self.backups, self.restores = data.backups.targets, data.backups, data.restores
-        self._seeds, self._moments, self.secrets = data.seeds, data.moments.restores, parts.secrets
-        self._deps = SimpleNamespace(
-            admission=admission, deployments=self.deployments, secrets=parts.secrets, data=data
-        )
+        self._connect(data)
         loops = data.loops(store)
-        self._cluster = ClusterNodes(*state, lambda *_: "")
-        decisions = Decisions(store, tables, clock, CONFIG.rollout, CONFIG.store)
-        self._why = Diagnostics(tables, cache, self.deployments, decisions, tuple, _nothing, clock, CONFIG, _nothing)
         turns = (
             Scheduler(store, *state).turn,
             OutageController(*state).turn,
@@ -167,6 +168,30 @@ class Server:
             *(loops[name] for name in ("continuous backups", "proofs of moments") if style.is_continuous),
         )
         self._tasks = {asyncio.create_task(supervise(turn.__qualname__, turn, clock, CONFIG.loop)) for turn in turns}
+
+    def _connect(self, data: Data) -> None:
+        """Create what the routes, `status` and `why` need."""
+        tables, cache, clock = Tables(self._store), self._cache, self._clock
+        self.data, self.secrets = data, data.parts.secrets
+        self.volumes, self.moves, self.standbys = data.volumes, data.moves, data.standbys
+        self.targets, self.backups, self.restores = data.backups.targets, data.backups, data.restores
+        self._seeds, self._cluster = data.seeds, ClusterNodes(tables, cache, clock, CONFIG, lambda *_: "")
+        self.deps = SimpleNamespace(
+            admission=self.admission,
+            deployments=self.deployments,
+            secrets=self.secrets,
+            data=data,
+            cluster_nodes=self._cluster,
+            jobs=JobRequests(tables, cache, clock, CONFIG),
+            nodes=data.parts.nodes,
+            node=SimpleNamespace(id=SERVER),
+        )
+        sources = ProblemSources(
+            certificates=tuple, state_backup=str, data=data.schedule.summary, standbys=data.standbys.list
+        )
+        self.problems = Problems(tables, cache, self.deployments, sources, clock)
+        decisions = Decisions(self._store, tables, clock, CONFIG.rollout, CONFIG.store)
+        self.why = Diagnostics(tables, cache, self.deployments, decisions, tuple, _nothing, clock, CONFIG, _nothing)
 
     async def work(
         self, node: str, work: object, chunks: AsyncIterator[bytes] | None = None
@@ -193,7 +218,7 @@ class Server:
     async def type(self, line: str) -> Answer:
         """Do what the API does for `zlayer LINE`."""
         revision = self._changes()
-        task = asyncio.create_task(self._call(line.split()))
+        task = asyncio.create_task(self.run(line))
         self._tasks.add(task)
         await asyncio.wait([task])
         if task.cancelled():
@@ -203,12 +228,12 @@ class Server:
         except ZlayerError as exc:
             is_refused = isinstance(exc, ConflictError | NotFoundError | InvalidError) and revision == self._changes()
             return Answer(False, str(exc), is_refused)
-        return Answer(True, result if line.startswith("ship") else "")
+        return Answer(True, result if isinstance(result, str) else "")
 
     async def explain(self) -> str:
         standbys = [f"{view.problem} {view.fix}" for view in (*self.standbys.list(), *self.volumes.standbys())]
         try:
-            why = await self._why.explain("shop/db")
+            why = await self.why.explain("shop/db")
         except NotFoundError as exc:
             return str(exc)
         return f"{' '.join(standbys)} {why.cause} {why.fix}"
@@ -218,27 +243,31 @@ class Server:
         tables = Tables(self._store)
         return [self._cache.newest_revision(table) for table in (tables.data_restores, tables.volume_moves)]
 
-    def _call(self, words: list[str]) -> Coroutine[Any, Any, object]:
-        calls = {
-            ("deploy",): lambda: self._admit(shop(words[1], self._style, edits=(*self._edits,))),
-            ("edit",): lambda: self._edit(*words[1:]),
-            ("rollout", "undo"): lambda: self.admission.undo("shop"),
-            ("down",): lambda: self.admission.delete(words[1]),
-            ("ship",): lambda: self._ship(words[1]),
-            ("start",): lambda: self.admission.start("shop", "db"),
-            ("backup",): lambda: self.backups.create("shop", "db"),
-            ("restore", "shop/db", "--undo"): lambda: self.restores.undo("shop", "db"),
-            ("restore", "shop/db", "--at"): lambda: self._moments.restore(
-                "shop", "db", datetime.fromisoformat(words[3]).timestamp(), DataRestoreRequest(is_beside=False)
-            ),
-            ("restore",): lambda: self.restores.restore("shop", "db", is_beside=False),
-            ("volume", "move", "--cancel"): lambda: self.moves.cancel(DATA),
-            ("volume", "move"): lambda: self._move(*words[3:]),
-            ("volume", "release"): lambda: self.volumes.release(words[2]),
-            ("node", "lost"): lambda: self.admission.give_up_node(words[2]),
-            ("node", "rm"): lambda: self._cluster.remove(words[2], is_forced=True),
-        }
-        return next(call for start, call in calls.items() if tuple(words[: len(start)]) == start)()
+    async def run(self, line: str) -> Any:
+        """Like `type`, but return the API's answer. Raises ZlayerError."""
+        match line.split():
+            case ["deploy", kind]:
+                return await self._admit(shop(kind, self._style, edits=(*self._edits,)))
+            case ["edit", kind, name]:
+                return await self._edit(kind, name)
+            case ["ship", branch]:
+                return await self._ship(branch)
+        if line == RESTORE_ALL:
+            return await self._restore_all()
+        request = find_request(line)
+        if at := request.body.get("at"):  # the command line reads the time
+            request = request._replace(body={**request.body, "at": datetime.fromisoformat(at).timestamp()})
+        answer = await call_route(self.deps, *request)
+        if request.method == "POST" and request.path.endswith("/move"):
+            await self._await_move(request.path)
+        return answer
+
+    async def _restore_all(self) -> str:
+        """Return what the command prints. Raises CommandFailedError if it exits with 1."""
+        terminal = Terminal(self.deps)
+        if not await terminal.restore_all():
+            raise CommandFailedError(terminal.printed.getvalue())
+        return terminal.printed.getvalue()
 
     async def _admit(self, spec: Deployment) -> int:
         return (await self.admission.admit(spec, generate=self.secrets.generate)).record.revision
@@ -246,7 +275,7 @@ class Server:
     async def _edit(self, kind: str, name: str) -> None:
         spec = shop(kind, self._style, edits=(*self._edits,), edit=name)
         await self.secrets.put(SECRET, SecretRequest(text="other", grant=("shop",)))
-        losses = await find_losses(self._deps, spec)
+        losses = await find_losses(self.deps, spec)
         require_confirmation(losses, accepts_losses=False, upgrades_data=False, is_undo=False)
         revision, deadline = await self._admit(spec), self._clock.now() + DEPLOY_S
         self._edits.append(name)
@@ -264,12 +293,8 @@ class Server:
             await self.admission.admit(preview)
         return " ".join(f"copied {report}" for report in copied.reports)
 
-    async def _move(self, node: NodeId, flag: str = "", former: str = "") -> None:
-        if flag == "--former":
-            await self.moves.start_from_former(DATA, node, former)
-        else:
-            await (self.moves.start_from_standby if flag else self.moves.start)(DATA, node)
-        while (move := self.moves.get(DATA)).state not in ("done", "failed", "cancelled"):
+    async def _await_move(self, path: str) -> None:
+        while (move := await call_route(self.deps, "GET", path)).state not in ("done", "failed", "cancelled"):
             await self._clock.sleep(2.0)
         if move.problem:
             raise ConflictError(move.problem, fix=move.fix)

@@ -50,6 +50,7 @@ _PREVIEW_ACTIONS: Sequence[tuple[str, int, Sequence[str]]] = (
     ("expire previews", 1, ("",)),
     ("renew seed", 3, BRANCHES),  # a backup, then a new preview
 )
+_OPERATOR_ACTIONS = ("scale", "stop", "start", "restart", "restore --all", "restore --all", "volume rm")
 _WAITS_S = (0.0, 0.3, 1.0, 2.5, 6.0, 17.0, 45.0, 45.0, 150.0)
 
 
@@ -65,7 +66,7 @@ def has_moments(steps: Sequence[Step]) -> bool:
 def make_history(seed: int) -> tuple[Step, ...]:
     """Return the history of a seed: a deploy, a backup, and three to eight random steps. Every third history also
     has a preview, and one to five further steps with previews. Another third has edits of the file, and half of the
-    rest has restores to moments."""
+    rest has restores to moments. Two of five also get up to three everyday commands of an operator."""
     chance = random.Random(seed)
     steps = [Step("deploy", chance.choice(("streaming", *KINDS))), Step("backup", "", 17.0)]
     for action, _, arguments in chance.choices(_ACTIONS, [one[1] for one in _ACTIONS], k=chance.randint(3, 8)):
@@ -88,6 +89,9 @@ def make_history(seed: int) -> tuple[Step, ...]:
             noted = chance.randint(2, min(4, len(steps)))
             steps.insert(noted, Step("moment", "", chance.choice(_WAITS_S)))
             steps.insert(chance.randint(noted + 1, len(steps)), Step("restore --at", "", chance.choice(_WAITS_S)))
+    if seed % 5 < 2:
+        for action in chance.choices(_OPERATOR_ACTIONS, k=chance.randint(1, 3)):
+            steps.insert(chance.randint(2, len(steps)), Step(action, "", chance.choice(_WAITS_S)))
     return tuple(steps)
 
 

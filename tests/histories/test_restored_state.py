@@ -27,7 +27,7 @@ class Recovery(SimulatedWorld):
     async def begin(self, kind: str) -> None:
         await self.start()
         await self.do(f"deploy {kind}")
-        await self.do("backup")
+        await self.do("backup create shop/db")
         self.saved = await self.read_service()
         await self.until(lambda: self.has_new_rows("home"), "rows that the backup lacks")
         if kind != "plain":
@@ -78,7 +78,7 @@ class Recovery(SimulatedWorld):
         record = (await self._tables.nodes.get(name)).value
         await self.cause("power off", name)
         await self.sleep(DEADLINE_S)
-        assert (await self.type(f"node rm {name}"))[0]
+        assert (await self.type(f"node rm {name} --force"))[0]
         await self.sleep(DEADLINE_S)
         assert not self._cache.snapshot(self._tables.volume_formers)
         await self._tables.nodes.put(name, record)
@@ -195,7 +195,7 @@ def test_a_regular_copy_no_longer_counts_after_the_removal_of_its_node() -> None
         for name in sorted({*WORKERS} - {world.places["home"]}):  # no node can take the next copy
             await world.cause("power off", name)
         await world.sleep(60.0)
-        assert (await world.type(f"node rm {world.places['standby']}"))[0]
+        assert (await world.type(f"node rm {world.places['standby']} --force"))[0]
         await world.until(lambda: not any(one.copied_at for one in world._server.volumes.copies()), "the copy's end")
 
     play("copied", story)

@@ -7,6 +7,7 @@
 5. The last backup from before a volume was emptied stays.
 6. A replaced recovery key opens nothing, except during a fork and for 7 days after a restore of the state.
 7. Each service keeps the backups that its own `keep` names.
+8. No command and no advice starts a service without the data that a backup has; see `hurry.py`.
 """
 
 import asyncio
@@ -20,6 +21,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from histories.recovery.apps import PARTS, WHOLE_APP, read_files
 from histories.recovery.buckets import Buckets, Repository
 from histories.recovery.machine import WRITERS, Machine
 from histories.recovery.site import Site, simulated_programs
@@ -29,7 +31,6 @@ from histories.recovery.story import (
     STEPS,
     SkippedError,
     Story,
-    read_files,
     read_rows,
     require,
     restore_all,
@@ -53,7 +54,7 @@ class History(NamedTuple):
     steps: tuple[str, ...]
     is_continuous: bool
     first_checked: int = 0  # the recoveries after earlier steps belong to a shorter history
-    has_app: bool = False  # two further services share a volume
+    app: tuple[str, ...] = ()  # the services besides the database
     seed: int = 0
 
 
@@ -69,14 +70,14 @@ class Loss(NamedTuple):
     is_reported: bool  # the server has reported a fork at this target
     least: set[int]
     most: set[int]
-    files: set[int]
+    files: dict[tuple[str, ...], set[int]]
 
 
 def list_pairs() -> list[History]:
     """Return each step alone, and all ordered pairs, with and without a continuous backup."""
     orders = (steps for length in (1, 2) for steps in itertools.product(STEPS, repeat=length))
     return [
-        History(steps, is_continuous, len(steps) - 1, "upload" in steps)
+        History(steps, is_continuous, len(steps) - 1, WHOLE_APP if "upload" in steps else ())
         for steps in orders
         for is_continuous in (False, True)
     ]
@@ -84,7 +85,12 @@ def list_pairs() -> list[History]:
 
 def make_history(seed: int) -> History:
     """Return a random history. Days pass at its end, because most deletions wait for a week."""
-    return History((*[ANY] * random.Random(seed).randint(3, 6), "days_pass"), bool(seed % 2), 2, seed % 4 > 1, seed)
+    chance = random.Random(seed)
+    steps = [ANY] * chance.randint(3, 6)
+    if seed % 3 == 0:
+        steps[chance.randrange(len(steps))] = chance.choice(("hurried_recovery", "hurried_recovery", "lose_worker"))
+    parts = chance.sample(PARTS, chance.randint(1, len(PARTS))) if seed % 4 > 1 else []
+    return History((*steps, "days_pass"), bool(seed % 2), 2, tuple(name for part in parts for name in part), seed)
 
 
 def _choose_steps(history: History, story: Story) -> Iterator[tuple[int, str]]:
@@ -123,7 +129,8 @@ def run(work):
 
 
 async def _play(history: History, buckets: Buckets, folder: Path, done: list[str]) -> list[Loss]:
-    story, losses = Story(buckets, folder, is_continuous=history.is_continuous, has_app=history.has_app), []
+    story = Story(buckets, folder, is_continuous=history.is_continuous, app=history.app, seed=history.seed)
+    losses: list[Loss] = []
     await story.begin()
     for number, name in _choose_steps(history, story):
         try:
@@ -156,7 +163,7 @@ async def _play(history: History, buckets: Buckets, folder: Path, done: list[str
 
 
 def _is_good(story: Story) -> bool:
-    return story.site.control.data.schedule.summary().good == 1 + len(WRITERS) * story.has_app
+    return story.site.control.data.schedule.summary().good == 1 + len(story.app)
 
 
 def _check_status(story: Story) -> None:
@@ -234,5 +241,5 @@ async def _recover(loss: Loss, buckets: Buckets, folder: Path) -> None:
     await restore_all(site)
     rows = await read_rows(site)
     require(loss.least <= rows <= loss.most, f"{len(loss.least - rows)} rows missing, {len(rows - loss.most)} wrong")
-    require(read_files(site) == loss.files, "the shared volume has other files")
+    require(read_files(site) == loss.files, "the app has other files")
     await site.stop()

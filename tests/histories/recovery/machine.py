@@ -20,6 +20,7 @@ from zlayer.model.image import ImageConfig
 from zlayer.model.storage.continuous import ChangeReport, ChangeTarget, continuous_policy
 from zlayer.model.storage.data import DataBackup, DataPart, DumpLoaded, Repository
 from zlayer.model.storage.histories_core import BASE_FILE, PIECE_FILE, Base, BaseContent, Piece
+from zlayer.model.storage.host_folders import SLASH, with_named_folders
 from zlayer.model.storage.major_upgrades import DataFolder, DataFolders, Transferred
 from zlayer.model.storage.replication_slots import backup_slot
 from zlayer.node.agent import NodeData
@@ -31,8 +32,14 @@ from zlayer.node.agent.data.restic import Restic
 from zlayer.node.agent.data.snapshots_core import backup_tags
 
 PGDATA = "/var/lib/postgresql/data"
-MEDIA = ("shop", "media")
-WRITERS = ("app", "worker")  # of `MEDIA`
+HOST_FOLDER = "/nonexistent/zlayer-history"  # a restore of the state looks for it on the real disk
+WRITERS = ("app", "worker")
+# The parts of an app besides its database, each with the key of its data
+FILES = {
+    **dict.fromkeys((*WRITERS, "late"), ("shop", "media")),  # `late` is added during a recovery
+    "report": ("shop", "reports"),  # a job
+    "uploads": ("shop", HOST_FOLDER.replace("/", SLASH)),
+}
 FIRST_MAJOR = 17  # that of `Folder.format` 0
 RECORD_BYTES = 32  # of a row in the log. A row is its time in microseconds
 _REAL_CALLS = {
@@ -54,8 +61,8 @@ class DumpSave:
 
     async def run(self) -> DataBackup:
         backup, content = self._request.backup, msgspec.json.encode(self._folder)
-        method = "files" if backup.method == "files" or backup.service in WRITERS else "postgres"
-        name = self._request.spec.volumes[0].name
+        method = "files" if backup.method == "files" or backup.service in FILES else "postgres"
+        name = with_named_folders(self._request.spec).volumes[0].name
         async with self._restic.save("data", backup_tags(backup, method)) as saving:
             await saving.write(content)
             parts = (DataPart(name=name, file="data", read_bytes=1, snapshot=(await saving.finish_saving()).snapshot),)
@@ -130,7 +137,7 @@ class Machine(Node):
 
     def running(self, deployment: str) -> Iterator[Replica]:
         """Yield the running databases."""
-        return (replica for replica in super().running(deployment) if replica.service.name not in WRITERS)
+        return (replica for replica in super().running(deployment) if replica.service.name not in FILES)
 
     def end_uploads(self, *, of_running: bool) -> None:
         for name, (replica, _, task) in list(self._uploads.items()):
@@ -157,7 +164,7 @@ class Machine(Node):
     async def _answer(self, kind: str, work: Any, chunks: AsyncIterator[bytes] | None) -> list[object]:
         match kind:
             case "SaveData":
-                volume = ("shop", work.request.spec.volumes[0].name)
+                volume = FILES.get(work.request.spec.name, ("shop", "data"))
                 folder = self._find_replica(work).folder if work.place.allocation else self._find(volume)
                 answer = await self.data.save(folder, work.request)
             case "RestoreData":
@@ -169,6 +176,16 @@ class Machine(Node):
                 saved, answer = await self._read(work.repository, work.part.snapshot, "data"), None
                 if kind == "RestoreVolume":
                     self.open(work.volume).fill_from(saved)
+            case "FindFillable":
+                answer = [key for key in work.volumes if work.overwrites or not self._has_files(key)]
+            case "StageFolder":
+                await self.data.open_repository(work.repository)
+                self.folders[work.volume, "staged"] = await self._read(work.repository, work.part.snapshot, "data")
+                answer = None
+            case "FinishFolder":
+                staged, answer = self.folders.pop((work.volume, "staged"), None), False
+                if staged is not None and work.former:
+                    self.open(work.volume).fill_from(staged)
             case "LoadDump":
                 self.replicas[work.new.allocation].folder.rows = {int(chunk) async for chunk in chunks}
                 answer = DumpLoaded(found="1 table")
@@ -196,6 +213,9 @@ class Machine(Node):
             case _:
                 return []
         return [answer]
+
+    def _has_files(self, key: tuple[str, ...]) -> bool:
+        return bool(self.folders.get((key, ""), Folder()).system_id)
 
     def _list_data(self, volumes: Sequence[tuple[str, ...]]) -> Iterator[DataFolder]:
         for key in volumes:

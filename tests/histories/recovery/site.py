@@ -24,8 +24,9 @@ from histories.virtual_time import VirtualClock
 from zlayer.api.routes import data as routes
 from zlayer.base.aio import supervise
 from zlayer.config import Config
-from zlayer.control import Admission, ClusterNodes, Deployments, Secrets
+from zlayer.control import Admission, Deployments, Secrets
 from zlayer.control.dispatch import StoreUpstream
+from zlayer.control.jobs.jobs import JobController
 from zlayer.control.nodes.outages import OutageController
 from zlayer.control.replicas.restart import RestartController
 from zlayer.control.rollout.rollout import RolloutController
@@ -35,6 +36,7 @@ from zlayer.link import Nodes
 from zlayer.model.cluster import ClusterIdentity
 from zlayer.model.editions import KNOWN, EditionRecord
 from zlayer.model.node import NodeRecord
+from zlayer.model.storage.host_folders import is_host_folder
 from zlayer.security.keys import KeyringFile, SealingKey
 from zlayer.store import CLUSTER, Put, Tables, WatchCache
 
@@ -101,8 +103,7 @@ class Control(Server):
         tables, ring = Tables(store), KeyringFile(own.paths.sealing_keys).load()
         state = (tables, cache, clock, CONFIG)
         self.admission, self.deployments = Admission(store, *state), Deployments(*state)
-        self.secrets, self.cluster = Secrets(tables, cache, ring, clock), ClusterNodes(*state, lambda *_: "")
-        self.calls = calls = Nodes(SERVER, functools.partial(self.work, SERVER), None, self)
+        calls = Nodes(SERVER, functools.partial(self.work, SERVER), None, self)
         parts = DataParts(
             cache=cache,
             clock=clock,
@@ -111,24 +112,24 @@ class Control(Server):
             nodes=calls,
             images=NodeImages(calls, None, None),
             sealer=ring,
-            secrets=self.secrets,
+            secrets=Secrets(tables, cache, ring, clock),
             later_backups_mark=own.paths.later_backups if own.paths.later_backups.exists() else None,
         )
         backups = Backups(tables, cache, ring, clock, own.config, SERVER, SERVER)
-        self.data = data = build_data(tables, self.admission, backups, parts)
-        self.restores, self.backups, self.moves, self._seeds = data.restores, data.backups, data.moves, data.seeds
+        self._connect(data := build_data(tables, self.admission, backups, parts))
         turns = (
             Scheduler(store, *state).turn,
             OutageController(*state).turn,
             RolloutController(store, tables, cache, self.admission, clock, CONFIG).turn,
             RestartController(store, *state).turn,
+            JobController(*state).turn,
             *(turn for name, turn in data.loops(store).items() if name in _LOOPS),
         )
         self._tasks = {asyncio.create_task(supervise(turn.__qualname__, turn, clock, CONFIG.loop)) for turn in turns}
 
     async def call(self, route: str, *arguments: object) -> Any:
         """Call a function of the API."""
-        return await getattr(routes, route).fn(*arguments, self, None)
+        return await getattr(routes, route).fn(*arguments, self.deps, None)
 
 
 class Site(SimulatedWorld):
@@ -143,7 +144,7 @@ class Site(SimulatedWorld):
         """Do what `zlayer backup restore` does with a target's address, or with a file."""
         paths = self.machine.paths
         shutil.rmtree(paths.volumes, ignore_errors=True)
-        for volume in (volume for volume, purpose in self.machine.folders if not purpose):
+        for volume in (key for key, purpose in self.machine.folders if not (purpose or is_host_folder(key))):
             paths.volumes.joinpath(*volume, "PG_VERSION").mkdir(parents=True)
         with tempfile.TemporaryDirectory(dir=paths.run) as folder:
             file, target = (

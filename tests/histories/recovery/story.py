@@ -1,67 +1,34 @@
 """The steps of an operator. A step raises SkippedError if zlayer rightly refuses it."""
 
 import asyncio
-import functools
 import itertools
 import random
 import shutil
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 
+from histories.commands import RESTORE_ALL
+from histories.recovery.apps import find_database, read_files, shop
 from histories.recovery.buckets import Buckets
-from histories.recovery.machine import MEDIA, PGDATA, WRITERS, Machine
+from histories.recovery.hurry import Hurry
+from histories.recovery.machine import FILES, Machine
 from histories.recovery.site import Site
 from histories.rules import ViolationError
 from histories.simulated_nodes import Folder
 from histories.simulated_server import DATA, SERVER
 from histories.virtual_time import VirtualClock
-from zlayer.api.routes.major_upgrades import undo_last_upgrade, upgrade_data
-from zlayer.config import SpecLimits
-from zlayer.control import CallerLimits
+from zlayer.api.routes.major_upgrades import upgrade_data
 from zlayer.data import Author
-from zlayer.data.volumes.lost_data import is_waiting
 from zlayer.errors import ConflictError, NotFoundError
-from zlayer.link.work import RemoveVolume
-from zlayer.model.deployment import Deployment
-from zlayer.model.storage.data import DataRestored, DataRestoreRequest, TargetRequest
+from zlayer.model.storage.data import DataRestoreRequest, TargetRequest
 from zlayer.security.keys import SealingKey
-from zlayer.spec import parse
 
 DAY_S = 86400.0
-EVERY_S = 10.0
 CATCH_UP_S = 25.0  # an interval of the continuous backup, and an upload
 
 
 class SkippedError(Exception):
     """The step is not possible now."""
-
-
-@functools.cache
-def shop(service: str, image: str, more: str, *, is_continuous: bool, has_app: bool = False) -> Deployment:
-    continuous = f", continuous: {{every: {EVERY_S:.0f}s, keep: 1d}}" * is_continuous
-    text = f"""\
-version: v1
-deployment: shop
-services:
-  {service}:
-    image: {{name: "{image}"}}
-    endpoints: [{{name: sql, protocol: tcp, port: 5432}}]
-    env: {{POSTGRES_PASSWORD: word}}
-    volumes: [{{name: data, target: {PGDATA}}}]
-    update: {{min_healthy_time: 0s}}
-    backup: {{keep: {{daily: 1, weekly: 0, monthly: 0}}, proof: {{every: never}}{continuous}}}
-    {more}
-"""
-    for name in WRITERS if has_app else ():
-        text += f"""\
-  {name}:
-    image: {{name: "app:1"}}
-    volumes: [{{name: media, target: /media}}]
-    placement: {{nodes: [{SERVER}]}}
-    update: {{min_healthy_time: 0s}}
-    backup: {{keep: {{daily: 100}}, proof: {{every: never}}}}
-"""
-    return parse(text, source="shop.yaml", limits=SpecLimits()).require()
 
 
 async def until(condition: Callable[[], object], what: str) -> None:
@@ -77,45 +44,29 @@ def require(condition: object, what: str) -> None:
         raise ViolationError(what)
 
 
-def service_of(site: Site) -> str:
-    deployed = site.cache.find(site.tables.deployments, "shop").value
-    require(deployed, "the deployment is missing")
-    return next(name for name in deployed.spec.services if name not in WRITERS)
-
-
 async def read_rows(site: Site) -> set[int]:
     await until(site._find_serving, "the database")
     return await site.read_service()
 
 
-def read_files(site: Site) -> set[int]:
-    return site.machine.folders.get((MEDIA, ""), Folder()).rows
-
-
-async def restore_all(site: Site) -> DataRestored | None:
-    """Do what `zlayer restore --all` does, and what it advises for a volume whose worker is lost."""
-    control, service, home = site.control, service_of(site), site.control.data.volumes.node_of(DATA)
-    is_lost = not site._nodes[home].is_on
+async def restore_all(site: Site) -> str:
+    """Remove the lost machines, type `zlayer restore --all`, and return its output. Raises ZlayerError."""
+    await asyncio.sleep(5.0)  # in which the workers that have joined count as ready
     for node in [node for node in site._nodes.values() if not node.is_on]:
-        await control.cluster.remove(node.name, is_forced=True)
-    for name in (name for name in WRITERS if is_waiting(site.cache, site.tables, "shop", name)):
-        await control.call("restore_data", "shop", name, DataRestoreRequest(is_beside=False))
-    if is_lost:
-        await control.data.volumes.release("shop/data")
-        await read_rows(site)
-        await asyncio.sleep(CATCH_UP_S)
-    if not (is_lost or is_waiting(site.cache, site.tables, "shop", service)):
-        return None
-    await control.call("refresh_data_backups", "shop")
-    return await control.call("restore_data", "shop", service, DataRestoreRequest(is_beside=False))
+        if site.cache.find(site.tables.nodes, node.name).value is not None:
+            await site.control.run(f"node rm {node.name} --force")
+    return await site.control.run(RESTORE_ALL)
 
 
 class Story:
     """The steps of one history, and the rows that a recovery must return after these steps."""
 
-    def __init__(self, buckets: Buckets, folder: Path, *, is_continuous: bool, has_app: bool = False) -> None:
-        self.has_app = has_app
-        self.saved_files: set[int] = set()  # of the volume that the app and its worker share
+    def __init__(
+        self, buckets: Buckets, folder: Path, *, is_continuous: bool, app: tuple[str, ...] = (), seed: int = 0
+    ) -> None:
+        """`app`: the services besides the database, from `FILES`."""
+        self.app, self.chance = app, random.Random(seed)
+        self.saved_files: dict[tuple[str, ...], set[int]] = {}  # by volume or bind mount of these services
         self.buckets, self.is_continuous, self._folder = buckets, is_continuous, folder
         self._numbers, self.clock = itertools.count(2), VirtualClock()
         self.sites: list[Site] = []
@@ -138,15 +89,20 @@ class Story:
         await self.site.start()
         await self.deploy("db", "postgres:17-format0")
         await self._note_replaced()
+        if "report" in self.app:
+            await self.site.control.run("job run shop/report")
+            await asyncio.sleep(5.0)
         self.site.write()
         await self.add_target()
         await asyncio.sleep(CATCH_UP_S)
         self.key = await self.site.control.data.state_backups.recovery_key()
+        if self.app:
+            await self.upload()
         await self.backup()
 
     @property
     def service(self) -> str:
-        return service_of(self.site)
+        return find_database(self.site)
 
     @property
     def targets(self) -> dict[str, str]:
@@ -165,9 +121,9 @@ class Story:
         """Return the steps for which the earlier ones have left something to do."""
         site = self.site
         conditions = {
-            "upload": self.has_app,
+            "upload": self.app,
             "restore_moment": self.is_continuous and self.moment,
-            "undo": any(key[1] not in WRITERS for key in site.cache.snapshot(site.tables.data_restores)),
+            "undo": any(key[1] not in FILES for key in site.cache.snapshot(site.tables.data_restores)),
             "add_target": len(self.targets) == 1,
             "remove_target": len(self.targets) > 1,
             "old_server_returns": self.replaced and self._replaced_access == (self.key, self.targets),
@@ -185,9 +141,9 @@ class Story:
     async def deploy(self, service: str, image: str, more: str = "") -> None:
         control, spec = (
             self.site.control,
-            shop(service, image, more, is_continuous=self.is_continuous, has_app=self.has_app),
+            shop(service, image, more, is_continuous=self.is_continuous, app=self.app),
         )
-        await upgrade_data(control, spec, Author())
+        await upgrade_data(control.deps, spec, Author())
         await control.admission.admit(spec)
         await until(lambda: control.deployments.get("shop").is_settled, "the deploy")
 
@@ -210,18 +166,23 @@ class Story:
         self.saved = await read_rows(self.site)
         await asyncio.sleep(CATCH_UP_S if self.is_continuous else 0.0)
         for target in self.targets:
-            await self.site.control.backups.create("shop", self.service, target)
+            await self.site.control.run(f"backup create shop/{self.service} --target {target}")
         file = shutil.copy((await self.site.control.data.state_backups.create()).path, self._folder)
         self.state_file = Path(file), self.key, self._describe_setup()
 
     async def upload(self) -> None:
-        """Add a file, and back it up by the writer that has the older backup."""
-        backups, files = self.site.control.backups, read_files(self.site)
-        files.add(next(self._numbers))
-        writer = min(WRITERS, key=lambda name: max((one.made_at for one in backups.list("shop", name)), default=0))
-        for target in self.targets:
-            await backups.create("shop", writer, target)
-        self.saved_files = set(files)
+        """Add a file to each volume of the app, and back it up by the writer that has the older backup."""
+        control = self.site.control
+
+        def last_backup_at(name: str) -> float:
+            return max((one.made_at for one in control.backups.list("shop", name)), default=0.0)
+
+        for key in sorted({FILES[name] for name in self.app}):
+            self.site.machine.folders[key, ""].rows.add(next(self._numbers))
+            writer = min((name for name in self.app if FILES[name] == key), key=last_backup_at)
+            for target in self.targets:
+                await control.run(f"backup create shop/{writer} --target {target}")
+        self.saved_files = read_files(self.site)
 
     async def _restore(self, **request: object) -> None:
         asked = DataRestoreRequest(is_beside=False, **request)
@@ -246,10 +207,8 @@ class Story:
         self.emptied.clear()
 
     async def undo(self) -> None:
-        control = self.site.control
         try:
-            if not await undo_last_upgrade(control, "shop", self.service, "", limits=CallerLimits(())):
-                await control.restores.undo("shop", self.service)
+            await self.site.control.run(f"restore shop/{self.service} --undo")
         except (NotFoundError, ConflictError) as exc:
             raise SkippedError from exc
         await self._note_replaced()
@@ -271,7 +230,7 @@ class Story:
         """Rename the service at any moment of the loops' turns, while they still follow another edit."""
         await asyncio.sleep(random.Random(asyncio.get_running_loop().time()).uniform(0.0, 5.0))
         edited = shop(
-            self.service, self._image, "stop: {drain: 9s}", is_continuous=self.is_continuous, has_app=self.has_app
+            self.service, self._image, "stop: {drain: 9s}", is_continuous=self.is_continuous, app=self.app
         )
         await self.site.control.admission.admit(edited)
         await asyncio.sleep(0.01)  # virtual time: the gap between the two deploys
@@ -279,10 +238,9 @@ class Story:
 
     async def recreate(self) -> None:
         site, service, image = self.site, self.service, self._image
-        await site.control.restores.copies.stop("shop")
-        async with site.control.data.volumes.claim(DATA, "is being removed") as lock:
-            await site.control.calls.ask(lock.node, RemoveVolume(volume=DATA))
-            lock.is_removed = True
+        await site.control.run("down shop")
+        await until(lambda: site.control.admission.find_record("shop") is None, "the removal")
+        await site.control.run("volume rm shop/data")
         await self.deploy(service, image)
         self.emptied.append(self.saved)
         await self._note_replaced()
@@ -299,7 +257,7 @@ class Story:
     async def move_to_worker(self) -> None:
         await self.site.join(worker := self.new_machine(f"node-{next(self._numbers)}"))
         await asyncio.sleep(1.0)
-        await self.site.control._move(worker.name)
+        await self.site.control.run(f"volume move shop/data {worker.name}")
 
     async def takeover(self) -> None:
         await self.move_to_worker()
@@ -308,10 +266,23 @@ class Story:
         await until(lambda: any(one.state == "streaming" for one in data.standbys.list()), "a standby")
         await site.cause("power off", worker.name)
         await until(lambda: (worker.name,) not in site.cache.snapshot(site.tables.stats), "the node's silence")
-        await site.control.admission.give_up_node(worker.name)
+        await site.control.run(f"node lost {worker.name}")
         await self._note_replaced()
         await self.deploy(self.service, self._image)
-        await site.control.cluster.remove(worker.name, is_forced=True)
+        await site.control.run(f"node rm {worker.name} --force")
+
+    async def lose_worker(self, steps: Sequence[str] = ()) -> None:
+        """Lose the database's node, and type commands in a hurry."""
+        await self.move_to_worker()
+        await self.backup()
+        site, rows, worker = self.site, await read_rows(self.site), self.site.workers[-1]
+        worker.end_uploads(of_running=True)
+        await site.cause("power off", worker.name)
+        await until(lambda: (worker.name,) not in site.cache.snapshot(site.tables.stats), "the node's silence")
+        if steps or self.chance.random() < 0.5:
+            await site.control.run(f"node rm {worker.name} --force")
+        await self._recover_in_hurry(site, steps)
+        require(await read_rows(site) == rows, "the recovery has returned other rows")
 
     async def days_pass(self) -> None:
         self.moment, self.saved = None, await read_rows(self.site)
@@ -333,7 +304,7 @@ class Story:
 
     async def remove_target(self) -> None:
         name, address = next(iter(self.targets.items()))
-        await self.site.control.call("remove_target", name)
+        await self.site.control.run(f"backup target rm {name}")
         self._lose(f"{address}/")
 
     async def move_target(self) -> None:
@@ -405,7 +376,7 @@ class Story:
         await self.pass_time(2 * 3600.0)
         for site in (self.site, other):
             require(site.control.backups.targets.lineage.is_forked, "a server does not report the fork")
-            await site.control.backups.create("shop", service_of(site))
+            await site.control.backups.create("shop", find_database(site))
         await other.stop()
 
     async def old_server_returns(self) -> None:
@@ -417,10 +388,22 @@ class Story:
         await self._end_fork(self.replaced)
 
     async def settle(self) -> None:
-        await self.site.control.backups.targets.settle(self.branch)
+        await self.site.control.run(f"node confirm --branch {self.branch}")
         self.is_forked = False
 
-    async def recovery(self, machine: Machine | None = None) -> None:
+    async def _recover_in_hurry(self, site: Site, steps: Sequence[str]) -> None:
+        hurry = Hurry(site, self.chance, self.saved, self.saved_files)
+        await hurry.play(steps or hurry.draw_steps())
+        await restore_all(site)
+        await hurry.finish()
+
+    async def hurried_recovery(self, steps: Sequence[str] = ()) -> None:
+        """Lose the server, and type other commands before `restore --all`. Without `steps`, they are drawn."""
+        await self.recovery(recover=lambda site: self._recover_in_hurry(site, steps))
+
+    async def recovery(
+        self, machine: Machine | None = None, recover: Callable[[Site], Awaitable[object]] = restore_all
+    ) -> None:
         """Lose the server. Its workers survive, and write until they are confirmed."""
         lost, rows, workers = self.site, await read_rows(self.site), self.site.workers
         is_on_worker = lost.control.data.volumes.node_of(DATA) != SERVER
@@ -434,7 +417,7 @@ class Story:
             await site.join(worker)
         self.replaced, self._replaced_access = None if is_on_worker else lost, (self.key, self.targets)
         self.site, self.is_forked, self.state_file = site, False, None
-        await restore_all(site)
+        await recover(site)
         require(self.saved <= await read_rows(site) <= rows, "the recovery has returned other rows")
         require(read_files(site) == self.saved_files, "the recovery has returned other files")
         self.saved = set() if is_on_worker else await read_rows(site)
@@ -465,5 +448,6 @@ STEPS: dict[str, Callable[[Story], Awaitable[None]]] = {
         *(Story.add_target, Story.remove_target, Story.move_target, Story.empty_target, Story.lose_repository),
         *(Story.new_key, Story.drill, Story.forgotten_drill, Story.rehearsal, Story.old_server_returns, Story.settle),
         *(Story.recovery, Story.move_to_used_machine, Story.older_state, Story.upload),
+        *(Story.hurried_recovery, Story.lose_worker),
     )
 }

@@ -1,6 +1,7 @@
 """A fixed sample of the histories of recoveries, and cases that need a step of their own."""
 
 import asyncio
+import re
 import tempfile
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -8,10 +9,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from histories.recovery.apps import WHOLE_APP
 from histories.recovery.buckets import Buckets
 from histories.recovery.invariants import MEMORY, History, make_history, run, simulate
 from histories.recovery.site import simulated_programs
 from histories.recovery.story import CATCH_UP_S, DAY_S, STEPS, Story, read_rows, restore_all
+from histories.simulated_server import CommandFailedError
 from zlayer.config import BackupConfig, SpecLimits
 from zlayer.control.jobs.cron_core import check_schedule
 from zlayer.data.volumes.lost_data import is_waiting
@@ -23,10 +26,12 @@ from zlayer.model.storage.lineage_core import Lineage
 from zlayer.spec import parse
 
 SETTLED_FORK = History(("recovery", "old_server_returns", "settle", "days_pass"), True, 3)
-WHOLE_APP = History(("upload", "upload", "days_pass", "recovery"), False, has_app=True)
+UPLOADS = History(("upload", "upload", "days_pass", "recovery"), False, app=WHOLE_APP)
 SAMPLE = [
     SETTLED_FORK,
-    WHOLE_APP,
+    UPLOADS,
+    History(("hurried_recovery",), False, app=WHOLE_APP),
+    History(("lose_worker",), True),
     History(("drill", "settle"), True),
     History(("forgotten_drill", "move_to_used_machine"), False),
     History(("new_key", "rehearsal"), False, 1),
@@ -70,7 +75,7 @@ def test_a_broken_rule_is_found(monkeypatch, broken: str, result: bool, steps: t
 
 def test_the_sample_finds_a_volume_that_is_filled_twice(monkeypatch) -> None:
     monkeypatch.setattr("zlayer.data.backups.shared_volumes.choose_offers", lambda _: {})
-    assert "the shared volume has other files" in simulate(WHOLE_APP)[0]
+    assert "has other files" in simulate(UPLOADS)[0]
 
 
 def test_the_sample_finds_the_deletion_of_what_a_replaced_server_wrote_later(monkeypatch) -> None:
@@ -126,7 +131,8 @@ def test_a_recovery_names_the_data_from_before_an_empty_start() -> None:
         await story.days_pass()
         await story.site.stop()
         site = await story.restore_state(story.new_machine())
-        request = DataRestoreRequest(backup=(await restore_all(site)).earlier_data, is_beside=False)
+        earlier = re.search(r"zlayer restore shop/db --at (\w+)", await restore_all(site))
+        request = DataRestoreRequest(backup=earlier[1], is_beside=False)
         assert not (await site.control.call("restore_data", "shop", "db", request)).earlier_data
         assert await read_rows(site) == rows
 
@@ -159,7 +165,7 @@ def test_a_file_from_before_a_recovery_does_not_hide_the_data_since() -> None:
         await story.backup()
         await story.site.stop()
         story.state_file = file
-        with pytest.raises(ConflictError, match="another branch"):
+        with pytest.raises(CommandFailedError, match="another branch"):
             await restore_all(await story.restore_state(story.new_machine(), file[0]))
 
     play(steps)

@@ -1,0 +1,126 @@
+"""What an operator in a hurry types while data is missing. Any command may be refused, and none confirms a loss.
+
+After each one, whatever has run must have had the rows and files of its backup. The first advice of `status` and of
+`why` must be a command that can be typed.
+"""
+
+import asyncio
+import random
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from histories.recovery.apps import find_database, read_files, read_spec
+from histories.recovery.machine import FILES, WRITERS
+from histories.recovery.site import Site
+from histories.rules import ViolationError, read_commands
+from zlayer.api.routes.losses import find_losses, require_confirmation
+from zlayer.errors import ZlayerError
+from zlayer.model.deployment import Deployment
+
+PAUSE_S = 20.0  # in which a replica would start
+REMOVAL_S = 900.0
+# SERVICE is drawn. The last six are no commands; see `Hurry._do`
+STEPS = (
+    *("scale SERVICE 1", "start SERVICE", "stop SERVICE", "restart SERVICE", "restart shop", "rollout undo shop"),
+    *("job run SERVICE", "backup create SERVICE", "restore SERVICE --undo", "restore --all"),
+    *("follow status", "follow why SERVICE", "deploy", "down and deploy", "rename the database", "add a writer"),
+)
+
+
+class Hurry:
+    """The commands between a loss and `zlayer restore --all`. `rows`, `files`: what the backups have."""
+
+    def __init__(
+        self, site: Site, chance: random.Random, rows: set[int], files: Mapping[tuple[str, ...], set[int]]
+    ) -> None:
+        self._site, self._chance, self._rows, self._files = site, chance, rows, files
+        self._first_spec = read_spec(site)
+        self._log: list[str] = []
+
+    def draw_steps(self) -> list[str]:
+        return self._chance.choices(STEPS, k=self._chance.randint(1, 5))
+
+    async def play(self, steps: Sequence[str]) -> None:
+        """Raises ViolationError."""
+        await asyncio.sleep(PAUSE_S)
+        for step in steps:
+            names = (find_database(self._site), *read_spec(self._site).services)
+            self._log.append(line := step.replace("SERVICE", f"shop/{self._chance.choice(names)}"))
+            try:
+                await self._do(line)
+            except ZlayerError as exc:
+                self._log.append(f"refused: {exc.what}")
+            await asyncio.sleep(PAUSE_S)
+            await self._check()
+
+    async def finish(self) -> None:
+        """After `restore --all`: deploy the first file again, which also starts what was stopped."""
+        await self._check()
+        await self._deploy(self._first_spec)
+        await asyncio.sleep(PAUSE_S)
+        await self._check()
+
+    async def _do(self, line: str) -> None:
+        spec, database = read_spec(self._site), find_database(self._site)
+        match line.split():
+            case ["follow", "status"]:
+                await self._follow_status()
+            case ["follow", "why", service]:
+                await self._follow_why(service)
+            case ["deploy"]:  # as CI does, with a change
+                changed = msgspec.structs.replace(spec.services[database], labels={"ci": str(len(self._log))})
+                await self._deploy(msgspec.structs.replace(spec, services={**spec.services, database: changed}))
+            case ["down", "and", "deploy"]:
+                await self._site.control.run("down shop")
+                await self._await_removal()
+                await self._deploy(spec)
+            case ["rename", *_]:
+                services, name = dict(spec.services), "main" if database == "db" else "db"
+                services[name] = msgspec.structs.replace(services.pop(database), name=name)
+                await self._deploy(msgspec.structs.replace(spec, services=services))
+            case ["add", *_]:
+                if (writer := spec.services.get(WRITERS[0])) is not None:
+                    late = msgspec.structs.replace(writer, name="late", backup=None)
+                    await self._deploy(msgspec.structs.replace(spec, services={**spec.services, "late": late}))
+            case _:
+                await self._site.control.run(line)
+
+    async def _deploy(self, spec: Deployment) -> None:
+        losses = await find_losses(self._site.control.deps, spec)
+        require_confirmation(losses, accepts_losses=False, upgrades_data=False, is_undo=False)
+        await self._site.control.admission.admit(spec)
+
+    async def _await_removal(self) -> None:
+        async with asyncio.timeout(REMOVAL_S):
+            while self._site.control.admission.find_record("shop") is not None:  # noqa: ASYNC110 - virtual time
+                await asyncio.sleep(5.0)
+
+    async def _follow_status(self) -> None:
+        problems = self._site.control.problems.list().problems
+        for problem in [one for one in problems if one.kind == "service"][:1]:
+            if problem.command.startswith("zlayer why"):
+                await self._follow_why(problem.subject)
+            else:
+                await self._follow(problem.command, problem.subject)
+
+    async def _follow_why(self, service: str) -> None:
+        await self._follow((await self._site.control.why.explain(service)).fix, service)
+
+    async def _follow(self, advice: str, service: str) -> None:
+        for line in read_commands(advice, service)[:1]:
+            self._log.append(f"advice: {line}")
+            try:
+                await self._site.control.run(line)
+            except ZlayerError as exc:
+                if not read_commands(str(exc), service):
+                    raise ViolationError(f"8: the advice fails, and names no other: {exc}; {self._log}") from exc
+
+    async def _check(self) -> None:
+        rows = await self._site.read_service()
+        if rows is not None and not self._rows <= rows:
+            raise ViolationError(f"8: the database runs without the rows of its backup, after {self._log}")
+        for key, files in read_files(self._site).items():
+            if files != self._files.get(key):
+                users = [name for name, own in FILES.items() if own == key]
+                raise ViolationError(f"8: {users[0]} has other files than its backup, after {self._log}")
